@@ -2,12 +2,19 @@
 //!
 //! It decides nothing: core/state/channels/store.py says what is dropped, and when. The running hash of a shard covers
 //! the memory that is counted here. So neither the sizes of chunks nor the costs may change without a new level.
+//!
+//! Channels are built on chunks.rs and history.rs. A module here uses only those that are named before it:
+//!
+//! 1. The parts of a channel: tail, cold, trim.
+//! 2. The class, in this file.
+//! 3. What is done with one channel: read, delete, disk, record, excerpt.
+//! 4. What is done with many: store, flush, mending.
 
-pub mod chunks;
 mod cold;
 mod delete;
 mod disk;
 pub mod excerpt;
+pub mod flush;
 pub mod mending;
 pub mod read;
 pub mod record;
@@ -21,10 +28,9 @@ use std::mem::{swap, take};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 
-use crate::channel::chunks::{end_of_pieces, id_at, pieces, Piece, Trailer, TRAILER_BYTES};
-use crate::channel::cold::Goal;
-use crate::channel::disk::Disk;
+use crate::channel::cold::{Cold, Disk, Goal, Prefix};
 use crate::channel::tail::Tail;
+use crate::chunks::{end_of_pieces, id_at, pieces, Head, Piece, Trailer, TRAILER_BYTES};
 use crate::history::archive::Archive;
 use crate::payloads::damaged;
 use crate::values::{message_id, Id};
@@ -50,23 +56,6 @@ const ROOM_PART: u64 = 32;
 const BASE_MAX: usize = 64;
 
 type Garbage<'py> = Bound<'py, PyList>;
-
-#[pyclass(frozen, get_all, from_py_object, module = "riverbus._native")]
-#[derive(Clone, Copy, Default)]
-pub struct Head {
-    offset: u32,
-    skip: u32,
-    count: u32,
-    bytes: u32,
-}
-
-#[pymethods]
-impl Head {
-    #[new]
-    fn new(offset: u32, skip: u32, count: u32, bytes: u32) -> Head {
-        Head { offset, skip, count, bytes }
-    }
-}
 
 #[pyclass(module = "riverbus._native")]
 pub struct Channel {
@@ -287,7 +276,7 @@ impl Channel {
     }
 
     fn count_to_trim(&self, py: Python<'_>, how: trim::Trim<'_>, node_base: u64, derives_nodes: bool) -> PyResult<u64> {
-        trim::count(py, self, how, node_base, derives_nodes)
+        trim::count(self.totals(), |id| self.count_below(py, id), how, node_base, derives_nodes)
     }
 
     fn drop_bytes(&mut self, excess: u64, garbage: &Garbage<'_>) -> PyResult<usize> {
@@ -375,6 +364,10 @@ impl Channel {
 }
 
 impl Channel {
+    pub fn cold(&self) -> Option<&Cold> {
+        self.disk.as_ref().map(|disk| &disk.cold).filter(|cold| cold.count > 0)
+    }
+
     /// The id of the oldest message, or 0-0.
     fn first(&self, py: Python<'_>) -> PyResult<Id> {
         let head = self.head.unwrap_or_default();
@@ -383,6 +376,10 @@ impl Channel {
             None if self.length == 0 => Ok((0, 0)),
             None => Ok(Piece::at(self.chunk(py, self.base)?.as_bytes(), head.offset as usize)?.id(head.skip)),
         }
+    }
+
+    fn totals(&self) -> trim::Totals {
+        trim::Totals { length: self.length, retained_bytes: self.retained_bytes, added: self.added }
     }
 
     fn sealed(&self, py: Python<'_>) -> usize {
@@ -462,6 +459,48 @@ impl Channel {
         self.added += u64::from(piece.count);
         (self.tail_count, self.tail_bytes) = if may_grow { (count, bytes) } else { (0, 0) };
         Ok(if may_grow { taken } else { taken + CHUNK_COST })
+    }
+
+    /// Drops the oldest messages of a channel of either class. Returns the memory given back.
+    pub fn drop_prefix(&mut self, goal: Goal, garbage: &Garbage<'_>) -> PyResult<usize> {
+        let length = self.length;
+        let freed = match goal {
+            Goal::Count(0) | Goal::Bytes(0) => 0,
+            Goal::Below(id) => self.drop_prefix(Goal::Count(self.count_below(garbage.py(), id)?), garbage)?,
+            Goal::Count(count) => {
+                let rest = count - self.drop_cold(goal)?.count;
+                self.drop_messages(rest, garbage)?
+            }
+            Goal::Bytes(bytes) => {
+                let rest = bytes.saturating_sub(self.drop_cold(goal)?.bytes);
+                self.drop_bytes(rest, garbage)?
+            }
+        };
+        if self.disk.is_some() && length > 0 && self.length == 0 {
+            (self.dropped_ms, self.dropped_seq) = (self.last_ms, self.last_seq);
+        }
+        Ok(freed)
+    }
+
+    pub fn drop_cold(&mut self, goal: Goal) -> PyResult<Prefix> {
+        let Some(cold) = self.disk.as_mut().map(|disk| &mut disk.cold).filter(|cold| cold.count > 0) else {
+            return Ok(Prefix::default());
+        };
+        let gone = match goal {
+            // Nothing is read if the dropped id will be a later one anyway.
+            Goal::Count(count) if count > cold.count || count == self.length => {
+                Prefix { count: cold.count, bytes: cold.bytes, last: cold.extent.last, next: None }
+            }
+            goal => cold.prefix(goal)?,
+        };
+        assert_eq!(gone.next.is_none(), gone.count == cold.count, "the archive has what the channel counts");
+        (cold.count, cold.bytes) = (cold.count - gone.count, cold.bytes - gone.bytes);
+        (self.length, self.retained_bytes) = (self.length - gone.count, self.retained_bytes - gone.bytes);
+        cold.extent.first = gone.next.unwrap_or_default();
+        // A channel that is no stream has messages below its dropped id only after a salvage, and that gap must stay.
+        let gap = if self.is_explicit { (0, 0) } else { (self.dropped_ms, self.dropped_seq) };
+        (self.dropped_ms, self.dropped_seq) = gone.last.max(gap);
+        Ok(gone)
     }
 
     /// Drops messages of the oldest chunk while `must_go` says so, which is given the millisecond of the next one.

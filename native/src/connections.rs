@@ -27,8 +27,3 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<turn::Connections>()?;
     module.add_class::<waiting::WaitQueues>()
 }
-
-/// `object.name += more`
-fn add_to(object: &Bound<'_, PyAny>, name: &Bound<'_, pyo3::types::PyString>, more: usize) -> PyResult<()> {
-    object.setattr(name, object.getattr(name)?.add(more)?)
-}

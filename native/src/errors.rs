@@ -20,6 +20,8 @@ create_exception!(riverbus._native, BadMessage, RaftError);
 create_exception!(riverbus._native, RaftPanic, RaftError);
 create_exception!(riverbus._native, LogError, PyException);
 create_exception!(riverbus._native, LogDamaged, LogError);
+create_exception!(riverbus._native, HistoryDamaged, PyOSError);
+create_exception!(riverbus._native, NotYet, PyException);
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq)]

@@ -6,6 +6,9 @@
 //! connections share is in connections.rs, and HTTP and WebSocket in web.rs. Patterns are matched in glob.rs.
 //! Scripts run in lua.rs.
 //!
+//! Modules use each other in one direction, which tools/check_crate.py checks. Messages are stored by these, from the
+//! bottom up: payloads.rs, chunks.rs, history.rs, channel.rs, batch.rs.
+//!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
 //!
@@ -47,6 +50,7 @@
 
 mod batch;
 mod channel;
+mod chunks;
 mod collections;
 mod connections;
 mod errors;
@@ -85,7 +89,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<raft::groups::Groups>()?;
     module.add_class::<raft::ready::Ready>()?;
     module.add_class::<channel::Channel>()?;
-    module.add_class::<channel::Head>()?;
+    module.add_class::<chunks::Head>()?;
+    module.add_class::<channel::flush::Flush>()?;
+    module.add_class::<channel::mending::Mending>()?;
     module.add_class::<channel::excerpt::Excerpt>()?;
     module.add_class::<channel::store::ChannelStore>()?;
     module.add_class::<channel::store::Cut>()?;
@@ -108,7 +114,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(channel::read::summarize, module)?)?;
     module.add_function(wrap_pyfunction!(channel::trim::check_trim, module)?)?;
     module.add_function(wrap_pyfunction!(channel::trim::check_xadd, module)?)?;
-    module.add_function(wrap_pyfunction!(channel::trim::node_entries, module)?)?;
+    module.add_function(wrap_pyfunction!(channel::read::node_entries, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::most_fields, module)?)?;
     module.add_function(wrap_pyfunction!(batch::apply_batch, module)?)?;
     module.add_function(wrap_pyfunction!(batch::reply_work, module)?)?;
@@ -132,7 +138,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("ENTRY_NORMAL", 0)?;
     module.add("ENTRY_CONF_CHANGE", 2)?;
     module.add("CHANNEL_COST", channel::CHANNEL_COST)?;
-    module.add("CHUNK_FRAMING_BYTES", channel::chunks::HEADER_BYTES + channel::chunks::TRAILER_BYTES)?;
+    module.add("CHUNK_FRAMING_BYTES", chunks::HEADER_BYTES + chunks::TRAILER_BYTES)?;
     module.add("CHUNK_COST", channel::CHUNK_COST)?;
     module.add_function(wrap_pyfunction!(channel::record::channel_of_record, module)?)?;
     module.add_function(wrap_pyfunction!(history::rows::catalog_partition, module)?)?;

@@ -22,7 +22,8 @@ use raft::eraftpb::EntryType;
 
 use crate::errors::{caught, Error, Result};
 use crate::log::disk::Disk;
-use crate::log::logcore::{lock, LogCore, OnDamage, SharedCore};
+use crate::log::group::OnDamage;
+use crate::log::logcore::{lock, LogCore, SharedCore};
 use crate::log::memory::Memory;
 use crate::log::record::Index;
 use crate::log::store::Store;

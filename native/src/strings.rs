@@ -1,4 +1,4 @@
-//! Loops over the bytes of strings: bitmaps (bits.rs) and HyperLogLogs (hyperloglog.rs). `_native_strings.pyi`
+//! Loops over the bytes of strings: bitmaps (bits.rs) and HyperLogLogs (hyperloglog.rs). strings.pyi
 //! describes them. What they return is stored, so to change a result needs a new level.
 
 mod bits;

@@ -6,12 +6,11 @@ use imbl::OrdSet;
 use itertools::{Either, Itertools};
 use pyo3::prelude::*;
 
-use crate::channel::chunks::{id_at, joined, pieces};
-use crate::channel::Head;
+use crate::chunks::{id_at, joined, pieces, Head};
 use crate::history::archive::Archive;
+use crate::history::medium::Row;
 use crate::history::rows::{after, before, key, live_pieces, split_key, Summary, MESSAGES};
 use crate::history::version::{Extent, Request};
-use crate::history::volume::Row;
 use crate::values::Id;
 
 /// So many rows are counted one by one before summaries are asked for.
@@ -165,5 +164,41 @@ impl Cold {
             rows_max -= 1;
             Ok(rows_max > 0)
         })
+    }
+}
+
+/// What a disk channel has beyond a memory channel: its cold messages, and how far flushes have come.
+#[derive(Clone)]
+pub struct Disk {
+    pub cold: Cold,
+    /// The last id that the archive is known to have.
+    pub flushed: Id,
+    /// The last id that was given to a flush, and that flush.
+    pub sealed: Id,
+    pub sealed_in: u64,
+    /// Replicated: see `ChannelStore::wipes`.
+    pub wipes: u64,
+}
+
+impl Disk {
+    pub fn new(archive: Archive, wipes: u64) -> Disk {
+        Disk { cold: Cold::new(archive), flushed: (0, 0), sealed: (0, 0), sealed_in: 0, wipes }
+    }
+
+    /// Notices that its flush has ended. After a failure, the next flush has the same number, and seals it again.
+    pub fn settle(&mut self) -> u64 {
+        let flushes = self.cold.archive.version().flushes;
+        if self.sealed_in <= flushes {
+            self.flushed = self.sealed;
+            self.cold.extent.edition += u64::from(!std::mem::take(&mut self.cold.sealed_holes).is_empty());
+        }
+        flushes
+    }
+
+    /// Forgets all that was flushed. Returns the number that is dead now.
+    pub fn release(&mut self) -> Option<u64> {
+        let number = self.cold.extent.number;
+        *self = Disk::new(self.cold.archive.clone(), self.wipes);
+        (number > 0).then_some(number)
     }
 }

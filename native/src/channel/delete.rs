@@ -6,9 +6,9 @@
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 
-use crate::channel::chunks::{joined, pieces, Trailer};
 use crate::channel::tail::Tail;
 use crate::channel::{Channel, Garbage, CHUNK_COST, CHUNK_LARGE_BYTES};
+use crate::chunks::{joined, pieces, Trailer};
 use crate::values::Id;
 
 impl Channel {

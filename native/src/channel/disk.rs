@@ -4,61 +4,31 @@
 //! Ids: cold ones <= `flushed` <= `sealed`. Resident messages up to `flushed` are a cache, which `unload` gives up.
 
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyList;
 
-use crate::channel::chunks::{pieces, Piece};
-use crate::channel::cold::{Cold, Goal, Prefix};
-use crate::channel::read::{scan, ID_MAX};
-use crate::channel::{Channel, Garbage, Head};
-use crate::history::archive::Archive;
-use crate::history::flush::Sealed;
+use crate::channel::cold::{Cold, Disk, Goal};
+use crate::channel::read::scan;
+use crate::channel::{Channel, Garbage};
+use crate::chunks::{pieces, Head, Piece};
 use crate::history::rows::after;
-use crate::values::Id;
+use crate::values::{Id, ID_MAX};
 
 const ALL: (Id, Id) = ((0, 0), ID_MAX);
 /// One `unload` frees no more, which takes a millisecond or two.
 const UNLOAD_MESSAGES: u64 = 65_536;
 
-#[derive(Clone)]
-pub struct Disk {
-    pub cold: Cold,
-    /// The last id that the archive is known to have.
-    pub flushed: Id,
-    /// The last id that was given to a flush, and that flush.
-    pub sealed: Id,
-    pub sealed_in: u64,
-    /// Replicated: see `ChannelStore::wipes`.
-    pub wipes: u64,
-}
-
-impl Disk {
-    pub fn new(archive: Archive, wipes: u64) -> Disk {
-        Disk { cold: Cold::new(archive), flushed: (0, 0), sealed: (0, 0), sealed_in: 0, wipes }
-    }
-
-    /// Notices that its flush has ended. After a failure, the next flush has the same number, and seals it again.
-    fn settle(&mut self) -> u64 {
-        let flushes = self.cold.archive.version().flushes;
-        if self.sealed_in <= flushes {
-            self.flushed = self.sealed;
-            self.cold.extent.edition += u64::from(!std::mem::take(&mut self.cold.sealed_holes).is_empty());
-        }
-        flushes
-    }
-
-    /// Forgets all that was flushed. Returns the number that is dead now.
-    pub fn release(&mut self) -> Option<u64> {
-        let number = self.cold.extent.number;
-        *self = Disk::new(self.cold.archive.clone(), self.wipes);
-        (number > 0).then_some(number)
-    }
+/// What a flush writes of a channel that has messages, beside its record.
+pub struct Sealed {
+    pub number: u64,
+    pub first: Id,
+    pub holes: imbl::OrdSet<Id>,
+    /// The messages of `chunks` from this id on are new.
+    pub first_new: Id,
+    pub chunks: Vec<PyBackedBytes>,
 }
 
 impl Channel {
-    pub fn cold(&self) -> Option<&Cold> {
-        self.disk.as_ref().map(|disk| &disk.cold).filter(|cold| cold.count > 0)
-    }
-
     /// Shows the resident messages as a memory channel. None if this is one.
     fn split<T>(&mut self, work: impl FnOnce(&mut Channel, &mut Disk) -> PyResult<T>) -> PyResult<Option<T>> {
         let Some(mut disk) = self.disk.take() else { return Ok(None) };
@@ -69,48 +39,6 @@ impl Channel {
         self.retained_bytes += disk.cold.bytes;
         self.disk = Some(disk);
         result.map(Some)
-    }
-
-    /// Drops the oldest messages of a channel of either class. Returns the memory given back.
-    pub fn drop_prefix(&mut self, goal: Goal, garbage: &Garbage<'_>) -> PyResult<usize> {
-        let length = self.length;
-        let freed = match goal {
-            Goal::Count(0) | Goal::Bytes(0) => 0,
-            Goal::Below(id) => self.drop_prefix(Goal::Count(self.count_below(garbage.py(), id)?), garbage)?,
-            Goal::Count(count) => {
-                let rest = count - self.drop_cold(goal)?.count;
-                self.drop_messages(rest, garbage)?
-            }
-            Goal::Bytes(bytes) => {
-                let rest = bytes.saturating_sub(self.drop_cold(goal)?.bytes);
-                self.drop_bytes(rest, garbage)?
-            }
-        };
-        if self.disk.is_some() && length > 0 && self.length == 0 {
-            (self.dropped_ms, self.dropped_seq) = (self.last_ms, self.last_seq);
-        }
-        Ok(freed)
-    }
-
-    pub fn drop_cold(&mut self, goal: Goal) -> PyResult<Prefix> {
-        let Some(cold) = self.disk.as_mut().map(|disk| &mut disk.cold).filter(|cold| cold.count > 0) else {
-            return Ok(Prefix::default());
-        };
-        let gone = match goal {
-            // Nothing is read if the dropped id will be a later one anyway.
-            Goal::Count(count) if count > cold.count || count == self.length => {
-                Prefix { count: cold.count, bytes: cold.bytes, last: cold.extent.last, next: None }
-            }
-            goal => cold.prefix(goal)?,
-        };
-        assert_eq!(gone.next.is_none(), gone.count == cold.count, "the archive has what the channel counts");
-        (cold.count, cold.bytes) = (cold.count - gone.count, cold.bytes - gone.bytes);
-        (self.length, self.retained_bytes) = (self.length - gone.count, self.retained_bytes - gone.bytes);
-        cold.extent.first = gone.next.unwrap_or_default();
-        // A channel that is no stream has messages below its dropped id only after a salvage, and that gap must stay.
-        let gap = if self.is_explicit { (0, 0) } else { (self.dropped_ms, self.dropped_seq) };
-        (self.dropped_ms, self.dropped_seq) = gone.last.max(gap);
-        Ok(gone)
     }
 
     /// Like `delete_resident`, for a channel of either class.

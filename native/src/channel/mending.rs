@@ -5,17 +5,17 @@ use std::sync::{Arc, Mutex};
 use itertools::Itertools;
 use pyo3::prelude::*;
 
-use crate::channel::chunks::id_at;
 use crate::channel::cold::{Cold, Goal};
-use crate::channel::read::ID_MAX;
 use crate::channel::Channel;
+use crate::chunks::id_at;
 use crate::history::damage::unless_damaged;
 use crate::history::export::Export;
+use crate::history::medium::SortedMap;
 use crate::history::rows::{self, key, split_key, EXPIRY, FIRST, MESSAGES, SAMPLE, SUMMARY};
 use crate::history::version::Extent;
-use crate::history::volume::{SortedMap, Volume};
+use crate::history::volume::Volume;
 use crate::payloads::damaged;
-use crate::values::Id;
+use crate::values::{Id, ID_MAX};
 
 /// Below and above the keys that are exported.
 const START: &[u8] = &[0];

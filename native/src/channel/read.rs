@@ -4,15 +4,13 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyList, PyType};
 
-use crate::channel::chunks::{pieces, Piece, Trailer};
-use crate::channel::store::next_id;
-use crate::channel::{Channel, Head};
-use crate::history::NotYet;
-use crate::values::{message_id, named_tuple, Id};
+use crate::channel::{trim, Channel};
+use crate::chunks::{pieces, Head, Piece, Trailer};
+use crate::errors::NotYet;
+use crate::values::{message_id, named_tuple, next_id, Id, ID_MAX};
 
 /// One `read_after` examines no more pieces, even if it skips many of unwanted kinds.
 const PIECES_PER_READ_MAX: usize = 4096;
-pub const ID_MAX: Id = (u64::MAX, u64::MAX);
 
 type List<'py> = PyResult<Bound<'py, PyList>>;
 
@@ -146,4 +144,9 @@ pub fn read_pieces<'py>(py: Python<'py>, channel: &Channel, range: (Id, Id), rev
 #[pyfunction]
 pub fn summarize(chunk: &[u8]) -> PyResult<(Id, u32, u32)> {
     Trailer::of(chunk).map(|whole| (whole.last, whole.count, whole.bytes))
+}
+
+#[pyfunction]
+pub fn node_entries(channel: Option<&Channel>, most: u64, first_bytes: u64) -> u64 {
+    trim::node_entries(channel.map(Channel::totals).unwrap_or_default(), most, first_bytes)
 }

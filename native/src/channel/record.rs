@@ -1,38 +1,19 @@
 //! A disk channel as the catalog has it: its numbers, in msgpack. A change needs a new level.
+//!
+//! `Outline` in history/rows.rs reads some of the same numbers.
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use crate::channel::disk::Disk;
+use crate::channel::cold::Disk;
 use crate::channel::Channel;
 use crate::history::archive::Archive;
 use crate::history::rows::split_record;
 use crate::history::version::Extent;
 use crate::payloads::damaged;
-use crate::values::Id;
 
 /// No snapshot has this number, so the first change of a loaded channel is noticed.
 const NO_EPOCH: i64 = -2;
-
-/// What a record says of its channel's rows.
-pub struct Outline {
-    pub number: u64,
-    pub length: u64,
-    pub bytes: u64,
-    pub first: Id,
-    pub last_id: Id,
-}
-
-impl Outline {
-    pub fn of(record: &[u8]) -> Option<Outline> {
-        let ((_, mut rest), mut pairs) = (split_record(record)?, [(0, 0); 9]);
-        for pair in &mut pairs {
-            *pair = (rmp::decode::read_int(&mut rest).ok()?, rmp::decode::read_int(&mut rest).ok()?);
-        }
-        let [last_id, _, (length, bytes), _, _, (number, _), _, first, _] = pairs;
-        Some(Outline { number, length, bytes, first, last_id })
-    }
-}
 
 impl Channel {
     /// As it will be once the flush that has just sealed it is done.

@@ -7,14 +7,14 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 
-use crate::channel::chunks::Piece;
 use crate::channel::cold::Goal;
-use crate::channel::read::{scan, ID_MAX};
+use crate::channel::read::scan;
 use crate::channel::{Channel, Garbage, STORED_MESSAGE_COST};
+use crate::chunks::Piece;
 use crate::history::rows::{catalog_partition, APART_PREFIX, PARTITIONS};
 use crate::payloads::damaged;
 use crate::runs::{Appended, Run, KIND_XADD};
-use crate::values::{id_text, message_id, Id};
+use crate::values::{id_text, message_id, next_id, Id, ID_MAX};
 
 /// After a rule got smaller, an append may drop so much more than it adds.
 const SHRINK_MESSAGES: u64 = 65_536;
@@ -493,13 +493,4 @@ impl ChannelStore {
 
 fn with_slack(most: u64) -> u64 {
     most.saturating_add(most / SLACK_PART)
-}
-
-/// The first of `count` consecutive ids above the given one, and not before `time_ms`. None if no ids are left.
-pub fn next_id((ms, seq): Id, time_ms: u64, count: u32) -> Option<Id> {
-    match seq.checked_add(count.into()) {
-        _ if time_ms > ms => Some((time_ms, 0)),
-        Some(_) => Some((ms, seq + 1)),
-        None => Some((ms.checked_add(1)?, 0)),
-    }
 }

@@ -7,7 +7,6 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
-use crate::channel::Channel;
 use crate::payloads::{damaged, field_count};
 use crate::values::Id;
 
@@ -22,19 +21,32 @@ const LIMIT_MAX: u64 = 1_000_000;
 /// `Trim` of commands/streams.py
 pub type Trim<'py> = (Option<u64>, Option<Id>, bool, Option<u64>, Bound<'py, PyAny>, u64);
 
-#[pyfunction]
-pub fn node_entries(channel: Option<&Channel>, most: u64, first_bytes: u64) -> u64 {
-    match channel.and_then(|it| it.retained_bytes.checked_div(it.length)).unwrap_or(first_bytes) {
+/// The numbers of a stream from which its nodes are computed.
+#[derive(Clone, Copy, Default)]
+pub struct Totals {
+    pub length: u64,
+    pub retained_bytes: u64,
+    pub added: u64,
+}
+
+pub fn node_entries(stream: Totals, most: u64, first_bytes: u64) -> u64 {
+    match stream.retained_bytes.checked_div(stream.length).unwrap_or(first_bytes) {
         0 => most,
         size => most.min(1 + NODE_BYTES.saturating_sub(size) / (size + ENTRY_BYTES)),
     }
 }
 
-pub fn count(py: Python<'_>, channel: &Channel, trim: Trim<'_>, node_base: u64, derives_nodes: bool) -> PyResult<u64> {
+pub fn count(
+    stream: Totals,
+    count_below: impl FnOnce(Id) -> PyResult<u64>,
+    trim: Trim<'_>,
+    node_base: u64,
+    derives_nodes: bool,
+) -> PyResult<u64> {
     let (maxlen, minid, is_approximate, limit, _, node_max) = trim;
     let excess = match maxlen {
-        Some(maxlen) => channel.length.saturating_sub(maxlen),
-        None => channel.count_below(py, minid.unwrap_or_default())?,
+        Some(maxlen) => stream.length.saturating_sub(maxlen),
+        None => count_below(minid.unwrap_or_default())?,
     };
     if excess == 0 || !is_approximate {
         return Ok(excess);
@@ -45,11 +57,11 @@ pub fn count(py: Python<'_>, channel: &Channel, trim: Trim<'_>, node_base: u64, 
         None if node_max == 0 => LIMIT_MAX,
         None => node_max.saturating_mul(LIMIT_NODES).min(LIMIT_MAX),
     });
-    if most >= channel.length {
-        return Ok(channel.length);
+    if most >= stream.length {
+        return Ok(stream.length);
     }
-    let node = if derives_nodes { node_entries(Some(channel), node_max, 0) } else { node_max }.max(1);
-    let in_oldest = node - channel.added.saturating_sub(channel.length).saturating_sub(node_base) % node;
+    let node = if derives_nodes { node_entries(stream, node_max, 0) } else { node_max }.max(1);
+    let in_oldest = node - stream.added.saturating_sub(stream.length).saturating_sub(node_base) % node;
     Ok(most.checked_sub(in_oldest).map_or(0, |more| most - more % node))
 }
 

@@ -1,4 +1,4 @@
-//! The Python class `Deque`: the elements of a list, in a `Rope`. `_native.pyi` describes it.
+//! The Python class `Deque`: the elements of a list, in a `Rope`. collections.pyi describes it.
 
 use std::ops::Range;
 use std::{iter, mem};

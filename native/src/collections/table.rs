@@ -1,4 +1,4 @@
-//! The Python class `Table`: the names and values of a hash, a set or a sorted set. `_native.pyi` describes it.
+//! The Python class `Table`: the names and values of a hash, a set or a sorted set. collections.pyi describes it.
 //!
 //! It is packed up to the sizes at which Redis packs by default, and then has the order that Redis shows: sorted for a
 //! set of integers and for a sorted set, else that of insertion. A table that has outgrown an encoding never returns.

@@ -6,10 +6,10 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 use pyo3::{intern, PyTraverseError, PyVisit};
 
-use super::add_to;
 use super::flight::Flight;
 use super::line::Line;
 use super::turn::{Connections, Queue};
+use crate::values::add_to;
 
 #[pyclass(subclass, module = "riverbus._native")]
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub struct Connection {
     #[pyo3(get)]
     pub is_closed: bool,
 
-    // `_native.pyi` says what these mean.
+    // connections.pyi says what these mean.
     #[pyo3(get, set)]
     pub id: u64,
     #[pyo3(get, set)]

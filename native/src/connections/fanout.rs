@@ -10,12 +10,12 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 use pyo3::{intern, PyTraverseError, PyVisit};
 
-use super::add_to;
 use super::connection::Connection;
 use super::split_dict::SplitDict;
 use super::subscribers::Subscribers;
 use super::turn::Queue;
 use crate::runs::{Runs, KIND_XADD};
+use crate::values::add_to;
 use crate::values::{message_id, Id};
 
 const KIND_PUBLISH: u8 = 0;
@@ -39,7 +39,7 @@ pub struct FanoutBase {
     tables: [Py<SplitDict>; 4],
     held: Option<Joined>,
 
-    // `_native.pyi` says what these mean.
+    // connections.pyi says what these mean.
     #[pyo3(get, set)]
     counters: Option<Py<PyAny>>,
     #[pyo3(set)]

@@ -8,13 +8,14 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 
+use crate::errors::NotYet;
 use crate::history::cache::{cost, Cache};
 use crate::history::job::{Job, Progress};
 use crate::history::pins::Pins;
 use crate::history::rows::{after, catalog_partition, name_in, record_key, EXPIRY};
 use crate::history::version::{Extent, Page, Request, Version};
 use crate::history::volume::{Tree, Volume};
-use crate::history::{compaction, sample, NotYet};
+use crate::history::{compaction, sample};
 
 type Named = Vec<(u64, (u64, u64))>;
 /// The number of flushes, the highest number of a channel, the layers and the segments.
@@ -220,6 +221,10 @@ impl Archive {
     }
 
     fn compact(&self, trees: Vec<Tree>) -> PyResult<Job> {
-        compaction::job(self, trees)
+        let (archive, volume, version) = (self.clone(), self.volume.clone(), self.version());
+        let kind = compaction::kind_of(&version, &trees)?;
+        let work = move |progress: &Progress| compaction::write(&volume, &version, kind, trees, progress);
+        let finish = move |replacement| archive.change(|version| compaction::install(version, kind, replacement));
+        Ok(Job::new(work, finish).in_background())
     }
 }

@@ -6,46 +6,55 @@
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use crate::channel::chunks::{id_at, pieces, Piece};
-use crate::channel::read::ID_MAX;
-use crate::channel::Head;
-use crate::history::archive::Archive;
-use crate::history::job::{Job, Progress};
-use crate::history::rows::{key, live_pieces, split_key, SegmentWriter, HOLE, MESSAGES};
+use crate::chunks::{id_at, pieces, Head, Piece};
+use crate::history::job::Progress;
+use crate::history::medium::{Kind, Put};
+use crate::history::rows::{key, live_pieces, split_key, HOLE, MESSAGES};
+use crate::history::segment::SegmentWriter;
 use crate::history::version::{merged, Version};
-use crate::history::volume::{Kind, Put, Tree};
-use crate::values::Id;
+use crate::history::volume::{Tree, Volume};
+use crate::values::{Id, ID_MAX};
 
 fn position(all: &[Tree], some: &[Tree]) -> Option<usize> {
     let ids = |trees: &[Tree]| trees.iter().map(|tree| tree.id).collect::<Vec<_>>();
     ids(all).windows(some.len().max(1)).position(|each| each == ids(some))
 }
 
-pub fn job(archive: &Archive, trees: Vec<Tree>) -> PyResult<Job> {
-    let (archive, volume, version) = (archive.clone(), archive.volume.clone(), archive.version());
-    let kind = match (position(&version.layers, &trees), position(&version.segments, &trees)) {
-        (Some(_), _) => Kind::Layer,
-        (_, Some(_)) => Kind::Segment,
-        _ => return Err(PyValueError::new_err("the trees are not adjacent")),
-    };
-    let work = move |progress: &Progress| {
-        if kind == Kind::Segment && trees.len() == 1 && is_all_live(&version, &trees, progress)? {
-            return Ok((Vec::new(), None));
-        }
-        let copy = if kind == Kind::Layer { copy_layers } else { copy_segments };
-        let flushes = (trees[0].flushes.0, trees[trees.len() - 1].flushes.1);
-        let new = volume.write(kind, flushes, Box::new(|put| copy(&version, &trees, progress, put)))?;
-        Ok((trees, new))
-    };
-    Ok(Job::new(work, move |(old, new)| {
-        archive.change(|version| {
-            let all = if kind == Kind::Layer { &mut version.layers } else { &mut version.segments };
-            if let Some(at) = position(all, &old) {
-                all.splice(at..at + old.len(), new);
-            }
-        })
-    })
-    .in_background())
+/// Returns whether the trees are layers or segments. Fails unless they are adjacent.
+pub fn kind_of(version: &Version, trees: &[Tree]) -> PyResult<Kind> {
+    match (position(&version.layers, trees), position(&version.segments, trees)) {
+        (Some(_), _) => Ok(Kind::Layer),
+        (_, Some(_)) => Ok(Kind::Segment),
+        _ => Err(PyValueError::new_err("the trees are not adjacent")),
+    }
+}
+
+/// The trees that go, and the one that has their live rows.
+type Replacement = (Vec<Tree>, Option<Tree>);
+
+/// Copies the live rows of the trees to a new one. A single segment without dead rows stays.
+pub fn write(
+    volume: &Volume,
+    version: &Version,
+    kind: Kind,
+    trees: Vec<Tree>,
+    progress: &Progress,
+) -> PyResult<Replacement> {
+    if kind == Kind::Segment && trees.len() == 1 && is_all_live(version, &trees, progress)? {
+        return Ok((Vec::new(), None));
+    }
+    let copy = if kind == Kind::Layer { copy_layers } else { copy_segments };
+    let flushes = (trees[0].flushes.0, trees[trees.len() - 1].flushes.1);
+    let new = volume.write(kind, flushes, Box::new(|put| copy(version, &trees, progress, put)))?;
+    Ok((trees, new))
+}
+
+/// Replaces the old trees by the new one, if the version still has them.
+pub fn install(version: &mut Version, kind: Kind, (old, new): Replacement) {
+    let all = if kind == Kind::Layer { &mut version.layers } else { &mut version.segments };
+    if let Some(at) = position(all, &old) {
+        all.splice(at..at + old.len(), new);
+    }
 }
 
 /// Finds the live messages of rows. It asks the catalog once for consecutive rows of a channel.

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, RwLock};
 use lsm_tree::Slice;
 use pyo3::prelude::*;
 
+use crate::errors::HistoryDamaged;
 use crate::history::job::Progress;
-use crate::history::volume::{Rows, SortedMap};
-use crate::history::HistoryDamaged;
+use crate::history::medium::{Rows, SortedMap};
 
 /// The text of a `HistoryDamaged`. Other errors, such as a lack of descriptors, say nothing about a tree.
 pub fn damage_in<T>(result: &PyResult<T>) -> Option<String> {

@@ -10,12 +10,13 @@ use std::sync::Mutex;
 
 use pyo3::prelude::*;
 
-use crate::channel::chunks::joined;
+use crate::chunks::joined;
 use crate::history::archive::Archive;
 use crate::history::compaction::Sieve;
+use crate::history::medium::Row;
 use crate::history::rows::{key, HOLE, MESSAGES, SAMPLE, SUMMARY};
 use crate::history::version::merged;
-use crate::history::volume::{Row, Tree};
+use crate::history::volume::Tree;
 
 /// A block ends once so much was read for it, even if all of that was dead.
 const BLOCK_BYTES: usize = 256 << 10;

@@ -3,12 +3,12 @@
 //! The seal is written last and removed first, so only a whole tree opens. Opening reads the seal and compares the
 //! tables' sizes. Other damage is found by the read that meets it, or by `verify`. No read changes a file.
 
+mod errors;
 mod seal;
 mod table;
 #[cfg(test)]
 mod tests;
 
-use std::fmt::Display;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
@@ -20,8 +20,7 @@ use pyo3::prelude::*;
 
 use crate::errors::os_error;
 use crate::history::job::Progress;
-use crate::history::volume::{Fill, Kind, Medium, Rows, SortedMap};
-use crate::history::HistoryDamaged;
+use crate::history::medium::{Fill, Kind, Medium, Rows, SortedMap};
 use crate::removal;
 use seal::Seal;
 use table::{Caches, Table, TableWriter};
@@ -163,16 +162,4 @@ fn unless_absent<T: Default>(result: io::Result<T>) -> io::Result<T> {
 
 fn sync_directory(path: &Path) -> PyResult<()> {
     File::open(path).and_then(|directory| directory.sync_all()).map_err(os_error(path))
-}
-
-fn damaged(path: &Path, reason: impl Display) -> PyErr {
-    HistoryDamaged::new_err(format!("cannot read {}: {reason}", path.display()))
-}
-
-/// A lack of descriptors or of memory says nothing about the file.
-fn unreadable(path: &Path) -> impl Fn(io::Error) -> PyErr + '_ {
-    move |error| match error.raw_os_error() {
-        Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM) => os_error(path)(error),
-        _ => damaged(path, error),
-    }
 }

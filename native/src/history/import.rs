@@ -8,12 +8,12 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyIterator;
 
-use crate::channel::chunks::{pieces, Piece};
-use crate::channel::record::Outline;
-use crate::channel::Head;
+use crate::chunks::{pieces, Head, Piece};
 use crate::history::export::take_row;
-use crate::history::rows::{self, SegmentWriter, EXPIRY, FIRST, HOLE, MESSAGES, PRESENT, RECORD};
-use crate::history::volume::{Kind, Put, Tree, Volume};
+use crate::history::medium::{Kind, Put};
+use crate::history::rows::{self, Outline, EXPIRY, FIRST, HOLE, MESSAGES, PRESENT, RECORD};
+use crate::history::segment::SegmentWriter;
+use crate::history::volume::{Tree, Volume};
 use crate::values::Id;
 
 #[derive(Default)]

@@ -9,34 +9,34 @@ use lsm_tree::Slice;
 use pyo3::exceptions::{PyAssertionError, PyOSError};
 use pyo3::prelude::*;
 
+use crate::errors::HistoryDamaged;
 use crate::history::job::Progress;
-use crate::history::volume::{Fill, Kind, Medium, Row, Rows, SortedMap, Volume};
-use crate::history::HistoryDamaged;
+use crate::history::medium::{Fill, Kind, Medium, Row, Rows, SortedMap};
 
 #[derive(Default)]
 pub struct Memory {
     trees: Mutex<BTreeMap<u64, Arc<Sorted>>>,
     /// An errno, and how many writes succeed before all fail with it.
-    failure: Mutex<Option<(i32, u32)>>,
-    is_inspected: Arc<AtomicBool>,
+    pub failure: Mutex<Option<(i32, u32)>>,
+    pub is_inspected: Arc<AtomicBool>,
 }
 
-struct Sorted {
+pub struct Sorted {
     id: u64,
-    rows: Vec<Row>,
+    pub rows: Vec<Row>,
     bytes: u64,
     /// The rows after so many are damaged.
-    sound_rows: AtomicUsize,
+    pub sound_rows: AtomicUsize,
     is_removed: AtomicBool,
     is_inspected: Arc<AtomicBool>,
 }
 
 impl Memory {
-    fn trees(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Sorted>>> {
+    pub fn trees(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Sorted>>> {
         self.trees.lock().unwrap()
     }
 
-    fn tree(&self, id: u64) -> PyResult<Arc<Sorted>> {
+    pub fn tree(&self, id: u64) -> PyResult<Arc<Sorted>> {
         self.trees().get(&id).cloned().ok_or_else(|| HistoryDamaged::new_err(format!("tree {id:016x} is missing")))
     }
 }
@@ -110,45 +110,5 @@ impl SortedMap for Arc<Sorted> {
 
     fn verify(&self, _: &Progress) -> PyResult<()> {
         (0..self.rows.len()).try_for_each(|at| self.row(at).map(drop))
-    }
-}
-
-/// The trees on a simulated disk. They outlast the volumes of its node's processes.
-#[pyclass(frozen, module = "riverbus._native")]
-#[derive(Default)]
-pub struct SimTrees(Arc<Memory>);
-
-#[pymethods]
-impl SimTrees {
-    #[new]
-    fn new() -> SimTrees {
-        SimTrees::default()
-    }
-
-    fn volume(&self, first_id: u64) -> Volume {
-        Volume::on(self.0.clone(), first_id)
-    }
-
-    fn ids(&self) -> PyResult<Vec<u64>> {
-        self.0.ids()
-    }
-
-    fn fail_writes(&self, errno: Option<i32>, after: u32) {
-        *self.0.failure.lock().unwrap() = errno.map(|errno| (errno, after));
-    }
-
-    fn rot(&self, tree: u64, seed: usize) -> PyResult<()> {
-        let tree = self.0.tree(tree)?;
-        tree.sound_rows.fetch_min(seed % tree.rows.len(), Relaxed);
-        Ok(())
-    }
-
-    fn inspect(&self, is_on: bool) {
-        self.0.is_inspected.store(is_on, Relaxed);
-    }
-
-    fn contents(&self) -> Vec<u8> {
-        let trees = self.0.trees();
-        trees.values().flat_map(|tree| &tree.rows).map(|(_, value)| &**value).collect::<Vec<_>>().concat()
     }
 }

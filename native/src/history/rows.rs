@@ -1,7 +1,7 @@
 //! The rows of trees. Numbers are big endian. A change needs a new level.
 //!
 //! ```text
-//! segment  MESSAGES, number, last id  -> pieces, as in channel/chunks.rs
+//! segment  MESSAGES, number, last id  -> pieces, as in chunks.rs
 //!          SUMMARY, number, last id   -> first id, count, bytes: lets a long trim skip rows
 //!          SAMPLE                     -> (number, id)*: see sample.rs
 //! catalog  RECORD, partition, name    -> u8 n, n bytes of deadline, channel (channel/record.rs), key
@@ -15,13 +15,10 @@
 
 use pyo3::prelude::*;
 
-use crate::channel::chunks::{pieces, Piece};
-use crate::channel::store::next_id;
-use crate::channel::Head;
-use crate::history::sample::Sample;
-use crate::history::volume::{Put, Row};
+use crate::chunks::{pieces, Head, Piece};
+use crate::history::medium::Row;
 use crate::payloads::damaged;
-use crate::values::Id;
+use crate::values::{next_id, Id};
 
 pub const EXPIRY: u8 = b'e';
 pub const FIRST: u8 = b'f';
@@ -35,9 +32,6 @@ pub const PRESENT: &[u8] = &[1];
 /// As in commands/databases.py and core/model/slots.py.
 pub const APART_PREFIX: &[u8] = b"__riverbus__:db00:";
 pub const PARTITIONS: u32 = 1024;
-/// Only a single message makes a row much larger.
-const ROW_BYTES: usize = 4 << 10;
-const SUMMARY_BYTES: usize = 256 << 10;
 
 fn key_name(name: &[u8]) -> &[u8] {
     name.strip_prefix(APART_PREFIX).unwrap_or(name)
@@ -60,6 +54,26 @@ pub fn name_in(record_key: &[u8]) -> &[u8] {
 /// The deadline, which may be empty, and the rest.
 pub fn split_record(record: &[u8]) -> Option<(&[u8], &[u8])> {
     record.split_first().and_then(|(size, rest)| rest.split_at_checked(usize::from(*size)))
+}
+
+/// What a record says of its channel's rows.
+pub struct Outline {
+    pub number: u64,
+    pub length: u64,
+    pub bytes: u64,
+    pub first: Id,
+    pub last_id: Id,
+}
+
+impl Outline {
+    pub fn of(record: &[u8]) -> Option<Outline> {
+        let ((_, mut rest), mut pairs) = (split_record(record)?, [(0, 0); 9]);
+        for pair in &mut pairs {
+            *pair = (rmp::decode::read_int(&mut rest).ok()?, rmp::decode::read_int(&mut rest).ok()?);
+        }
+        let [last_id, _, (length, bytes), _, _, (number, _), _, first, _] = pairs;
+        Some(Outline { number, length, bytes, first, last_id })
+    }
 }
 
 pub fn expiry_key(record_key: &[u8], record: &[u8]) -> Option<Vec<u8>> {
@@ -138,63 +152,5 @@ impl Summary {
         self.last = piece.last();
         self.count += u64::from(piece.count);
         self.bytes += u64::from(piece.body_bytes);
-    }
-}
-
-/// Makes the rows of a segment from pieces, which come in the order of number and id.
-pub struct SegmentWriter<'a> {
-    put: Put<'a>,
-    number: u64,
-    row: Vec<u8>,
-    open: Summary,
-    open_bytes: usize,
-    summaries: Vec<(u64, Summary)>,
-    sample: Sample,
-}
-
-impl<'a> SegmentWriter<'a> {
-    pub fn new(put: Put<'a>) -> Self {
-        let (row, open, summaries, sample) = Default::default();
-        Self { put, number: 0, row, open, open_bytes: 0, summaries, sample }
-    }
-
-    pub fn add(&mut self, number: u64, mut piece: Piece<'_>) -> PyResult<()> {
-        if number != self.number {
-            self.end_row()?;
-            (self.number, self.open_bytes) = (number, 0);
-            self.open = Summary { first: piece.first, ..Summary::default() };
-        }
-        let fitting = (piece.count as usize * ROW_BYTES / piece.size()).max(1) as u32;
-        while piece.count > 0 {
-            let part = piece.take(fitting.min(piece.count))?;
-            part.write(&mut self.row)?;
-            self.sample.add(number, &part);
-            self.open.add(&part);
-            if self.row.len() >= ROW_BYTES {
-                self.end_row()?;
-            }
-        }
-        Ok(())
-    }
-
-    fn end_row(&mut self) -> PyResult<()> {
-        if !self.row.is_empty() {
-            (self.put)(&key(MESSAGES, self.number, self.open.last), &self.row)?;
-        }
-        self.open_bytes += self.row.len();
-        self.row.clear();
-        if self.open_bytes >= SUMMARY_BYTES {
-            // The next one begins right behind it, so that nobody has to search between them.
-            let next = Summary { first: after(self.open.last).unwrap_or_default(), ..Summary::default() };
-            self.summaries.push((self.number, std::mem::replace(&mut self.open, next)));
-            self.open_bytes = 0;
-        }
-        Ok(())
-    }
-
-    pub fn finish(mut self) -> PyResult<()> {
-        self.end_row()?;
-        self.sample.write(self.put)?;
-        self.summaries.iter().map(|(number, each)| each.row(*number)).try_for_each(|row| (self.put)(&row.0, &row.1))
     }
 }

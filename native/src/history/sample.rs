@@ -9,11 +9,12 @@ use std::sync::Arc;
 use itertools::Itertools;
 use pyo3::prelude::*;
 
-use crate::channel::chunks::Piece;
+use crate::chunks::Piece;
 use crate::history::job::Job;
+use crate::history::medium::Put;
 use crate::history::rows::{key, pack, unpack, HOLE, RECORD, SAMPLE};
 use crate::history::version::Version;
-use crate::history::volume::{Put, Tree};
+use crate::history::volume::Tree;
 
 const SAMPLES_MAX: usize = 128;
 const STRIDE_BYTES_MIN: u64 = 512;

@@ -4,12 +4,12 @@ use itertools::Itertools;
 use lsm_tree::Slice;
 use pyo3::prelude::*;
 
-use crate::channel::chunks::{id_at, joined};
-use crate::channel::read::ID_MAX;
+use crate::chunks::{id_at, joined};
 use crate::history::job::Progress;
+use crate::history::medium::Row;
 use crate::history::rows::{self, key, live_pieces, split_key, Summary, HOLE, MESSAGES, SUMMARY};
-use crate::history::volume::{Row, Tree};
-use crate::values::Id;
+use crate::history::volume::Tree;
+use crate::values::{Id, ID_MAX};
 
 const PAGE_BYTES: usize = 64 << 10;
 

@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, VecDeque};
 use raft::eraftpb::Entry;
 
 use crate::errors::{Error, Result};
-use crate::log::logcore::OnDamage;
 use crate::log::record::{meta_share, Record};
 use crate::log::store::Store;
 
@@ -25,6 +24,15 @@ const CACHE_TAIL_BYTES: u64 = 1 << 20;
 const RELEASED_BYTES_MAX: u64 = 4 << 20;
 /// Bytes of an entry beside its data, for the accounts of memory and disk.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
+
+/// What recovery does about a group that is damaged.
+#[derive(Clone, Copy, PartialEq)]
+pub enum OnDamage {
+    Fail,
+    FailWhenUsed,
+    /// The entries that can be read are there; reading another one fails. For salvage: Raft must not run on this.
+    LeaveOut,
+}
 
 #[derive(Default)]
 pub struct Group {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use raft::eraftpb::{ConfState, Entry, HardState};
 
 use crate::errors::{Error, Result};
-use crate::log::group::{cache_share, cache_tail, Group, CACHE_LOG_BYTES};
+use crate::log::group::{cache_share, cache_tail, Group, OnDamage, CACHE_LOG_BYTES};
 use crate::log::record::Index;
 use crate::log::store::{Batch, Change, Store};
 use crate::log::windows::Windows;
@@ -22,15 +22,6 @@ pub const BOOTSTRAP_TERM: u64 = 5;
 const CACHE_STEP_BYTES: u64 = 256 << 10;
 /// With more in the cache, somebody is behind.
 const CACHE_USUAL_BYTES: u64 = 8 << 20;
-
-/// What recovery does about a group that is damaged.
-#[derive(Clone, Copy, PartialEq)]
-pub enum OnDamage {
-    Fail,
-    FailWhenUsed,
-    /// The entries that can be read are there; reading another one fails. For salvage: Raft must not run on this.
-    LeaveOut,
-}
 
 pub struct LogCore {
     store: Box<dyn Store>,

@@ -37,7 +37,7 @@ pub struct Limits {
     pub error_bytes: usize,
 }
 
-/// Why a machine has stopped. _native_lua.pyi explains them.
+/// Why a machine has stopped. lua.pyi explains them.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Event {
     Calls,

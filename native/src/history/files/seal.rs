@@ -15,9 +15,9 @@ use bytes::{Buf, BufMut};
 use lsm_tree::Slice;
 use pyo3::prelude::*;
 
-use super::{damaged, unreadable};
+use super::errors::{damaged, unreadable};
 use crate::errors::os_error;
-use crate::history::volume::Kind;
+use crate::history::medium::Kind;
 
 const MAGIC: &[u8] = b"RBTREE01";
 

@@ -23,11 +23,11 @@ use lsm_tree::table::Writer;
 use lsm_tree::{Cache, Checksum, CompressionType, DescriptorTable, InternalValue, SeqNo, Slice, ValueType};
 use pyo3::prelude::*;
 
+use super::errors::{damaged, unreadable};
 use super::seal::Entry;
-use super::{damaged, unreadable};
 use crate::errors::os_error;
 use crate::history::job::Progress;
-use crate::history::volume::{Kind, Rows};
+use crate::history::medium::{Kind, Rows};
 use crate::system;
 
 const TAIL_BYTES: u64 = 4 << 10; // part of the format

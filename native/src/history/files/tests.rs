@@ -2,8 +2,9 @@ use pyo3::exceptions::PyValueError;
 use siphasher::sip::SipHasher13;
 
 use super::*;
+use crate::errors::HistoryDamaged;
+use crate::history::medium::Row;
 use crate::history::memory::Memory;
-use crate::history::volume::Row;
 
 const OPEN_FILES: usize = 32;
 

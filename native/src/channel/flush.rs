@@ -1,29 +1,19 @@
 //! The Python class `Flush`: gathers changed channels on the event loop. Its job writes a segment and a layer.
 
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 
+use crate::channel::disk::Sealed;
 use crate::channel::Channel;
 use crate::history::archive::Archive;
 use crate::history::damage::unless_damaged;
 use crate::history::job::{Job, Progress};
-use crate::history::rows::{self, catalog_partition, expiry_key, live_pieces, record_key, SegmentWriter};
+use crate::history::medium::{Kind, Put};
+use crate::history::rows::{self, catalog_partition, expiry_key, live_pieces, record_key};
+use crate::history::segment::SegmentWriter;
 use crate::history::version::Version;
-use crate::history::volume::{Kind, Put};
-use crate::values::Id;
 
 type Changes = Vec<(Vec<u8>, Vec<u8>)>;
-
-/// What a flush writes of a channel that has messages, beside its record.
-pub struct Sealed {
-    pub number: u64,
-    pub first: Id,
-    pub holes: imbl::OrdSet<Id>,
-    /// The messages of `chunks` from this id on are new.
-    pub first_new: Id,
-    pub chunks: Vec<PyBackedBytes>,
-}
 
 #[pyclass(module = "riverbus._native")]
 pub struct Flush {

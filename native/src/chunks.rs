@@ -10,12 +10,29 @@
 
 use pyo3::prelude::*;
 
-use crate::channel::Head;
 use crate::payloads::{damaged, length_of, LENGTH_BYTES};
 use crate::values::Id;
 
 pub const HEADER_BYTES: usize = 25;
 pub const TRAILER_BYTES: usize = 24;
+
+/// How much of a chunk is dropped: the pieces before `offset` and `skip` messages, in all `count` with `bytes`.
+#[pyclass(frozen, get_all, from_py_object, module = "riverbus._native")]
+#[derive(Clone, Copy, Default)]
+pub struct Head {
+    pub offset: u32,
+    pub skip: u32,
+    pub count: u32,
+    pub bytes: u32,
+}
+
+#[pymethods]
+impl Head {
+    #[new]
+    pub fn new(offset: u32, skip: u32, count: u32, bytes: u32) -> Head {
+        Head { offset, skip, count, bytes }
+    }
+}
 
 fn bytes_at<const N: usize>(chunk: &[u8], offset: usize) -> PyResult<[u8; N]> {
     chunk.get(offset..).and_then(<[u8]>::first_chunk).copied().ok_or_else(damaged)
