@@ -2,7 +2,6 @@ use pyo3::exceptions::PyValueError;
 use siphasher::sip::SipHasher13;
 
 use super::*;
-use crate::errors::HistoryDamaged;
 use crate::history::medium::Row;
 use crate::history::memory::Memory;
 
