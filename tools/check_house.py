@@ -2,6 +2,7 @@
 
 - Every module is used, and core/ and wire/ have no coroutines. The rules for imports are in pyproject.toml.
 - Calls that differ between systems stay in one module: see tools/check_portable.py.
+- The modules of the crate use each other in one direction: see tools/check_crate.py.
 - Functions and headers have a greatest length.
 - A class name is used once in commands/ and core/.
 - A file exists if a comment, ARCHITECTURE.md, README.md or CONTRIBUTING.md names it.
@@ -19,7 +20,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tools import check_portable, check_words
+from tools import check_crate, check_portable, check_words
 from tools.modules import SOURCES, Module, modules
 
 FUNCTION_LINES_MAX = 70
@@ -45,6 +46,7 @@ def check(root: Path) -> list[str]:
         problems += [*lengths(module), *left_to_do(module)]
         if module.path.parts[0] == "tests":
             problems += sleeps(module)
+    problems += check_crate.check(root)
     return list(dict.fromkeys([*problems, *missing_files(root, found), *check_words.check(root)]))
 
 

@@ -30,7 +30,7 @@ class SmallCycles(Contract):
                 graph.remove_import(importer=root, imported=imported)
         exceptions = {package: int(size) for package, size in (each.split(":") for each in self.exceptions)}
         unused = set(exceptions)
-        for cycle in _cycles(graph):
+        for cycle in cycles(graph):
             packages = {name if graph.find_children(name) else name.rpartition(".")[0] for name in cycle}
             if len(packages) == 1 and len(cycle) <= self.modules_max:
                 continue
@@ -42,7 +42,7 @@ class SmallCycles(Contract):
             yield f"{package} has no large cycle: delete its exception"
 
 
-def _cycles(graph: ImportGraph) -> list[tuple[str, ...]]:
+def cycles(graph: ImportGraph) -> list[tuple[str, ...]]:
     """The strongly connected components with more than one module."""
     found = set()
     for name in graph.modules:
