@@ -1,14 +1,18 @@
-"""Types of native/src/channel/. Import them from `riverbus._native`: this module does not exist at run time."""
+"""Types of native/src/channel/."""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias, final
 
 from riverbus._native import Archive, Run
-from riverbus.commands import Trim
+from riverbus.commands import Trim, XAdd
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.key import Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.messages import EntryRun, ErrorReply, MessageId
+from riverbus.messages import EntryRun, ErrorReply, Message, MessageId
+
+CHANNEL_COST: int
+CHUNK_FRAMING_BYTES: int  # a header and a trailer
+CHUNK_COST: int
 
 _Id: TypeAlias = tuple[int, int]
 _Open: TypeAlias = Callable[[Keyspace, bytes, Channel | None, int, int, int], tuple[Channel, _Id] | ErrorReply]
@@ -209,3 +213,30 @@ class ChannelStore:
     resident_bytes: int
     unflushed_bytes: int  # memory that was appended to disk channels since the last flush began
     unflushed_holes: int  # flushed messages that were deleted since then
+
+def read_range(channel: Channel, ends: tuple[_Id, _Id], count: int, reverse: bool, /) -> list[Message]: ...
+def read_pieces(channel: Channel, ends: tuple[_Id, _Id], reverse: bool, /) -> list[tuple[int, int, int, int, int]]:
+    """The fields of each `history.Piece` between these ids, from the first chunk that has any."""
+
+def read_after(
+    channel: Channel, cursor: _Id, count: int, room: int, kinds: int
+) -> tuple[list[tuple[int, MessageId, list[bytes]]], MessageId]:
+    """The runs and the cursor of a `ReadResult`."""
+
+def find_messages(channel: Channel, ids: Sequence[_Id]) -> list[tuple[int, int, bytes, int, int]]:
+    """For each of the rising ids that exists: its index, its kind, its chunk, and where its body starts and ends."""
+
+def summarize(chunk: bytes) -> tuple[_Id, int, int]:
+    """The last id, the number and the bytes of its messages."""
+
+def node_entries(channel: Channel | None, most: int, first_bytes: int) -> int:
+    """How many entries would be one node of a Redis stream. Those of an empty one are taken to have `first_bytes`."""
+
+def check_trim(trim: Trim) -> None:
+    """Raises ValueError unless it has either a length or an id."""
+
+def check_xadd(command: XAdd) -> None:
+    """Raises ValueError for such a trim, or for a damaged body."""
+
+def most_fields(bodies: tuple[bytes, ...]) -> int:
+    """The highest `field_count` of these bodies of XADD. Raises ValueError where `decode_fields` would."""

@@ -1,4 +1,4 @@
-"""Lua (native/src/lua.rs). `_native.pyi` exports these names."""
+"""Lua (native/src/lua.rs)."""
 
 from collections.abc import Callable
 from typing import Literal, Self, TypeAlias, final

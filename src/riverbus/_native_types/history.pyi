@@ -1,4 +1,4 @@
-"""Types of native/src/history/. Import them from `riverbus._native`: this module does not exist at run time."""
+"""Types of history on disk: native/src/history/, and the flush and the salvage in native/src/channel/."""
 
 from collections.abc import Iterable
 from pathlib import Path

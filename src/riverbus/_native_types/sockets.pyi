@@ -1,4 +1,4 @@
-"""The sockets of clients (native/src/sockets/). `_native.pyi` exports these names."""
+"""The sockets of clients (native/src/sockets/)."""
 
 from asyncio import AbstractEventLoop, BaseProtocol
 from collections.abc import Callable, Sequence

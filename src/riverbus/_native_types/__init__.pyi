@@ -1,0 +1,1 @@
+"""Import these names from `riverbus._native`: the modules here do not exist at run time."""
