@@ -245,7 +245,7 @@ impl<'py> Effects<'py> {
         static OK: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         static EFFECT_OF_OK: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let (py, start) = (outcome.py(), self.bytes.len());
-        if pack_plain(&mut self.bytes, outcome).is_some() {
+        if pack_scalar(&mut self.bytes, outcome).is_some() {
             let checksum = crc32fast::hash(&self.bytes[start..]);
             self.bytes.truncate(start);
             self.add(checksum.into());
@@ -266,7 +266,7 @@ impl<'py> Effects<'py> {
 }
 
 /// Writes the msgpack of bytes or of an integer. None for any other value.
-fn pack_plain(out: &mut Vec<u8>, value: &Any<'_>) -> Option<()> {
+fn pack_scalar(out: &mut Vec<u8>, value: &Any<'_>) -> Option<()> {
     match value.cast_exact::<PyBytes>() {
         Ok(bytes) => rmp::encode::write_bin(out, bytes.as_bytes()).ok(),
         Err(_) => rmp::encode::write_sint(out, value.cast_exact::<PyInt>().ok()?.extract().ok()?).ok().map(drop),

@@ -4,7 +4,7 @@
 //! chooses the second, for tests. riverbus/system does the same for Python.
 //!
 //! Syncs need nothing here: on macOS, `File::sync_data` and `sync_all` use F_FULLFSYNC, which flushes the drive's cache.
-//! raft-engine's own files would get a plain fsync there, which does not, but log/files.rs replaces them.
+//! raft-engine's own files would get an ordinary fsync there, which does not, but log/files.rs replaces them.
 
 use std::fs::File;
 use std::io::{Error, Read, Result, Write};
@@ -134,7 +134,7 @@ mod linux {
     }
 
     pub fn allocate(file: &File, start: u64, bytes: u64) -> bool {
-        // SAFETY: plain system call on a descriptor that is open as long as `file`.
+        // SAFETY: a system call on a descriptor that is open as long as `file`.
         unsafe { libc::fallocate(file.as_raw_fd(), 0, start as i64, bytes as i64) == 0 }
     }
 

@@ -1,4 +1,4 @@
-//! The file system beneath raft-engine: plain files, with our own answers to a full disk and to a failed fsync.
+//! The file system beneath raft-engine: ordinary files, with our own answers to a full disk and to a failed fsync.
 //!
 //! raft-engine answers ENOSPC in a write by starting a new file and a second try, which may fail half-way, and any
 //! fsync error by a panic. So a full disk never reaches it: `no_space` holds the writer thread inside the write

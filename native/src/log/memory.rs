@@ -33,21 +33,21 @@ impl Stored {
 
 /// Something on the disk that a bit can be flipped in.
 enum Target<'a> {
-    Plain(&'a mut Vec<u8>),
+    Record(&'a mut Vec<u8>),
     Shared(&'a mut Arc<Vec<u8>>),
 }
 
 impl Target<'_> {
     fn is_empty(&self) -> bool {
         match self {
-            Target::Plain(record) => record.is_empty(),
+            Target::Record(record) => record.is_empty(),
             Target::Shared(record) => record.is_empty(),
         }
     }
 
     fn bytes(&mut self) -> &mut Vec<u8> {
         match self {
-            Target::Plain(record) => record,
+            Target::Record(record) => record,
             Target::Shared(record) => Arc::make_mut(record),
         }
     }
@@ -97,11 +97,11 @@ impl Durable {
 
     /// All records that a bit can be flipped in, in a fixed order.
     fn records(&mut self) -> Vec<Target<'_>> {
-        let mut records: Vec<Target<'_>> = self.index.iter_mut().map(Target::Plain).collect();
+        let mut records: Vec<Target<'_>> = self.index.iter_mut().map(Target::Record).collect();
         for group in self.groups.values_mut() {
-            records.push(Target::Plain(&mut group.record));
+            records.push(Target::Record(&mut group.record));
             records.extend(group.entries.values_mut().map(|stored| Target::Shared(&mut stored.bytes)));
-            records.extend(group.metas.values_mut().map(Target::Plain));
+            records.extend(group.metas.values_mut().map(Target::Record));
         }
         records.retain(|record| !record.is_empty());
         records

@@ -122,7 +122,7 @@ impl Writer {
         let (engine, state) = (&self.engine, Arc::clone(&self.state));
         let in_use = state.files_in_use.lock().unwrap_or_else(PoisonError::into_inner);
         let written = caught(|| engine.write(buffer, true))
-            .map_err(|panic| format!("write failed: {}", plain(panic)))?
+            .map_err(|panic| format!("write failed: {}", error_in_panic(panic)))?
             .map_err(|error| format!("write failed: {error}"))?;
         drop(in_use);
         // A file system that copies on write may want room for that, too.
@@ -155,7 +155,7 @@ impl Writer {
 
     /// Deletes files once garbage outweighs what is alive; what blocks them is rewritten by raft-engine. That may be
     /// many writes and syncs, so a thread of its own does it (raft-engine allows that) while batches go on: on this
-    /// one it held up commits for a second. One round a call: further ones make raft-engine rewrite what is in use.
+    /// one it held up commits for a second. One pass a call: further ones make raft-engine rewrite what is in use.
     fn start_purge(&mut self, live_bytes: u64) -> std::result::Result<(), String> {
         let used = self.engine.get_used_size() as u64;
         self.state.counters.disk_bytes.store(used, Ordering::Relaxed);
@@ -198,7 +198,7 @@ impl Writer {
             let outcome = match done {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => error.to_string(),
-                Err(panic) => plain(panic),
+                Err(panic) => error_in_panic(panic),
             };
             state.fail(&format!("purge failed: {outcome}"));
         };
@@ -209,7 +209,7 @@ impl Writer {
 }
 
 /// raft-engine syncs its directory by itself, and panics if that fails: the error is in the panic's text.
-fn plain(panic: String) -> String {
+fn error_in_panic(panic: String) -> String {
     let code = panic.split_once("Os { code: ").and_then(|(_, rest)| rest.split(',').next()?.parse().ok());
     match code.map(std::io::Error::from_raw_os_error) {
         Some(error) => format!("fsync of the log's directory failed: {error}"),

@@ -236,11 +236,11 @@ impl Encoder {
 
     fn string(&self, index: c_int) {
         let (out, mut text) = (self.out, self.lua.string(index).unwrap_or_default());
-        let is_plain = |byte| !matches!(byte, ..0x20 | b'"' | b'\\' | b'/' | 0x7F);
+        let needs_no_escape = |byte| !matches!(byte, ..0x20 | b'"' | b'\\' | b'/' | 0x7F);
         out.reserve(text.len() + 2);
         out.add(b"\"");
-        while let (plain, [byte, rest @ ..]) = text.split_at(span(text, is_plain)) {
-            out.add(plain);
+        while let (verbatim, [byte, rest @ ..]) = text.split_at(span(text, needs_no_escape)) {
+            out.add(verbatim);
             match json_decode::ESCAPES.iter().find(|(_, meaning)| meaning == byte) {
                 Some((letter, _)) => out.add(&[b'\\', *letter]),
                 None => out.add_formatted(format_args!("\\u{byte:04x}")),

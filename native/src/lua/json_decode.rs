@@ -150,13 +150,13 @@ impl Decoder {
         let buffer = buffer::empty();
         self.at += 1;
         let problem = loop {
-            let (plain, rest) = self.rest().split_at(span(self.rest(), |byte| !matches!(byte, b'"' | b'\\' | 0)));
-            self.at += plain.len();
+            let (verbatim, rest) = self.rest().split_at(span(self.rest(), |byte| !matches!(byte, b'"' | b'\\' | 0)));
+            self.at += verbatim.len();
             if rest.starts_with(b"\"") && buffer.bytes().is_empty() {
-                (self.string, self.at) = (plain, self.at + 1);
+                (self.string, self.at) = (verbatim, self.at + 1);
                 return Token::String;
             }
-            buffer.add(plain);
+            buffer.add(verbatim);
             work(10);
             match rest {
                 [b'"', ..] => {

@@ -3,7 +3,7 @@
 //! When its own disk has an entry that is not committed yet, the leader says so: an append without entries, with the
 //! context STORED. A follower whose disk has that entry too knows what the leader will learn from its answer. It
 //! commits, two trips earlier. Its answer names its commit index, and the leader leaves out the news of the commit.
-//! A node of an older release takes such a message for a plain append, and gets the news as before.
+//! A node of an older release takes such a message for an ordinary append, and gets the news as before.
 //!
 //! So a follower's commit index may be ahead of the leader's, and a client may have its reply already. Therefore the
 //! leader answers a read barrier only when it has committed all that it has called stored.

@@ -1,6 +1,6 @@
 //! All listeners and sockets of an event loop, behind one descriptor.
 //!
-//! Events are edge-triggered, so a socket stays in the line of ready ones until it has nothing more. A poll reads each
+//! Events are edge-triggered, so a socket stays in the queue of ready ones until it has nothing more. A poll reads each
 //! at most once. If some are left, it makes the descriptor readable again, and the loop does its other work first.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -57,7 +57,7 @@ struct Listener {
 }
 
 /// What one poll needs and gathers.
-pub struct Round<'py> {
+pub struct Pass<'py> {
     pub buffer: Vec<u8>,
     pub read_bytes: usize,
     pub batches: Vec<Batch<'py>>,
@@ -138,19 +138,19 @@ impl Sockets {
     fn poll(slf: &Bound<'_, Self>) -> PyResult<()> {
         let py = slf.py();
         let (count, buffer) = slf.borrow_mut().begin_poll(py)?;
-        let mut round = Round { buffer, read_bytes: 0, batches: Vec::new(), unfinished: Vec::new() };
+        let mut pass = Pass { buffer, read_bytes: 0, batches: Vec::new(), unfinished: Vec::new() };
         let mut outcome = Ok(());
         for _ in 0..count {
             let Some(socket) = slf.borrow_mut().ready.pop_front() else { break };
-            outcome = outcome.and(Socket::serve(socket.bind(py), &mut round));
-            if round.read_bytes >= POLL_BYTES {
+            outcome = outcome.and(Socket::serve(socket.bind(py), &mut pass));
+            if pass.read_bytes >= POLL_BYTES {
                 break;
             }
         }
-        for batch in round.batches {
+        for batch in pass.batches {
             outcome = outcome.and(batch.deliver().or_else(|error| Self::report(slf, error, None)));
         }
-        for socket in round.unfinished {
+        for socket in pass.unfinished {
             outcome = outcome.and(Socket::notify(&socket, intern!(py, "data_received"), (&b""[..],)).map(drop));
         }
         let ready: Vec<usize> =
@@ -158,7 +158,7 @@ impl Sockets {
         for number in ready {
             outcome = outcome.and(Self::accept(slf, number));
         }
-        slf.borrow_mut().end_poll(round.buffer);
+        slf.borrow_mut().end_poll(pass.buffer);
         outcome
     }
 
@@ -278,7 +278,7 @@ impl Sockets {
     }
 
     /// The socket has something to do that no event will announce.
-    pub fn line_up(&mut self, socket: Py<Socket>) {
+    pub fn enqueue_ready(&mut self, socket: Py<Socket>) {
         self.ready.push_back(socket);
         self.wake();
     }

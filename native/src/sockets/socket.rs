@@ -16,7 +16,7 @@ use pyo3::{intern, IntoPyObjectExt, PyTraverseError, PyVisit};
 
 use super::certificates::TlsConfig;
 use super::intake::{feed, Intake, Reading};
-use super::poll::{Round, Sockets};
+use super::poll::{Pass, Sockets};
 use super::proxy_header::{Fault, HeaderReader};
 use super::stream::Stream;
 use super::tls::Tls;
@@ -56,7 +56,7 @@ pub struct Socket {
     is_paused: bool,
     is_writable: bool,
     has_reported_eof: bool,
-    is_in_line: bool,
+    is_in_ready_queue: bool,
     is_claimed: bool, // `write_each` is about to write to its descriptor
 }
 
@@ -127,7 +127,7 @@ impl Socket {
 
     fn resume_reading(slf: &Bound<'_, Self>) {
         slf.borrow_mut().is_paused = false;
-        Self::maybe_line_up(slf);
+        Self::maybe_enqueue_ready(slf);
     }
 
     fn is_reading(&self) -> bool {
@@ -260,7 +260,7 @@ impl Socket {
             is_paused: false,
             is_writable: false,
             has_reported_eof: false,
-            is_in_line: false,
+            is_in_ready_queue: false,
             is_claimed: false,
         }
     }
@@ -297,7 +297,7 @@ impl Socket {
             this.stream.end_output();
         }
         drop(this);
-        Self::maybe_line_up(slf);
+        Self::maybe_enqueue_ready(slf);
         Self::settle(slf)
     }
 
@@ -369,13 +369,13 @@ impl Socket {
 // --- for the poll -----------------------------------------------------------------------------------------------------
 
 impl Socket {
-    /// True if the socket has to join the line of ready ones.
+    /// True if the socket has to join the queue of ready ones.
     pub fn on_event(&mut self, event: &Event) -> bool {
         let has_failed = event.is_error() || event.is_write_closed();
         self.stream.is_hung_up |= event.is_read_closed() || event.is_error();
         self.stream.is_readable |= event.is_readable() || self.stream.is_hung_up;
         self.is_writable |= (event.is_writable() || has_failed) && self.stream.unsent_bytes() > 0;
-        self.joins_line()
+        self.joins_ready_queue()
     }
 
     fn has_input(&self) -> bool {
@@ -387,37 +387,37 @@ impl Socket {
         }
     }
 
-    fn joins_line(&mut self) -> bool {
-        let joins = !self.is_in_line && (self.is_writable || self.has_input());
-        self.is_in_line |= joins;
+    fn joins_ready_queue(&mut self) -> bool {
+        let joins = !self.is_in_ready_queue && (self.is_writable || self.has_input());
+        self.is_in_ready_queue |= joins;
         joins
     }
 
-    fn maybe_line_up(slf: &Bound<'_, Self>) {
-        if slf.borrow_mut().joins_line() {
-            Self::sockets(slf).borrow_mut().line_up(slf.clone().unbind());
+    fn maybe_enqueue_ready(slf: &Bound<'_, Self>) {
+        if slf.borrow_mut().joins_ready_queue() {
+            Self::sockets(slf).borrow_mut().enqueue_ready(slf.clone().unbind());
         }
     }
 
     /// Writes what waits, and reads once.
-    pub fn serve<'py>(slf: &Bound<'py, Self>, round: &mut Round<'py>) -> PyResult<()> {
+    pub fn serve<'py>(slf: &Bound<'py, Self>, pass: &mut Pass<'py>) -> PyResult<()> {
         let mut outcome = Ok(());
         if std::mem::take(&mut slf.borrow_mut().is_writable) {
             slf.borrow_mut().stream.flush();
             outcome = Self::settle(slf);
         }
         if slf.borrow().has_input() {
-            outcome = outcome.and(Self::read(slf, round)).and(Self::settle(slf));
+            outcome = outcome.and(Self::read(slf, pass)).and(Self::settle(slf));
         }
-        slf.borrow_mut().is_in_line = false;
-        Self::maybe_line_up(slf);
+        slf.borrow_mut().is_in_ready_queue = false;
+        Self::maybe_enqueue_ready(slf);
         outcome
     }
 
-    fn read<'py>(slf: &Bound<'py, Self>, round: &mut Round<'py>) -> PyResult<()> {
+    fn read<'py>(slf: &Bound<'py, Self>, pass: &mut Pass<'py>) -> PyResult<()> {
         let (py, mut this) = (slf.py(), slf.borrow_mut());
-        let mut received = if this.stream.has_input_ended { &[] } else { this.stream.read(&mut round.buffer) };
-        round.read_bytes += received.len();
+        let mut received = if this.stream.has_input_ended { &[] } else { this.stream.read(&mut pass.buffer) };
+        pass.read_bytes += received.len();
         if this.is_closing() {
             this.stream.is_broken |= received.len() > this.droppable_bytes;
             this.droppable_bytes = this.droppable_bytes.saturating_sub(received.len());
@@ -444,7 +444,7 @@ impl Socket {
             Some(tls) => PyBytes::new(py, &Self::decrypt(slf, tls, received)?),
             None => PyBytes::new(py, received),
         };
-        Self::deliver(slf, data, round)
+        Self::deliver(slf, data, pass)
     }
 
     /// The protocol may start TLS or name its successor, and that holds for what is left of `data`.
@@ -480,16 +480,16 @@ impl Socket {
         Ok(data)
     }
 
-    fn deliver<'py>(slf: &Bound<'py, Self>, data: Bound<'py, PyBytes>, round: &mut Round<'py>) -> PyResult<()> {
+    fn deliver<'py>(slf: &Bound<'py, Self>, data: Bound<'py, PyBytes>, pass: &mut Pass<'py>) -> PyResult<()> {
         let (py, size) = (slf.py(), data.as_bytes().len());
         if size == 0 || slf.borrow().is_closing() {
             return Ok(());
         }
-        let reading = slf.borrow_mut().reading.as_mut().and_then(|reading| reading.admit(py, size, &round.batches));
+        let reading = slf.borrow_mut().reading.as_mut().and_then(|reading| reading.admit(py, size, &pass.batches));
         let Some(reading) = reading else { return Self::notify(slf, intern!(py, "data_received"), (data,)).map(drop) };
-        match catch_unwind(AssertUnwindSafe(|| feed(&mut round.batches, reading, &data))) {
+        match catch_unwind(AssertUnwindSafe(|| feed(&mut pass.batches, reading, &data))) {
             Ok(Ok(false)) => {}
-            Ok(Ok(true)) => round.unfinished.push(slf.clone()),
+            Ok(Ok(true)) => pass.unfinished.push(slf.clone()),
             Ok(Err(error)) => Sockets::report(&Self::sockets(slf), error, Some(slf))?,
             Err(_panic) => Self::abort(slf)?, // a reader has no state but that of its connection
         }

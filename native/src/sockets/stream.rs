@@ -167,7 +167,7 @@ impl Stream {
     pub fn acknowledged_bytes(&mut self) -> u64 {
         if let Some(queued) = self.socket.as_ref().and_then(system::queued_bytes) {
             let arrived = self.sent.saturating_sub(queued);
-            let count = self.tls.as_mut().map_or(arrived, |tls| tls.plain_bytes_within(arrived));
+            let count = self.tls.as_mut().map_or(arrived, |tls| tls.cleartext_bytes_within(arrived));
             self.acknowledged = self.acknowledged.max(count);
         }
         self.acknowledged

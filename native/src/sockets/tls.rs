@@ -21,7 +21,7 @@ const HELLO_BYTES_MAX: usize = 128 << 10;
 #[derive(Clone, Copy, Default)]
 struct Position {
     sealed: u64,
-    plain: u64,
+    cleartext: u64,
 }
 
 /// What is needed to begin again with OpenSSL.
@@ -86,7 +86,7 @@ impl Tls {
         self.session.encrypt(data)?;
         let records = self.take_records();
         self.written =
-            Position { sealed: position + records.len() as u64, plain: self.written.plain + data.len() as u64 };
+            Position { sealed: position + records.len() as u64, cleartext: self.written.cleartext + data.len() as u64 };
         (!records.is_empty()).then_some(records)
     }
 
@@ -104,13 +104,13 @@ impl Tls {
     }
 
     /// How much data a client has at least, if so many bytes of the records have arrived. It may say less than before.
-    pub fn plain_bytes_within(&mut self, arrived: u64) -> u64 {
+    pub fn cleartext_bytes_within(&mut self, arrived: u64) -> u64 {
         if arrived >= self.written.sealed {
             self.awaited = self.written;
         }
         if arrived < self.awaited.sealed {
             return 0;
         }
-        std::mem::replace(&mut self.awaited, self.written).plain
+        std::mem::replace(&mut self.awaited, self.written).cleartext
     }
 }

@@ -323,7 +323,7 @@ impl HttpConnection {
 // --- the transport and the deadline -----------------------------------------------------------------------------------
 
 impl HttpConnection {
-    /// If the client is still sending, a plain close resets the connection, which may cost it the last response.
+    /// If the client is still sending, an ordinary close resets the connection, which may cost it the last response.
     /// So its input is dropped for a while.
     fn close(slf: &Bound<'_, Self>, is_sending: bool) -> PyResult<()> {
         Self::stop_serving(slf);

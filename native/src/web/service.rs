@@ -116,7 +116,7 @@ impl HttpService {
         serve.map_or(Ok(()), |serve| serve.call1(py, (requests,)).map(drop))
     }
 
-    /// The connection goes on in the next round of the loop: the caller may be in the middle of applying the log.
+    /// The connection goes on in the next turn of the loop: the caller may be in the middle of applying the log.
     pub fn line_up(slf: &Bound<'_, Self>, connection: &Bound<'_, HttpConnection>) -> PyResult<()> {
         let py = slf.py();
         slf.borrow_mut().due.push(connection.clone().unbind());
