@@ -24,7 +24,7 @@ pub struct ReadBase {
     #[pyo3(get, set)]
     began: f64,
     #[pyo3(get, set)]
-    ticket: u64,
+    queue_position: u64,
     #[pyo3(get, set)]
     pending: Option<Py<PyAny>>,
     order: u8,
@@ -64,7 +64,19 @@ impl ReadBase {
         let (slot, began) = (connection.line.reserve(), connection.active_at);
         drop(connection);
         let (session, name, channels) = (session.unbind(), name.unbind(), channels.unbind());
-        Ok(ReadBase { session, command, name, channels, slot, began, ticket: 0, pending: None, order, is_alone, names })
+        Ok(ReadBase {
+            session,
+            command,
+            name,
+            channels,
+            slot,
+            began,
+            queue_position: 0,
+            pending: None,
+            order,
+            is_alone,
+            names,
+        })
     }
 
     /// Returns the size of the encoded reply, or 0 if the pipeline has to decide.

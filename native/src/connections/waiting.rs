@@ -18,7 +18,7 @@ struct Waiter {
 
 struct KeyQueue {
     key: Py<PyBytes>,
-    tickets: BTreeSet<u64>,
+    positions: BTreeSet<u64>,
     /// The messages that have come since it was marked. None: it is not marked.
     arrived: Option<u64>,
 }
@@ -26,19 +26,19 @@ struct KeyQueue {
 #[pyclass(module = "riverbus._native")]
 #[derive(Default)]
 pub struct WaitQueues {
-    /// By ticket. Tickets count up, so they give the order of arrival.
+    /// By position. Positions count up, so they give the order of arrival.
     waiters: BTreeMap<u64, Waiter>,
-    last_ticket: u64,
+    last_position: u64,
     queues: HashMap<Box<[u8]>, KeyQueue>,
     /// A key stays here if its last waiter leaves.
     marked: VecDeque<Py<PyBytes>>,
-    /// Each with its ticket. The bits of floats above 0 have the order of their values.
+    /// Each with its position. The bits of floats above 0 have the order of their values.
     deadlines: BTreeSet<(u64, u64)>,
 }
 
 impl WaitQueues {
     fn objects(&self, py: Python<'_>, queue: &KeyQueue) -> Vec<Py<PyAny>> {
-        let waiters = queue.tickets.iter().filter_map(|ticket| self.waiters.get(ticket));
+        let waiters = queue.positions.iter().filter_map(|position| self.waiters.get(position));
         waiters.map(|waiter| waiter.object.clone_ref(py)).collect()
     }
 }
@@ -50,33 +50,37 @@ impl WaitQueues {
         WaitQueues::default()
     }
 
-    fn next_ticket(&mut self) -> u64 {
-        self.last_ticket += 1;
-        self.last_ticket
+    fn next_position(&mut self) -> u64 {
+        self.last_position += 1;
+        self.last_position
     }
 
-    fn add(&mut self, py: Python<'_>, object: Py<PyAny>, keys: Vec<Py<PyBytes>>, deadline: f64, ticket: u64) -> u64 {
-        let ticket = if ticket == 0 { self.next_ticket() } else { ticket };
+    fn add(&mut self, py: Python<'_>, object: Py<PyAny>, keys: Vec<Py<PyBytes>>, deadline: f64, position: u64) -> u64 {
+        let position = if position == 0 { self.next_position() } else { position };
         let deadline = deadline.is_finite().then(|| deadline.max(0.0).to_bits());
         for key in &keys {
-            let new = || KeyQueue { key: key.clone_ref(py), tickets: BTreeSet::new(), arrived: None };
-            self.queues.entry(key.as_bytes(py).into()).or_insert_with(new).tickets.insert(ticket);
+            let new = || KeyQueue { key: key.clone_ref(py), positions: BTreeSet::new(), arrived: None };
+            self.queues.entry(key.as_bytes(py).into()).or_insert_with(new).positions.insert(position);
         }
-        self.deadlines.extend(deadline.map(|deadline| (deadline, ticket)));
-        self.waiters.insert(ticket, Waiter { object, keys, deadline });
-        ticket
+        self.deadlines.extend(deadline.map(|deadline| (deadline, position)));
+        self.waiters.insert(position, Waiter { object, keys, deadline });
+        position
     }
 
     /// Returns the waiter, so that it is not freed while the queues are borrowed.
-    fn remove(&mut self, py: Python<'_>, ticket: u64) -> Option<Py<PyAny>> {
-        let Waiter { object, keys, deadline } = self.waiters.remove(&ticket)?;
+    fn remove(&mut self, py: Python<'_>, position: u64) -> Option<Py<PyAny>> {
+        let Waiter { object, keys, deadline } = self.waiters.remove(&position)?;
         for key in keys.iter().map(|key| key.as_bytes(py)) {
-            if self.queues.get_mut(key).is_some_and(|queue| queue.tickets.remove(&ticket) && queue.tickets.is_empty()) {
+            if self
+                .queues
+                .get_mut(key)
+                .is_some_and(|queue| queue.positions.remove(&position) && queue.positions.is_empty())
+            {
                 self.queues.remove(key);
             }
         }
         if let Some(deadline) = deadline {
-            self.deadlines.remove(&(deadline, ticket));
+            self.deadlines.remove(&(deadline, position));
         }
         if self.queues.capacity() > 64 + 8 * self.queues.len() {
             self.queues.shrink_to(2 * self.queues.len());
@@ -137,8 +141,8 @@ impl WaitQueues {
 
     /// A waiter whose deadline has come. It stays in its queues, without a deadline.
     fn take_late(&mut self, py: Python<'_>, now: f64) -> Option<Py<PyAny>> {
-        let (_, ticket) = (self.next_deadline() <= now).then(|| self.deadlines.pop_first())??;
-        self.waiters.get(&ticket).map(|waiter| waiter.object.clone_ref(py))
+        let (_, position) = (self.next_deadline() <= now).then(|| self.deadlines.pop_first())??;
+        self.waiters.get(&position).map(|waiter| waiter.object.clone_ref(py))
     }
 
     fn __contains__(&self, key: &[u8]) -> bool {

@@ -104,7 +104,7 @@ class ReadBase:
     channels: tuple[bytes, ...]
     slot: int
     began: float
-    ticket: int  # its position in the wait queues, or 0
+    queue_position: int  # in the wait queues, or 0
     pending: PendingReply | None  # once the pipeline has taken its slot over
     def __new__(cls, session: Connection, command: Command, name: str, channels: tuple[bytes, ...]) -> Self: ...
     def answer(self, reply: Reply, bytes_max: int, now: float, latencies: dict[str, Latency]) -> int:
@@ -219,11 +219,11 @@ class FanoutBase:
 class WaitQueues(Generic[_Waiter]):
     next_deadline: float
     waiter_count: int
-    def next_ticket(self) -> int:
+    def next_position(self) -> int:
         """A position in all queues, for a waiter that may be added later. It is never 0."""
-    def add(self, waiter: _Waiter, keys: Sequence[bytes], deadline: float, ticket: int) -> int:
-        """Returns its ticket: the next one if it has 0. To add a waiter again changes nothing."""
-    def remove(self, ticket: int) -> _Waiter | None: ...
+    def add(self, waiter: _Waiter, keys: Sequence[bytes], deadline: float, position: int) -> int:
+        """Returns its position: the next one if it has 0. To add a waiter again changes nothing."""
+    def remove(self, position: int) -> _Waiter | None: ...
     def mark(self, key: bytes, messages: int) -> bool:
         """So many messages have come to the key. Returns whether any key is marked."""
     def mark_runs(self, runs: Runs) -> bool: ...

@@ -51,7 +51,7 @@ class BlockedRead(ABC):
 
     __slots__ = ()
     channels: tuple[bytes, ...]
-    ticket: int  # in the queues. 0 once it has left them
+    queue_position: int  # in the queues. 0 once it has left them
     group: bytes | str | None = None  # a consumer group, or the type that it pops. None: it takes nothing from others
     is_blocked = True  # a client waits for the answer
     is_asking = False  # it has a write under way, which will see the change
@@ -87,8 +87,9 @@ class BlockedReads:
         """The number of blocked clients."""
         return self.waiting.waiter_count - self.tracked
 
-    def add(self, read: BlockedRead, deadline: float = inf, ticket: int = 0) -> None:
-        read.ticket = self.waiting.add(read, read.channels, deadline, ticket)  # type: ignore[misc]  # a slot of subclasses
+    def add(self, read: BlockedRead, deadline: float = inf, position: int = 0) -> None:
+        position = self.waiting.add(read, read.channels, deadline, position)
+        read.queue_position = position  # type: ignore[misc]  # a slot of subclasses
         if deadline < self._timer_at:
             self._set_timer(deadline)
 
@@ -150,7 +151,7 @@ class BlockedReads:
             shared: dict[Hashable, Reply] | None = {} if len(reads) > 1 else None
             left: dict[bytes | str, int] = {}  # by group: messages that no waiter was woken for
             for read in reads:
-                if not read.ticket or read.is_asking:
+                if not read.queue_position or read.is_asking:
                     continue
                 if (group := read.group) is not None:
                     left[group] = (left[group] if group in left else read.supply(key, count)) - 1
@@ -175,7 +176,7 @@ class BlockedReads:
 
     def invariants(self) -> None:
         reads = self.waiting.waiters()
-        assert all(read.ticket for read in reads)
+        assert all(read.queue_position for read in reads)
         assert self.count == sum(read.is_blocked for read in reads)
         assert len(self.waiting) == len(self._keys_of(reads))
         assert self._timer_at <= self.waiting.next_deadline

@@ -52,7 +52,7 @@ class BlockingCommand(Batched, BlockedRead):
     def block(self) -> None:
         session, timeout_ms = self.session, type(self).timeout_of(self.command)
         session.blocked_read = self
-        session.registry.blocked.add(self, self.began + timeout_ms / 1000 if timeout_ms else inf, self.ticket)
+        session.registry.blocked.add(self, self.began + timeout_ms / 1000 if timeout_ms else inf, self.queue_position)
         if self.pending is not None and self.pending.refusal is not None:
             self.unblock(self.pending.refusal)
 
@@ -74,8 +74,8 @@ class BlockingCommand(Batched, BlockedRead):
     def give_up(self) -> None:
         session = self.session
         if session.blocked_read is self:
-            session.registry.blocked.waiting.remove(self.ticket)
-            session.blocked_read, self.ticket = None, 0
+            session.registry.blocked.waiting.remove(self.queue_position)
+            session.blocked_read, self.queue_position = None, 0
 
 
 class BlockingWrite(BlockingCommand):

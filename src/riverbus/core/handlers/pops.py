@@ -77,7 +77,7 @@ class BlockingPop(BlockingWrite):
             is_simple = pop._last_reply is None and len(pop._shards) == 1 and not pop.session.is_proxy
             is_first = is_simple and not any(map(waiting.__contains__, pop.channels))
             if is_first and (key := pop._ready_key()) is not None:
-                pop.session.blocked_read, pop.ticket = pop, waiting.next_ticket()
+                pop.session.blocked_read, pop.queue_position = pop, waiting.next_position()
                 attempts[pop] = pop._begin_attempt(key)
         if attempts:
             cls.submit_all(registry, [*attempts], [*attempts.values()], limits.POP_GRACE_S)

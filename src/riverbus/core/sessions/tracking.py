@@ -22,7 +22,7 @@ _KEY_COST = 600  # the bytes that a cached key takes, without its name
 
 
 class _CachedKey(BlockedRead):
-    __slots__ = ("_tracking", "channels", "ticket")
+    __slots__ = ("_tracking", "channels", "queue_position")
     is_blocked = False
 
     def __init__(self, tracking: Tracking, name: bytes) -> None:
@@ -88,9 +88,9 @@ class Tracking:
     def _forget(self, name: bytes) -> None:
         self._names_bytes -= len(name)
         key = self._keys.pop(name)
-        self._blocked.waiting.remove(key.ticket)
+        self._blocked.waiting.remove(key.queue_position)
         self._blocked.tracked -= 1
-        key.ticket = 0
+        key.queue_position = 0
 
     def _invalidate(self, names: list[bytes] | None) -> None:
         self._client.add_reply(self._client.encoder.encode(Push((b"invalidate", names))))

@@ -120,7 +120,7 @@ class PageReader:
 class LiveReader(PageReader, BlockedRead):
     """It is in the queue of its key from `start` to `leave`. While it has its `client`, no session counts for it."""
 
-    __slots__ = ("_ends_at", "_is_fetching", "_was_woken", "channels", "facts", "ticket")
+    __slots__ = ("_ends_at", "_is_fetching", "_was_woken", "channels", "facts", "queue_position")
     is_live = True
     lasts_s: float
     facts: StreamFacts | None  # of the last page that it went on from
@@ -140,9 +140,9 @@ class LiveReader(PageReader, BlockedRead):
     def leave(self) -> None:
         """Its client has gone, or has all that it gets. Idempotent."""
         self.release_client()
-        if self.ticket:
-            self.service.pusher.registry.blocked.waiting.remove(self.ticket)
-            self.ticket = 0
+        if self.queue_position:
+            self.service.pusher.registry.blocked.waiting.remove(self.queue_position)
+            self.queue_position = 0
 
     def release_client(self) -> ReadClient | None:
         client, self.client = self.client, None
@@ -159,19 +159,19 @@ class LiveReader(PageReader, BlockedRead):
     # --- pages --------------------------------------------------------------------------------------------------------
 
     def ask(self) -> None:
-        if self.ticket:
+        if self.queue_position:
             self._is_fetching = True
             super().ask()
 
     def on_fetched(self, page: StreamPage) -> None:
         was_woken, self._is_fetching, self._was_woken = self._was_woken, False, False
-        if self.ticket:
+        if self.queue_position:
             if page.facts is not None:
                 self.query.incarnation = page.facts.incarnation
             self.take(page, None)
-        if was_woken and self.ticket:
+        if was_woken and self.queue_position:
             self.wake(None)
-        if self.ticket and self.backend.time() >= self._ends_at:
+        if self.queue_position and self.backend.time() >= self._ends_at:
             self.end()
 
     def wake(self, shared: Shared) -> None:
@@ -214,7 +214,7 @@ class LiveReader(PageReader, BlockedRead):
 
     def wait_on(self) -> None:
         """Sets the next deadline. It joins the queue before it leaves it, so that a mark of its key stays."""
-        before, ttl_s = self.ticket, self.facts and self.facts.ttl_s
+        before, ttl_s = self.queue_position, self.facts and self.facts.ttl_s
         self._wait(min(limits.WEB_POLL_S, ttl_s / 2) if ttl_s else limits.WEB_POLL_S)
         self.service.pusher.registry.blocked.waiting.remove(before)
 
@@ -376,7 +376,7 @@ class EventSession(WebSession):
             self.want_turn()
 
     def go_on(self) -> None:
-        if self.is_behind and self.reader.ticket:
+        if self.is_behind and self.reader.queue_position:
             self.is_behind = False
             self.reader.wake(None)
 
