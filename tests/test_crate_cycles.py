@@ -18,7 +18,7 @@ def problems(root, sources):
     [
         ("use crate::channel::Channel;", "channel, history::archive, history::rows"),
         (
-            "use crate::{\n    values::Id,\n    history::{archive::{self, Archive}},\n};",
+            "use crate::{\n  ids::Ids,\n  history::{archive::{self, Archive}},\n};",
             "history::archive, history::rows",
         ),
         ("fn f() { super::archive::open() }", "history::archive, history::rows"),

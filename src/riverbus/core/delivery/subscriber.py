@@ -3,7 +3,7 @@
 `Session` (core/sessions/session.py) is a subscriber that also sends commands. A subscriber keeps up as long as its
 socket does. Else it reads what it missed from the channels' windows, by cursors (catch_up.py).
 
-Its base is the crate's `Connection`, which has its output and its commands in flight (_native_connections.pyi).
+Its base is the crate's `Connection`, which has its output and its commands in flight (_native_types/connections.pyi).
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ history.py reads. Invariants:
   may also have a few messages below the dropped id (streams/done.py).
 - No field refers back to the channel, so the cyclic collector need not know it: a million channels cost it nothing.
 
-The class is native (native/src/channel.rs, decision 32), and _native_channels.pyi lists its fields.
+The class is native (native/src/channel.rs, decision 32), and _native_types/channels.pyi lists its fields.
 """
 
 from __future__ import annotations
