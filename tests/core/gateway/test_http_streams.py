@@ -6,7 +6,7 @@ import pytest
 from riverbus import limits
 from riverbus.commands import StreamVerdict, StreamWrite, stream_entry
 from riverbus.core.feeds.feed import Feed
-from riverbus.core.model.levels import HTTP_STREAMS, LATE_STARTS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.levels import LATE_STARTS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.streams.reading import StreamRead
 from riverbus.core.streams.writing import Writes
@@ -240,15 +240,6 @@ def test_without_a_home_a_read_fails_after_the_wait(home, linked, writer):
     get = Get(linked.gateway)
     home.advance(limits.FAILOVER_WAIT_S + 0.3)
     assert [str(each) for each in get.got] == ["CLUSTERDOWN this gateway has no home in reach; retry is safe"]
-
-
-def test_below_its_level_the_home_is_not_asked(home, linked, writer, asked):
-    linked.gateway.view.level, refusals = HTTP_STREAMS - 1, []
-    with pytest.raises(NotAccepted, match=UPGRADE_IS_UNDER_WAY):
-        Get(linked.gateway)
-    linked.gateway.pages.read(ReadStream(b"s", OLDEST), True, refusals.append)
-    home.settle()
-    assert ([each.reason for each in refusals], asked) == ([UPGRADE_IS_UNDER_WAY], [])
 
 
 def test_an_older_home_is_not_asked_for_the_last_entries(linked):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from riverbus.core.delivery import cluster_query
-from riverbus.core.model.levels import LOST_EDGES
 from riverbus.core.sessions.gateways import KEPT_S, MOVE_S
 from tests.core.gateway.one_server import Server
 from tests.core.gateway.rig import Home
@@ -52,10 +51,3 @@ def test_an_edge_at_another_home_has_moved_or_was_started_again(is_new, lost):
     server.edge.cut()
     list(cluster_query.answer_bytes(server.registry, what_a_home_tells(server.edge.gateway.origin + is_new)))
     assert lost_after(server) == lost
-
-
-def test_before_all_nodes_can_tell_no_edge_is_lost():
-    server = Server(level=LOST_EDGES - 1)
-    server.advance(1.3)
-    server.edge.cut()
-    assert lost_after(server) == []

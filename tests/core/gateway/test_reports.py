@@ -11,7 +11,7 @@ from riverbus import limits
 from riverbus.console.reports import add_reports
 from riverbus.core.model.budgets import Fill
 from riverbus.core.model.counters import WEB_SILENT, LostHistory
-from riverbus.core.model.levels import GATEWAY_BUDGETS, GATEWAY_RELEASES
+from riverbus.core.model.levels import GATEWAY_BUDGETS
 from riverbus.core.model.status import Usage
 from riverbus.core.observe.health import apps_status, report_apps
 from riverbus.messages.feed import Reported
@@ -102,12 +102,11 @@ def test_each_gateway_has_its_own_rates_whenever_it_reports(server: Server) -> N
     assert {(it.published_per_s, it.delivered_per_s) for it in server.engine.status().gateways.linked} == {(0, 0)}
 
 
-@pytest.mark.parametrize(("level", "release"), [(GATEWAY_RELEASES - 1, ""), (GATEWAY_RELEASES, "7.1")])
-def test_a_gateway_reports_its_release_from_the_level_that_has_it(level: int, release: str) -> None:
-    server = Server(level=level)
+def test_a_gateway_reports_its_release() -> None:
+    server = Server()
     server.edge.gateway.reporter.release = "7.1"
     server.advance(1.3)
-    assert server.engine.status().gateways.linked[-1].release == release
+    assert server.engine.status().gateways.linked[-1].release == "7.1"
 
 
 @pytest.mark.parametrize(("level", "known"), [(GATEWAY_BUDGETS - 1, {}), (GATEWAY_BUDGETS, {"files": Fill(1, 2)})])

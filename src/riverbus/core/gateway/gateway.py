@@ -31,7 +31,6 @@ from riverbus.core.gateway.registry import GatewayRegistry, Reporter
 from riverbus.core.gateway.route import GatewayRoute
 from riverbus.core.handlers import client_list
 from riverbus.core.model.counters import Counters
-from riverbus.core.model.levels import KEYS_AT_GATEWAYS
 from riverbus.core.model.rules import rules_from_bytes
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
@@ -249,7 +248,6 @@ class Gateway(CoreBase):
         registry.monitors.are_on = update.is_monitored
         registry.settings.slow_usec, registry.settings.slowlog_entries = update.slowlog
         registry.settings.stream_node_entries = update.stream_node_entries
-        registry.serves_keys = view.level >= KEYS_AT_GATEWAYS
         registry.pause.end()
         if update.paused_s:
             registry.pause.begin(update.paused_s, update.pauses_only_writes)

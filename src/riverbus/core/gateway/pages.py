@@ -21,7 +21,6 @@ from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.gateway.home import NO_HOME, HomeLink
 from riverbus.core.gateway.tails import Tails
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.levels import HTTP_STREAMS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.streams.ports import OnPage
 from riverbus.messages import BusError, NotAccepted, Overloaded
@@ -89,8 +88,6 @@ class RemoteSource:
     def _refusal(self, key: bytes) -> BusError | None:
         if not self._home.is_attached:
             return NotAccepted(f"{NO_HOME}; retry is safe")
-        if self._backend.view.level < HTTP_STREAMS:  # its home may not know `ReadPage`
-            return NotAccepted(UPGRADE_IS_UNDER_WAY)
         if self.shard_of(key) not in self._tails.led:  # it would hold up the round of all other readers
             return NotAccepted("the shard has no leader in reach; retry is safe")
         return None

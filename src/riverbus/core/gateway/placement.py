@@ -70,12 +70,12 @@ def bare(command: Command) -> Command:
     return command.command if type(command) is commands.Traced else command
 
 
-def runs_at_gateway(command: Command, serves_keys: bool) -> bool:
+def runs_at_gateway(command: Command) -> bool:
     """Whatever the state is. An XREAD BLOCK may begin here too, and still end at the proxy (tails.py)."""
     if type(command) is commands.Publish:
-        return serves_keys or command.kind != XADD
+        return True
     if type(command) in KEY_WRITES:
-        return serves_keys and is_plain(command)
+        return is_plain(command)
     if type(command) is commands.Hello:
         return command.password is None and not _is_durable(command)
     if type(command) is commands.ClientSetName:
@@ -132,5 +132,6 @@ def _separates(last: Command, command: Command, is_pinned: bool, is_subscriber: 
         return True
     if not is_subscriber:
         return False
-    is_own = runs_at_gateway(command, serves_keys=False) and not is_pinned
+    writes_key = type(command) in KEY_WRITES or (type(command) is commands.Publish and command.kind == XADD)
+    is_own = runs_at_gateway(command) and not writes_key and not is_pinned
     return is_own or needs_subscriptions(command) or may_block(command) or may_block(last)

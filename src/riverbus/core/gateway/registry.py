@@ -21,7 +21,7 @@ from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.model.budgets import Fill
 from riverbus.core.model.counters import Totals, growth
-from riverbus.core.model.levels import GATEWAY_BUDGETS, GATEWAY_RELEASES, LOST_EDGES
+from riverbus.core.model.levels import GATEWAY_BUDGETS
 from riverbus.core.model.status import Usage
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.pusher.ports import AppTraffic
@@ -48,7 +48,6 @@ class GatewayRegistry(Registry):
         handlers |= dict.fromkeys(KEY_WRITES, _write) | {XRead: cast(Handler, xread)}
         super().__init__(backend, handlers, None, reads)
         self.take_directly([*OWN_COMMANDS, *KEY_WRITES, XRead], {})
-        self.serves_keys = False  # the level KEYS_AT_GATEWAYS is in force, so every home knows it
         self.home = home
         self.tails = Tails(self)
         home.watch_for(self.fanout)
@@ -68,7 +67,7 @@ class GatewayRegistry(Registry):
     def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
         """What does not start at once keeps its arguments, as it may have to be forwarded."""
         given = dict(zip(sessions, inputs, strict=True))
-        if self.serves_keys and not self.monitors.are_on:
+        if not self.monitors.are_on:
             unwrapped = [
                 [it[1] if type(it) is Traced and getattr(it[1], "block_ms", 0) is not None else it for it in commands]
                 for commands in inputs
@@ -195,10 +194,8 @@ class Reporter:
         report.last_dropped = {reason: client for reason, client in counters.last_dropped.items() if reason in dropped}
         report.gaps = [msgspec.structs.replace(gap, at=gap.at - now) for gap in counters.gaps]
         report.slow = registry.slowlog.take(_SLOW_MAX)
-        if registry.backend.view.level >= LOST_EDGES:
-            report.is_stopping = self._is_stopping
-        if self.release and registry.backend.view.level >= GATEWAY_RELEASES:
-            report.release = self.release
+        report.is_stopping = self._is_stopping
+        report.release = self.release
         if registry.backend.view.level >= GATEWAY_BUDGETS:
             report.budgets = self.budgets() or msgspec.UNSET
         counters.gaps.clear()

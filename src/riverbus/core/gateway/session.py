@@ -91,7 +91,7 @@ class GatewaySession(Session):
     # --- commands ---------------------------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
-        is_free = self.may_be_direct and self.registry.serves_keys and not self.is_reading
+        is_free = self.may_be_direct and not self.is_reading
         if is_free and _PUBLISHES.issuperset(map(type, commands)):
             Session.handle(self, commands)
         elif commands and not self.is_closed and not self.is_closing:
@@ -122,7 +122,7 @@ class GatewaySession(Session):
                 return
             elif not is_pinned and type(command) in SUBSCRIBING:
                 self._watch()
-            elif not is_pinned and runs_at_gateway(command, self.registry.serves_keys):
+            elif not is_pinned and runs_at_gateway(command):
                 self._run_when_fed(self._count_of(self._needs_no_names), self.backend.time() + limits.GATEWAY_ANSWER_S)
             elif not is_pinned and self._refuses(command):
                 self._run_here(1)
@@ -137,12 +137,12 @@ class GatewaySession(Session):
         return not is_barrier and self._needs_no_names(command)
 
     def _needs_no_names(self, command: Command) -> bool:
-        return runs_at_gateway(command, self.registry.serves_keys) and type(command) not in SUBSCRIBING
+        return runs_at_gateway(command) and type(command) not in SUBSCRIBING
 
     def _may_read_here(self, traced: Command) -> bool:
         """One that was handed over has no arguments. MONITOR is to show it once, so it leaves that to the proxy."""
         is_blocking = type(traced) is Traced and type(traced.command) is XRead and traced.command.block_ms is not None
-        return is_blocking and self.registry.serves_keys and not self.registry.monitors.are_on
+        return is_blocking and not self.registry.monitors.are_on
 
     def _count_of(self, test: Callable[[Command], bool]) -> int:
         """How many commands at the head of the line pass the test."""
@@ -335,4 +335,4 @@ class GatewaySession(Session):
 def _may_be_shown(traced: Command) -> bool:
     command = bare(traced)
     is_hidden = type(command) is Hello or (type(command) is Answered and command[1] == "")
-    return runs_at_gateway(command, serves_keys=True) and not is_hidden
+    return runs_at_gateway(command) and not is_hidden

@@ -9,7 +9,6 @@ from types import GeneratorType
 from typing import Any
 from zlib import crc32
 
-from riverbus._native import node_entries
 from riverbus.commands import OTHERS, keys_of
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.loop.cold_reads import waiting_for
@@ -259,7 +258,6 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.KeyBytes: lambda machine, query, now_ms: machine.key_bytes(query.key, now_ms),
     queries.StreamLastId: lambda machine, query, _: machine.last_id(machine.store.log_name(query.key)),
     queries.ReadStream: lambda machine, it, now_ms: read_page(machine.keyspace, it, max(now_ms, machine.time_ms)),
-    queries.NodeEntries: lambda machine, it, _: node_entries(machine.store.get(it.key), it.most, it.first_bytes),
     queries.KeyCount: lambda machine, query, _: machine.database_sizes().get(query.database, (0, 0))[0],
     queries.LatestRules: lambda machine, *_: machine.rules,
     queries.CursorCount: lambda machine, query, _: len(machine.keyspace.cursors.names.get(query.owner, ())),

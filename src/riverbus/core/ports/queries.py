@@ -92,14 +92,6 @@ class ReadStream(Query[StreamPage]):
     bytes_max: int = STREAM_PAGE_BYTES
 
 
-class NodeEntries(Query[int]):
-    """How many entries are one node of a stream, for a trim with `~`."""
-
-    key: bytes
-    most: int
-    first_bytes: int  # the size of an entry, if the stream is empty
-
-
 class KeyCount(Query[int]):
     database: int
 

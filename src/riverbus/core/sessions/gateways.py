@@ -23,7 +23,6 @@ from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.budgets import Fill, fullest
 from riverbus.core.model.counters import Counters, LostHistory, Totals
-from riverbus.core.model.levels import LOST_EDGES
 from riverbus.core.model.status import GatewaysStatus, GatewayStatus, LostEdge, SessionsStatus, Usage, summed
 from riverbus.core.ports.interfaces import FeedLink
 from riverbus.core.sessions.command_logs import Slow, Slowlog
@@ -65,8 +64,8 @@ class Report(msgspec.Struct):
     last_dropped: dict[str, str] = {}
     gaps: list[LostHistory] = []  # `at` counts from now
     slow: list[Slow] = []
-    is_stopping: bool | msgspec.UnsetType = msgspec.UNSET  # on purpose. Unset below the level LOST_EDGES
-    release: str | msgspec.UnsetType = msgspec.UNSET  # unset below the level GATEWAY_RELEASES
+    is_stopping: bool = False  # on purpose
+    release: str = ""
     budgets: dict[str, Fill] | msgspec.UnsetType = msgspec.UNSET  # unset below the level GATEWAY_BUDGETS
 
 
@@ -108,8 +107,8 @@ class Linked(msgspec.Struct):
     since: float
     round: int  # the last one in which it has reported
     gauges: Gauges
-    is_to_stay: bool  # False: it stops on purpose, or could not say so
     rates: _Rates
+    is_stopping: bool = False  # on purpose
     release: str = ""
     budgets: dict[str, Fill] = {}
 
@@ -186,8 +185,8 @@ class Gateways:
     # --- called by feeds ----------------------------------------------------------------------------------------------
 
     def on_linked(self, feed: Fed) -> None:
-        is_to_stay, now = self._backend.view.level >= LOST_EDGES, self._backend.time()
-        self.linked[feed.origin] = Linked(feed, now, self._round, Gauges(), is_to_stay, _Rates(now))
+        now = self._backend.time()
+        self.linked[feed.origin] = Linked(feed, now, self._round, Gauges(), _Rates(now))
         if not feed.is_worker:
             self.at_edges = self.at_edges or Counters()
             self.lost_edges.on_alive(feed.origin, feed.name)
@@ -198,7 +197,7 @@ class Gateways:
         since = now
         if (linked := self.linked.get(feed.origin)) is not None and linked.feed is feed:
             since = self.linked.pop(feed.origin).since
-            if linked.is_to_stay and not feed.is_worker:
+            if not linked.is_stopping and not feed.is_worker:
                 self.lost_edges.add(feed.origin, feed.name, linked.gauges.connected + linked.gauges.browsers, now)
         elif not feed.is_worker:
             return
@@ -222,8 +221,8 @@ class Gateways:
             self._totals.workers_user_s += used.user_s - before.user_s
             self._totals.workers_system_s += used.system_s - before.system_s
         linked.gauges, linked.round = report.gauges, max(linked.round, min(round_, self._round))
-        linked.is_to_stay = report.is_stopping is False
-        linked.release = report.release[:_RELEASE_LENGTH_MAX] if report.release else ""
+        linked.is_stopping = report.is_stopping
+        linked.release = report.release[:_RELEASE_LENGTH_MAX]
         linked.budgets = fullest([report.budgets]) if report.budgets else {}
         linked.rates.add(report.counted, now)
         if feed.is_worker:

@@ -28,9 +28,7 @@ from riverbus.commands import (
 from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.loop.steps import NOTHING, Task
 from riverbus.core.model.counters import MEMORY_UNCONFIRMED, Counters
-from riverbus.core.model.levels import DERIVED_NODES
 from riverbus.core.model.rules import MEMORY, QUORUM
-from riverbus.core.ports.queries import NodeEntries
 from riverbus.core.ports.writes import Result, Write, ack_of
 from riverbus.core.sessions.long_replies import KeyFetcher
 from riverbus.messages import BusError, ErrorReply, Reply, Several
@@ -42,7 +40,6 @@ if TYPE_CHECKING:
 # A write in several steps. Each step yields a command for some shards, and gets their results. It returns the reply.
 Plan: TypeAlias = Generator[dict[int, Command], Sequence[Result], Result]
 
-_TRIM_NODES = 100  # the default LIMIT of `~`, in nodes of the configured size
 _RIGHTS, _DATABASE = attrgetter("rights"), attrgetter("database")
 _WRITE = Order.WRITE  # an enum lookup takes as long as a call
 
@@ -163,23 +160,17 @@ def _on_batch(write: Write) -> None:
 
 def needs_node_size(registry: Registry) -> bool:
     """False if `with_node_size` changes nothing."""
-    is_configured = registry.settings.stream_node_entries != limits.STREAM_NODE_ENTRIES
-    return is_configured or registry.backend.view.level < DERIVED_NODES
+    return registry.settings.stream_node_entries != limits.STREAM_NODE_ENTRIES
 
 
 def with_node_size(registry: Registry, command: Command) -> Command:
     """A trim with `~` keeps whole nodes, of at most the configured size. A setting of 0 asks for no limit.
 
-    Large entries make smaller nodes. Below level 7 the replicas don't derive that size, so the command carries it.
+    Large entries make smaller nodes. The replicas derive that size from the stream.
     """
     if not isinstance(command, (XAdd, XTrim)) or (trim := command.trim) is None:
         return command
-    backend, most = registry.backend, registry.settings.stream_node_entries or limits.STREAM_NODE_ENTRIES_MAX
-    if trim.is_approximate and backend.view.level < DERIVED_NODES:
-        query = NodeEntries(command.key, most, len(command.body) if isinstance(command, XAdd) else 0)
-        node = backend.query(backend.shard_of(command.key), query)
-        limit = _TRIM_NODES * most if trim.limit is None and node < most else trim.limit
-        return command._replace(trim=trim._replace(node_entries=node, limit=limit))
+    most = registry.settings.stream_node_entries or limits.STREAM_NODE_ENTRIES_MAX
     return command if most == trim.node_entries else command._replace(trim=trim._replace(node_entries=most))
 
 
