@@ -1,10 +1,10 @@
-"""The shards and the level of a test's nodes. By default it runs on what ships, and on several shards at level 1."""
+"""The shards and the level of a test's nodes. By default it runs on what ships, and on several shards at level 10."""
 
 import pytest
 
-from riverbus.core.model.levels import LEVEL, LEVEL_MIN
+from riverbus.core.model.levels import LEVEL, SERVED_MIN
 
-SHAPES = SHIPPED, SHARDED_OLD, SHARDED, OLD = (1, LEVEL), (2, LEVEL_MIN), (2, LEVEL), (1, LEVEL_MIN)
+SHAPES = SHIPPED, SHARDED_OLD, SHARDED, OLD = (1, LEVEL), (2, SERVED_MIN), (2, LEVEL), (1, SERVED_MIN)
 
 
 def name_of(shape):

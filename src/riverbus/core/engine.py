@@ -21,6 +21,7 @@ from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edi
 from riverbus.core.cluster.drain import ClientAddresses, Drain
 from riverbus.core.cluster.held_scripts import HeldScripts
 from riverbus.core.cluster.interest import CountSender, CountWatcher
+from riverbus.core.cluster.level_gate import LevelGate
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.cluster.relay import Relayer
@@ -156,6 +157,7 @@ class Engine(CoreBase):
         is_caught_up = not self.settings.is_joining
         self.regrouping = Regrouping(members, shards, maintenance.successors, self.await_read_index, is_caught_up)
         self._read_membership()
+        self.level_gate = LevelGate(members, shards, maintenance.agreement, self.change_members)
         self.drain = Drain(members, shards, maintenance, self.change_members, self.unready)
         self._addresses = ClientAddresses(self.settings, shards, maintenance, self.drain)
         self._member_facts = MemberFacts(members, shards[MEMBERSHIP_SHARD], maintenance.agreement, self.change_members)
@@ -184,7 +186,7 @@ class Engine(CoreBase):
         self.held_scripts.on_tick()
         self.clocks.on_tick()
         self.disk.on_tick(now, self.flushed_batch, self.completed_batch, self.log.stalled())
-        self.maintenance.on_tick(self.regrouping.is_caught_up and not self.disk.is_hanging)
+        self.maintenance.on_tick(self.regrouping.is_caught_up and not self.disk.is_hanging, self.level_gate.is_open)
         self.regrouping.on_tick(now, self.flushed_batch, self.completed_batch)
         self.drain.on_tick(now)
         self._member_facts.on_tick(now)
@@ -224,6 +226,8 @@ class Engine(CoreBase):
             self._cache.on_turn()
         if self._unapplied:
             self._apply_rest()
+        if not self.level_gate.is_open:
+            self.level_gate.on_turn(self.timers.now)
         if self._reservations.is_active:
             self._reservations.end_turn()
         if self._dirty:
@@ -339,6 +343,8 @@ class Engine(CoreBase):
             self.mark(shard.number)
         if shard.barriers.known:
             shard.barriers.on_applied()
+        if not self.level_gate.is_open:
+            self.level_gate.maybe_open()
         if applied.has_new_rules:
             self.maintenance.on_rules(shard)
             self._on_memory_rules(shard)

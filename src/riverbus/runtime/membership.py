@@ -19,7 +19,7 @@ import structlog
 
 from riverbus._native import Log
 from riverbus.core.engine import Engine
-from riverbus.core.model.levels import MEMBERSHIP, Levels
+from riverbus.core.model.levels import Levels
 from riverbus.core.model.membership import Membership, NodeFacts, Refusal, founded, node_of, to_bytes
 from riverbus.messages import BusError
 from riverbus.runtime.config.config import Config
@@ -145,7 +145,7 @@ class LocalMember:
             self._linked_at = now
         member = next((member for member in membership.members if member.peer == self._identity.peer), None)
         has_moved = member is not None and member.address not in ("", str(self._address))
-        is_lost = membership.level >= MEMBERSHIP and (has_moved or now - self._linked_at > _ALONE_S)
+        is_lost = has_moved or now - self._linked_at > _ALONE_S
         if self._task is None and (is_lost or self._is_behind):
             self._task = self._loop.create_task(self._be_found(), name="joining")
 

@@ -1,9 +1,9 @@
 """A node with its own process: sockets for clients and other nodes, files, a configuration, and the admin endpoints.
 
 `Node.start` opens the data directory and links up with the other nodes. Once the cluster is founded, it starts the
-engine (driver.py) and lets clients in. The admin endpoints answer from the beginning, so that a node that waits can
-say what it waits for. A node that is asked to stop hands over its shards first, then its clients (`leave`).
-What the admin endpoints ask of it is in operated.py.
+engine (driver.py). It lets clients, workers and edges in when its data is at a served level (cluster/level_gate.py).
+The admin endpoints answer from the beginning, so that a node that waits can say what it waits for. A node that is asked
+to stop hands over its shards first, then its clients (`leave`). The operator's side of it is in operated.py.
 
 An internal error, such as a broken invariant or a failed disk, stops the process. It logs the reason first.
 """
@@ -23,6 +23,7 @@ from riverbus import limits
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import BOOTSTRAP_TERM
 from riverbus.core.engine import Engine
+from riverbus.core.model.levels import RELEASES, SERVED_MIN
 from riverbus.core.model.membership import Membership
 from riverbus.core.pusher.added import collision_of
 from riverbus.runtime.admin.guards import Guard
@@ -76,6 +77,7 @@ class Node(OperatedNode):
         self._worker_count = workers_of(config)
         self._edges = FeedPort(self)
         self._opening: asyncio.Future[None] | None = None  # done when the engine can serve clients
+        self._level_reached: asyncio.Future[None] | None = None  # done when the engine's level gate is open
         self._retiring: asyncio.Task[None] | None = None  # this node was removed, and its clients leave
         self._secret = b""
         histograms = {
@@ -104,6 +106,7 @@ class Node(OperatedNode):
         self._edges.configure(FeedPort.read_secrets(config, self._secret))
         self.certificates.open()
         identity, durable_log, snapshots = self._open_directory(data, tuple(config.members))
+        stored = identity.membership
         self._opened.push_async_callback(self._close_admin)
         await self._admin.start(config.admin.listen, self.certificates.get("admin.tls"))
         try:
@@ -144,18 +147,47 @@ class Node(OperatedNode):
         is_joining = not identity.is_caught_up
         self._open_engine(members, durable_log, links, snapshots, self._secret, is_joining, member.facts)
         self._add_reports()
-        self._note_guards()
-        self._open_pusher()  # before the feeds, whose first view must have the apps
-        self._start_feeds(identity.cluster_id)
         if not members.peers:
             self.campaign()
-        self._opening = self.loop.create_future()
-        await asyncio.wait([self._opening, self.stopped], timeout=OPEN_S, return_when=asyncio.FIRST_COMPLETED)
+        await self._begin_serving(identity.cluster_id, stored)
+
+    async def _begin_serving(self, cluster_id: str, stored: Membership | None) -> None:
+        """Waits until the engine may serve, and opens the ports. `stored` is the membership that the directory had."""
+        opening = self._opening = self.loop.create_future()
+        open_at = self.loop.time() + OPEN_S
+        await self._wait_for_level()
+        if self.stopped.done():
+            return
+        if stored is not None and not stored.is_served:
+            log.info(
+                f"the data was raised to a newer level: releases before {RELEASES[SERVED_MIN]} can't open it any more",
+                from_level=stored.level,
+                to_level=self.ready_engine().members.membership.level,
+            )
+        self._note_guards()
+        self._open_pusher()  # before the feeds, whose first view must have the apps
+        self._start_feeds(cluster_id)
+        await self._wait_for(opening, max(0.0, open_at - self.loop.time()))
         self._opening = None
         if self.workers is not None:
-            await asyncio.wait([self.workers.ready, self.stopped], return_when=asyncio.FIRST_COMPLETED)
+            await self._wait_for(self.workers.ready)
         if not self.stopped.done():
-            await self._open_ports(config, identity.cluster_id)
+            await self._open_ports(self.config, cluster_id)
+
+    async def _wait_for_level(self) -> None:
+        """Returns when the level gate is open, or the node has stopped. A long wait is logged with its reasons."""
+        if self.ready_engine().level_gate.is_open:
+            return
+        reached = self._level_reached = self.loop.create_future()
+        await self._wait_for(reached, OPEN_S)
+        if not reached.done() and not self.stopped.done():
+            log.info("this node takes no clients yet", reasons=self.unready())
+            self._manager.start()  # the manager may start the other nodes only after this one
+            await self._wait_for(reached)
+
+    async def _wait_for(self, event: asyncio.Future[None], timeout_s: float | None = None) -> None:
+        """Returns when the event has happened, the node has stopped, or the time is over."""
+        await asyncio.wait([event, self.stopped], timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 
     def _start_feeds(self, cluster_id: str) -> None:
         engine, takes_edges = self.ready_engine(), self.config.gateway.listen is not None
@@ -348,6 +380,9 @@ class Node(OperatedNode):
         super()._end_turn()
         if self._sentinel is not None:
             self._sentinel.end_turn()
+        if self._level_reached is not None and self.engine is not None and self.engine.level_gate.is_open:
+            self._level_reached.set_result(None)
+            self._level_reached = None
         if self._opening is not None and self.engine is not None and not self.engine.unready():
             self._opening.set_result(None)
             self._opening = None

@@ -20,7 +20,6 @@ from riverbus.core.cluster.changes import Edit
 from riverbus.core.delivery.reports import NodeReport, joined
 from riverbus.core.engine import Engine
 from riverbus.core.model.budgets import SHARED_BY_WORKERS, Fill, fullest
-from riverbus.core.model.levels import KNOWN_GUARDS
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.status import BasicStatus, Status
 from riverbus.core.observe.headroom import cluster_budgets
@@ -89,16 +88,16 @@ class OperatedNode(Driver, Service):
         """The content of a backup file. Raises BusError if this node can't know now what was acknowledged."""
         if self.engine is None or self.links is None or self._snapshot_store is None:
             raise NotAccepted("this node is starting")
+        engine = self.serving_engine()
         backup = OnlineBackup(
-            self.turn, self.take, self.engine, self._snapshot_store, self.links.identity.cluster_id, self._guards()
+            self.turn, self.take, engine, self._snapshot_store, self.links.identity.cluster_id, guards_of(self.config)
         )
         return await backup.begin(self._on_backup)
 
-    def _guards(self) -> tuple[str, ...] | None:
-        return guards_of(self.config) if self.ready_engine().members.membership.level >= KNOWN_GUARDS else None
-
     def _note_guards(self) -> None:
-        if (guards := self._guards()) is not None and guards != self._noted_guards:
+        """Writes down which settings keep strangers out, once no release that ignores the file can open the data."""
+        guards = guards_of(self.config)
+        if guards != self._noted_guards and self.ready_engine().members.membership.is_served:
             with suppress(OSError):  # a full disk: the next poll tries again
                 write_guards(self.config.node.data, guards)
                 self._noted_guards = guards
@@ -154,7 +153,8 @@ class OperatedNode(Driver, Service):
         return fullest([cluster_budgets(engine.machines), node_budgets(status, engine.disk, self.config), ports])
 
     def unready(self) -> list[str]:
-        if self.engine is None or not self._takes_clients:
+        waits_for_level = self.engine is not None and not self.engine.level_gate.is_open
+        if self.engine is None or not (self._takes_clients or waits_for_level):
             awaited = [] if self.links is None or self.links.identity.is_bootstrapped else self.links.awaited()
             if self.member is not None and self.member.trouble is not None:
                 awaited = [f"this node is not let into the cluster: {self.member.trouble}"]
@@ -171,6 +171,13 @@ class OperatedNode(Driver, Service):
         if self.engine is None:
             raise NotAccepted("; ".join(self.unready()))  # perhaps the members have not let it in
         return self.engine
+
+    def serving_engine(self) -> Engine:
+        """Returns the engine, for a write or a backup. Raises BusError while the data is below a served level."""
+        engine = self.ready_engine()
+        if not engine.level_gate.is_open:
+            raise NotAccepted("; ".join(self.unready()))
+        return engine
 
     def upgrade(self) -> Upgrade:
         return upgrade_of(self.ready_engine())
@@ -225,14 +232,14 @@ class OperatedNode(Driver, Service):
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
         """`key`: the same message may come again, and has no second effect. Raises BadRequest, BusError."""
         ids: list[bytes] = await self.turn.call(
-            publishing.publish_one, self.ready_engine().registry, channel, payload, key
+            publishing.publish_one, self.serving_engine().registry, channel, payload, key
         )
         return MessageId(*map(int, ids[0].split(b"-")))
 
     async def claim(self, given: Mapping[str, str]) -> bool:
         """See console/reports.py. False: the entry is not pending. Raises ValueError, BusError."""
         claim = claim_of(given)
-        reply = await self.turn.call(submit_one, self.ready_engine(), None, claim)
+        reply = await self.turn.call(submit_one, self.serving_engine(), None, claim)
         if isinstance(reply, ErrorReply):
             raise ValueError(reply.text.partition(" ")[2])
         return bool(reply)

@@ -95,7 +95,8 @@ class SimNode(SimProcess):
 
     @property
     def takes_clients(self) -> bool:
-        return self.is_serving and not self.is_stopping and not self.is_removed
+        has_level = self.engine is not None and self.engine.level_gate.is_open
+        return has_level and self.is_serving and not self.is_stopping and not self.is_removed
 
     @property
     def is_removed(self) -> bool:

@@ -118,6 +118,8 @@ class World(SimCluster):
         self.network.watch()
         if not self.clock.run_for(FOUNDING_S, lambda: self.is_led(self.nodes)):
             self.violations.append(Violation("C15", "", f"not founded and led within {FOUNDING_S} s"))
+        elif not self.clock.run_for(FOUNDING_S, lambda: all(node.takes_clients for node in self.nodes)):
+            self.violations.append(Violation("C15", "", f"not at a served level within {FOUNDING_S} s"))
         for gateway in self.gateways:
             gateway.start()
         self.calm.poll()

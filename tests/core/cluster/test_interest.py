@@ -216,16 +216,6 @@ def test_at_the_memory_limit_publish_never_counts_0_and_the_node_warns_until_all
     assert not mesh.one.watcher.warnings()
 
 
-def test_nothing_is_sent_until_the_level_is_raised():
-    mesh = Mesh(CLUSTER_COUNTS - 1)
-    mesh.two.subscribe("channel", b"a")
-    mesh.wait(3)
-    assert (mesh.sent, mesh.one.count(b"a")) == ([], 0)
-    mesh.membership.level = CLUSTER_COUNTS
-    mesh.wait(1)
-    assert mesh.one.count(b"a") == 1
-
-
 def test_a_node_that_counts_locally_gets_no_counts_and_still_tells_its_own():
     mesh = Mesh()
     mesh.one.watcher.is_on = False

@@ -3,9 +3,7 @@
 import pytest
 
 from riverbus.commands import FACTS, StreamDelete, is_plain, written_of
-from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.gateway.placement import KEY_WRITES
-from riverbus.core.model.levels import LEVEL
 from riverbus.core.ports.writes import submit_one
 from riverbus.wire.redis.table import command_of
 from tests.core.gateway.one_server import info
@@ -102,21 +100,6 @@ def test_a_worker_counts_them_and_monitor_shows_them(home):
     client.do("SET k 2")
     [line] = monitor.read()
     assert line.endswith(b'"SET" "k" "2"')
-
-
-def test_an_edge_of_a_new_cluster_starts_once_all_shards_are_at_its_level(monkeypatch):
-    """Before that it would forward writes, and lose their clients with its home."""
-    raise_level = Maintenance._maybe_raise_level
-    with monkeypatch.context() as patch:
-        patch.setattr(Maintenance, "_maybe_raise_level", lambda it, shard: shard.number or raise_level(it, shard))
-        home = Home(shards=2)
-        edge, worker = home.add_gateway(), home.add_gateway(is_worker=True)
-        assert home.engine.view.levels == [LEVEL, 1]
-        assert (edge.gateway.is_started, worker.gateway.is_started) == (False, True)
-    home.advance(1.5)
-    assert edge.gateway.is_started
-    assert edge.connect().do("XADD s 1-1 a b") == b"1-1"
-    assert proxies(home) == 0
 
 
 def test_below_their_level_they_are_forwarded(home, monkeypatch):

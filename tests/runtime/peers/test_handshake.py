@@ -185,25 +185,24 @@ def at_level(node: int, level: int) -> Identity:
     return identity
 
 
-def test_while_the_first_level_is_in_force_members_say_nothing_that_the_first_release_cannot_read() -> None:
-    for dialer, acceptor in ((at_level(1, 1), at_level(2, 1)), (at_level(1, 1), identity_of(2, False))):
-        said = converse(side(dialer, 2, 1, True), side(acceptor, 1, 2, False))
-        hellos = [frame for frame in said if isinstance(frame, Hello)]
-        assert [(hello.oldest, hello.newest, hello.disk_number, hello.membership) for hello in hellos] == [
-            (1, 1, 0, 0)
-        ] * 2
-        assert any(isinstance(frame, Accepted) for frame in said)
+def test_a_node_that_has_missed_the_raise_from_the_first_level_gets_a_link() -> None:
+    said = converse(side(at_level(1, 1), 2, 1, True), side(at_level(2, 10), 1, 2, False))
+    assert [type(frame) for frame in said[-2:]] == [Accepted, Accepted]
 
 
-def test_a_node_of_the_first_release_is_told_what_to_install() -> None:
-    dialer, acceptor = side(at_level(1, 1), 2, 1, True), side(at_level(2, 2), 1, 2, False)
-    said = converse(dialer, acceptor)
-    assert [type(frame) for frame in said] == [Hello, Refused], "it can read no other frame"
-    for verdict in (dialer.verdict, acceptor.verdict):
-        assert verdict is not None
-        assert (verdict.code, verdict.reason) == (
-            Refusal.VERSION, "this cluster needs Riverbus 0.1.dev2 or newer: install that on node 1"
-        )  # fmt: skip
+@pytest.mark.parametrize("newest", [1, 9])
+@pytest.mark.parametrize("old_node", [1, 2], ids=["dials", "accepts"])
+def test_a_node_that_is_too_old_is_told_what_to_install(newest: int, old_node: int) -> None:
+    sides = {1: side(at_level(1, newest), 2, 1, True), 2: side(at_level(2, newest), 1, 2, False)}
+    sides[old_node].mine = sides[old_node].mine._replace(newest=newest)
+    converse(sides[1], sides[2])
+    for each in sides.values():
+        assert each.verdict is not None
+        assert each.verdict.code == Refusal.VERSION
+        assert each.verdict.reason == (
+            f"node {old_node} is too old: it offers levels up to {newest}, and Riverbus 0.4 needs level 10 "
+            "(Riverbus 0.3). Install Riverbus 0.4 on it"
+        )
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,6 @@ from riverbus.commands import MembershipSet
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.model.levels import MEMBERSHIP
 from riverbus.core.model.membership import Membership, Refusal, to_bytes
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import Result, submit_one
@@ -66,7 +65,7 @@ class Change:
             return
         if edited is before:
             self._changed(before)
-        elif edited.level < MEMBERSHIP:  # a node of an older release would stop at the entry
+        elif not edited.is_served:
             self._changed(Refusal("the upgrade is not finished: run `riverbus upgrade finalize` first"))
         else:
             self._wanted = msgspec.structs.replace(edited, version=before.version + 1)
@@ -126,7 +125,7 @@ class MemberFacts:
             return
         self._poll_at = now + _PERIOD_S
         membership = self._members.membership
-        if membership.level >= MEMBERSHIP and self._correct(membership) is not membership:
+        if membership.is_served and self._correct(membership) is not membership:
             self._is_changing = True
             self._change_members(self._correct, self._on_changed)
 

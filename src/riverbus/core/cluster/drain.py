@@ -20,7 +20,6 @@ from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings, Shard
-from riverbus.core.model.levels import MEMBERSHIP
 from riverbus.core.model.membership import Membership, NodeFacts, Refusal, name_of
 from riverbus.core.ports.interfaces import NodeAddress, Topology
 from riverbus.messages import BusError
@@ -91,10 +90,7 @@ class Drain:
         if self._is_useless_to_wait():
             self.has_begun = True
         elif 2 * len(staying) > len(voters) or self._members.node not in voters:
-            if self._members.membership.level < MEMBERSHIP:  # there is no common list yet
-                self.has_begun = True
-            else:
-                self._change(lambda membership: membership.leave(self._members.node))
+            self._change(lambda membership: membership.leave(self._members.node))
         else:
             missing = ", ".join(f"node {name_of(peer)}" for peer in others if peer not in staying)
             self._obstacle = f"this node stops later, as there is no majority without it: it waits for {missing}"

@@ -8,7 +8,7 @@ Frames are numbered. After a gap or a damaged frame, the watcher keeps what it h
 `WatchCounts` once a second, and the empty answer shows whether the last frame was lost. Nothing is queued for a
 congested link: its watcher is forgotten, and gets a resync at its next `WatchCounts`.
 
-Only watchers get frames, and nobody watches below the level CLUSTER_COUNTS.
+Only watchers get frames.
 """
 
 from __future__ import annotations
@@ -26,7 +26,6 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.remote import Count, cost_of
 from riverbus.core.delivery.subscriber import Delivery
-from riverbus.core.model.levels import CLUSTER_COUNTS
 from riverbus.core.ports.interfaces import Links
 from riverbus.messages.peer import Piece, SubscriberCounts, Watch, WatchCounts
 
@@ -113,8 +112,7 @@ class CountWatcher:
 
     def poll(self) -> None:
         """Call it at each tick, and when a link has come up or the membership has changed."""
-        is_on = self.is_on and self._members.membership.level >= CLUSTER_COUNTS
-        wanted = list(filter(self._links.is_up, self._members.peers)) if is_on else []
+        wanted = list(filter(self._links.is_up, self._members.peers)) if self.is_on else []
         for peer in [peer for peer in self._watched if peer not in wanted]:
             self.forget(peer)
         for peer in wanted:
@@ -133,8 +131,7 @@ class CountWatcher:
     def on_counts(self, peer: int, frame: SubscriberCounts) -> None:
         """Raises BadMessage."""
         if (watched := self._watched.get(peer)) is None:
-            if self._members.membership.level >= CLUSTER_COUNTS:
-                self._links.send(peer, WatchCounts(Watch.STOP))
+            self._links.send(peer, WatchCounts(Watch.STOP))
             return
         expected, watched.next_seq = watched.next_seq, None
         counts = _decode(frame.counts)

@@ -34,7 +34,6 @@ from riverbus.core.model.counters import (
     WEB_OFFSETS_FULL,
     Counters,
 )
-from riverbus.core.model.levels import ADDED_APPS, LINKS, MEMBERSHIP
 from riverbus.core.model.presence import notified_count
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import RULES_SHARD, commanded_to_bytes
@@ -109,11 +108,7 @@ class Maintenance:
 
     @property
     def _health_to_send(self) -> Health:
-        """Nodes of older releases know no stages, or no links."""
-        level = self._settings.members.membership.level
-        if level < MEMBERSHIP:
-            return Health(self._health.is_writable)
-        return self._health if level < LINKS else self._health._replace(linked=self.successors.linked)
+        return self._health._replace(linked=self.successors.linked)
 
     def _say(self, health: Health) -> None:
         self._health = health
@@ -125,18 +120,28 @@ class Maintenance:
                 self._links.send(peer, message)
 
     def on_members(self) -> None:
+        """Follows a new membership. If it is the first at a served level, the leaders begin their work."""
         self.agreement.on_members()
+        for shard in self._shards:
+            self._maybe_begin_term(shard)
         self.on_agreement()
 
     def on_leader(self, shard: Shard) -> None:
-        """A new leader first proposes the restore gap of a restored shard, and the rules that are agreed on."""
-        replica = shard.replica
-        if replica.leader:
+        """Notes that a shard has another leader, or none. If it is this node, makes the term's first proposals."""
+        if shard.replica.leader:
             self._note_leader(shard)
-        if replica.is_leader and self._rules_proposed.get(shard.number) != replica.term:
-            self._rules_proposed[shard.number] = replica.term
-            self._maybe_mark_restore(shard)
+        self._maybe_begin_term(shard)
+
+    def _may_propose(self, shard: Shard) -> bool:
+        return shard.replica.is_leader and self._settings.members.membership.is_served
+
+    def _maybe_begin_term(self, shard: Shard) -> None:
+        """Proposes once in a term what the shard lacks. The level is first, so the rest is applied at that level."""
+        term = shard.replica.term
+        if self._may_propose(shard) and self._rules_proposed.get(shard.number) != term:
+            self._rules_proposed[shard.number] = term
             self._maybe_raise_level(shard)
+            self._maybe_mark_restore(shard)
             self._maybe_propose_rules(shard)
             self.retention.on_leader(shard)
 
@@ -149,7 +154,7 @@ class Maintenance:
     def on_agreement(self) -> None:
         """The nodes' configurations may ask for other rules than before."""
         for shard in self._shards:
-            if shard.replica.is_leader:
+            if self._may_propose(shard):
                 self._maybe_propose_rules(shard)
 
     def _maybe_propose_rules(self, shard: Shard) -> None:
@@ -174,17 +179,34 @@ class Maintenance:
             self._maybe_copy_rules(other)
 
     def _maybe_copy_rules(self, shard: Shard) -> None:
-        """The node that carried out the command has done so already, unless it failed halfway."""
-        replica, source = shard.replica, self._shards[RULES_SHARD].replica.machine.rules
-        lacks_apps = source.has_apps and not replica.machine.rules.has_apps
-        if lacks_apps and replica.is_leader and replica.machine.level >= ADDED_APPS:
-            shard.propose(AppsBegin())
-        if not replica.is_leader or replica.machine.rules.version >= source.version:
+        """Copies to a shard the rules that a command has set in shard 0, in case that command failed halfway."""
+        if not self._may_propose(shard):
             return
-        shard.propose(RulesCopy(source.version, commanded_to_bytes(source)))
+        source = self._shards[RULES_SHARD].replica.machine.rules
+        held = shard.replica.machine.rules
+        if source.has_apps and not held.has_apps:
+            shard.propose(AppsBegin())
+        if held.version < source.version:
+            shard.propose(RulesCopy(source.version, commanded_to_bytes(source)))
 
-    def on_tick(self, is_well: bool) -> None:
+    def on_tick(self, is_well: bool, is_serving: bool) -> None:
+        """Does the periodic work. Nothing expires or is trimmed until the node `is_serving` (level_gate.py)."""
         now = self._timers.now
+        if is_serving:
+            self._expire_and_trim()
+        self.cleaning.on_tick(now)
+        self.history.on_tick()
+        self.repair.on_tick()
+        if not self._next_at or not any(shard.replica.is_stalled for shard in self._shards):
+            self._unstalled_at = now
+        if self._health.stage == Stage.STARTS and not self._unready():
+            self._say(self._health._replace(stage=Stage.SERVES))
+        if now >= self._next_at:
+            self._next_at = now + _PERIOD_S
+            self._poll(is_well)
+
+    def _expire_and_trim(self) -> None:
+        """Proposes what time and the budgets ask for, in the shards that this node leads."""
         has_departed = bool(self._departed.ending)
         for shard in self._shards:
             if shard.replica.is_leader:
@@ -199,19 +221,13 @@ class Maintenance:
             for shard in self._shards:
                 if shard.is_in_charge:
                     self._maybe_propose_rules(shard)
-        self.cleaning.on_tick(now)
-        self.history.on_tick()
-        self.repair.on_tick()
-        if not self._next_at or not any(shard.replica.is_stalled for shard in self._shards):
-            self._unstalled_at = now
-        if self._health.stage == Stage.STARTS and not self._unready():
-            self._say(self._health._replace(stage=Stage.SERVES))
-        if now < self._next_at:
-            return
-        self._next_at = now + _PERIOD_S
+
+    def _poll(self, is_well: bool) -> None:
+        """Reports this node's health and looks after the shards that it leads, once a second."""
+        now = self._timers.now
         self._resting.clear()
-        is_writable = is_well and not self._disk.is_full and now - self._unstalled_at < _STALLED_S
-        is_writable = is_writable and not self.repair.is_halted
+        is_stalled = now - self._unstalled_at >= _STALLED_S
+        is_writable = is_well and not (self._disk.is_full or is_stalled or self.repair.is_halted)
         self.agreement.send_to_silent()
         self._say(self._health._replace(is_writable=is_writable))
         has_moved = self._health.stage == Stage.LEAVES  # then drain.py hands over
@@ -225,13 +241,17 @@ class Maintenance:
             if shard.replica.has_committed_in_term:
                 living = {self._settings.origin, *self.successors.origins, *self.gateway_origins()}
                 self._departed.poll(shard, living, now)
-            if shard.replica.has_committed_in_term and not shard.replica.has_submitted:
-                self._maybe_mark_restore(shard)
-                self._maybe_propose_rules(shard)  # the first proposal may have been refused: too much was waiting
-                self._maybe_copy_rules(shard)
-                self._maybe_raise_level(shard)
+                self._propose_missing(shard)
             has_moved = has_moved or self._maybe_transfer(shard, is_writable)
             self._maybe_send_snapshot_again(shard)
+
+    def _propose_missing(self, shard: Shard) -> None:
+        """Proposes what the shard still lacks. An earlier proposal may have been refused, as too much was waiting."""
+        if self._may_propose(shard) and not shard.replica.has_submitted:
+            self._maybe_raise_level(shard)
+            self._maybe_mark_restore(shard)
+            self._maybe_propose_rules(shard)
+            self._maybe_copy_rules(shard)
 
     def _count_evictions(self, shard: Shard) -> None:
         """Counts what full tables have evicted or refused lately. Only the leader does, so it counts once."""

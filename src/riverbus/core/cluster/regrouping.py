@@ -80,6 +80,8 @@ class Regrouping:
         self._poll_at = now + _PERIOD_S
         if not self.is_caught_up:
             self._check_shards(flushed_batch, completed_batch)
+        if not self._members.membership.is_served:
+            return
         has_clients = self._have_removed_clients(now)
         for shard in self._shards:
             replica = shard.replica

@@ -18,6 +18,7 @@ RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"
 RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3", 11: "0.4"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
+SERVED_MIN = 10  # the last release's level. Below it a node serves nobody (core/cluster/level_gate.py)
 MEMBERSHIP = 2  # from this level on, the members can change, and nodes say which stage they are in
 WEB_STATE = 2  # from this level on, the log has the members of channels, and hooks for webhooks
 AT_HOME = 3  # adds what Redis' applications need: databases, scripts, settings of the whole cluster
@@ -95,3 +96,13 @@ def fault_of(level: int, newer: str = "the release that the other nodes run") ->
             f"level {level} is in force, and this release needs {LEVEL_MIN}: install {between}, and finish that upgrade"
         )
     return None
+
+
+def too_old(who: str, newest: int) -> str | None:
+    """Returns why a node or an edge that knows levels up to `newest` gets no link. None if it gets one."""
+    if newest >= SERVED_MIN:
+        return None
+    return (
+        f"{who} is too old: it offers levels up to {newest}, and Riverbus {RELEASES[LEVEL]} needs level {SERVED_MIN} "
+        f"(Riverbus {RELEASES[SERVED_MIN]}). Install Riverbus {RELEASES[LEVEL]} on it"
+    )

@@ -83,6 +83,11 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return next((member for member in self.listed if node_of(member.peer) == node and member.role != "gone"), None)
 
     @property
+    def is_served(self) -> bool:
+        """True if this release serves clients at the level in force."""
+        return self.level >= levels.SERVED_MIN
+
+    @property
     def members(self) -> tuple[Member, ...]:
         return tuple(member for member in self.listed if member.is_member)
 
@@ -204,10 +209,18 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return found
 
     def finalize(self, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> Membership:
-        """Raise the level to the highest that a member in reach knows, if all can work at it."""
+        """Raises the level to the highest that a member in reach knows, if all can work at it.
+
+        A cluster that is too old to serve takes the highest that all in reach know, if that lets it serve.
+        """
         for node in without:
             self._member(node)
-        level = max(each.levels.high for each in facts.values())
+        known = [each.levels.high for each in facts.values()]
+        ends_outage = not self.is_served and min(known) >= levels.SERVED_MIN
+        return self.raise_to(min(known) if ends_outage else max(known), facts, without)
+
+    def raise_to(self, level: int, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> Membership:
+        """Puts a level in force, unless a higher one is. Refused while there are `obstacles`."""
         if level <= self.level:
             return self
         if obstacles := self.obstacles(level, facts, without):

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from riverbus._native import LEADER, Log
 from riverbus.core.cluster.drain import Drain
 from riverbus.core.cluster.interest import CountWatcher
+from riverbus.core.cluster.level_gate import LevelGate
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.consensus.clocks import Clocks
@@ -51,6 +52,7 @@ class Reporting(Clock, Protocol):
     last_bad_message: str | None
     disk: DiskWatch
     drain: Drain
+    level_gate: LevelGate
     regrouping: Regrouping
     turns: ShardTurns
     count_watcher: CountWatcher
@@ -256,6 +258,7 @@ def _lag(shard: Shard) -> int:
 def why_unready(engine: Reporting) -> list[str]:
     rules, is_fitted = engine.maintenance.agreement.expected_rules, engine.maintenance.agreement.is_budget_fitted
     reasons = unready_reasons(engine.settings, engine.shards, engine.links, rules, is_fitted)
+    reasons += engine.level_gate.unready()
     return [*engine.drain.unready(), *engine.regrouping.unready(), *engine.disk.unready(), *reasons]
 
 

@@ -23,7 +23,6 @@ from riverbus.commands import AppRemove, AppSet
 from riverbus.core.access.apps import AppRow, AppTable
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.feeds.apps import APPS_IN_FORCE, InForce
-from riverbus.core.model.levels import ADDED_APPS
 from riverbus.core.model.rules import COMMANDED, CONFIGURED
 from riverbus.core.ports.writes import submit_one
 from riverbus.messages import ErrorReply, OutcomeUnknown
@@ -47,10 +46,6 @@ FIELDS_WITH_DEFAULTS = tuple(name for name, field in AppSection.model_fields.ite
 TOKEN_FIELDS = ("rights", "user", "info", "ttl_s")
 BUILT_IN_SOURCE = "built-in"
 _POLL_S = 0.02  # the first pause while a change spreads. Each further one is twice as long
-_TOO_EARLY = (
-    f"apps can be added from level {ADDED_APPS} on: finish the upgrade (`riverbus upgrade finalize`), or add an "
-    "[[app]] to the configuration"
-)
 
 
 class _TokenRequest(msgspec.Struct):
@@ -116,8 +111,6 @@ async def add_app(node: OperatedNode, given: Given) -> AppChange:
         settings = added_apps.changed({}, {**made, **given})
     section = added_apps.section_of(fields_of(settings))
     engine = await _current(node)
-    if engine.view.levels[USERS_SHARD] < ADDED_APPS:
-        raise Refusal(_TOO_EARLY)
     await _check_configurations(node, section)
     has_built_in = engine.pusher.built_in is not None
     unknown = (
@@ -234,7 +227,7 @@ async def _spread(node: OperatedNode) -> list[str]:
 
 async def _current(node: OperatedNode) -> Engine:
     """The engine, once it knows all changes that were answered before. Raises BusError."""
-    engine = node.ready_engine()
+    engine = node.serving_engine()
     await node.turn.call(engine.pusher.catch_up)
     return engine
 

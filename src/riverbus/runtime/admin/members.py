@@ -163,7 +163,9 @@ def upgrade_of(engine: Engine) -> Upgrade:
     newest = max(each.levels.high for each in facts.values())
     shards_done = sum(shard.replica.machine.level >= membership.level for shard in engine.shards)
     obstacles = membership.obstacles(newest, facts) if newest > membership.level else []
-    if obstacles:
+    if not membership.is_served:
+        todo = "; ".join(engine.level_gate.unready())
+    elif obstacles:
         todo = f"level {newest} has to wait: {'; '.join(obstacles)}"
     elif newest > membership.level:
         todo = (

@@ -28,6 +28,7 @@ from riverbus.runtime.embedded.node import (
 )
 
 READY_S = 15.0  # time for two elections on a busy machine
+_REPLAY_S = 1.0  # a restart waits so long for the node to take clients. It may need a majority for that
 POLL_S = 0.01
 
 
@@ -126,6 +127,12 @@ class EmbeddedCluster:
     async def restart(self, number: int) -> None:
         """Start a killed node again, with everything that it had synced."""
         self._open(number)
+        node = self.nodes[number]
+        give_up_at = self.loop.time() + _REPLAY_S
+        while not node.is_serving():
+            if self.loop.time() > give_up_at:
+                break
+            await asyncio.sleep(POLL_S)
         if number in self._ports:
             await self.nodes[number].listen(self._ports[number])
 

@@ -134,11 +134,11 @@ class EmbeddedNode(Driver):
             self._open_engine(Members.founding(number, (number,)), log, NoLinks(), ForgottenSnapshots())
 
     def _new_connection(self, clients: ClientServer) -> ClientConnection:
-        return EmbeddedConnection(clients, self.take)
+        return EmbeddedConnection(clients, self.take, self.is_serving)
 
     def _end_turn(self) -> None:
         super()._end_turn()
-        if self._starting is not None and self.engine is not None:
+        if self._starting is not None and self.engine is not None and self.is_serving():
             shards, rules = self.engine.shards, self.engine.maintenance.agreement.own_rules
             if all(s.replica.has_committed_in_term and s.replica.machine.rules.is_configured_as(rules) for s in shards):
                 self._starting.set_result(None)
@@ -153,10 +153,14 @@ class EmbeddedNode(Driver):
 
     # --- clients ------------------------------------------------------------------------------------------------------
 
+    def is_serving(self) -> bool:
+        """True if the node runs, and has applied enough of its log to take clients (core/cluster/level_gate.py)."""
+        return self.engine is not None and self.engine.level_gate.is_open
+
     def connect(self, protocol: asyncio.Protocol) -> None:
-        """Connect a client's protocol with a session of this node. Raises ConnectionError if the node has ended."""
-        if self.engine is None or self.clients is None:
-            raise ConnectionError(self._end_reason)
+        """Connect a client's protocol with a session of this node. Raises ConnectionError if it takes no clients."""
+        if self.clients is None or not self.is_serving():
+            raise ConnectionError("; ".join(self.unready()))
         join(self.loop, protocol, self.clients.new_connection())
 
     async def listen(self, port: int) -> int:
@@ -183,11 +187,17 @@ class EmbeddedNode(Driver):
 class EmbeddedConnection(ClientConnection):
     """A client of an embedded node, in the same process or behind a socket."""
 
-    def __init__(self, clients: ClientServer, take: Callable[..., None]) -> None:
+    def __init__(self, clients: ClientServer, take: Callable[..., None], is_serving: Callable[[], bool]) -> None:
         """`take` is `Driver.take`. If a command raises, it ends the node, which the program's loop would not do."""
         super().__init__(clients)
         self._take = take
+        self._is_serving = is_serving
         self._held: list[bytes] | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        if not self._is_serving():  # a restarted node has its port back at once
+            transport.close()
 
     def data_received(self, data: bytes) -> None:
         self._take(super().data_received, data)

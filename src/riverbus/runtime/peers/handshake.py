@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Iterable
 from enum import Enum, auto
 from typing import NamedTuple
 
-from riverbus.core.model.levels import MEMBERSHIP, OURS, RELEASES, Levels
+from riverbus.core.model.levels import OURS, RELEASES, too_old
 from riverbus.core.model.membership import Member, Membership, name_of, uninvited
 from riverbus.runtime.config.passwords import forms_of
 from riverbus.runtime.disk.identity import Identity
@@ -29,7 +29,6 @@ from riverbus.wire.peers.frame_types import Accepted, Frame, Hello, OtherVersion
 from riverbus.wire.peers.frames import PROTOCOL_VERSION, FrameError, encode
 
 TLS_RECORD = re.compile(rb"[\x15\x16]\x03[\x01-\x04]")  # the first bytes of TLS, which no frame has
-_FIRST = Levels(1, 1)  # the levels in a HELLO that the first release can read, too
 _SIDES = {True: b"riverbus peer: dialer\n", False: b"riverbus peer: acceptor\n"}  # by whether the side dials
 
 
@@ -125,17 +124,12 @@ class Handshake:
         if frame.newest < OURS.low or frame.oldest > OURS.high:
             able = f"{frame.oldest} to {frame.newest}, this node at {OURS.low} to {OURS.high}"
             return self._refuse(Refused(Refusal.VERSION, f"its release can work at levels {able}"))
-        if frame.newest < MEMBERSHIP <= self.mine.newest and self.mine.membership:
-            reason = (
-                f"this cluster needs Riverbus {RELEASES[MEMBERSHIP]} or newer: install that on node {frame.node_id}"
-            )
+        if (reason := too_old(f"node {frame.node_id}", frame.newest)) is not None:
             return self._refuse(Refused(Refusal.VERSION, reason))
         if self.dials:
             self.state = State.PROOF
             return [self._proof(by_dialer=True)]
         self.mine = self.mine._replace(role=frame.role, to=frame.node_id)
-        if frame.newest < MEMBERSHIP:
-            self.mine = self.mine._replace(oldest=_FIRST.low, newest=_FIRST.high)
         self.state = State.PROOF
         return [self.mine]
 
@@ -176,12 +170,7 @@ class Handshake:
 
 
 def hello_of(identity: Identity, role: Role, to: int, process: str, nonce: bytes) -> Hello:
-    """`to` is the number of a node, 0 for whoever answers.
-
-    While the first level is in force, members that talk to each other hide what they can do beyond it.
-    """
-    is_first = identity.membership is not None and identity.membership.level < MEMBERSHIP and role != Role.JOINER
-    levels = _FIRST if is_first else OURS
+    """Returns this node's HELLO. `to` is the number of a node, 0 for whoever answers."""
     return Hello(
         role=role,
         node_id=identity.node_id,
@@ -193,8 +182,8 @@ def hello_of(identity: Identity, role: Role, to: int, process: str, nonce: bytes
         cluster_id=identity.cluster_id,
         members=identity.members,
         known=tuple(identity.incarnations.items()),
-        oldest=levels.low,
-        newest=levels.high,
+        oldest=OURS.low,
+        newest=OURS.high,
         disk_number=identity.disk_number,
         membership=0 if identity.membership is None else identity.membership.version,
     )

@@ -23,7 +23,7 @@ import structlog
 
 from riverbus import limits
 from riverbus.core.access.logins import host_of
-from riverbus.core.model.levels import LEVEL, MEMBERSHIP
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.membership import Membership, fault_of, from_bytes, name_of, node_of, to_bytes
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.units import Address, cannot_listen, words_of
@@ -511,9 +511,7 @@ class PeerLinks(Owner):
         try:
             if cluster_id_of(known) != founded.cluster_id:
                 raise IdentityError("the cluster's id is not its members'")
-            # A founder at the level MEMBERSHIP links only to nodes at that level. The full membership comes later.
-            is_founder = link.peer == self.identity.founder and link.newest_level >= MEMBERSHIP
-            self.identity.bootstrap(known, max(link.level, MEMBERSHIP if is_founder else 1))
+            self.identity.bootstrap(known, link.level)  # the full membership comes later
         except IdentityError as error:
             self._leave(link, f"the cluster of node {link.peer} is not this node's: {error}")
             return

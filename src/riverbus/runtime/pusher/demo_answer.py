@@ -16,10 +16,9 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import StreamProducer, StreamVerdict, StreamWrite, StreamWritten, stream_entry, written_of
-from riverbus.core.model.levels import HTTP_STREAMS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.publishing import BadRequest
-from riverbus.messages import BusError, ErrorReply, NotAccepted
+from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.http_streams import JSON
 from riverbus.runtime.http_server import HttpServer
 from riverbus.runtime.pusher.dispatch import Exchange
@@ -85,8 +84,6 @@ class Answers:
     async def _submit(self, command: StreamWrite) -> StreamWritten:
         """Raises BadRequest and BusError."""
         shard = self._core.shard_of(command.key)
-        if self._core.view.levels[shard] < HTTP_STREAMS:
-            raise NotAccepted(UPGRADE_IS_UNDER_WAY)
         reply = await self._turn.call(submit_one, self._core, shard, command)
         if isinstance(reply, ErrorReply):
             raise BadRequest(507, reply.text)

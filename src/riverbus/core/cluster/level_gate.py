@@ -1,0 +1,104 @@
+"""Keeps clients away from a node until its data is at a level that this release serves, and raises an older one.
+
+A node replays data of any level. It takes clients and gateways only when the membership and all its shards have reached
+SERVED_MIN, so the code that serves them need not know older levels. The gate never closes again.
+
+1. If the membership is older, the node waits for all voters, and changes it as `riverbus upgrade finalize` does. Every
+   node tries that, because a leader of the last release would not.
+2. Each shard's leader puts the membership's level into its log (maintenance.py).
+
+Each step is one log entry, so after a crash the rest follows. A new cluster and a restored backup need only step 2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from riverbus.core.cluster.changes import Changed, Edit
+from riverbus.core.consensus.agreement import Agreement
+from riverbus.core.consensus.members import Members
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.model.levels import SERVED_MIN
+from riverbus.core.model.membership import Membership, Refusal, node_of
+from riverbus.messages import BusError
+
+_RETRY_S = 1.0
+
+
+@dataclass(eq=False)
+class LevelGate:
+    """Says by `is_open` whether this node may take clients and gateways."""
+
+    _members: Members
+    _shards: Sequence[Shard]
+    _agreement: Agreement
+    _change_members: Callable[[Edit, Changed], None]
+
+    def __post_init__(self) -> None:
+        self.is_open = False
+        self._raised_at: dict[int, int] = {}  # by shard: an index at which its state had a served level
+        self._is_changing = False
+        self._retry_at = 0.0
+        self._failure = ""  # of the last change
+        self.maybe_open()
+
+    def maybe_open(self) -> None:
+        """Opens the gate if the membership and all shards are at a served level."""
+        if self._members.membership.is_served:
+            self._note_raised_shards()
+            self.is_open = not self._shards_behind()
+
+    def on_turn(self, now: float) -> None:
+        """Opens the gate, or begins to raise the membership, if possible. Call it in each turn until it is open."""
+        if self._members.membership.is_served:
+            self.maybe_open()
+        elif not self._is_changing and now >= self._retry_at and not self._obstacles():
+            self._is_changing = True
+            self._retry_at = now + _RETRY_S
+            self._change_members(self._raised, self._on_changed)
+
+    def unready(self) -> list[str]:
+        """Returns why the gate is closed, or an empty list."""
+        if self.is_open:
+            return []
+        membership = self._members.membership
+        if membership.is_served:
+            return [f"shards {self._shards_behind()} have not reached level {SERVED_MIN} on this node yet"]
+        problem = f"the data is at level {membership.level}, and this release serves from level {SERVED_MIN} on"
+        if obstacles := self._obstacles():
+            return [
+                f"{problem}. The cluster raises it when all voters are there: {'; '.join(obstacles)}. "
+                "If a node is lost, run `riverbus upgrade finalize --without NODE`"
+            ]
+        failure = f" (the last try failed: {self._failure})" if self._failure else ""
+        return [f"{problem}. The cluster is raising it{failure}"]
+
+    def _note_raised_shards(self) -> None:
+        for shard in self._shards:
+            machine = shard.replica.machine
+            if machine.level >= SERVED_MIN:
+                self._raised_at.setdefault(shard.number, machine.applied_index)
+            else:
+                self._raised_at.pop(shard.number, None)
+
+    def _shards_behind(self) -> list[int]:
+        return [shard.number for shard in self._shards if not self._is_raise_committed(shard)]
+
+    def _is_raise_committed(self, shard: Shard) -> bool:
+        """True if the shard's level can't fall back. With durability `memory`, a state may be ahead of the commit."""
+        index = self._raised_at.get(shard.number)
+        return index is not None and index <= shard.replica.applied_index
+
+    def _obstacles(self) -> list[str]:
+        return self._members.membership.obstacles(SERVED_MIN, self._agreement.facts, without=self._learners())
+
+    def _learners(self) -> list[int]:
+        return [node_of(peer) for peer in self._members.learners]
+
+    def _raised(self, membership: Membership) -> Membership:
+        return membership.raise_to(SERVED_MIN, self._agreement.facts, without=self._learners())
+
+    def _on_changed(self, outcome: Membership | Refusal | BusError) -> None:
+        self._is_changing = False
+        self._failure = "" if isinstance(outcome, Membership) else str(outcome)
