@@ -283,9 +283,3 @@ def test_revocations_outlast_a_restart() -> None:
     place.revoke()
     place.home.restart()
     assert place.home.engine.view.revocations.refuses("1", "ann", place.now_s)
-
-
-def test_during_an_upgrade_tokens_work_but_cannot_be_revoked() -> None:
-    place = Place(is_gateway=False, level=9)
-    assert place.hears(place.page(Join(OWN, place.token())))
-    assert isinstance(place.revoke(), NotAccepted)

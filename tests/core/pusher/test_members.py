@@ -18,7 +18,6 @@ from riverbus.core.pusher.service import PusherService
 from riverbus.messages import Kind, NotAccepted, OutcomeUnknown
 from tests.core.fakes import FakeNode
 from tests.core.pusher.attending import APP, LISTED, Page, edge_of
-from tests.core.shapes import oldest_level
 
 ROOM = "presence-room"
 CHANNEL = b"1:presence-room"
@@ -246,22 +245,6 @@ def test_without_a_majority_pages_are_sent_elsewhere(node: FakeNode, pusher: Pus
         node.advance(1.0)
     node.advance(0.5)
     assert [(event, data["code"]) for event, data in page.take()] == [("pusher:error", 4100)]
-
-
-@oldest_level
-def test_nothing_is_written_that_a_node_of_the_release_before_could_not_read(make_node) -> None:
-    node = make_node()
-    pusher, entries = PusherService(node.registry, 7), node.applied_entries
-    pusher.configure([APP])
-    page = joined(node, pusher, "ann")
-    node.advance(1.0)
-    assert node.applied_entries == entries
-    assert page.take() == []
-    edge_of(node)  # the upgrade is finished
-    node.registry.applied.web_clients = pusher
-    node.advance(1.0)
-    node.settle()
-    assert [event for event, _ in page.take()] == [LISTED]
 
 
 def test_a_full_channel_or_cluster_takes_no_further_member(

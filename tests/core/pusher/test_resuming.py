@@ -19,7 +19,6 @@ from riverbus.messages.pusher import App, Pong, Quit
 from tests.core.fakes import FakeNode, FakeOutput
 from tests.core.pusher import attending
 from tests.core.pusher.browser import APP, SUCCEEDED, Browser, say
-from tests.core.shapes import oldest_level
 from tests.core.state.shard import limit_table
 
 
@@ -260,14 +259,7 @@ def test_pages_that_come_together_with_one_name_are_all_greeted(node: FakeNode) 
     assert [page.read()[0]["event"] for page in pages] == ["pusher:connection_established"] * 3
 
 
-@oldest_level
-def test_without_a_name_and_before_the_end_of_an_upgrade_the_log_has_nothing_of_it(node: FakeNode) -> None:
-    old = PusherService(node.registry, 1)
-    old.configure([attending.APP])
-    page = Named(old, "news")
-    node.settle()
-    assert page.read()[0]["event"] == "pusher:connection_established"
-    page.session.on_closed()
+def test_the_log_has_nothing_of_a_client_without_a_name(node: FakeNode) -> None:
     pusher = attending.edge_of(node)
     index = node.machines[0].applied_index
     plain = Browser(pusher)

@@ -59,11 +59,6 @@ def test_a_write_is_repeated_only_if_it_cannot_take_effect_twice(command, result
     assert outcome_of(command, list(results)) is expected
 
 
-def test_no_write_is_submitted_during_an_upgrade():
-    with pytest.raises(NotAccepted, match="upgrade"):
-        outcome_of(PLAIN, [DONE], HTTP_STREAMS - 1)
-
-
 def test_an_append_that_older_nodes_could_not_decode_needs_its_level():
     long = PLAIN._replace(bodies=PLAIN.bodies * (OLD_STREAM_MESSAGES_MAX + 1))
     with pytest.raises(BadRequest, match="upgrade"):

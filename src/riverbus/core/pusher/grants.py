@@ -14,9 +14,7 @@ from riverbus.commands import RevokeTokens
 from riverbus.core.access.tokens import Grant, is_token
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import WEB_UNSIGNED
-from riverbus.core.model.levels import TOKENS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.writes import submit_one
-from riverbus.messages import NotAccepted
 from riverbus.messages.pusher import App, Failure, Renew
 
 if TYPE_CHECKING:
@@ -94,9 +92,6 @@ def revoke(backend: Backend, app: App, user: str, sent_s: int, done: Callable[[o
 
     `sent_s` is the time of the app's backend. If that is ahead, so is the `iat` of the tokens that it has issued.
     """
-    if backend.view.levels[USERS_SHARD] < TOKENS:
-        done(NotAccepted(UPGRADE_IS_UNDER_WAY))
-        return
     now_s = backend.wall_ms() // 1000
     until_s = max(now_s, min(sent_s, now_s + limits.TOKEN_AHEAD_S))
     submit_one(backend, USERS_SHARD, RevokeTokens(app.id, user, until_s), done)

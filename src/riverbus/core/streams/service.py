@@ -11,7 +11,7 @@ from functools import partial
 
 from riverbus.commands.http_streams import StreamWrite
 from riverbus.core.access.tokens import Grant
-from riverbus.core.model.levels import HTTP_STREAMS, LATE_STARTS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.levels import LATE_STARTS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.streams import search
@@ -81,8 +81,7 @@ class StreamService:
         return reader
 
     def _admit(self, read: StreamRead) -> None:
-        needed = LATE_STARTS if isinstance(read.after, Last | AtEntry) else HTTP_STREAMS
-        if self._backend.view.level < needed:
+        if self._backend.view.level < LATE_STARTS and isinstance(read.after, Last | AtEntry):
             raise NotAccepted(UPGRADE_IS_UNDER_WAY)
         self.pusher.traffic[read.app.id].stream_reads += 1
 

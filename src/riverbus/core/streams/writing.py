@@ -17,7 +17,7 @@ from riverbus import limits
 from riverbus._native import size_of
 from riverbus.commands.http_streams import StreamDelete, StreamWrite, StreamWritten, written_of
 from riverbus.core.delivery.subscriber import Delivery
-from riverbus.core.model.levels import HTTP_STREAMS, LONG_APPENDS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.levels import LONG_APPENDS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.rules import QUORUM
 from riverbus.core.ports.writes import Result, Write, ack_of
 from riverbus.messages import BusError, DiskFull, ErrorReply, NotAccepted, OutcomeUnknown, OutOfMemory, Unavailable
@@ -54,10 +54,8 @@ class Writes(Generic[Asker]):
         self._batches = defaultdict[int, _Gathered[Asker]](_Gathered)  # by shard
 
     def add(self, command: Change, asker: Asker) -> None:
-        """Raises BadRequest, or NotAccepted."""
+        """Adds a write to the batch of its shard. Raises BadRequest."""
         view = self._backend.view
-        if view.level < HTTP_STREAMS:
-            raise NotAccepted(UPGRADE_IS_UNDER_WAY)
         if view.level < LONG_APPENDS and _is_long(command):
             most = limits.OLD_STREAM_MESSAGES_MAX
             raise BadRequest(413, f"a request may have {most} messages while {UPGRADE_IS_UNDER_WAY}")
