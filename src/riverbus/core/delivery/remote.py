@@ -101,13 +101,18 @@ class RemoteCounts:
         if (table := self.by_peer.get(peer)) is None:
             table = self.by_peer[peer] = CountTable(("channel", "pattern", "shard", "bus"), self.patterns)
             self.tables[peer] = table.tables
-        share, left_out = self.budget_bytes - self.held_bytes + table.held_bytes, 0
+        held_by_others = self.held_bytes - table.held_bytes
+        share = self.budget_bytes - held_by_others
+        left_out = 0
         for space, name, count in counts:
-            if count and name not in table.tables[space] and table.held_bytes + (cost := cost_of(space, name)) > share:
-                left_out = cost
-                self.partial.add(peer)
-            else:
-                table.put(space, name, count)
+            is_new = count and name not in table.tables[space]
+            if is_new:
+                cost = cost_of(space, name)
+                if table.held_bytes + cost > share:
+                    left_out = cost
+                    self.partial.add(peer)
+                    continue
+            table.put(space, name, count)
         return left_out
 
     def drop(self, peer: int) -> Task[None] | None:

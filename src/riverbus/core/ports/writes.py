@@ -102,19 +102,25 @@ class Write(msgspec.Struct, eq=False):
 def hand_out(writes: Iterable[Write], results: Sequence[Result], messages: Sequence[int], counters: Counters) -> None:
     """Ends the writes of a batch. Each of their commands has a result, and a number of messages that it published."""
     has_errors = any(map(issubclass, set(map(type, results)), repeat((BusError, ErrorReply))))
-    totals, is_mixed = [0, *accumulate(messages)], 0 in messages
+    totals = [0, *accumulate(messages)]
+    is_mixed = 0 in messages  # some commands have published nothing, and their bytes do not count
     counters.published_messages += totals[-1]
     end = 0
     for write in writes:
         start, end = end, end + len(write.commands)
-        write.results, write.may_have_errors, write.is_final = results[start:end], has_errors, True
+        write.results = results[start:end]
+        write.may_have_errors = has_errors
+        write.is_final = True
         if write.tickets is not None:
             write.tickets.count_published(messages[start:end])
-        elif (client := write.client) is not None and (count := totals[end] - totals[start]):
-            client.published += count
-            client.published_bytes += (
-                sum(map(size_of, compress(write.commands, messages[start:end]))) if is_mixed else write.size
-            )
+        elif write.client is not None and totals[end] != totals[start]:
+            client = write.client
+            client.published += totals[end] - totals[start]
+            if is_mixed:
+                publishes = compress(write.commands, messages[start:end])
+                client.published_bytes += sum(map(size_of, publishes))
+            else:
+                client.published_bytes += write.size
         write.done(write)
 
 
@@ -235,8 +241,11 @@ class _Parts(msgspec.Struct):
             self.results[at] = result
         whole.work += part.work
         whole.may_have_errors |= part.may_have_errors
-        self.unanswered -= not (part.is_held and part.is_final)
-        self.unfinished -= part.is_final
+        was_answered = part.is_held and part.is_final  # this is its second call
+        if not was_answered:
+            self.unanswered -= 1
+        if part.is_final:
+            self.unfinished -= 1
         if not self.unfinished:
             whole.results, whole.is_final = self.results, True
             whole.done(whole)

@@ -35,16 +35,19 @@ class AddedApps:
         if not table.version:
             self.warnings = {}
             return list(self.configured)
-        apps, problems = {}, []
+        apps: dict[str, App] = {}
+        problems: list[str] = []
         for app in self.configured:
             if problem := collision_of(app, table):
                 problems.append(problem)
             elif not app.is_local or (self.keeps_built_in and not _is_displaced(app, table)):
                 apps[app.id] = app
-        known, rows = self._known, table.present.values() if self.read is not None else ()
+        known = self._known
+        rows = table.present.values() if self.read is not None else ()
         self._known = {row.settings: known.get(row.settings) or self._read(row.settings) for row in rows}
         for row in rows:
-            if isinstance(found := self._known[row.settings], App):
+            found = self._known[row.settings]
+            if isinstance(found, App):
                 apps.setdefault(row.id, found)
             else:
                 problems.append(f"this release can't read the settings of app {row.id} ({found.replace(': ', ' - ')})")

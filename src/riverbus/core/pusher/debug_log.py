@@ -67,14 +67,23 @@ class DebugLog:
         return parts
 
     def _read(self, asked: LogQuery) -> Part:
-        watch, process = self._renew(asked), f"{self._origin:x}"
+        watch = self._renew(asked)
+        process = f"{self._origin:x}"
         after = asked.after.get(process)
         if after is not None and after.watch == watch.number and after.record <= watch.count:
             records, reached = watch.read(after.record, asked.bytes_max)
             left_out = reached - after.record - len(records)
             return Part(process, Position(watch.number, reached, self._refusals.number), records, left_out)
-        records, room, left_out = [], asked.bytes_max, 0
-        for refusal in reversed(self._refusals.of_app(asked.app, 0 if after is None else after.refusal)):
+        records, left_out = self._past_refusals(asked, 0 if after is None else after.refusal)
+        position = Position(watch.number, watch.count, self._refusals.number)
+        return Part(process, position, records, left_out, has_lapsed=after is not None)
+
+    def _past_refusals(self, asked: LogQuery, after: int) -> tuple[list[msgspec.Raw], int]:
+        """Returns the records of the newest matching refusals that fit, oldest first, and how many did not fit."""
+        records: list[msgspec.Raw] = []
+        room = asked.bytes_max
+        left_out = 0
+        for refusal in reversed(self._refusals.of_app(asked.app, after)):
             if (subject := asked.filter.first_match(watches.REFUSAL, _subjects_of(refusal))) is None:
                 continue
             if room <= 0:
@@ -83,8 +92,7 @@ class DebugLog:
             record = Record(refusal.at_ms, watches.REFUSAL, refusal.what, subject, _details_of(refusal))
             records.append(msgspec.Raw(msgspec.json.encode(record)))
             room -= len(records[-1])
-        position = Position(watch.number, watch.count, self._refusals.number)
-        return Part(process, position, records[::-1], left_out, after is not None)
+        return records[::-1], left_out
 
     def _renew(self, asked: LogQuery) -> AppWatch:
         if (app := self._app_of(asked.app)) is None:

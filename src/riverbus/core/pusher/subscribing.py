@@ -258,17 +258,22 @@ def stream_access(
     """
     if CHANNEL_NAME.fullmatch(name) is None:
         return NO_NAME, 400
-    in_url, has_signature = grants.url_token(query), ":" in query.get("auth", "")
-    if name.startswith(_PRIVATE) and not has_signature and (token := in_url or bearer):
-        if isinstance(grant := tokens.check(app, token, now_s, bool(in_url)), str):
+    if not name.startswith(_PRIVATE):
+        return None
+    auth = query.get("auth", "")
+    has_signature = ":" in auth
+    in_url = grants.url_token(query)
+    token = in_url or bearer
+    if token and not has_signature:
+        grant = tokens.check(app, token, now_s, bool(in_url))
+        if isinstance(grant, str):
             return grant, 401
         return grant if grant.may_subscribe(name) else (_NO_RIGHT.format(name), 403)
-    if name.startswith(_PRIVATE):
-        expires = query.get("expires", "")
-        if not is_authorized(app, query.get("auth", ""), f"sse:{expires}:{name}"):
-            return auth_refusal(app, query.get("auth", ""), f"sse:{expires or 'EXPIRES'}:{name}"), 401
-        if not expires.isdecimal() or int(expires[:20]) < now_s:
-            return "auth has expired: ask for a new one", 401
+    expires = query.get("expires", "")
+    if not is_authorized(app, auth, f"sse:{expires}:{name}"):
+        return auth_refusal(app, auth, f"sse:{expires or 'EXPIRES'}:{name}"), 401
+    if not expires.isdecimal() or int(expires[:20]) < now_s:
+        return "auth has expired: ask for a new one", 401
     return None
 
 
