@@ -270,7 +270,9 @@ HUB_WINDOW_COUNT_MAX = 4096  # newest messages of a channel that a hub keeps for
 HUB_WINDOW_BYTES_MAX = 1 * MIB  # the payloads of those messages, unless a single one is larger
 HUB_READS_MAX = 8  # readers of a hub that read history at once, over a connection each: many may come back together
 CLIENT_PAGE_BYTES_TARGET = 1 * MIB  # one page of a history read; far below OUTBOX_REPLIES_BYTES_MAX
-CLIENT_PLAIN_CHANNELS_MAX = 65_536  # so many channels of durability none are remembered: each costs only one refusal
+CLIENT_EPHEMERAL_CHANNELS_MAX = (
+    65_536  # so many channels of durability none are remembered: each costs only one refusal
+)
 CLIENT_BACKOFF_MIN_S = 0.02  # between tries to reach a node; doubles up to the max, with jitter
 CLIENT_BACKOFF_MAX_S = 0.5  # below an election's time, so that a client is back soon after one
 

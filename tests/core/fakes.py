@@ -15,7 +15,7 @@ from unittest.mock import patch
 import hiredis
 from msgspec.structs import replace
 
-from riverbus.commands import Command, Hello, LevelSet, Publish, plain_name
+from riverbus.commands import Command, Hello, LevelSet, Publish, name_in_database
 from riverbus.commands.fields import encode_fields
 from riverbus.core.access.rules import User, hashed, read_user
 from riverbus.core.cluster.relay import Relayer
@@ -158,7 +158,7 @@ class FakeNode(LoneNode):
     # --- where the engine is held -----------------------------------------------------------------------------------
 
     def _open_engine(self, settings) -> Engine:
-        shard_map = SimpleNamespace(shard_of=lambda name: sum(plain_name(name)) % settings.shards)
+        shard_map = SimpleNamespace(shard_of=lambda name: sum(name_in_database(name)) % settings.shards)
         with patch("riverbus.core.engine.ShardMap", lambda _: shard_map):
             engine = super()._open_engine(settings)
         self.queues: list[list[Write]] = [[] for _ in engine.shards]  # a write for each command

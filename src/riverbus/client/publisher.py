@@ -21,7 +21,7 @@ from typing import Any, cast
 from riverbus.client.commander import Commander, Retry, Sent
 from riverbus.client.connection import Connection, encode_command, reply_error
 from riverbus.client.values import PartlyPublished, Refused, id_from_bytes
-from riverbus.limits import CLIENT_PLAIN_CHANNELS_MAX, PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
+from riverbus.limits import CLIENT_EPHEMERAL_CHANNELS_MAX, PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import ID_MIN, BusError, MessageId, OutcomeUnknown
 
 NO_KEYS = "NOKEYS"  # the error's code
@@ -63,7 +63,7 @@ class Publisher:
         self._producer = secrets.token_hex(8).encode()
         self._next = 0  # number of the next message
         self._gathered: dict[bytes, list[Item]] = {}  # messages of this turn, by channel
-        self._plain: dict[bytes, None] = {}  # channels that refuse numbers
+        self._ephemeral: dict[bytes, None] = {}  # channels that refuse numbers
         self._tasks: dict[asyncio.Task[None], _Run] = {}
         self._tries: dict[asyncio.Future[Any], _Try] = {}  # first tries without a task, in the order of their numbers
         self._poll: asyncio.TimerHandle | None = None
@@ -136,7 +136,7 @@ class Publisher:
                 self._send(_Run(channel, payloads[part], times[part.start], partial(_resolve_each, futures[part])))
 
     def _send(self, run: _Run) -> None:
-        if run.channel in self._plain:
+        if run.channel in self._ephemeral:
             self._start(run, self._send_plainly(run, run.payloads))
             return
         first = self._next
@@ -200,9 +200,9 @@ class Publisher:
 
     async def _on_refused(self, run: _Run, first: int, payloads: Sequence[bytes], error: Refused) -> None:
         if error.code == NO_KEYS:
-            self._plain[run.channel] = None
-            while len(self._plain) > CLIENT_PLAIN_CHANNELS_MAX:
-                del self._plain[next(iter(self._plain))]
+            self._ephemeral[run.channel] = None
+            while len(self._ephemeral) > CLIENT_EPHEMERAL_CHANNELS_MAX:
+                del self._ephemeral[next(iter(self._ephemeral))]
             await self._send_plainly(run, payloads)
         elif len(payloads) == 1:
             run.add([error])
@@ -217,7 +217,7 @@ class Publisher:
         ]
         outcomes = list(map(_outcome_of, await asyncio.gather(*sending, return_exceptions=True)))
         if any(isinstance(each, MessageId) and each != ID_MIN for each in outcomes):
-            self._plain.pop(run.channel, None)  # its rule has changed
+            self._ephemeral.pop(run.channel, None)  # its rule has changed
         run.add(outcomes)
 
 

@@ -2,8 +2,8 @@
 
 A key of database 0 stands there under its own name. A key of another one has a prefix in front of its name, which no
 client can send (wire/redis/parsing.py). The session puts it on, as the last thing before a command is carried out, so
-an ACL, MONITOR and a transaction that is being queued see plain names. What shows a key to a client takes it off
-(`plain_name`). Channels are shared by all databases. A key belongs to the same shard in each (core/model/slots.py).
+an ACL, MONITOR and a transaction that is being queued see bare names. What shows a key to a client takes it off
+(`name_in_database`). Channels are shared by all databases. A key belongs to the same shard in each (core/model/slots.py).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def split_name(name: bytes) -> tuple[int, bytes]:
     return (0, name) if number is None else (number, name[STORED_PREFIX_BYTES:])
 
 
-def plain_name(name: bytes) -> bytes:
+def name_in_database(name: bytes) -> bytes:
     return split_name(name)[1] if name.startswith(OTHERS) else name
 
 
@@ -44,7 +44,7 @@ def stored_name(name: bytes, database: int) -> bytes:
 def touched_by(command: Command) -> tuple[bytes, ...]:
     """The keys and channels that it reads or changes, as they are stored: for MOVE also the one that it makes."""
     if type(command) is Move:
-        return command.key, stored_name(plain_name(command.key), command.to)
+        return command.key, stored_name(name_in_database(command.key), command.to)
     return FACTS[type(command)].keys_of(command)
 
 
@@ -75,7 +75,7 @@ def without_database(command: CommandT) -> CommandT:
     fields = list(command)
     for at in _key_fields(command._fields) if FACTS[type(command)].subjects_of(command).keys else ():
         named = fields[at]
-        fields[at] = plain_name(named) if type(named) is bytes else tuple(map(plain_name, named))
+        fields[at] = name_in_database(named) if type(named) is bytes else tuple(map(name_in_database, named))
     return tuple.__new__(type(command), fields)
 
 

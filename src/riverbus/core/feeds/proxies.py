@@ -72,7 +72,7 @@ def adopt(session: Session, state: ClientState) -> None:
     if session.is_authenticated:
         session.renew_rights(is_forced=True)
     else:
-        session.pipeline.update_plain()
+        session.pipeline.update_ordinary()
 
 
 class ProxySession(Session):

@@ -76,7 +76,7 @@ def select(session: Session, command: commands.Select) -> Reply:
     if command.number and not has_databases(session):
         return refusals.NO_DATABASES_YET
     session.database = command.number
-    session.pipeline.update_plain()
+    session.pipeline.update_ordinary()
     return OK
 
 
@@ -138,7 +138,7 @@ def client_reply(session: Session, command: commands.ClientReply) -> Reply:
     """ON answers; OFF and SKIP don't, and SKIP doesn't end OFF."""
     if command.mode == "on" or session.pipeline.reply_mode != "off":
         session.pipeline.reply_mode = command.mode
-        session.pipeline.update_plain()
+        session.pipeline.update_ordinary()
     return OK if command.mode == "on" else NOTHING
 
 

@@ -59,7 +59,7 @@ def subscribe(session: Session, command: commands.Subscribe) -> Reply:
     for name in names:
         session.subscribe(space, name)
         pushes.append(Push((_SUBSCRIBED[space], name, _count(session, space))))
-    session.pipeline.update_plain()
+    session.pipeline.update_ordinary()
     return Several(tuple(pushes))
 
 
@@ -77,7 +77,7 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
                 session.subscribe(space, name)
                 durable.begin(target, begins[target])
             pushes.append(Push((_SUBSCRIBED[space], name, _count(session, space))))
-        session.pipeline.update_plain()
+        session.pipeline.update_ordinary()
         return Several(tuple(pushes))
 
     if not targets:
@@ -120,7 +120,7 @@ def unsubscribe(session: Session, command: commands.Unsubscribe) -> Reply:
         pushes.append(Push((_UNSUBSCRIBED[space], name, _count(session, space))))
     if session.catch_up is not None:
         session.catch_up.forget(space, set(names))
-    session.pipeline.update_plain()
+    session.pipeline.update_ordinary()
     return Several(tuple(pushes) or (Push((_UNSUBSCRIBED[space], None, _count(session, space))),))
 
 
@@ -154,7 +154,7 @@ def _begin_bus_subscription(session: Session, channel: bytes, start: MessageId |
     if start is not None:
         session.need_catch_up().restart(("bus", channel, None), start)
         session.want_turn()
-    session.pipeline.update_plain()
+    session.pipeline.update_ordinary()
     return Several((Push((b"bus.subscribe", channel, None if start is None else start.to_bytes())),))
 
 
@@ -164,7 +164,7 @@ def bus_unsubscribe(session: Session, command: commands.BusUnsubscribe) -> Reply
     session.unsubscribe("bus", command.channel)
     if session.catch_up is not None:
         session.catch_up.forget("bus", {command.channel})
-    session.pipeline.update_plain()
+    session.pipeline.update_ordinary()
     return Several((Push((b"bus.unsubscribe", command.channel, session.subscription_count)),))
 
 

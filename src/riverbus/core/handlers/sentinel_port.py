@@ -47,7 +47,7 @@ def _screened(command: Command) -> list[Command]:
     return [Answered(refusal)] * count_of(command)
 
 
-class _PlainNames(DurableNames):
+class _NonDurableNames(DurableNames):
     """Libraries give a Sentinel their client's name. `durable:` must not open that client's cursors."""
 
     def rename(self, session: Subscriber, name: bytes) -> None:
@@ -65,7 +65,7 @@ class SentinelRegistry(Registry):
         self.masters = Masters(backend, self.fanout, self.settings)
         self.users = Users(access, AclState, backend.history.is_stream)
         self.users.is_current = True  # none of them is replicated
-        self.durable = _PlainNames(self)
+        self.durable = _NonDurableNames(self)
         self.client_memory.budget_bytes = CLIENT_MEMORY_BYTES_MIN
 
 

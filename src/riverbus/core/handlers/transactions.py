@@ -41,7 +41,7 @@ def multi(session: Session, _: commands.Multi) -> Reply:
     if session.transaction is not None:
         return refusals.MULTI_NESTED
     session.transaction = QueuedTransaction(session.registry.request_budget)
-    session.pipeline.update_plain()
+    session.pipeline.update_ordinary()
     return OK
 
 
@@ -50,7 +50,7 @@ def discard(session: Session, _: commands.Discard) -> Reply:
         return refusals.DISCARD_WITHOUT_MULTI
     session.transaction = None
     session.unwatch()
-    session.pipeline.update_plain()
+    session.pipeline.update_ordinary()
     return OK
 
 
@@ -97,7 +97,7 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
     is_watch_refused = session.is_watch_refused
     session.transaction = None
     session.unwatch()
-    session.pipeline.update_plain()
+    session.pipeline.update_ordinary()
     if transaction.is_failed:
         return refusals.EXEC_ABORTED
     if is_watch_refused:

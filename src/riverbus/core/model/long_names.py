@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from msgspec import inspect
 
 from riverbus._native import size_of
-from riverbus.commands import Command, Transaction, plain_name
+from riverbus.commands import Command, Transaction, name_in_database
 from riverbus.commands.bounds import STORED_NAME_BYTES_MAX
 from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY
 from riverbus.limits import PATTERN_BYTES_MAX, SHORT_NAME_BYTES_MAX, STORED_PREFIX_BYTES
@@ -60,7 +60,7 @@ def has_long_name(command: Command) -> bool:
 
 
 def _is_long(name: bytes) -> bool:
-    return len(plain_name(name)) > SHORT_NAME_BYTES_MAX
+    return len(name_in_database(name)) > SHORT_NAME_BYTES_MAX
 
 
 def _holds_long(kind: inspect.Type, value: Any) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from binascii import crc_hqx
 from collections.abc import Callable
 
-from riverbus.commands.databases import plain_name
+from riverbus.commands.databases import name_in_database
 from riverbus.core.model.long_names import NameCache
 from riverbus.limits import SLOTS
 
@@ -22,7 +22,7 @@ def slot_of(channel: bytes) -> int:
 
     A key has the same slot in every database.
     """
-    channel = plain_name(channel)
+    channel = name_in_database(channel)
     start = channel.find(b"{")
     if start >= 0:
         end = channel.find(b"}", start + 1)

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from riverbus.commands import FACTS, Command, Traced, name_of, plain_name
+from riverbus.commands import FACTS, Command, Traced, name_in_database, name_of
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.model.counters import MONITOR_SLOW
 from riverbus.core.sessions.settings import NodeSettings
@@ -106,7 +106,7 @@ class Slowlog:
 
     def add(self, command: Command, usec: float, client: Subscriber) -> None:
         subjects = FACTS[type(command)].subjects_of(command)
-        names = [*(plain_name(key) for key, _ in subjects.keys), *subjects.channels, *subjects.patterns]
+        names = [*(name_in_database(key) for key, _ in subjects.keys), *subjects.channels, *subjects.patterns]
         words = [*name_of(command).upper().encode().split(b"|"), *map(_shortened, names[:_NAMES_MAX])]
         if len(names) > _NAMES_MAX:
             words.append(b"... (%d more names)" % (len(names) - _NAMES_MAX))

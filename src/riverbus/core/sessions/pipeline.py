@@ -3,8 +3,8 @@
 A command starts at once if the commands that it must follow (`Order`) are done. Otherwise it and all behind it go to
 the backlog, which resumes at the end of a turn, never while an entry is being applied. Writes don't wait for each
 other: many are in flight, and their slots keep the replies in order. The connection's state (not logged in, a RESP2
-subscriber, in MULTI, CLIENT REPLY OFF) is checked only while `_is_plain` is false. A plain connection without a backlog
-`is_direct`: the crate then sees which of its writes and reads may start (`Registry.receive`).
+subscriber, in MULTI, CLIENT REPLY OFF) is checked only while `_is_ordinary` is false. An ordinary connection without
+a backlog `is_direct`: the crate then sees which of its writes and reads may start (`Registry.receive`).
 
 core/handlers/ carries the commands out. long_replies.py makes the replies that take more than one quantum.
 """
@@ -76,7 +76,7 @@ class Pipeline:
         "_deferred",
         "_exclusive",
         "_handlers",
-        "_is_plain",
+        "_is_ordinary",
         "_long",
         "_pending",
         "_queue",
@@ -108,7 +108,7 @@ class Pipeline:
         self._long = LongReplies(session, self, session.registry)
         self._exclusive: PendingReply | None = None  # all commands behind it wait: EXEC, XREAD BLOCK
         self._waiting: Command | None = None  # the command of `_exclusive`
-        self._is_plain = False
+        self._is_ordinary = False
         self._rights: Rights | None = None  # the session's
         self._asked: Command | None = None  # the present command
         self.command_name = ""  # ... and its name
@@ -149,11 +149,11 @@ class Pipeline:
         executed = 0 if self.execution is None else self.execution.held_bytes
         return self._session.bytes_in_flight + self._backlog_bytes + executed + self._long.held_bytes
 
-    def update_plain(self) -> None:
+    def update_ordinary(self) -> None:
         """Call it after any change that decides whether a command is carried out, queued or answered."""
         session = self._session
         self._rights = session.rights
-        self._is_plain = (
+        self._is_ordinary = (
             session.is_authenticated
             and session.transaction is None
             and self.reply_mode == "on"
@@ -165,7 +165,9 @@ class Pipeline:
 
     def update_direct(self) -> None:
         session = self._session
-        session.is_direct = self._is_plain and not self._backlog and session.tracking is None and session.may_be_direct
+        session.is_direct = (
+            self._is_ordinary and not self._backlog and session.tracking is None and session.may_be_direct
+        )
 
     # --- commands in ------------------------------------------------------------------------------------------------
 
@@ -206,7 +208,7 @@ class Pipeline:
                 _answer_by_mode(self, refuse(session, asked, STUCK_REPLY))
                 return 1
             self._warming = None
-        if self._rights is not None or not self._is_plain:
+        if self._rights is not None or not self._is_ordinary:
             if registry.pause.is_on and registry.pause.holds(facts.order, may_write(session, asked)):
                 return 0
             if (reply := _reply_by_state(session, asked, facts)) is not None:
@@ -232,7 +234,7 @@ class Pipeline:
         tracking, names_read = session.tracking, None
         if tracking is not None and session.protocol == 3:
             names_read = tracking.read_by(asked, () if queued is None else queued.commands, session.database)
-        if facts.is_plain and self._is_plain and (count := start_batch(session, asked, behind, at)):
+        if facts.is_plain and self._is_ordinary and (count := start_batch(session, asked, behind, at)):
             self._queue.left -= facts.cost_us + count
             return count
         if self.reply_mode == "on":
@@ -246,7 +248,7 @@ class Pipeline:
     def _start_short_transaction(self, behind: Sequence[Command], at: int) -> int | None:
         """Like `_start`, for a MULTI. None if its transaction is not short."""
         begin_batch = self._session.registry.short_transactions
-        if begin_batch is None or not self._is_plain or self._session.tracking is not None or self._queue.left <= 0:
+        if begin_batch is None or not self._is_ordinary or self._session.tracking is not None or self._queue.left <= 0:
             return None
         transactions = begin_batch()
         taken = transactions.take_all(self._session, behind, at)
@@ -371,7 +373,7 @@ class Pipeline:
         self._session.is_closing = True
         self._backlog.clear()
         self._backlog_bytes = 0
-        self.update_plain()
+        self.update_ordinary()
 
     def clear(self) -> None:
         """The connection is gone."""
@@ -504,12 +506,12 @@ class Pipeline:
             assert session.has_long_replies == bool(self._long.tasks)
             assert self.execution is None or session.is_alone
             assert self._backlog_bytes == sum(map(command_bytes, self._backlog))
-            was_plain, had_rights, was_direct = self._is_plain, self._rights, session.is_direct
-            self.update_plain()
+            was_ordinary, had_rights, was_direct = self._is_ordinary, self._rights, session.is_direct
+            self.update_ordinary()
             assert was_direct <= session.is_direct, "a change of state without update_direct"
             session.is_direct = was_direct
-            assert was_plain == self._is_plain, "a change of state without update_plain"
-            assert had_rights is self._rights, "a change of rights without update_plain"
+            assert was_ordinary == self._is_ordinary, "a change of state without update_ordinary"
+            assert had_rights is self._rights, "a change of rights without update_ordinary"
 
 
 def _is_push(reply: Reply) -> bool:
@@ -517,7 +519,7 @@ def _is_push(reply: Reply) -> bool:
     return type(reply) is Push or (type(reply) is Several and type(reply.replies[0]) is Push)
 
 
-# --- a connection that is not plain: its state refuses commands, queues them for EXEC, or mutes their replies ---------
+# --- a connection that is not ordinary: its state refuses commands, queues them for EXEC, or mutes their replies ------
 
 
 def _reply_by_state(session: Session, command: Command, facts: Facts) -> Reply | None:
@@ -558,7 +560,7 @@ def _answer_by_mode(pipeline: Pipeline, reply: Reply) -> None:
         pipeline.answer(reply)
     elif pipeline.reply_mode == "skip":
         pipeline.reply_mode = "on"
-        pipeline.update_plain()
+        pipeline.update_ordinary()
         if type(reply) is Several and len(reply.replies) > 1:
             pipeline.answer(Several(reply.replies[1:]))
 
@@ -578,6 +580,6 @@ def _run_muted(pipeline: Pipeline, facts: Facts, command: Command) -> None:
     pipeline.is_muted = False
     if is_skip:
         pipeline.reply_mode = "on"
-        pipeline.update_plain()
+        pipeline.update_ordinary()
     if rest is not None:
         pipeline.run(facts, rest)

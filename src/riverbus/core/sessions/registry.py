@@ -225,7 +225,7 @@ class Registry(Delivery):
 
     def _on_pause(self) -> None:
         for session in self.by_id.values():
-            session.pipeline.update_plain()
+            session.pipeline.update_ordinary()
             if not self.pause.is_on:
                 session.want_turn()
 

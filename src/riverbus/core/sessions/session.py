@@ -111,7 +111,7 @@ class Session(Subscriber):
         self.flags: set[str] = set()  # e: CLIENT NO-EVICT, T: CLIENT NO-TOUCH, r: READONLY
         self.track(None)
         self.pipeline.reply_mode = "on"
-        self.pipeline.update_plain()
+        self.pipeline.update_ordinary()
 
     def unwatch(self) -> None:
         self.watched: dict[bytes, int] = {}  # versions by key
@@ -174,7 +174,7 @@ class Session(Subscriber):
     def log_in(self, name: str) -> None:
         self.take_user(name)
         self.is_authenticated = True
-        self.pipeline.update_plain()
+        self.pipeline.update_ordinary()
 
     def take_user(self, name: str) -> None:
         users = self.registry.users
@@ -212,7 +212,7 @@ class Session(Subscriber):
         if self.tracking is not None and rights is not self.rights:
             self.tracking.forget_all()  # invalidations would show when a key changes
         self.rights, self.rights_changed_at = rights, self.backend.time()
-        self.pipeline.update_plain()
+        self.pipeline.update_ordinary()
 
     def refusal_of(self, command: Command) -> ErrorReply | None:
         """For a write that is not in the log yet. The rest of a transaction that has begun in another shard goes on."""
@@ -283,7 +283,7 @@ class Session(Subscriber):
 
     def unsubscribe_all(self) -> bool:
         is_done = super().unsubscribe_all()
-        self.pipeline.update_plain()
+        self.pipeline.update_ordinary()
         return is_done
 
     # --- state ------------------------------------------------------------------------------------------------------
@@ -356,7 +356,7 @@ class Session(Subscriber):
                 self.tracking.clear()  # RESP2 has no pushes for invalidations
             self.write_with(self._encoders[version - 2])
             self.protocol = version
-            self.pipeline.update_plain()
+            self.pipeline.update_ordinary()
 
     def count_reply(self, pending: PendingReply, reply: Reply) -> None:
         """Counts how long its commands have waited. The errors within a batch are counted by writing.py."""

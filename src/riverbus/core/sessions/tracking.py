@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from riverbus.commands import FACTS, Command, Eval, Exec, Multi, Order, Select, XRead, in_database, name_of, touched_by
-from riverbus.commands.databases import plain_name
+from riverbus.commands.databases import name_in_database
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.delivery.waiting import BlockedRead, BlockedReads
 from riverbus.limits import CACHED_KEYS_MAX
@@ -73,7 +73,7 @@ class Tracking:
     def on_change(self, key: _CachedKey) -> None:
         (name,) = key.channels
         self._forget(name)
-        self._invalidate([plain_name(name)])
+        self._invalidate([name_in_database(name)])
 
     def forget_all(self) -> None:
         """Invalidates all keys that the client may have cached."""

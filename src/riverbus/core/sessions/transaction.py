@@ -340,7 +340,7 @@ def exec_refused(session: Session, refusal: str) -> ErrorReply:
     """EXEC itself is refused, in Redis' words: what was queued is forgotten, and no key is watched any more."""
     session.transaction = None
     session.unwatch()
-    session.pipeline.update_plain()
+    session.pipeline.update_ordinary()
     return aborted(refusal)
 
 

@@ -59,7 +59,7 @@ def growth_at_level_6(space: Keyspace, command: AnyCommand, streams: set[bytes])
             if isinstance(command, commands.Publish) and command.kind == XADD:
                 streams.add(command.channel)
             elif command.channel not in streams and space.find(command.channel) is None:
-                return 0  # the history of a plain channel makes room by itself
+                return 0  # the history of a channel without a key makes room by itself
             payloads = (command.payload,) if isinstance(command, commands.PublishOnce) else command.payloads
             return _WRITE_COST + 4 * len(payloads) + sum(map(len, payloads))
         case commands.XAddCapped():

@@ -20,7 +20,7 @@ from xxhash import xxh3_128_digest
 
 from riverbus import limits
 from riverbus._native import Channel, Job, Volume, apply_batch
-from riverbus.commands import OTHERS, LongTransaction, Transaction, plain_name
+from riverbus.commands import OTHERS, LongTransaction, Transaction, name_in_database
 from riverbus.core.loop.steps import whole
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.model.rules import Rules
@@ -256,7 +256,7 @@ class StateMachine:
         """The reverse of `shown_log`. None for a log that tools don't list."""
         if not log_name.startswith(OTHERS):
             return log_name
-        name = plain_name(log_name)
+        name = name_in_database(log_name)
         return name if self.shown_log(name) == log_name else None
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:

@@ -15,7 +15,7 @@ from zlib import crc32
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import plain_name
+from riverbus.commands import name_in_database
 from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state.entries import message_fields
@@ -144,7 +144,7 @@ def _render(outcomes: Sequence[Outcome]) -> Reply:
 
 def text(name: bytes) -> str:
     """A name as part of an error's text."""
-    return plain_name(name).decode("utf-8", "surrogateescape").replace("\r", " ").replace("\n", " ")
+    return name_in_database(name).decode("utf-8", "surrogateescape").replace("\r", " ").replace("\n", " ")
 
 
 def no_group(key: bytes, group: bytes) -> ErrorReply:

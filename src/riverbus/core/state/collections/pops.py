@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.commands import PopFirst, PutBack, plain_name
+from riverbus.commands import PopFirst, PutBack, name_in_database
 from riverbus.core.loop.steps import Steps, Task, drained
 from riverbus.core.state.collections import lists, sorted_sets
 from riverbus.core.state.collections.common import changed, create, for_changing
@@ -22,12 +22,12 @@ def pop_first(space: Keyspace, command: PopFirst) -> Reply:
         pairs = sorted_sets.pop(space, name, count, command.end == "max")
         if not isinstance(pairs, list):
             return pairs if isinstance(pairs, ErrorReply) else _long_reply(name, pairs)
-        return [plain_name(name), *pairs[0]] if is_single else [plain_name(name), [*map(list, pairs)]]
+        return [name_in_database(name), *pairs[0]] if is_single else [name_in_database(name), [*map(list, pairs)]]
     if not isinstance(key := for_changing(space, name, ListKey), ListKey):
         return key
     if isinstance(elements := lists.take(space, key, count, command.end == "left"), ErrorReply):
         return elements
-    return [plain_name(name), elements[0] if is_single else elements]
+    return [name_in_database(name), elements[0] if is_single else elements]
 
 
 def _long_reply(name: bytes, popping: Task[sorted_sets.Scored]) -> Steps:
@@ -35,7 +35,7 @@ def _long_reply(name: bytes, popping: Task[sorted_sets.Scored]) -> Steps:
     for some in drained((yield from popping)):
         pairs += map(list, some)
         yield len(some) // _PAIRS_PER_US
-    return [plain_name(name), pairs]
+    return [name_in_database(name), pairs]
 
 
 def put_back(space: Keyspace, command: PutBack) -> Reply:

@@ -307,7 +307,7 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
     view = View(channel, space.store.cut_ms(channel, space.time_ms))
     if not command.full:
         reply[b"groups"] = len(key.groups) if key is not None else 0
-        return _stream_plain(reply, [view.range(ID_MIN, ID_MAX, 1, is_reverse) for is_reverse in (False, True)])
+        return _stream_summary(reply, [view.range(ID_MIN, ID_MAX, 1, is_reverse) for is_reverse in (False, True)])
     groups = [_GroupThen(each, _group_head(space.level, key, channel, each)) for each in _groups(key)] if key else []
     pages = view.frozen().pages(space.store.volume, ID_MIN, ID_MAX, command.limit or SEQ_MAX, False)
     return _stream_full(reply, pages, groups, command.limit or None)
@@ -341,7 +341,7 @@ def _stream_head(space: Keyspace, channel: Channel) -> Map:
     return reply
 
 
-def _stream_plain(reply: Map, ends: list[list[Message]]) -> Steps:
+def _stream_summary(reply: Map, ends: list[list[Message]]) -> Steps:
     room = _Room()
     try:
         for name, messages in zip((b"first-entry", b"last-entry"), ends, strict=True):
