@@ -434,7 +434,7 @@ COLD_READ_TRIES_MAX = 64  # a read that has missed the cache so often blocks. It
 LONG_REPLY_PAUSE_S = 30  # a half-made reply keeps files on disk. After so long it is finished, though nobody reads
 COLD_KEYS_AHEAD_MAX = 1024  # keys of a connection's waiting reads that one fetch looks up: 10 ms to decode
 COLD_STALL_TICKS = 4  # the disk is stuck if the oldest fetch makes no progress for so long: half a command's deadline
-COLD_FETCHES_MAX = 32  # pages that threads read for clients at a time; further readers wait in line
+COLD_FETCHES_MAX = 32  # pages that threads read for clients at a time; further readers wait in a queue
 SWEEP_NAMES_MAX = 256  # channels in one sweep: applying it takes some milliseconds
 SWEEP_BYTES_MAX = 512 * KIB  # after so much, a sweep moves no further channel to the disk: the smallest cache takes it
 RELOADED_BYTES_MAX = 64 * MIB  # of a disk stream that one command may bring back into memory. A change needs a level
@@ -599,7 +599,7 @@ FEED_TAILS_AT_ONCE = 256  # streams whose state one request asks for: a millisec
 GATEWAY_STREAMS_S = 0.5  # a gateway believes for up to twice as long that a channel is no stream
 GATEWAY_FETCHES_MAX = 128  # pages of history, and as many of streams, that a gateway asks for at a time; others wait
 GATEWAY_FORWARDED_BYTES = 16 * MIB  # large commands that a gateway has under way at its home; further ones wait
-GATEWAY_LINE_BYTES = 1 * MIB  # a client's commands that wait for its proxy; then its socket is not read
+GATEWAY_BACKLOG_BYTES = 1 * MIB  # a client's commands that wait for its proxy; then its socket is not read
 
 assert MESSAGE_BYTES_MAX < VALUE_BYTES_MAX < FIELDS_BYTES_MAX < 2 * FIELDS_BYTES_MAX < COMMAND_BYTES_MAX
 assert VALUE_BYTES_MAX <= POPPED_BYTES_MAX < 2 * FIELDS_BYTES_MAX < OUTBOX_REPLIES_BYTES_MAX

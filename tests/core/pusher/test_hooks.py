@@ -393,7 +393,7 @@ def test_a_hook_is_still_tried_after_most_of_a_day(node: FakeNode) -> None:
     pusher, poster, app = edge_with(node, Webhook(url=URL, retry_s=86_400.0))
     Page(pusher, app).join("chat", "ann")
     node.settle()
-    [job] = pusher.hooks._receivers[0].lines[b"1:chat"]
+    [job] = pusher.hooks._receivers[0].backlogs[b"1:chat"]
     job.tries = 1200
     poster.answer(is_taken=False)
     node.advance(limits.HOOK_RETRY_S_MAX)

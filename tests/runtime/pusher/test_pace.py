@@ -72,7 +72,7 @@ async def test_a_page_that_says_much_at_once_is_heard_piece_by_piece_and_others_
             loud.transport.write(b"\x8a\x80mask" * 10_000)
             await other.send('{"event":"pusher:ping"}')
             assert "pusher:pong" in str(await other.recv())
-            assert front.server.pace._line, "the first page has more to say"
+            assert front.server.pace._queue, "the first page has more to say"
             await loud.send('{"event":"pusher:ping"}')
             assert "pusher:pong" in str(await loud.recv())
 

@@ -162,7 +162,7 @@ class CatchUp:
         return self._session.backend.history.read_after(key[1], after, bytes_max, KINDS[key[0]])
 
     def _serve_one(self, key: Key, result: ReadResult) -> int:
-        """Returns the bytes read. A cursor with more to read goes to the end of the line."""
+        """Returns the bytes read. A cursor with more to read goes to the end of the queue."""
         session = self._session
         space, channel, pattern = key
         after = self._cursors.pop(key)

@@ -56,8 +56,8 @@ class Feed:
         self.cursor: FeedCursor | None = None  # until it has resumed
         self.view: records.View | None = None  # the last one that it got
         self.revoked = RevocationsCursor()
-        self._line: deque[records.Interest | records.Resume | records.Request] = deque()
-        self._is_working = False  # a task works on `_line`
+        self._backlog: deque[records.Interest | records.Resume | records.Request] = deque()
+        self._is_working = False  # a task works on `_backlog`
         self._asked: deque[Callable[[], object]] = deque()  # these wait until the feed is live
         self._answering_us = 0  # what their answers have cost in this turn
         self._has_new_watches = self._is_skipping = self._is_up_to_date = False
@@ -86,7 +86,7 @@ class Feed:
     @property
     def is_idle(self) -> bool:
         """Only the next input or entry can give it work."""
-        return self.is_live and not (self._asked or self._line or self.proxies.ready or self.proxies.hung_up)
+        return self.is_live and not (self._asked or self._backlog or self.proxies.ready or self.proxies.hung_up)
 
     @property
     def room_bytes(self) -> int:
@@ -113,9 +113,9 @@ class Feed:
                 self._on_record(record)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, BadMessage, DamagedEntry) as error:
             self.close(f"a bad frame: {error}")
-        if len(self._line) + len(self._asked) > limits.FEED_REQUESTS_MAX:
+        if len(self._backlog) + len(self._asked) > limits.FEED_REQUESTS_MAX:
             self.close(f"more than {limits.FEED_REQUESTS_MAX} of its requests wait")
-        if self._line and not self._is_working:
+        if self._backlog and not self._is_working:
             self._is_working = True
             if not self._registry.queue.advance(task := self._work()):
                 self._registry.spawn(task)
@@ -133,7 +133,7 @@ class Feed:
         if self.is_closed:
             return
         self.is_closed = True
-        self._line.clear()
+        self._backlog.clear()
         self._asked.clear()
         self.frame.take()
         self.proxies.release_all()
@@ -194,7 +194,7 @@ class Feed:
             case records.ForgetTails(names):
                 self.watches.forget_tails(names)
             case records.Interest() | records.Resume() | records.Request():
-                self._line.append(record)
+                self._backlog.append(record)
             case records.Receipt():
                 self.proxies.of(record.client).on_receipt(record)
             case records.OpenProxy():
@@ -224,8 +224,8 @@ class Feed:
 
     def _work(self) -> Task[None]:
         try:
-            while self._line:
-                record = self._line.popleft()
+            while self._backlog:
+                record = self._backlog.popleft()
                 if isinstance(record, records.Interest):
                     self._has_new_watches = True
                     for count in record.counts:

@@ -93,7 +93,7 @@ class Remote:
         return msgspec.structs.replace(request, number=self._request.number) == self._request
 
     def start(self, done: Callable[[], None] = lambda: None) -> None:
-        if self.is_over:  # `done` starts the next reader in line, and thousands may have waited for this answer
+        if self.is_over:  # `done` starts the next queued reader, and thousands may have waited for this answer
             clock = self._leases.clock
             clock.schedule(clock.time(), done)
         elif self._waiting is not None:

@@ -243,7 +243,7 @@ class SendWindow:
     """
 
     def __init__(self) -> None:
-        self.line: OrderedDict[int, Session] = OrderedDict()  # by client
+        self.waiting: OrderedDict[int, Session] = OrderedDict()  # by client
         self._sent: dict[int, tuple[int, int]] = {}  # by client: the size and the tick of its batch
         self._bytes = self._ticks = 0
 
@@ -251,20 +251,20 @@ class SendWindow:
         """If so, the batch counts from now on. If not, the session goes on in its turn."""
         if size < limits.CLIENT_MEMORY_SMALL_BYTES:
             return True
-        if self._bytes >= limits.GATEWAY_FORWARDED_BYTES or next(iter(self.line), session.id) != session.id:
-            self.line[session.id] = session
+        if self._bytes >= limits.GATEWAY_FORWARDED_BYTES or next(iter(self.waiting), session.id) != session.id:
+            self.waiting[session.id] = session
             return False
-        self.line.pop(session.id, None)
+        self.waiting.pop(session.id, None)
         self._sent[session.id] = size, self._ticks
         self._bytes += size
         return True
 
     def let_in(self) -> None:
         """Call it at the end of a turn."""
-        while self.line and self._bytes < limits.GATEWAY_FORWARDED_BYTES:
-            client, session = next(iter(self.line.items()))
+        while self.waiting and self._bytes < limits.GATEWAY_FORWARDED_BYTES:
+            client, session = next(iter(self.waiting.items()))
             session.go_on()
-            self.line.pop(client, None)
+            self.waiting.pop(client, None)
 
     def on_settled(self, client: int) -> None:
         self._bytes -= self._sent.pop(client, (0, 0))[0]

@@ -111,14 +111,14 @@ def is_repeatable(command: Command) -> bool:
     return FACTS[type(command)].order is Order.READ or (type(command) in _REPEATABLE and not _is_durable(command))
 
 
-def next_batch(line: Iterable[Command], is_pinned: bool, is_subscriber: bool) -> tuple[list[Command], int]:
-    """The commands at the head of the line that go to the proxy together, and their size.
+def next_batch(backlog: Iterable[Command], is_pinned: bool, is_subscriber: bool) -> tuple[list[Command], int]:
+    """The commands at the head of the backlog that go to the proxy together, and their size.
 
     `is_subscriber`: the client's subscriptions stay at the gateway.
     """
     batch: list[Command] = []
     size = 0
-    for command in line:
+    for command in backlog:
         if batch and (size > limits.ENTRY_BYTES_TARGET or _separates(batch[-1], command, is_pinned, is_subscriber)):
             break
         batch.append(command)

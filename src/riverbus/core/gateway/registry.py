@@ -79,7 +79,7 @@ class GatewayRegistry(Registry):
         return list(given)
 
     def end_turn(self) -> None:
-        if self.forwarding.window.line:
+        if self.forwarding.window.waiting:
             self.forwarding.window.let_in()
         Registry.end_turn(self)
 

@@ -1,9 +1,9 @@
 """A Redis client at a gateway. Each command runs in its own pipeline, or in its proxy's at the home.
 
-Only one of the two works at a time, so replies keep their order. Commands wait in a line meanwhile. A subscription
+Only one of the two works at a time, so replies keep their order. Commands wait in a backlog meanwhile. A subscription
 also waits there until the home feeds its names: nothing that is published after its confirmation can be missed.
 A subscriber's PING or UNSUBSCRIBE waits for the feed too, so it follows what another gateway has acknowledged.
-Nothing leaves the line while an XREAD BLOCK is here, because the proxy may have to go on with that (tails.py).
+Nothing leaves the backlog while an XREAD BLOCK is here, because the proxy may have to go on with that (tails.py).
 Subscriptions stay here while the proxy works, unless a command needs them there (placement.py).
 """
 
@@ -58,13 +58,22 @@ _TOO_MANY_PROXIES = ErrorReply(
 
 
 class GatewaySession(Session):
-    __slots__ = ("_held", "_is_hung_up", "_is_syncing", "_line", "_line_bytes", "forwarding", "home", "is_reading")
+    __slots__ = (
+        "_backlog",
+        "_backlog_bytes",
+        "_held",
+        "_is_hung_up",
+        "_is_syncing",
+        "forwarding",
+        "home",
+        "is_reading",
+    )
     registry: GatewayRegistry
 
     def __init__(self, registry: GatewayRegistry, *known: Any) -> None:
         self.home, self.forwarding = registry.home, registry.forwarding
-        self._line: list[Command] = []
-        self._line_bytes = 0
+        self._backlog: list[Command] = []
+        self._backlog_bytes = 0
         self._held: list[Name] = []  # watched for the subscriptions that are about to begin
         self._is_syncing = self._is_hung_up = False
         self.is_reading = False  # an XREAD BLOCK may be in the pipeline
@@ -80,13 +89,13 @@ class GatewaySession(Session):
 
     @property
     def _is_away(self) -> bool:
-        """Some of its commands wait in the line, or for the proxy."""
-        return bool(self._line) or ((forwarder := self._forwarder) is not None and forwarder.is_busy)
+        """Some of its commands wait in the backlog, or for the proxy."""
+        return bool(self._backlog) or ((forwarder := self._forwarder) is not None and forwarder.is_busy)
 
     @property
     def may_be_direct(self) -> bool:  # type: ignore[override]
         forwarder = self._forwarder
-        return not self._line and (forwarder is None or not (forwarder.is_busy or forwarder.is_pinned))
+        return not self._backlog and (forwarder is None or not (forwarder.is_busy or forwarder.is_pinned))
 
     # --- commands ---------------------------------------------------------------------------------------------------
 
@@ -96,21 +105,21 @@ class GatewaySession(Session):
             Session.handle(self, commands)
         elif commands and not self.is_closed and not self.is_closing:
             self.active_at = self.backend.time()
-            self._line += commands
-            self._line_bytes += sum(map(command_bytes, commands))
+            self._backlog += commands
+            self._backlog_bytes += sum(map(command_bytes, commands))
             self.is_direct = False
             self._route()
 
     def _route(self) -> None:
-        self._take_line()
+        self._take_backlog()
         if not self.is_closed:
             self.pipeline.update_direct()
 
-    def _take_line(self) -> None:
+    def _take_backlog(self) -> None:
         if not self.is_closed:
             self.pipeline.is_awaited = False
-        while self._line and not (self._is_syncing or self.is_closing or self.is_closed):
-            forwarder, command = self._forwarder, bare(self._line[0])
+        while self._backlog and not (self._is_syncing or self.is_closing or self.is_closed):
+            forwarder, command = self._forwarder, bare(self._backlog[0])
             if forwarder is not None and forwarder.is_busy:
                 return
             is_pinned = forwarder is not None and forwarder.is_pinned and type(command) is not Malformed
@@ -126,7 +135,7 @@ class GatewaySession(Session):
                 self._run_when_fed(self._count_of(self._needs_no_names), self.backend.time() + limits.GATEWAY_ANSWER_S)
             elif not is_pinned and self._refuses(command):
                 self._run_here(1)
-            elif not is_pinned and self._may_read_here(self._line[0]):
+            elif not is_pinned and self._may_read_here(self._backlog[0]):
                 self.is_reading = True
                 self._run_here(1)
             elif not self._forward(is_pinned):
@@ -145,13 +154,13 @@ class GatewaySession(Session):
         return is_blocking and not self.registry.monitors.are_on
 
     def _count_of(self, test: Callable[[Command], bool]) -> int:
-        """How many commands at the head of the line pass the test."""
-        return len(list(takewhile(test, map(bare, self._line))))
+        """How many commands at the head of the backlog pass the test."""
+        return len(list(takewhile(test, map(bare, self._backlog))))
 
     def _take(self, count: int) -> list[Command]:
-        taken = self._line[:count]
-        del self._line[:count]
-        self._line_bytes = self._line_bytes - sum(map(command_bytes, taken)) if self._line else 0
+        taken = self._backlog[:count]
+        del self._backlog[:count]
+        self._backlog_bytes = self._backlog_bytes - sum(map(command_bytes, taken)) if self._backlog else 0
         return taken
 
     def _run_here(self, count: int) -> None:
@@ -165,10 +174,10 @@ class GatewaySession(Session):
         return self.protocol == 2 and self.is_subscriber
 
     def _watch(self) -> None:
-        """Runs the subscriptions at the head of the line, once the home has confirmed their new names."""
+        """Runs the subscriptions at the head of the backlog, once the home has confirmed their new names."""
         self._release_held()
         count, names = 0, dict[Name, None]()
-        for command in takewhile(lambda each: type(each) in SUBSCRIBING, map(bare, self._line)):
+        for command in takewhile(lambda each: type(each) in SUBSCRIBING, map(bare, self._backlog)):
             count += 1
             names |= dict.fromkeys(self._new_names(command))
             if len(names) >= _NAMES_AT_ONCE:
@@ -204,7 +213,7 @@ class GatewaySession(Session):
 
     def _forward(self, is_pinned: bool) -> bool:
         """False if it has to wait."""
-        moves = self.is_subscriber and needs_subscriptions(bare(self._line[0]))
+        moves = self.is_subscriber and needs_subscriptions(bare(self._backlog[0]))
         if moves and self.catch_up is not None and self.catch_up.has_work:
             return False
         if not self.forwarding.has_room_for(self):
@@ -212,7 +221,7 @@ class GatewaySession(Session):
             return False
         if not self.forwarding.may_send(self, self.backend.time()):
             return False
-        batch, size = next_batch(map(bare, self._line), is_pinned, self.is_subscriber and not moves)
+        batch, size = next_batch(map(bare, self._backlog), is_pinned, self.is_subscriber and not moves)
         subscriptions = self._subscriptions() if moves else []
         size += sum([len(name) for _, name, _ in subscriptions])
         if size > limits.FEED_RECORD_BYTES_MAX:
@@ -234,18 +243,18 @@ class GatewaySession(Session):
     def repeat(self, commands: list[Command]) -> None:
         """Their home is lost, or a read needs it after all. They are forwarded before all that waits."""
         if not self.is_closing:
-            self._line[:0], self.is_direct = commands, False
-            self._line_bytes += sum(map(command_bytes, commands))
+            self._backlog[:0], self.is_direct = commands, False
+            self._backlog_bytes += sum(map(command_bytes, commands))
             self.want_turn()
 
     def on_homeless(self) -> None:
         """Its command has found no home in time."""
-        if self._line and not self.is_closed:
+        if self._backlog and not self.is_closed:
             self._fail(ErrorReply(str(NotAccepted(NO_HOME))))
 
     def _fail(self, error: ErrorReply) -> None:
         """Refuses the next command and ends the connection, because later commands may depend on that one."""
-        self._take(len(self._line))
+        self._take(len(self._backlog))
         Session.handle(self, [Malformed(error)])
 
     # --- as a session -----------------------------------------------------------------------------------------------
@@ -259,9 +268,9 @@ class GatewaySession(Session):
 
     @property
     def wants_read(self) -> bool:
-        if not self._line and self.is_authenticated:
+        if not self._backlog and self.is_authenticated:
             return not self.is_held_back and self.pipeline.has_room()
-        is_full = self._line_bytes >= limits.GATEWAY_LINE_BYTES if self.is_authenticated else self._is_away
+        is_full = self._backlog_bytes >= limits.GATEWAY_BACKLOG_BYTES if self.is_authenticated else self._is_away
         return not is_full and super().wants_read
 
     def on_blocked(self) -> None:
@@ -294,7 +303,7 @@ class GatewaySession(Session):
     def let_go(self) -> None:
         if self.blocked_read is not None:
             self.blocked_read.unblock(NULL_ARRAY)
-        if self._line:
+        if self._backlog:
             return
         if self._is_away or self.is_pinned:
             self.forwarding.end(self, "drain")
@@ -302,13 +311,13 @@ class GatewaySession(Session):
             super().let_go()
 
     def close_when_answered(self) -> None:
-        self._take(len(self._line))
+        self._take(len(self._backlog))
         if not self.is_closed:
             super().close_when_answered()
 
     def on_end(self) -> None:
         self.forwarding.end(self, "release")
-        self._take(len(self._line))
+        self._take(len(self._backlog))
         self._release_held()
         super().on_end()
 
@@ -329,7 +338,7 @@ class GatewaySession(Session):
 
     @property
     def held_bytes(self) -> int:
-        return self._line_bytes + super().held_bytes
+        return self._backlog_bytes + super().held_bytes
 
 
 def _may_be_shown(traced: Command) -> bool:

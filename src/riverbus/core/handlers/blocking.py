@@ -79,7 +79,7 @@ class BlockingCommand(Batched, BlockedRead):
 
 
 class BlockingWrite(BlockingCommand):
-    """Takes what it waits for, so each attempt is a write. It stays first in line if another node's client was faster.
+    """Takes what it waits for, so each attempt is a write. It stays the first waiter if another node's client was faster.
 
     An attempt that is under way may have taken something. So a timeout or CLIENT UNBLOCK waits for its result.
     """
@@ -188,7 +188,7 @@ class BlockingWrite(BlockingCommand):
             self._pass_on()
 
     def _pass_on(self) -> None:
-        """There may be something that this command has not taken: wakes the first waiter in line."""
+        """There may be something that this command has not taken: wakes the first waiter."""
         registry = self.session.registry
         for key in self.channels:
             if self.supply(key, 1) > 0:

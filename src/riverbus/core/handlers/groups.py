@@ -2,7 +2,7 @@
 
 A read with BLOCK asks at once, usually in a batch (blocking.py). If the answer is empty, it waits on this node and asks
 again when there may be something for it. If it gets nothing again, because a consumer on another node was faster, it
-keeps its position in line. It also asks again if the cluster had no leader meanwhile. If the key or the group is gone,
+keeps its queue position. It also asks again if the cluster had no leader meanwhile. If the key or the group is gone,
 the client gets that error.
 
 Keys of several shards need an operation each. This node first checks that every key has the group. Otherwise entries

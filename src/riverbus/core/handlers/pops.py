@@ -71,7 +71,7 @@ class BlockingPop(BlockingWrite):
 
     @classmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
-        """One that finds an element, and nobody in line, only notes its position. A proxy may have to probe first."""
+        """One that finds an element, and no waiter, only notes its position. A proxy may have to probe first."""
         waiting, attempts = registry.blocked.waiting, {}
         for pop in batch:
             is_simple = pop._last_reply is None and len(pop._shards) == 1 and not pop.session.is_proxy
@@ -83,9 +83,9 @@ class BlockingPop(BlockingWrite):
             cls.submit_all(registry, [*attempts], [*attempts.values()], limits.POP_GRACE_S)
         for pop in batch:
             if pop not in attempts:
-                pop._get_in_line()
+                pop._join_wait_queue()
 
-    def _get_in_line(self) -> None:
+    def _join_wait_queue(self) -> None:
         if self.command.timeout_ms is None:
             self._await_read_index()
             return
@@ -231,12 +231,12 @@ class BlockingPop(BlockingWrite):
         self._pass_on()
 
     def _end(self, reply: Reply) -> None:
-        if self.command.timeout_ms is None:  # it was never in line, but others may have waited for its claim
+        if self.command.timeout_ms is None:  # it was never queued, but others may have waited for its claim
             self._pass_on()
         super()._end(reply)
 
     def _pass_on(self) -> None:
-        """Only the creation of a key wakes its waiters. So whoever leaves elements behind wakes the next in line.
+        """Only the creation of a key wakes its waiters. So whoever leaves elements behind wakes the next waiter.
 
         That one may wait for another type, if the key was replaced while it was claimed.
         """

@@ -1,7 +1,7 @@
 """The last refusals of web clients and their backends, for `riverbus explain` and the debug log of each app.
 
-They are kept whether or not anybody watches, because a developer asks only afterwards. Each app has a line of its own,
-so a flood at one app makes no other forget. If all lines together are too long, the longest quiet app forgets first.
+They are kept whether or not anybody watches, because a developer asks only afterwards. Each app has a queue of its own,
+so a flood at one app makes no other forget. If all queues together are too long, the longest quiet app forgets first.
 """
 
 from __future__ import annotations
@@ -54,36 +54,36 @@ class WebRefusal(msgspec.Struct, eq=False, gc=False):
 class WebRefusals:
     def __init__(self) -> None:
         self.number = 0  # of the newest refusal
-        self._lines = OrderedDict[str, deque[WebRefusal]]()  # by app, the longest quiet one first
+        self._queues = OrderedDict[str, deque[WebRefusal]]()  # by app, the longest quiet one first
         self._size = 0
 
     def __iter__(self) -> Iterator[WebRefusal]:
-        return (refusal for line in self._lines.values() for refusal in line)
+        return (refusal for queue in self._queues.values() for refusal in queue)
 
     def add(self, refusal: WebRefusal) -> None:
-        line = self._lines.setdefault(refusal.app, deque())
-        self._lines.move_to_end(refusal.app)
+        queue = self._queues.setdefault(refusal.app, deque())
+        self._queues.move_to_end(refusal.app)
         self.number = refusal.number = self.number + 1
-        if line and _gist(line[-1]) == _gist(refusal):
-            refusal.count += line[-1].count
-            line[-1] = refusal
+        if queue and _gist(queue[-1]) == _gist(refusal):
+            refusal.count += queue[-1].count
+            queue[-1] = refusal
             return
-        line.append(refusal)
+        queue.append(refusal)
         self._size += 1
-        if len(line) > APP_REFUSALS_MAX:
+        if len(queue) > APP_REFUSALS_MAX:
             self._forget(refusal.app)
         elif self._size > WEB_REFUSALS_MAX:
-            self._forget(next(iter(self._lines)))
+            self._forget(next(iter(self._queues)))
 
     def _forget(self, app: str) -> None:
-        self._lines[app].popleft()
+        self._queues[app].popleft()
         self._size -= 1
-        if not self._lines[app]:
-            del self._lines[app]
+        if not self._queues[app]:
+            del self._queues[app]
 
     def of_app(self, app: str, after: int) -> list[WebRefusal]:
         """Those of this app and those of no app that are newer than the number `after`, the oldest first."""
-        found = [each for name in (app, NO_APP) for each in self._lines.get(name, ()) if each.number > after]
+        found = [each for name in (app, NO_APP) for each in self._queues.get(name, ()) if each.number > after]
         return sorted(found, key=lambda each: each.number)
 
 

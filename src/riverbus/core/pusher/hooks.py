@@ -100,14 +100,14 @@ class _Queue(msgspec.Struct, eq=False):
 class _Receiver:
     """A webhook, and what waits for it by channel.
 
-    A channel has a line while it has hooks. It is in a queue unless its first hooks are in flight or await a retry.
-    A line that evictions have emptied stays until its turn.
+    A channel has a backlog while it has hooks. It is in a queue unless its first hooks are in flight or await a retry.
+    A backlog that evictions have emptied stays until its turn.
     """
 
     def __init__(self, app: App, webhook: Webhook) -> None:
         self.app = app
         self.webhook = webhook
-        self.lines: dict[bytes, deque[_Job]] = {}
+        self.backlogs: dict[bytes, deque[_Job]] = {}
         self.ready = _Queue(limits.HOOKS_AT_ONCE)
         self.hung = _Queue(limits.HOOKS_HUNG_AT_ONCE)  # channels whose last request was refused late, or never answered
         self.is_removed = False
@@ -157,8 +157,8 @@ class Hooks:
         self._by_prefix = GlobIndex((literal(prefix) + b"*", some) for prefix, some in by_prefix.items())
         for receiver in known.values():
             receiver.is_removed = True
-            if receiver.lines:
-                self._spawn(_free(receiver.lines))
+            if receiver.backlogs:
+                self._spawn(_free(receiver.backlogs))
         if not self._receivers:
             for shard in list(self._seen):
                 self._forget(shard)
@@ -237,7 +237,7 @@ class Hooks:
                 self._counters.last_dropped[HOOK_REFUSED] = redacted_url(receiver.webhook.url)
                 job.epoch = _NO_EPOCH
                 if not (job.is_in_flight or receiver.is_removed):
-                    receiver.lines[job.channel].remove(job)
+                    receiver.backlogs[job.channel].remove(job)
 
     def _may_lack_app(self, shard: int, number: int, hook: Hook) -> bool:
         """A hook without a webhook is dropped. But this node may lead its shard, and be behind in the one with apps."""
@@ -278,10 +278,10 @@ class Hooks:
             event = b'{"name":%b,"channel":%b' % (msgspec.json.encode(hook.name), msgspec.json.encode(name))
             event += b"," * (len(hook.more) > 2) + hook.more[1:]
             job = _Job(hook.channel, shard, number, self._epochs.get(shard, 0), event, self._backend.time())
-            if hook.channel not in receiver.lines:
-                receiver.lines[hook.channel] = deque()
+            if hook.channel not in receiver.backlogs:
+                receiver.backlogs[hook.channel] = deque()
                 receiver.ready.channels.append(hook.channel)
-            receiver.lines[hook.channel].append(job)
+            receiver.backlogs[hook.channel].append(job)
             jobs[receiver] = job
             self._due[receiver] = None
         self._maybe_settle(shard, number)
@@ -309,17 +309,17 @@ class Hooks:
         for _ in range(limits.TABLE_ROWS_PER_STEP):
             if not queue.channels or len(jobs) >= most or size >= limits.HOOK_BODY_BYTES_MAX:
                 break
-            line = receiver.lines[queue.channels[0]]
-            while line and not self._is_ours(line[0]):
-                line.popleft()
-            if line and line[0].tries:  # it was refused: it comes alone
+            backlog = receiver.backlogs[queue.channels[0]]
+            while backlog and not self._is_ours(backlog[0]):
+                backlog.popleft()
+            if backlog and backlog[0].tries:  # it was refused: it comes alone
                 if jobs:
                     break
                 most = 1
             channel = queue.channels.popleft()
-            if not line:
-                del receiver.lines[channel]
-            for job in islice(line, most - len(jobs)):
+            if not backlog:
+                del receiver.backlogs[channel]
+            for job in islice(backlog, most - len(jobs)):
                 job.is_in_flight = True
                 jobs.append(job)
                 size += len(job.event)
@@ -367,15 +367,15 @@ class Hooks:
             if job.channel in waiting or not (is_taken or is_late or not self._is_ours(job)):
                 waiting.setdefault(job.channel, job.tries)
                 continue
-            receiver.lines[job.channel].popleft()
+            receiver.backlogs[job.channel].popleft()
             if self._is_ours(job):
                 del self._open[job.shard][job.number][receiver]
                 self._maybe_settle(job.shard, job.number)
                 if not is_taken:
                     self._counters.drop(HOOK_REFUSED, redacted_url(receiver.webhook.url))
         for channel in dict.fromkeys([job.channel for job in jobs]):
-            if not receiver.lines[channel]:
-                del receiver.lines[channel]
+            if not receiver.backlogs[channel]:
+                del receiver.backlogs[channel]
             elif (tries := waiting.get(channel)) is None:
                 queue.channels.append(channel)
             else:

@@ -149,7 +149,7 @@ class Returns(Checkpoints[NamedSession]):
         self._origin = origin
         self._web_clients: dict[bytes, NamedSession] = {}
         self._early: list[NamedSession] = []  # polled every second, until their first confirmation
-        self._line: deque[NamedSession] = deque()  # the clients in the order in which they are asked
+        self._queue: deque[NamedSession] = deque()  # the clients in the order in which they are asked
         self._ended: dict[NamedSession, WebClientLeft] = {}  # their last checkpoints, until these are saved
         self._lagging: dict[NamedSession, bool] = {}  # False: its checkpoint may not be saved yet
         self._unsure: dict[NamedSession, int] = {}  # each with a shard whose log may have offsets unknown here
@@ -159,7 +159,7 @@ class Returns(Checkpoints[NamedSession]):
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._early or self._line or self._ended)
+        return bool(self._early or self._queue or self._ended)
 
     def _advance_mark(self) -> None:
         self._registry.fanout.spill()
@@ -294,17 +294,17 @@ class Returns(Checkpoints[NamedSession]):
         early, self._early = self._early, []
         for session in early:
             if session.web_client:
-                (self._line if session.confirm() else self._early).append(session)
-        for _ in range(len(self._line) // limits.WEB_MARK_S + 1):
-            if not self._line or self._line[0].asked_at + limits.WEB_MARK_S > now:
+                (self._queue if session.confirm() else self._early).append(session)
+        for _ in range(len(self._queue) // limits.WEB_MARK_S + 1):
+            if not self._queue or self._queue[0].asked_at + limits.WEB_MARK_S > now:
                 break
-            session = self._line.popleft()
+            session = self._queue.popleft()
             if session.web_client:
                 session.confirm()
-                self._line.append(session)
+                self._queue.append(session)
         if now >= self._log_at:
             self._log_at = now + limits.WEB_MARK_S
-            behind = [session for session in (*self._early, *self._line) if self._is_behind(session, now)]
+            behind = [session for session in (*self._early, *self._queue) if self._is_behind(session, now)]
             for session in sorted(behind, key=lambda session: session.marked_at)[: limits.WEB_BEHIND_PER_MARK]:
                 self._lagging.setdefault(session, False)
                 self.save_now(session)  # also if it was lagging before, or its checkpoint would expire
@@ -320,7 +320,7 @@ class Returns(Checkpoints[NamedSession]):
 
     def _log_slowest(self) -> None:
         """Logs the mark of the slowest client. If this node dies, its clients resume from there."""
-        here = (*self._early, *self._line, *self._ended)
+        here = (*self._early, *self._queue, *self._ended)
         marks = {session.mark for session in here if session.number and not self._lagging.get(session)}
         if not marks:
             return

@@ -96,7 +96,7 @@ class PusherService:
         self.tally = Tally()
         self.event_rates = Rates(self.tally, EVENTS)  # of events and writes of streams, by the app's id
         self._arrivals = Rates(self.tally, ARRIVALS)  # by key and address
-        self._line: deque[WebSession] = deque()  # the clients, in the order in which they are polled
+        self._queue: deque[WebSession] = deque()  # the clients, in the order in which they are polled
         self._is_polling = False
         self._failed_reads = 0  # consecutive. Counted and not timed, because a paused process has asked nobody.
 
@@ -241,7 +241,7 @@ class PusherService:
         self._sessions_of.setdefault(app.key, {})[session] = None
         self._count(session, 1)
         session.traffic.opened += 1
-        self._line.append(session)
+        self._queue.append(session)
         if self.debug.watches:
             self.debug.on_opened(session, origin)
         if not self._is_polling:
@@ -314,7 +314,7 @@ class PusherService:
 
     def _poll(self) -> None:
         """Once a second, polls some of the clients, so that each has its turn every WEB_POLL_S."""
-        backend, line = self.registry.backend, self._line
+        backend, queue = self.registry.backend, self._queue
         now = backend.time()
         self._is_polling = bool(self.sessions) or self.is_alone or self.returns.is_busy
         if self._is_polling:
@@ -326,11 +326,11 @@ class PusherService:
             staying = [session for session in self.sessions.values() if not session.is_closing]
             for session in staying[: len(self.sessions) // limits.WEB_LEAVE_S + 1]:
                 session.fail(Failure(4200, "this node reaches no majority of its cluster"))
-        for _ in range(len(line) // limits.WEB_POLL_S + 1 if line else 0):
-            session = line.popleft()
+        for _ in range(len(queue) // limits.WEB_POLL_S + 1 if queue else 0):
+            session = queue.popleft()
             if session.is_closed or session.is_closing or (session.grants and grants.has_lapsed(session)):
                 continue
-            line.append(session)
+            queue.append(session)
             session.poll(now)
 
     def _on_read_index(self, error: BusError | None) -> None:

@@ -19,33 +19,33 @@ from riverbus.core.ports.interfaces import Backend, Cancellable
 
 
 class Admission:
-    """`line`: the sessions that are held back, in order, each with the shard that it waits for."""
+    """`waiting`: the sessions that are held back, in order, each with the shard that it waits for."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self.line: dict[Subscriber, int] = {}
+        self.waiting: dict[Subscriber, int] = {}
 
     def holds_back(self, session: Subscriber, names: tuple[bytes, ...]) -> bool:
         """Must a write of these names wait? Ask only for a session with commands under way."""
         backend = self._backend
         for key in names:
             if (shard := backend.shard_of(key)) in backend.view.full_shards:
-                self.line.setdefault(session, shard)
+                self.waiting.setdefault(session, shard)
                 return True
         return False
 
     def wake(self) -> None:
         """Puts the sessions whose shard has room into the run queue."""
-        for session, shard in list(self.line.items()):
+        for session, shard in list(self.waiting.items()):
             if session.is_closed:
-                del self.line[session]
+                del self.waiting[session]
             elif shard not in self._backend.view.full_shards:
                 session.want_resume()
 
     def let_in(self, session: Subscriber) -> None:
-        """The session runs. It keeps its position in line if those before it have filled the shard again."""
-        if session in self.line and self.line[session] not in self._backend.view.full_shards:
-            del self.line[session]
+        """The session runs. It keeps its position if those before it have filled the shard again."""
+        if session in self.waiting and self.waiting[session] not in self._backend.view.full_shards:
+            del self.waiting[session]
 
 
 class Pause:

@@ -125,7 +125,7 @@ class Pipeline:
         return (
             self._session.commands_in_flight + len(self._backlog) < limits.SESSION_INFLIGHT_COMMANDS_MAX
             and self._session.bytes_in_flight + self._backlog_bytes < limits.SESSION_INFLIGHT_BYTES_MAX
-            and self._session not in self._admission.line
+            and self._session not in self._admission.waiting
         )
 
     @property
@@ -325,7 +325,7 @@ class Pipeline:
             for _ in range(min(count - 1, len(backlog))):  # it is empty if the connection was closed meanwhile
                 self._backlog_bytes -= command_bytes(backlog.popleft())
         if not backlog:
-            self._admission.line.pop(self._session, None)
+            self._admission.waiting.pop(self._session, None)
         self.update_direct()
 
     def on_taken(self) -> None:
@@ -472,7 +472,7 @@ class Pipeline:
     def on_answered(self) -> None:
         """What waits for a reply goes on. A backlog that is held back has its turn, or waits until all is answered."""
         session = self._session
-        may_go_on = self._backlog and not (session.commands_in_flight and session in self._admission.line)
+        may_go_on = self._backlog and not (session.commands_in_flight and session in self._admission.waiting)
         if may_go_on or session.is_lagging or self.is_awaited:
             session.want_resume()
 

@@ -275,7 +275,7 @@ class Registry(Delivery):
             self.fanout.spill()
         if self.fanout.first_out is not None:
             self._count_delivery(*self.fanout.first_out)
-        if self.admission.line:
+        if self.admission.waiting:
             self.admission.wake()
         queue = self.queue
         if (queue.new or queue.preempted) and queue.run():

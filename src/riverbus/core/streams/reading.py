@@ -383,7 +383,7 @@ class EventSession(WebSession):
     def on_end(self) -> None:
         super().on_end()
         self.reader.leave()
-        del self.reader  # the line of polled sessions keeps this one for a while
+        del self.reader  # the queue of polled sessions keeps this one for a while
 
 
 def _cost_us(page: StreamPage) -> int:

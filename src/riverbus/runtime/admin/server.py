@@ -133,7 +133,7 @@ def _served(routes: list[Route], unlisted: Sequence[BaseRoute] = ()) -> Starlett
     return Starlette(routes=[*routes, *unlisted], exception_handlers=handlers)
 
 
-class _InLine:
+class _Queued:
     """Lets requests begin one after the other, each in a turn of its own. Health checks have their own line."""
 
     def __init__(self, served: ASGIApp) -> None:
@@ -150,7 +150,7 @@ class AdminServer:
     """Serves an application at one address: a port or a socket."""
 
     def __init__(self, served: Starlette) -> None:
-        self._server = asgi_server(_InLine(served))
+        self._server = asgi_server(_Queued(served))
         self._file: Path | None = None
 
     async def start(self, address: Address, certificates: Certificates | None = None) -> Address:

@@ -521,7 +521,7 @@ class ClientServer:
     def _resume_reading(self) -> None:
         """Read paused connections again, in the next turn.
 
-        Those for which it has no time keep their position in line.
+        Those for which it has no time keep their queue position.
         """
         for connection in list(self._read_paused):
             session = connection.session

@@ -21,7 +21,7 @@ class Pace:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         # What each connection waits for. A plain dict would be slow: to find its first item it passes all deleted ones.
-        self._line: OrderedDict[asyncio.Transport, list[Act]] = OrderedDict()
+        self._queue: OrderedDict[asyncio.Transport, list[Act]] = OrderedDict()
         self._left_s = limits.WEB_TURN_S
         self._is_scheduled = False
 
@@ -30,7 +30,7 @@ class Pace:
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._go_on)
-        if not self._line and self._left_s > 0:
+        if not self._queue and self._left_s > 0:
             began = perf_counter()
             has_more = act()
             self._left_s -= perf_counter() - began
@@ -38,28 +38,28 @@ class Pace:
                 return
         if not transport.is_closing():
             transport.pause_reading()
-        self._line.setdefault(transport, []).append(act)
+        self._queue.setdefault(transport, []).append(act)
 
     def _go_on(self) -> None:
         """Serves the connections that wait. It runs after the loop has read all that it could."""
         self._is_scheduled = False
         self._left_s = limits.WEB_TURN_S
-        line, until = self._line, perf_counter() + limits.WEB_TURN_S
+        queue, until = self._queue, perf_counter() + limits.WEB_TURN_S
         try:
-            while line:
-                transport, acts = line.popitem(last=False)
+            while queue:
+                transport, acts = queue.popitem(last=False)
                 act = acts.pop(0)
                 if acts:
-                    line[transport] = acts
+                    queue[transport] = acts
                 elif not transport.is_closing():
                     transport.resume_reading()
                 if act():
                     if not transport.is_closing():
                         transport.pause_reading()
-                    line.setdefault(transport, []).insert(0, act)
+                    queue.setdefault(transport, []).insert(0, act)
                 if perf_counter() >= until:
                     break
         finally:
-            if line and not self._is_scheduled:
+            if queue and not self._is_scheduled:
                 self._is_scheduled = True
                 self._loop.call_soon(self._go_on)
