@@ -12,8 +12,8 @@ from unittest.mock import patch
 
 from riverbus._native import Excerpt
 from riverbus.commands import XAck, XAutoClaim
+from riverbus.core.consensus.batch_numbers import SEQ_MASK
 from riverbus.core.consensus.route import Route
-from riverbus.core.consensus.tickets import SEQ_MASK
 from riverbus.core.state.idempotency.keys import PublishKeys, Used
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.key import StreamKey

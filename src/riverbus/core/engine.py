@@ -26,6 +26,7 @@ from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.barriers import last_of
+from riverbus.core.consensus.batch_numbers import RightsCheck, feed_of
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
@@ -34,7 +35,6 @@ from riverbus.core.consensus.memory_acks import FlushDelay
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings, Shard, bootstrap, open_shard
-from riverbus.core.consensus.tickets import RightsCheck, feed_of
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.feeds.feeds import Feeds

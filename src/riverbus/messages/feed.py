@@ -102,7 +102,7 @@ class Submit(Record, tag=13):
     term: Number
     is_first: bool
     batch: bytes
-    users_index: Number = 0  # see core/consensus/tickets.py
+    users_index: Number = 0  # see core/consensus/batch_numbers.py
 
 
 class Request(Record):

@@ -30,7 +30,7 @@ class Forward(NamedTuple):
 
 
 class CheckedForward(NamedTuple):
-    """A `Forward` whose writes were judged by the users as of this index (core/consensus/tickets.py)."""
+    """A `Forward` whose writes were judged by the users as of this index (core/consensus/batch_numbers.py)."""
 
     shard: int
     term: int
@@ -60,7 +60,7 @@ class Rejected(NamedTuple):
 class ScriptRequest(NamedTuple):
     """Scripts for the shard's leader in this term. Only release 0.3 sends it.
 
-    `origin` and `number` are its ticket. The sender waits for no request of this shard with a number below `oldest`.
+    `origin` and `number` are its request id. The sender waits for no request of this shard with a number below `oldest`.
     """
 
     shard: int

@@ -20,6 +20,15 @@ from dataclasses import dataclass
 
 from riverbus import limits
 from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.consensus.batch_numbers import (
+    IS_BATCH_NUMBER,
+    IS_FIRST,
+    UNCHECKED,
+    StaleRights,
+    batch_number_of,
+    feed_of,
+    for_level,
+)
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
@@ -28,7 +37,6 @@ from riverbus.core.consensus.reach import Contact, Deadline, leader_fault, missi
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.consensus.tickets import IS_FIRST, TICKET, UNCHECKED, StaleRights, feed_of, for_level, ticket_of
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.ports.interfaces import Links
@@ -297,8 +305,8 @@ class ShardTurns:
         elif shard.is_current and replica.leader and self._links.is_up(replica.leader):
             while (batch := route.next_batch((replica.leader, replica.term))) is not None:
                 seq, data = batch
-                ticket = ticket_of(0, seq, route.is_first(seq))
-                forward = CheckedForward(shard.number, replica.term, ticket, route.users_index(seq), data)
+                batch_number = batch_number_of(0, seq, route.is_first(seq))
+                forward = CheckedForward(shard.number, replica.term, batch_number, route.users_index(seq), data)
                 self._links.send(replica.leader, for_level(forward, self._members.membership.level))
         else:
             route.why = FOR_LEADER
@@ -330,9 +338,9 @@ class Intake:
         """Returns a refusal that the sender can rely on: the batch is in no log. Raises DamagedEntry."""
         replica = self._shards[forward.shard].replica
         if not replica.is_leader or replica.term != forward.term:
-            is_only_copy = not forward.seq & TICKET
+            is_only_copy = not forward.seq & IS_BATCH_NUMBER
             return NotAccepted("the leader changed before the command was proposed") if is_only_copy else None
-        if forward.seq & TICKET:
+        if forward.seq & IS_BATCH_NUMBER:
             origin, seq = header_of(forward.batch)
             key, number = (forward.shard, origin), (forward.term, seq & ~IN_MEMORY)
             if not self._is_next(key, number, bool(forward.seq & IS_FIRST)):

@@ -23,9 +23,9 @@ from typing import NamedTuple, Protocol, cast
 from riverbus import limits
 from riverbus._native import ENTRY_CONF_CHANGE, LEADER, Groups, NotLeader, ProposalDropped, Raft, Ready
 from riverbus.commands import LongTransaction
+from riverbus.core.consensus.batch_numbers import IS_BATCH_NUMBER
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.prefetch import BrokenState, Prefetcher
-from riverbus.core.consensus.tickets import TICKET
 from riverbus.core.loop.meter import ENTRY_FIXED_S, LoopMeter
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.results import AppliedEntry
@@ -240,7 +240,7 @@ class Replica:
         self.proposed_index = index
         for peer, seq, _ in submitted:
             if peer is None:
-                if not seq & TICKET:  # else it is a gateway's
+                if not seq & IS_BATCH_NUMBER:  # else it is a gateway's
                     self._host.on_proposed(self.shard, seq, index)
             else:
                 self.proposed_for[peer] = index

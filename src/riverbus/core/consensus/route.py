@@ -33,10 +33,10 @@ from riverbus.commands import (
     count_of,
 )
 from riverbus.core.consensus import cutting
+from riverbus.core.consensus.batch_numbers import SEQ_MASK, UNCHECKED, RightsCheck, StaleRights
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.consensus.tickets import SEQ_MASK, UNCHECKED, RightsCheck, StaleRights
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, SentBatch
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.levels import LARGE_WRITES, LEVEL, RESENDS, UPGRADE_IS_UNDER_WAY
@@ -103,7 +103,7 @@ class _Batch(msgspec.Struct, eq=False):
 class BaseRoute(ABC):
     """Subclasses learn the outcomes: from a replica, or from a feed.
 
-    Where a method takes a batch's `seq`, only its low bits count, so a ticket will do (tickets.py).
+    Where a method takes a batch's `seq`, only its low bits count, so a batch number will do (batch_numbers.py).
     """
 
     _origin: int

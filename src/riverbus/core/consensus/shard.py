@@ -14,6 +14,7 @@ from functools import partial
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
 from riverbus.core.consensus.barriers import Barriers
+from riverbus.core.consensus.batch_numbers import RightsCheck
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import EarlyApplier, MemoryAcks, Recovery
 from riverbus.core.consensus.prefetch import Prefetcher
@@ -23,7 +24,6 @@ from riverbus.core.consensus.route import Audience, Route
 from riverbus.core.consensus.screen import Screen
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.consensus.snapshot_keeper import Descriptor, SnapshotKeeper, read_descriptor, write_descriptor
-from riverbus.core.consensus.tickets import RightsCheck
 from riverbus.core.journal.journal import Journal
 from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.model.counters import Counters

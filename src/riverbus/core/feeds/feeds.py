@@ -17,9 +17,9 @@ from riverbus import limits
 from riverbus._native import BadMessage, Runs
 from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.consensus.batch_numbers import FEED_NUMBERS, SEQ_MASK, batch_number_of, feed_of, for_level
 from riverbus.core.consensus.group_commit import Intake, header_of
 from riverbus.core.consensus.route import writes_in
-from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, for_level, ticket_of
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.cluster_query import Answered, OpenQuestions, Questions
 from riverbus.core.feeds.apps import APPS_IN_FORCE, report_in_force
@@ -165,8 +165,8 @@ class Feeds:
     def _pass_on(self, feed: Feed, submit: records.Submit, seq: int) -> None:
         """A batch that can't be passed on is dropped: the gateway sends it again."""
         replica, links = self._node.shards[submit.shard].replica, self._node.links
-        ticket = ticket_of(feed.number, seq, submit.is_first)
-        forward = CheckedForward(submit.shard, submit.term, ticket, submit.users_index, submit.batch)
+        batch_number = batch_number_of(feed.number, seq, submit.is_first)
+        forward = CheckedForward(submit.shard, submit.term, batch_number, submit.users_index, submit.batch)
         if replica.is_leader:
             if (refusal := self._node.intake.take(None, forward)) is not None:
                 self.on_rejected(submit.shard, forward.seq, refusal.code, refusal.reason)
@@ -180,9 +180,9 @@ class Feeds:
                 raise BadMessage("a batch that no node can take")
             links.send(replica.leader, for_level(forward, self._node.members.membership.level))
 
-    def on_rejected(self, shard: int, ticket: int, code: str, reason: str) -> None:
-        if (feed := self._open.get(feed_of(ticket))) is not None:
-            feed.frame.add(records.Unproposed(shard, ticket & SEQ_MASK, code, reason))
+    def on_rejected(self, shard: int, batch_number: int, code: str, reason: str) -> None:
+        if (feed := self._open.get(feed_of(batch_number))) is not None:
+            feed.frame.add(records.Unproposed(shard, batch_number & SEQ_MASK, code, reason))
 
     def _notify_nodes(self, question: bytes) -> None:
         """A node that is being removed is no peer any more, and may still lead a shard."""

@@ -18,9 +18,9 @@ from riverbus import limits
 from riverbus._native import BadMessage
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.cluster.relay import ephemeral_replies
+from riverbus.core.consensus.batch_numbers import RightsCheck
 from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.consensus.reach import Deadline
-from riverbus.core.consensus.tickets import RightsCheck
 from riverbus.core.gateway.fetches import HomeReads, KnownStreams, Rooms
 from riverbus.core.gateway.follower import Follower, HomeAccess
 from riverbus.core.gateway.forwarding import Forwarding

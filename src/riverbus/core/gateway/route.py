@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from riverbus.commands import Command, Publish, PublishRun, StreamWrite, WebClientOpen, XAdd, written_of
+from riverbus.core.consensus.batch_numbers import RightsCheck
 from riverbus.core.consensus.route import BaseRoute, refusal_of
-from riverbus.core.consensus.tickets import RightsCheck
 from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.journal.journal import RUN

@@ -13,12 +13,12 @@ from riverbus.core.cluster.held_scripts import HeldScripts
 from riverbus.core.cluster.interest import CountSender, CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.relay import Relayer
+from riverbus.core.consensus.batch_numbers import feed_of
 from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.group_commit import Intake, ShardTurns
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.consensus.tickets import feed_of
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.feeds.feeds import Feeds
 from riverbus.core.model.membership import name_of

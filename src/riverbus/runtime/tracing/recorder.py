@@ -19,9 +19,9 @@ from typing import Any, TypeAlias, cast
 
 from riverbus import limits
 from riverbus._native import Log
+from riverbus.core.consensus.batch_numbers import SEQ_MASK, feed_of
 from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.consensus.tickets import SEQ_MASK, feed_of
 from riverbus.core.delivery.reports import Given
 from riverbus.core.engine import Engine
 from riverbus.runtime.clients.server import ClientServer

@@ -1,7 +1,7 @@
-"""What a batch carries to its leader: a ticket, under which the leader answers, and an index for `RightsCheck`.
+"""What a batch carries to its leader: a batch number, under which the leader answers, and an index for `RightsCheck`.
 
-A ticket has the low bits of the batch's sequence number, and the number of the gateway's feed at the forwarding node,
-or 0 for that node's own batch. Nodes of release 0.2 and before forward their own batches without a ticket.
+A batch number has the low bits of the batch's sequence number, and the number of the gateway's feed at the forwarding node,
+or 0 for that node's own batch. Nodes of release 0.2 and before forward their own batches without a batch number.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from riverbus.core.ports.interfaces import Backend
 from riverbus.messages import BusError, NotAccepted
 from riverbus.messages.peer import CheckedForward, Forward
 
-TICKET = 1 << 62
+IS_BATCH_NUMBER = 1 << 62
 IS_FIRST = 1 << 61  # the sender waits for no earlier batch
 FEED_NUMBERS, SEQ_MASK = 1 << 28, (1 << 32) - 1
 UNCHECKED = 0
 
 
-def ticket_of(feed: int, seq: int, is_first: bool) -> int:
-    return TICKET | IS_FIRST * is_first | feed << 32 | seq & SEQ_MASK
+def batch_number_of(feed: int, seq: int, is_first: bool) -> int:
+    return IS_BATCH_NUMBER | IS_FIRST * is_first | feed << 32 | seq & SEQ_MASK
 
 
-def feed_of(ticket: int) -> int:
+def feed_of(batch_number: int) -> int:
     """0 for a batch of a node."""
-    return (ticket >> 32) % FEED_NUMBERS if ticket & TICKET else 0
+    return (batch_number >> 32) % FEED_NUMBERS if batch_number & IS_BATCH_NUMBER else 0
 
 
 def for_level(forward: CheckedForward, level: int) -> Forward | CheckedForward:
