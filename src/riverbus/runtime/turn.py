@@ -1,4 +1,4 @@
-"""A turn is one round of the event loop. The node reads all ready sockets first, and acts on their commands at its end.
+"""A turn is one pass of the event loop. The node reads all ready sockets first, and acts on their commands at its end.
 
 So a turn needs one log entry, one flush and one write to each subscriber, however many commands it has. This makes the
 bus fast.

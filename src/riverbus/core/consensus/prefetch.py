@@ -1,7 +1,7 @@
 """Fetches what a replica's entries will read from the archive, so that the event loop does not wait for the disk.
 
 It looks ahead in the log, and fetches for many entries in one job, usually during their fsync. Right before an entry is
-applied it probes again. If something is missing then, the entry waits (`FetchRounds`). One job runs at a time.
+applied it probes again. If something is missing then, the entry waits (`FetchAttempts`). One job runs at a time.
 
 A long transaction waits in the same way before each of its parts.
 
@@ -27,11 +27,11 @@ from riverbus.core.state.quarantine import Failures, Quarantine, note_failure
 
 
 @dataclass(slots=True)
-class FetchRounds:
+class FetchAttempts:
     """Bounds the wait of work that must have its data in memory before it begins.
 
-    A read that misses the cache begins again (loop/cold_reads.py). A write cannot, so it waits beforehand, in rounds:
-    it probes for what is missing (state/probing.py), a thread fetches that, and it probes again. The rounds end when
+    A read that misses the cache begins again (loop/cold_reads.py). A write cannot, so it waits beforehand, in attempts:
+    it probes for what is missing (state/probing.py), a thread fetches that, and it probes again. The attempts end when
     nothing is missing, a fetch fails, or a limit is reached. Whatever is missing then is read on the event loop.
 
     Commands wait so before they are submitted (local/warming.py), a lone node's batches before they are proposed
@@ -46,7 +46,7 @@ class FetchRounds:
     fetch: Missing | None = None  # its job runs, or its result has yet to be taken
 
     def begin(self, fetch: Missing, start: Callable[[Job], None], may_hold: bool = True) -> None:
-        """Begins a round, unless a job runs.
+        """Begins a fetch attempt, unless a job runs.
 
         With `may_hold`, nothing that the work needs is evicted until `end`. A catalog has one such set at a time.
         """
@@ -104,7 +104,7 @@ class Prefetcher:
         self._decoded: dict[int, _Decoded] = {}  # by index. The log may have replaced them since
         self._step = range(0)  # the entries of the last look ahead
         self._again: list[Use] = []  # their uses: probed for pages once their records are in memory
-        self._rounds = FetchRounds()  # of the next entry. They hold its channels while it waits
+        self._attempts = FetchAttempts()  # of the next entry. They hold its channels while it waits
         self._ahead: list[Use] = []  # of the next step of a paused entry
 
     @property
@@ -114,19 +114,19 @@ class Prefetcher:
     @property
     def is_advancing(self) -> bool:
         """An entry has paused, and does not wait for the disk."""
-        fetch = self._rounds.fetch
+        fetch = self._attempts.fetch
         return self._machine.paused is not None and not (self._ahead and fetch is not None and not fetch.job.has_run)
 
     def look_ahead(self) -> None:
         """Probes the next group of entries, once the replica has reached the previous group."""
-        if self._rounds.held is not None or self.halt or self._machine.paused is not None:
+        if self._attempts.held is not None or self.halt or self._machine.paused is not None:
             return
         if not self.catalog.has_cold or not self._finish():
             return
         applied, uses, self._again = self._machine.applied_index, self._again, []
         if uses and applied + 1 < self._step.stop:
             self._fetch_ahead(uses)
-        if self._rounds.fetch is None and applied + 1 >= self._step.start and (uses := self._read_step(applied)):
+        if self._attempts.fetch is None and applied + 1 >= self._step.start and (uses := self._read_step(applied)):
             fetch = self._fetch_ahead(uses)
             self._again = uses if fetch is not None and fetch.unknown else []
 
@@ -161,21 +161,21 @@ class Prefetcher:
         return known
 
     def _fetch_ahead(self, uses: list[Use]) -> Missing | None:
-        fetch = self._rounds.fetch = probe(self._machine.keyspace, uses, None)
+        fetch = self._attempts.fetch = probe(self._machine.keyspace, uses, None)
         if fetch is not None:
             self._start(fetch.job)
         return fetch
 
     def _finish(self) -> bool:
         """False while a job runs."""
-        rounds = self._rounds
-        if (fetch := rounds.fetch) is not None and fetch.job.has_run:
-            if rounds.count:
-                rounds.take(fetch, fetch.catalog)
+        attempts = self._attempts
+        if (fetch := attempts.fetch) is not None and fetch.job.has_run:
+            if attempts.count:
+                attempts.take(fetch, fetch.catalog)
             else:
-                rounds.fetch = None
+                attempts.fetch = None
                 fetch.finish()  # a look ahead counts against no entry
-        return rounds.fetch is None
+        return attempts.fetch is None
 
     def is_ready(self, index: int, data: bytes) -> bool:
         """May the next entry be applied? If not, a job runs, or the replica is halted."""
@@ -183,19 +183,19 @@ class Prefetcher:
             return False
         if not self.catalog.has_cold or (decoded := self._decode(index, data)) is None:
             return True
-        if not self._finish() and self._rounds.held is not None:
+        if not self._finish() and self._attempts.held is not None:
             return False
-        if self._rounds.are_over:
+        if self._attempts.are_over:
             return self._may_go_on(index, decoded.entry)
         time_ms = max(self._machine.time_ms, decoded.entry.time_ms)
-        fetch = probe(self._machine.keyspace, decoded.uses, time_ms, self._rounds.count)
+        fetch = probe(self._machine.keyspace, decoded.uses, time_ms, self._attempts.count)
         if fetch is None:
             return not (self._failures or self.catalog.quarantine) or self._may_go_on(index, decoded.entry)
-        self._rounds.begin(fetch, self._start)
+        self._attempts.begin(fetch, self._start)
         return False
 
     def _may_go_on(self, index: int, entry: Entry) -> bool:
-        is_at_risk = self._rounds.has_failed or index in self._failures or self.catalog.quarantine is not None
+        is_at_risk = self._attempts.has_failed or index in self._failures or self.catalog.quarantine is not None
         is_checked = is_at_risk and not self._is_alone()
         self.halt = Quarantine.of(self._machine).obstacle(entry, self._failures.get(index, {})) if is_checked else ""
         return not self.halt
@@ -204,7 +204,7 @@ class Prefetcher:
         """Whatever is missing now is read at once. Raises BrokenState."""
         known = self._decoded.pop(index, None)
         entry = known.entry if known is not None and known.data == data else None
-        is_at_risk = self._rounds.has_failed or index in self._failures or self.catalog.quarantine is not None
+        is_at_risk = self._attempts.has_failed or index in self._failures or self.catalog.quarantine is not None
         try:
             if is_at_risk and entry is not None and self._is_alone():
                 quarantine, self.halt = Quarantine.of(self._machine), ""
@@ -213,8 +213,8 @@ class Prefetcher:
                 applied = self._machine.apply(index, data, wants_events, entry)
         except OSError as error:
             raise self._failure(index, error) from error
-        if self._rounds.held is not None:
-            self._rounds.end()
+        if self._attempts.held is not None:
+            self._attempts.end()
         if known is not None:
             self.look_ahead()
         return applied
@@ -232,7 +232,7 @@ class Prefetcher:
         If damage is known, the entry is applied at once.
         """
         machine = self._machine
-        is_at_risk = self._rounds.has_failed or index in self._failures or self.catalog.quarantine is not None
+        is_at_risk = self._attempts.has_failed or index in self._failures or self.catalog.quarantine is not None
         if is_at_risk and machine.paused is None:
             return self.apply(index, data, wants_events)
         if self._ahead and not self._has_fetched(machine.keyspace.time_ms):
@@ -244,20 +244,20 @@ class Prefetcher:
         except OSError as error:
             raise self._failure(index, error) from error
         self._ahead = uses_of([machine.lookups]) if applied is None and self.catalog.has_cold else []
-        if applied is not None and self._rounds.held is not None:
-            self._rounds.end()
+        if applied is not None and self._attempts.held is not None:
+            self._attempts.end()
         if known is not None:
             self.look_ahead()
         return applied
 
     def _has_fetched(self, time_ms: int) -> bool:
-        rounds = self._rounds
+        attempts = self._attempts
         if not self._finish():
             return False
         with self._machine.store.between_steps():
-            fetch = None if rounds.are_over else probe(self._machine.keyspace, self._ahead, time_ms, rounds.count)
+            fetch = None if attempts.are_over else probe(self._machine.keyspace, self._ahead, time_ms, attempts.count)
         if fetch is None:
-            rounds.end()
+            attempts.end()
         else:
-            rounds.begin(fetch, self._start)
+            attempts.begin(fetch, self._start)
         return fetch is None

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from riverbus._native import Job, Run
 from riverbus.commands import FlushDatabase, Publish, Transaction, Unreadable
-from riverbus.core.consensus.prefetch import FetchRounds
+from riverbus.core.consensus.prefetch import FetchAttempts
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.model.levels import REPAIRS
 from riverbus.core.state.entries import Batch, check_batch, encode_batch
@@ -31,11 +31,11 @@ class Screen:
         self._start = start
         self._submitted: list[tuple[int | None, int, bytes]] = []  # the batches that are being screened
         self._batches: list[Batch] = []
-        self._rounds = FetchRounds()
+        self._attempts = FetchAttempts()
 
     def passed(self, time_ms: int) -> int | None:
         """How many of the submitted batches may be proposed now. None: ask again when the shard is marked."""
-        replica, fetch, rounds = self._replica, self._rounds.fetch, self._rounds
+        replica, fetch, attempts = self._replica, self._attempts.fetch, self._attempts
         if not replica.has_committed_in_term or (fetch is not None and not fetch.job.has_run):
             return None
         if replica.prefetcher.is_stepping:
@@ -46,25 +46,25 @@ class Screen:
             self._batches = [check_batch(batch) for _, _, batch in self._submitted]
         if fetch is not None:
             if has_changed:
-                rounds.restart()
-            rounds.take(fetch, replica.machine.catalog)
+                attempts.restart()
+            attempts.take(fetch, replica.machine.catalog)
         ahead = replica.prefetcher.unapplied_ops()
         ops = [*ahead, *(op for batch in self._batches for op in batch.ops)]
-        if not rounds.are_over and (missing := probe(replica.machine.keyspace, uses_of(ops), None, rounds.count)):
-            rounds.begin(missing, self._start, may_hold=not ahead)  # an earlier entry may be holding its own channels
+        if not attempts.are_over and (missing := probe(replica.machine.keyspace, uses_of(ops), None, attempts.count)):
+            attempts.begin(missing, self._start, may_hold=not ahead)  # an earlier entry may be holding its own channels
             return None
         count = len(self._batches)
-        if rounds.has_failed or replica.machine.catalog.quarantine is not None or _may_flush(ops):
+        if attempts.has_failed or replica.machine.catalog.quarantine is not None or _may_flush(ops):
             count = self._refuse(self._damage_for(ops, time_ms)[len(ahead) :])
         if fetch is not None:
-            rounds.end()
+            attempts.end()
         self._submitted, self._batches = [], []
         return count
 
     def _damage_for(self, ops: list[AnyCommand], time_ms: int) -> list[str]:
         """FLUSHDB reads the whole catalog, which no probe does."""
         machine, found = self._replica.machine, [""] * len(ops)
-        if self._rounds.has_failed or machine.catalog.quarantine is not None:
+        if self._attempts.has_failed or machine.catalog.quarantine is not None:
             with suppress(OSError):  # no damage, but a lack of descriptors, say
                 found = Quarantine.of(machine).damage_for(ops, max(time_ms, machine.time_ms))
         in_catalog = next(filter(None, (layer.damage for layer in machine.catalog.archive.layers)), "")

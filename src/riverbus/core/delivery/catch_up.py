@@ -47,7 +47,7 @@ class CatchUp:
         self._cursors: dict[Key, MessageId] = {}
         self._sleeping: dict[Key, MessageId] = {}  # cursors ahead of their channel's last id
         self._noted: dict[Key, CaughtUp] = {}  # the latest note of each cursor that has more to read
-        self._task: Task[None] | None = None  # a round of `serve` that has waited for the disk
+        self._task: Task[None] | None = None  # a pass of `serve` that has waited for the disk
         self._pattern_cursors = 0  # counts those in both dicts; only a pattern can have more than one cursor
 
     @property
@@ -135,7 +135,7 @@ class CatchUp:
         self._pattern_cursors = 0
 
     def pause(self) -> None:
-        """The socket is full. Drops the round under way, whose messages may be stale by the time there is room."""
+        """The socket is full. Drops the pass under way, whose messages may be stale by the time there is room."""
         self._task = None
 
     def serve(self) -> bool:

@@ -206,8 +206,8 @@ class Feed:
             case records.Denied(reason, context, what, user, client_line):
                 now, wall_ms = self._backend.time(), self._backend.wall_ms()
                 registry.users.log.add(reason, context, what, text_of(user), text_of(client_line), now, wall_ms)
-            case records.Reported(round_, report):
-                registry.gateways.on_report(self, round_, report)
+            case records.Reported(poll, report):
+                registry.gateways.on_report(self, poll, report)
             case records.Answer(number) if number == PROBE:
                 self.proxies.on_probe_answered()
             case records.Answer():

@@ -321,7 +321,7 @@ class Gateway(CoreBase):
         if self._dirty:
             self._send_writes()
         if self.registry.tails.gathered and not self._dirty:  # with the writes that linger: it saves the home a turn
-            self.registry.tails.begin_round()
+            self.registry.tails.begin_index_request()
         if (full := self.view.full_shards) and (freed := [shard for shard in full if not self.routes[shard].is_full]):
             full.difference_update(freed)
             self._touch()

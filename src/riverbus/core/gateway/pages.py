@@ -1,6 +1,6 @@
 """A gateway's `StreamSource` (core/streams/ports.py): pages come from the tails that it follows, or else from its home.
 
-The reads of one stream wait for a read index together, in a round of tails.py. Those that their tail can't answer ask
+The reads of one stream wait for a read index together, in a read-index request of tails.py. Those that their tail can't answer ask
 the home, and equal ones share the request. That is safe even if the request is older than the read: answers come in the
 feed's order, so a page shows the feed's position when it arrives, which has passed the read index.
 
@@ -33,11 +33,11 @@ _READ_US = 30
 
 
 class _Reads(msgspec.Struct, eq=False):
-    """The reads of one stream that wait for the same round."""
+    """The reads of one stream that wait for the same read-index request."""
 
     source: RemoteSource
     channels: tuple[bytes]
-    round: int
+    index_request: int
     reads: dict[_Wanted, list[OnPage]]
 
     def on_read_index(self, fetched: Collection[bytes], expiring: list[int]) -> None:
@@ -72,8 +72,8 @@ class RemoteSource:
         if (refusal := self._refusal(key)) is not None:
             done(refusal)
             return
-        if (group := self._gathering.get(key)) is None or group.round != tails.rounds:
-            group = self._gathering[key] = _Reads(self, (key,), tails.rounds, {})
+        if (group := self._gathering.get(key)) is None or group.index_request != tails.index_requests:
+            group = self._gathering[key] = _Reads(self, (key,), tails.index_requests, {})
             tails.gathered.append(group)
             self._registry.ask_for_turn()
         group.reads.setdefault((key, query.after, query.incarnation, query.bytes_max, is_live), []).append(done)
@@ -88,18 +88,18 @@ class RemoteSource:
     def _refusal(self, key: bytes) -> BusError | None:
         if not self._home.is_attached:
             return NotAccepted(f"{NO_HOME}; retry is safe")
-        if self.shard_of(key) not in self._tails.led:  # it would hold up the round of all other readers
+        if self.shard_of(key) not in self._tails.led:  # it would hold up the read-index request of all other readers
             return NotAccepted("the shard has no leader in reach; retry is safe")
         return None
 
-    # --- after the round ----------------------------------------------------------------------------------------------
+    # --- after the read-index request ---------------------------------------------------------------------------------
 
     def stop_gathering(self, group: _Reads) -> None:
         if self._gathering.get(key := group.channels[0]) is group:
             del self._gathering[key]
 
     def wait_longer(self, group: _Reads) -> None:
-        """A round gives up early. This read index takes as long as a command may, but says nothing about expiry."""
+        """A read-index request gives up early. This read index takes as long as a command may, but says nothing about expiry."""
         self._backend.await_read_index((self.shard_of(group.channels[0]),), partial(self.serve, group, True))
 
     def serve(self, group: _Reads, may_have_expired: bool, error: BusError | None) -> None:

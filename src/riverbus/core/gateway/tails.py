@@ -2,7 +2,7 @@
 
 A `Tail` has every entry of its stream above its `floor`, as of the feed's position. Entries stay for a moment, for the
 readers that come back at once. A new reader first waits for a read index, which it shares with all others of its
-`_Round`. Then it is answered from the tails, or blocks. Readers over HTTP do the same (pages.py).
+`_IndexRequest`. Then it is answered from the tails, or blocks. Readers over HTTP do the same (pages.py).
 
 The gateway gives no errors of its own. An XREAD below a floor, or in any other doubt, goes to its proxy with the ids
 and the time that it has left. After a change of home or a skip, blocked readers wait on while their tails are fetched
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 _Answer = tuple[list[TailState], list[int]]
 _STREAMS_MAX = 64  # of one reader
-_ROUND_READERS_MAX = 1024
+_REQUEST_READERS_MAX = 1024
 _FORGOTTEN_PER_TICK = 4096
 _TAIL_COST, _RUN_COST, _ENTRY_COST = 1000, 400, 50
 _new = tuple.__new__  # makes a named tuple in half the time
@@ -99,7 +99,7 @@ class Tail(msgspec.Struct, eq=False):
         return False
 
 
-class RoundReader(Protocol):
+class IndexReader(Protocol):
     """It gets one of the two calls."""
 
     @property
@@ -109,13 +109,13 @@ class RoundReader(Protocol):
         """In the `expiring` shards, a stream's time may be over, though no entry of the log has removed it yet."""
 
     def hand_over(self) -> None:
-        """The round has failed, or takes too long."""
+        """The read-index request has failed, or takes too long."""
 
 
-class _Round(msgspec.Struct, eq=False):
+class _IndexRequest(msgspec.Struct, eq=False):
     """The readers that wait for one read index, and the names whose state comes with it."""
 
-    readers: list[RoundReader]
+    readers: list[IndexReader]
     names: dict[bytes, None]
     began: float
 
@@ -126,9 +126,9 @@ class Tails:
         self._blocked = registry.blocked
         self.by_name: dict[bytes, Tail] = {}
         self.led: set[int] = set()  # the shards whose leader is in reach
-        self.gathered: deque[RoundReader] = deque()  # for the next round
-        self.rounds = 0  # that have begun
-        self._round: _Round | None = None
+        self.gathered: deque[IndexReader] = deque()  # for the next read-index request
+        self.index_requests = 0  # that have begun
+        self._index_request: _IndexRequest | None = None
         self._leases: deque[tuple[float, bytes]] = deque()  # one for each tail, by their ends
         self._names_bytes = 0
         self._held: deque[tuple[float, Tail, int]] = deque()  # for each run: until when, its tail, and its size
@@ -183,29 +183,29 @@ class Tails:
             return False
         return page.facts == replace(tail.facts, floor=page.facts.floor, tail=tail.last)
 
-    def begin_round(self) -> None:
-        """Call it at the end of a turn. One round is under way at a time, so a busy home gets few."""
-        if self._round is not None:
+    def begin_index_request(self) -> None:
+        """Call it at the end of a turn. One read-index request is under way at a time, so a busy home gets few."""
+        if self._index_request is not None:
             return
-        round_, shards = _Round([], {}, self._backend.time()), set[int]()
-        while self.gathered and len(round_.readers) < _ROUND_READERS_MAX:
-            if len(round_.names) + _STREAMS_MAX > limits.FEED_TAILS_AT_ONCE:
+        request, shards = _IndexRequest([], {}, self._backend.time()), set[int]()
+        while self.gathered and len(request.readers) < _REQUEST_READERS_MAX:
+            if len(request.names) + _STREAMS_MAX > limits.FEED_TAILS_AT_ONCE:
                 break
-            round_.readers.append(reader := self.gathered.popleft())
+            request.readers.append(reader := self.gathered.popleft())
             for name in reader.channels:
                 shards.add(self._backend.shard_of(name))
                 if (tail := self.by_name.get(name)) is not None and tail.kind != "stream":
-                    round_.names[name] = None  # no record says that an absent key has got another type
-        self._round = round_
-        self.rounds += 1
-        self._ask(sorted(shards), list(round_.names), partial(self._end_round, round_))
+                    request.names[name] = None  # no record says that an absent key has got another type
+        self._index_request = request
+        self.index_requests += 1
+        self._ask(sorted(shards), list(request.names), partial(self._end_index_request, request))
 
-    def _end_round(self, round_: _Round, expiring: list[int] | None) -> None:
+    def _end_index_request(self, request: _IndexRequest, expiring: list[int] | None) -> None:
         """`expiring` is None if there is no answer."""
-        if self._round is round_:
-            self._round = None
-            for reader in round_.readers:
-                reader.hand_over() if expiring is None else reader.on_read_index(round_.names, expiring)
+        if self._index_request is request:
+            self._index_request = None
+            for reader in request.readers:
+                reader.hand_over() if expiring is None else reader.on_read_index(request.names, expiring)
 
     def _ask(self, shards: list[int], names: list[bytes], done: Callable[[list[int] | None], None]) -> None:
         def end(expiring: list[int] | None) -> None:
@@ -304,8 +304,8 @@ class Tails:
     # --- time -------------------------------------------------------------------------------------------------------
 
     def on_tick(self, now: float) -> None:
-        if self._round is not None and now - self._round.began > limits.GATEWAY_ANSWER_S:
-            self._end_round(self._round, None)
+        if self._index_request is not None and now - self._index_request.began > limits.GATEWAY_ANSWER_S:
+            self._end_index_request(self._index_request, None)
         self._drop_entries()
         forgotten = []
         for _ in range(_FORGOTTEN_PER_TICK):

@@ -14,7 +14,7 @@ from typing import Any, cast
 from riverbus import commands, limits
 from riverbus._native import Job
 from riverbus.commands import FACTS, Command, Order, Publish, in_database, is_plain, stored_name
-from riverbus.core.consensus.prefetch import FetchRounds
+from riverbus.core.consensus.prefetch import FetchAttempts
 from riverbus.core.local.state import LocalState
 from riverbus.core.loop.cold_reads import STUCK, ColdReads, DiskStuck, Fetch, Gate, Wake, waiting_for
 from riverbus.core.loop.steps import Task
@@ -96,14 +96,14 @@ class Warmer:
         return [machine.store.gate for machine in self._state.machines if machine.store.is_midway]
 
     def fetching(self, uses: list[Use]) -> Task[None]:
-        """The results of a round take effect together, after its last wait, so that none is evicted meanwhile."""
-        rounds = FetchRounds()
-        while not rounds.are_over and (missing := self._probe(uses, rounds.count)):
-            rounds.count += 1
+        """The results of a fetch attempt take effect together, after its last wait, so that none is evicted meanwhile."""
+        attempts = FetchAttempts()
+        while not attempts.are_over and (missing := self._probe(uses, attempts.count)):
+            attempts.count += 1
             for each in missing.values():
                 yield from waiting_for(each.job)
             for shard, each in missing.items():
-                rounds.take(each, self._state.machines[shard].catalog)
+                attempts.take(each, self._state.machines[shard].catalog)
 
     def _task(self, uses: list[Use], wake: Wake) -> Task[None]:
         """`fetching` for a pipeline: it yields only to wait for `wake`. A handler may read any shard."""

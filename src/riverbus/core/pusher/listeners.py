@@ -262,7 +262,7 @@ class WebListener(WebSession):
 
 
 class _CatchUp(CatchUp):
-    """The ids count as read too. Otherwise a round would read far more than a take has room for."""
+    """The ids count as read too. Otherwise a pass would read far more than a take has room for."""
 
     __slots__ = ()
     _session: WebListener

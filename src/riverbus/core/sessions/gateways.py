@@ -28,7 +28,7 @@ from riverbus.core.ports.interfaces import FeedLink
 from riverbus.core.sessions.command_logs import Slow, Slowlog
 from riverbus.limits import GATEWAYS_MAX
 
-_ROUND_S = 1.0
+_POLL_S = 1.0
 REPORT_NOW = "report"  # asks a gateway for its figures: it sends `Reported`, and then answers
 _REFRESH_S = 0.25  # INFO and /metrics wait this long for fresh reports, and then use the last ones
 _ENDED_KEPT = 256  # for `riverbus explain` and the doctor
@@ -87,7 +87,7 @@ class Fed(Protocol):
 
 
 class _Rates:
-    """Messages a second at a gateway. INFO brings reports at any time, so a rate spans at least half a round."""
+    """Messages a second at a gateway. INFO brings reports at any time, so a rate spans at least half a poll."""
 
     def __init__(self, now: float) -> None:
         self.published = self.delivered = 0.0
@@ -97,7 +97,7 @@ class _Rates:
         numbers = counted.get("numbers", {})
         self._published += numbers.get("published_messages", 0)
         self._delivered += numbers.get("delivered_messages", 0)
-        if (seconds := now - self._since) >= _ROUND_S / 2:
+        if (seconds := now - self._since) >= _POLL_S / 2:
             self.published, self.delivered = self._published / seconds, self._delivered / seconds
             self._since, self._published, self._delivered = now, 0, 0
 
@@ -105,7 +105,7 @@ class _Rates:
 class Linked(msgspec.Struct):
     feed: Fed
     since: float
-    round: int  # the last one in which it has reported
+    poll: int  # the last one in which it has reported
     gauges: Gauges
     rates: _Rates
     is_stopping: bool = False  # on purpose
@@ -177,16 +177,16 @@ class Gateways:
         self._rejected = {True: 0, False: 0}  # by `is_worker`
         self._apps: Totals = {}  # of workers
         self._totals = GatewaysStatus()
-        self._round, self._round_at = 0, 0.0
+        self._poll, self._poll_at = 0, 0.0
         self._is_refreshing = False
-        self._waiting: list[tuple[int, Callable[[], None]]] = []  # for the next round of reports
+        self._waiting: list[tuple[int, Callable[[], None]]] = []  # for the next poll of reports
         node.reports.add("refresh", self._report_when_refreshed)
 
     # --- called by feeds ----------------------------------------------------------------------------------------------
 
     def on_linked(self, feed: Fed) -> None:
         now = self._backend.time()
-        self.linked[feed.origin] = Linked(feed, now, self._round, Gauges(), _Rates(now))
+        self.linked[feed.origin] = Linked(feed, now, self._poll, Gauges(), _Rates(now))
         if not feed.is_worker:
             self.at_edges = self.at_edges or Counters()
             self.lost_edges.on_alive(feed.origin, feed.name)
@@ -204,7 +204,7 @@ class Gateways:
         self.ended.append(Ended(feed.origin, title_of(feed), feed.is_worker, since, now))
         self._totals.workers_ended += feed.is_worker
 
-    def on_report(self, feed: Fed, round_: int, data: bytes) -> None:
+    def on_report(self, feed: Fed, poll: int, data: bytes) -> None:
         """Raises msgspec.DecodeError."""
         report, linked, now = _decode(data), self.linked[feed.origin], self._backend.time()
         counters = self._node.counters if feed.is_worker or self.at_edges is None else self.at_edges
@@ -220,7 +220,7 @@ class Gateways:
             used, before = report.gauges.usage, linked.gauges.usage
             self._totals.workers_user_s += used.user_s - before.user_s
             self._totals.workers_system_s += used.system_s - before.system_s
-        linked.gauges, linked.round = report.gauges, max(linked.round, min(round_, self._round))
+        linked.gauges, linked.poll = report.gauges, max(linked.poll, min(poll, self._poll))
         linked.is_stopping = report.is_stopping
         linked.release = report.release[:_RELEASE_LENGTH_MAX]
         linked.budgets = fullest([report.budgets]) if report.budgets else {}
@@ -231,15 +231,15 @@ class Gateways:
     # --- questions ----------------------------------------------------------------------------------------------------
 
     def on_tick(self) -> None:
-        if self._backend.time() - self._round_at > 1.2 * _ROUND_S:
+        if self._backend.time() - self._poll_at > 1.2 * _POLL_S:
             self.ask_for_reports()
 
     def ask_for_reports(self) -> None:
-        """Call it with each sample of the status, so that one round lies between any two samples."""
-        self._round, self._round_at = self._round + 1, self._backend.time()
+        """Call it with each sample of the status, so that one poll lies between any two samples."""
+        self._poll, self._poll_at = self._poll + 1, self._backend.time()
         if self.linked:
-            question = cluster_query.encode(cluster_query.About(REPORT_NOW, {"round": str(self._round)}))
-            self.ask(question, list(self.linked), self._round_at + _ROUND_S, lambda _: None)
+            question = cluster_query.encode(cluster_query.About(REPORT_NOW, {"round": str(self._poll)}))
+            self.ask(question, list(self.linked), self._poll_at + _POLL_S, lambda _: None)
 
     def run(self, task: Task[None]) -> Task[None]:
         """The same task for the run queue, which it leaves while it waits for gateways."""
@@ -265,7 +265,7 @@ class Gateways:
     def refresh(self, done: Callable[[], None], client: int) -> None:
         """Calls `done` when the workers, and the edge of this client, have reported all that they have counted so far.
 
-        Callers share rounds, because some clients send INFO on every new connection.
+        Callers share polls, because some clients send INFO on every new connection.
         """
         self._waiting.append((client, done))
         if not self._is_refreshing:
@@ -293,8 +293,8 @@ class Gateways:
         return [each.gauges for each in self.linked.values() if each.feed.is_worker == is_worker]
 
     def _silent_s(self, linked: Linked) -> float:
-        """It counts rounds: a gateway is not to blame if this node has stood still."""
-        return max(0, self._round - linked.round - 1) * _ROUND_S
+        """It counts polls: a gateway is not to blame if this node has stood still."""
+        return max(0, self._poll - linked.poll - 1) * _POLL_S
 
     @property
     def subscribers(self) -> int:

@@ -1,6 +1,6 @@
 """What `Engine` and `Gateway` share: the clock, the timers, the order of a turn's end, and the submission of writes.
 
-A turn is one round of the event loop. The runtime and the simulator call `begin_turn` before each input, and `end_turn`
+A turn is one pass of the event loop. The runtime and the simulator call `begin_turn` before each input, and `end_turn`
 when all inputs are in. The core calls `touch` when it needs another turn.
 """
 

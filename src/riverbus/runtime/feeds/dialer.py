@@ -76,7 +76,7 @@ class Dialer:
         """A link whose feed begins with its login's `rest`. Open it before the loop goes on."""
         while True:
             link, home = await self._race()
-            if link.is_open:  # its login was some rounds of the loop ago
+            if link.is_open:  # its login was some turns of the loop ago
                 break
             self._on_failure(home, "the home has closed the connection")
         login = link.login

@@ -78,7 +78,7 @@ def write_whole_lines() -> None:
 
 
 class Control:
-    """`on_end` is called once if the other end goes away. The loop's round reads at most `reads_max` sockets."""
+    """`on_end` is called once if the other end goes away. The loop's pass reads at most `reads_max` sockets."""
 
     def __init__(
         self, end: socket.socket, on_message: Callable[[Message], None], on_end: Callable[[], None], reads_max: int

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.durable.connection import DurableConnection
     from riverbus.core.delivery.subscriber import Subscriber
 
-_PARTS_PER_ROUND = 16
+_PARTS_PER_PASS = 16
 
 
 @dataclass(eq=False, slots=True)
@@ -107,7 +107,7 @@ class DurableCatchUp(CatchUp):
         budget, backend = DURABLE_SCAN_CHANNELS, self._session.backend
         while self._scans and budget > 0 and len(self._cursors) < DURABLE_SCAN_CURSORS:
             scan = next(iter(self._scans.values()))
-            query = ChangedChannels(scan.position, scan.whole, scan.pattern, DURABLE_SCAN_CHANNELS // _PARTS_PER_ROUND)
+            query = ChangedChannels(scan.position, scan.whole, scan.pattern, DURABLE_SCAN_CHANNELS // _PARTS_PER_PASS)
             changes = yield from fetching(
                 self._session.registry.reads.volume, partial(backend.query, scan.shard, query), is_patient=True
             )

@@ -72,7 +72,7 @@ class Catalog:
         self.failure: str | None = None  # of the last flush
         self._released: list[int] = []  # dead numbers that no flush has written yet
         self._hand = 0  # the partition from which channels are evicted next
-        self._may_evict = True  # since the last round that freed nothing, a name was loaded, flushed or released
+        self._may_evict = True  # since the last pass that freed nothing, a name was loaded, flushed or released
 
     def _table(self, name: bytes) -> dict[bytes, Channel | None]:
         if (resident := self.store.resident) is None:
