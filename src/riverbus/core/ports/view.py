@@ -27,7 +27,7 @@ class ClusterView:
         self.scripts = ScriptTable()  # empty at a gateway
         self.settings: Mapping[bytes, bytes] = {}  # changed by CONFIG SET
         self.has_special_rules = False  # some rule limits payloads, or has a durability other than quorum
-        self.full_shards: set[int] = set()  # these take no more writes now (sessions/admission.py)
+        self.full_shards: set[int] = set()  # these take no more writes now (sessions/backpressure.py)
         self._indexes = [_RuleIndex(Rules())] * shards
         self._found = NameCache(lambda channel: self._indexes[shard_of(channel)].find(channel), RULE_MEMO_MAX)
         self.rule_of = self._found.__getitem__

@@ -66,11 +66,11 @@ class Pipeline:
     """A session's commands. It is the `Owner` of their reply slots, except for those inside EXEC."""
 
     __slots__ = (
-        "_admission",
         "_asked",
         "_backend",
         "_backlog",
         "_backlog_bytes",
+        "_backpressure",
         "_claims",
         "_commands",
         "_deferred",
@@ -96,7 +96,7 @@ class Pipeline:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._backend = session.backend
-        self._admission = session.registry.admission
+        self._backpressure = session.registry.backpressure
         self._handlers = session.registry.handlers
         self._commands = session.counters.commands
         self._claims = session.registry.blocked.claims.newest
@@ -125,7 +125,7 @@ class Pipeline:
         return (
             self._session.commands_in_flight + len(self._backlog) < limits.SESSION_INFLIGHT_COMMANDS_MAX
             and self._session.bytes_in_flight + self._backlog_bytes < limits.SESSION_INFLIGHT_BYTES_MAX
-            and self._session not in self._admission.waiting
+            and self._session not in self._backpressure.waiting
         )
 
     @property
@@ -266,7 +266,7 @@ class Pipeline:
 
     def is_held_back(self, names: tuple[bytes, ...]) -> bool:
         """Must a write wait, behind others of the connection, because its shard has no room for it?"""
-        return bool(self._backend.view.full_shards) and self._admission.holds_back(self._session, names)
+        return bool(self._backend.view.full_shards) and self._backpressure.holds_back(self._session, names)
 
     def run(self, facts: Facts, command: Command) -> None:
         """Calls the command's handler, on behalf of the present owner."""
@@ -311,7 +311,7 @@ class Pipeline:
             self._long.advance()
         else:
             self._session.wants_room = False
-        self._admission.let_in(self._session)
+        self._backpressure.let_in(self._session)
         if self.execution is not None:
             self.execution.advance()
         while backlog:
@@ -325,7 +325,7 @@ class Pipeline:
             for _ in range(min(count - 1, len(backlog))):  # it is empty if the connection was closed meanwhile
                 self._backlog_bytes -= command_bytes(backlog.popleft())
         if not backlog:
-            self._admission.waiting.pop(self._session, None)
+            self._backpressure.waiting.pop(self._session, None)
         self.update_direct()
 
     def on_taken(self) -> None:
@@ -472,7 +472,7 @@ class Pipeline:
     def on_answered(self) -> None:
         """What waits for a reply goes on. A backlog that is held back has its turn, or waits until all is answered."""
         session = self._session
-        may_go_on = self._backlog and not (session.commands_in_flight and session in self._admission.waiting)
+        may_go_on = self._backlog and not (session.commands_in_flight and session in self._backpressure.waiting)
         if may_go_on or session.is_lagging or self.is_awaited:
             session.want_resume()
 

@@ -28,8 +28,8 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL, PIPELINE_TOO_LARGE
 from riverbus.core.model.request_budget import RequestBudget
-from riverbus.core.sessions.admission import Admission, Pause
 from riverbus.core.sessions.applied import Applied
+from riverbus.core.sessions.backpressure import Backpressure, Pause
 from riverbus.core.sessions.client_memory import ClientMemory
 from riverbus.core.sessions.clients import Clients
 from riverbus.core.sessions.command_logs import Monitors, Slowlog
@@ -94,7 +94,7 @@ class Registry(Delivery):
         self.masters = Masters(backend, self.fanout, self.settings)
         self.monitors = Monitors()
         self.pause = Pause(backend, self._on_pause)
-        self.admission = Admission(backend)
+        self.backpressure = Backpressure(backend)
         self.users = Users(backend.access(), lambda: backend.view.users, backend.history.is_stream)
         self.durable = DurableNames(self)
         self.applied = Applied(self, self.durable, self.settings, self.users, self.on_user_changed)
@@ -275,8 +275,8 @@ class Registry(Delivery):
             self.fanout.spill()
         if self.fanout.first_out is not None:
             self._count_delivery(*self.fanout.first_out)
-        if self.admission.waiting:
-            self.admission.wake()
+        if self.backpressure.waiting:
+            self.backpressure.wake()
         queue = self.queue
         if (queue.new or queue.preempted) and queue.run():
             self.ask_for_turn()

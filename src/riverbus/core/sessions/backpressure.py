@@ -1,6 +1,6 @@
 """Holds commands in their connections' backlogs: writes while their shard is full, and all during CLIENT PAUSE.
 
-`Admission` lets in as many pipelined writes as can be committed in time. A shard is full when it has as much of this
+`Backpressure` lets in as many pipelined writes as can be committed in time. A shard is full when it has as much of this
 node's writes under way as it gets done in a part of that time (core/consensus/pace.py). A write for a full shard waits
 where no clock runs: in its session's backlog and, as the session is not read meanwhile, in the client's socket. A
 command's time begins when it is let in.
@@ -18,7 +18,7 @@ from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.ports.interfaces import Backend, Cancellable
 
 
-class Admission:
+class Backpressure:
     """`waiting`: the sessions that are held back, in order, each with the shard that it waits for."""
 
     def __init__(self, backend: Backend) -> None:
