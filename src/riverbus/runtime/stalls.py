@@ -1,6 +1,6 @@
 """Measures how late the event loop is, and finds out what holds it when it does not turn.
 
-The loop records a heartbeat every PROBE_S. A thread checks them, and if one is late, it takes the stack of the loop's
+The loop records a heartbeat every HEARTBEAT_S. A thread checks them, and if one is late, it takes the stack of the loop's
 thread. When the loop turns again, it decides whether something has held it (`was_held`), and logs the stack.
 
 A process that was merely not scheduled is no case for this. The kernel says which it was. A loop that computes uses up
@@ -29,7 +29,7 @@ from riverbus.runtime.turn import Histogram
 
 log = structlog.get_logger("riverbus.node")
 
-PROBE_S = 0.025
+HEARTBEAT_S = 0.025
 HELD_S = 0.05  # a loop that is so late was held, and that is logged
 _OVERDUE_S = 0.01  # then the thread samples the loop
 _KEPT = 64
@@ -63,7 +63,7 @@ def was_held(late_s: float, ran_s: float, waited_s: float, asleep_s: float) -> b
     It ran for `ran_s` since the note before, of which the time until the next one was due is no matter. Since it was
     overdue it has waited for a processor for `waited_s`, and was seen asleep for `asleep_s`.
     """
-    has_computed = ran_s - PROBE_S >= HELD_S
+    has_computed = ran_s - HEARTBEAT_S >= HELD_S
     has_blocked = asleep_s >= HELD_S and waited_s < late_s / 2
     return late_s >= HELD_S and (has_computed or has_blocked)
 
@@ -82,8 +82,8 @@ class StallWatch:
         self._ran_s = thread_time()
         self._suspicion: _Suspicion | None = None
         self._said: dict[str, float] = {}  # when, by function
-        self._due = monotonic() + PROBE_S
-        self._timer = loop.call_later(PROBE_S, self._note)
+        self._due = monotonic() + HEARTBEAT_S
+        self._timer = loop.call_later(HEARTBEAT_S, self._note)
         self._running = threading.Lock()  # held until the end. To wait for an Event takes several times as long
         self._running.acquire()
         self._thread = threading.Thread(
@@ -95,8 +95,8 @@ class StallWatch:
         """From now on clients are served. An earlier stall of the loop held up nobody."""
         self._has_begun = True
         self._timer.cancel()
-        self._due = monotonic() + PROBE_S
-        self._timer = self._loop.call_later(PROBE_S, self._note)
+        self._due = monotonic() + HEARTBEAT_S
+        self._timer = self._loop.call_later(HEARTBEAT_S, self._note)
 
     def take_worst_s(self) -> float:
         """How late the loop was at most since the last call."""
@@ -113,8 +113,8 @@ class StallWatch:
 
     def _note(self) -> None:
         now, due = monotonic(), self._due  # the loop's own time stands still within a turn
-        self._due = now + PROBE_S
-        self._timer = self._loop.call_later(PROBE_S, self._note)
+        self._due = now + HEARTBEAT_S
+        self._timer = self._loop.call_later(HEARTBEAT_S, self._note)
         late_s = max(0.0, now - due)
         self.lags.observe(late_s)
         self._worst_s = max(self._worst_s, late_s)
@@ -124,7 +124,7 @@ class StallWatch:
         stack: tuple[str, ...] = ()
         waited_s = asleep_s = 0.0
         if (suspicion := self._suspicion) is not None and suspicion.due == due:
-            stack, asleep_s = suspicion.stack, (suspicion.samples_asleep - 1) * PROBE_S
+            stack, asleep_s = suspicion.stack, (suspicion.samples_asleep - 1) * HEARTBEAT_S
             waited_s = system.thread_waited_s(self._native_id) - suspicion.waited_s
         if was_held(late_s, self._ran_s - ran_before, waited_s, asleep_s):
             self._on_held(late_s, stack)
@@ -143,7 +143,7 @@ class StallWatch:
     # --- the thread ---------------------------------------------------------------------------------------------------
 
     def _watch(self, loops_thread: int) -> None:
-        while not self._running.acquire(timeout=PROBE_S):
+        while not self._running.acquire(timeout=HEARTBEAT_S):
             due = self._due
             if monotonic() - due < _OVERDUE_S:
                 continue

@@ -115,7 +115,7 @@ def test_a_frozen_worker_keeps_no_other_waiter_from_the_second_job(home, produce
     assert other.read() == [[b"jobs", b"2"]]
 
 
-def test_a_timeout_during_a_probe_ends_the_command(home, linked, producer):
+def test_a_timeout_during_a_liveness_check_ends_the_command(home, linked, producer):
     client = linked.connect()
     client.do("BLPOP jobs 0.3")
     silence(linked)

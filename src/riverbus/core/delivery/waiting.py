@@ -42,7 +42,7 @@ class RemoteClient(Protocol):
     is_gone: bool
     is_at_edge: bool
 
-    def probe(self, done: Callable[[], None]) -> float:
+    def check_liveness(self, done: Callable[[], None]) -> float:
         """Calls `done` once `is_gone` is up to date. Returns since when the gateway owes an answer."""
 
 

@@ -19,7 +19,7 @@ from riverbus._native import BadMessage
 from riverbus.commands import Publish
 from riverbus.core.access.rules import text_of
 from riverbus.core.feeds.cursor import FeedCursor, Watches, room_of
-from riverbus.core.feeds.proxies import PROBE
+from riverbus.core.feeds.proxies import LIVENESS_CHECK
 from riverbus.core.feeds.revocations import RevocationsCursor
 from riverbus.core.feeds.tails import answer_to, page_for
 from riverbus.core.loop.meter import FEED_FIXED_S
@@ -208,8 +208,8 @@ class Feed:
                 registry.users.log.add(reason, context, what, text_of(user), text_of(client_line), now, wall_ms)
             case records.Reported(poll, report):
                 registry.gateways.on_report(self, poll, report)
-            case records.Answer(number) if number == PROBE:
-                self.proxies.on_probe_answered()
+            case records.Answer(number) if number == LIVENESS_CHECK:
+                self.proxies.on_liveness_answer()
             case records.Answer():
                 self._host.on_answer(self, record)
             case _:

@@ -37,7 +37,7 @@ from riverbus.messages.feed import (
 )
 
 Parse: TypeAlias = Callable[[list[bytes], bool, bool], Command]  # arguments; is the client logged in; is it monitored
-PROBE = 0  # other questions are numbered from 1
+LIVENESS_CHECK = 0  # other questions are numbered from 1
 _OUTPUT_TOO_LARGE = ErrorReply(
     f"ERR a client of a worker or edge can get {limits.FEED_RECORD_BYTES_MAX >> 20} MiB at once: this one is "
     "disconnected. Its unanswered commands may have been executed"
@@ -115,7 +115,7 @@ class Proxy:
         self.client = client
         self.is_gone = False  # the client has hung up, or the link has ended
         self.is_at_edge = proxies.is_edge
-        self.probe = proxies.probe
+        self.check_liveness = proxies.check_liveness
         self._ready, self._wake = proxies.ready, proxies.wake
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
@@ -223,7 +223,9 @@ class Proxies:
     is_edge: bool
 
     def __post_init__(self) -> None:
-        self._probes: deque[tuple[float, Callable[[], None]]] = deque()  # the unanswered ones, with the time of each
+        self._liveness_checks: deque[tuple[float, Callable[[], None]]] = (
+            deque()
+        )  # the unanswered ones, with the time of each
         self.by_client: dict[int, Proxy] = {}
         self.ready: dict[Proxy, None] = {}  # these may have something to send
         self.hung_up: dict[Proxy, None] = {}
@@ -296,23 +298,23 @@ class Proxies:
     def release_all(self) -> None:
         for proxy in list(self.by_client.values()):
             self._release(proxy)
-        while self._probes:
-            self.on_probe_answered()
+        while self._liveness_checks:
+            self.on_liveness_answer()
 
-    def probe(self, done: Callable[[], None]) -> float:
+    def check_liveness(self, done: Callable[[], None]) -> float:
         """Asks the gateway whether it still has its link, for a blocked command (core/handlers/blocking.py).
 
-        A home notices a silent gateway only after seconds, and an edge may have left long before. A probe is an empty
+        A home notices a silent gateway only after seconds, and an edge may have left long before. A liveness check is an empty
         question, which every gateway answers. Records keep their order, so the home has heard of all clients that left
-        before the answer. `done` is called then, or at the end of the link. Returns the time of the oldest open probe.
+        before the answer. `done` is called then, or at the end of the link. Returns the time of the oldest open check.
         """
-        self._frame.add(Ask(PROBE, b""))
-        self._probes.append((self._registry.backend.time(), done))
-        return self._probes[0][0]
+        self._frame.add(Ask(LIVENESS_CHECK, b""))
+        self._liveness_checks.append((self._registry.backend.time(), done))
+        return self._liveness_checks[0][0]
 
-    def on_probe_answered(self) -> None:
-        if self._probes:
-            self._probes.popleft()[1]()
+    def on_liveness_answer(self) -> None:
+        if self._liveness_checks:
+            self._liveness_checks.popleft()[1]()
 
     def send(self, room_bytes: int) -> None:
         """Adds their output to the frame, in order of arrival, until it has about so many bytes."""

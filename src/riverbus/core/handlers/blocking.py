@@ -3,7 +3,7 @@
 A blocking write (a pop, XREADGROUP) may find something at once. So the first attempts of all connections in a turn are
 one `Write`, and only those that find nothing enter the wait queue.
 
-An edge may have closed a waiting client without its home's knowledge. So the home probes the edge before it takes
+An edge may have closed a waiting client without its home's knowledge. So the home checks the edge's liveness before it takes
 something for that client. Other waiters get their chance if the answer is late.
 """
 
@@ -112,20 +112,20 @@ class BlockingWrite(BlockingCommand):
             return
         remote = session.remote
         if remote is not None and remote.is_at_edge and session.active_at < session.backend.time():
-            self._probe(remote)
+            self._check_liveness(remote)
         else:
             self.ask()
 
-    def _probe(self, remote: RemoteClient) -> None:
+    def _check_liveness(self, remote: RemoteClient) -> None:
         def on_answer() -> None:
             timer.cancel()
-            self._on_probed()
+            self._on_liveness_checked()
 
         self.is_asking = True
         self._claim()
-        timer = self.session.backend.schedule(remote.probe(on_answer) + POP_PRECEDENCE_S, self._step_aside)
+        timer = self.session.backend.schedule(remote.check_liveness(on_answer) + POP_PRECEDENCE_S, self._step_aside)
 
-    def _on_probed(self) -> None:
+    def _on_liveness_checked(self) -> None:
         if self._has_left:
             self._step_aside()
             return

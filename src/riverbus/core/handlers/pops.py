@@ -4,7 +4,7 @@ A waiter writes to the log only when this node's replica has an element that no 
 clients cost the cluster nothing, and one element wakes one waiter on each node. The log decides between the nodes.
 
 If the client has left by the time that its pop is applied, the elements are put back. A move needs no such care.
-A gateway is probed for that, and the reply waits for its answer: a reply that was sent can't be taken back.
+A gateway is checked for that, and the reply waits for its answer: a reply that was sent can't be taken back.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def pop(session: Session, command: PopFirst | ListMove) -> Reply:
 
 
 class BlockingPop(BlockingWrite):
-    __slots__ = ("_expire_ms", "_is_fresh", "_probe_claim", "_refused_since", "_shards", "_write_claim")
+    __slots__ = ("_expire_ms", "_is_fresh", "_liveness_claim", "_refused_since", "_shards", "_write_claim")
     command: PopFirst | ListMove
     timeout_of = attrgetter("timeout_ms")
 
@@ -58,7 +58,7 @@ class BlockingPop(BlockingWrite):
         self._shards = sorted(set(map(session.backend.shard_of, keys)))
         self._is_fresh = False  # the replicas have all that was acknowledged before the command came
         self._refused_since: float | None = None
-        self._probe_claim: Claim | None = None
+        self._liveness_claim: Claim | None = None
 
     @staticmethod
     def takes(session: Session, command: PopFirst | ListMove) -> bool:
@@ -71,7 +71,7 @@ class BlockingPop(BlockingWrite):
 
     @classmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
-        """One that finds an element, and no waiter, only notes its position. A proxy may have to probe first."""
+        """One that finds an element, and no waiter, only notes its position. A proxy may have to check liveness first."""
         waiting, attempts = registry.blocked.waiting, {}
         for pop in batch:
             is_simple = pop._last_reply is None and len(pop._shards) == 1 and not pop.session.is_proxy
@@ -169,10 +169,10 @@ class BlockingPop(BlockingWrite):
         if (key := self._ready_key()) is not None:
             command = self.command
             keys, count = ((command.new_key,), 1) if isinstance(command, ListMove) else ((), command.limit or 1)
-            self._probe_claim = self.session.registry.blocked.claims.add((key, key, *keys), count)
+            self._liveness_claim = self.session.registry.blocked.claims.add((key, key, *keys), count)
 
     def _unclaim(self) -> None:
-        claim, self._probe_claim = self._probe_claim, None
+        claim, self._liveness_claim = self._liveness_claim, None
         if claim is not None:
             self.session.registry.blocked.claims.remove(claim)
 
@@ -197,7 +197,7 @@ class BlockingPop(BlockingWrite):
         session.registry.blocked.claims.remove(self._write_claim)
         has_popped = isinstance(self.command, PopFirst) and isinstance(result, list)
         if has_popped and session.remote is not None and session.blocked_read is self and not self._has_left:
-            session.remote.probe(partial(self._finish_attempt, result))
+            session.remote.check_liveness(partial(self._finish_attempt, result))
             self._pass_on()
         else:
             self._finish_attempt(result)

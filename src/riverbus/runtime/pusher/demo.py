@@ -23,7 +23,7 @@ from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.pusher import origins
 from riverbus.runtime.pusher.api import acknowledge, decode
 from riverbus.runtime.pusher.demo_answer import Answers
-from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Responder, Route, one_by_one
+from riverbus.runtime.pusher.dispatch import GET, HEALTH_CHECK, Exchange, Responder, Route, one_by_one
 from riverbus.runtime.pusher.responses import HEALTHY, Response, json, text
 from riverbus.runtime.turn import Core, Turn
 
@@ -68,7 +68,7 @@ def routes(core: Core, turn: Turn, about: Callable[[], dict[str, object]]) -> li
         return Route(path, ("POST", "OPTIONS"), one_by_one(responder), limits.WEB_EVENT_BYTES_MAX, authorize)
 
     return [
-        Route("/", PROBE, one_by_one(home)),
+        Route("/", HEALTH_CHECK, one_by_one(home)),
         local("/chat", partial(_say, core, turn)),
         Route("/answer", GET, one_by_one(partial(_html, "answer.html")), authorize=authorize),
         local("/answer/{id}", Answers(core, turn, about).begin),

@@ -40,7 +40,7 @@ from riverbus.runtime.turn import Turn
 ANSWER_S = 1.0  # if a handler takes so much longer than a command may wait, the client gets a 504
 GET = ("GET", "HEAD")
 POST = ("POST",)
-PROBE = (*GET, "OPTIONS")  # for health checks: HAProxy uses OPTIONS by default
+HEALTH_CHECK = (*GET, "OPTIONS")  # for health checks: HAProxy uses OPTIONS by default
 PREFIX_SEGMENTS_MAX = 8  # each costs an attempt with every route
 _PATHS_CACHED = 32  # backends repeat a few paths
 _OF_AN_APP = re.compile("/(?:apps?|sse)/[^/]")  # a wrong path of these must not pass for a prefix

@@ -37,7 +37,7 @@ from riverbus.runtime.http_server import HttpServer, Settings, connection_of
 from riverbus.runtime.pusher import demo, dispatch, handshake, origins, refusals
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection, receive
-from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Route, Router, Target, one_by_one
+from riverbus.runtime.pusher.dispatch import GET, HEALTH_CHECK, Exchange, Route, Router, Target, one_by_one
 from riverbus.runtime.pusher.oversized import OversizedStarts
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
@@ -100,9 +100,9 @@ class PusherServer:
         self._stream = Route("/sse/{key}/{channel}", GET, one_by_one(partial(self._hand_over, self._open_stream)))
         demos = demo.routes(core, turn, lambda: self.about)
         checks = [  # at Reverb's and soketi's paths. The port is public, so they give no details.
-            Route("/up", PROBE, one_by_one(lambda _: json({"health": "OK"}, UNCACHED))),
-            Route("/ready", PROBE, one_by_one(self._readiness)),
-            Route("/accept-traffic", PROBE, one_by_one(self._readiness)),
+            Route("/up", HEALTH_CHECK, one_by_one(lambda _: json({"health": "OK"}, UNCACHED))),
+            Route("/ready", HEALTH_CHECK, one_by_one(self._readiness)),
+            Route("/accept-traffic", HEALTH_CHECK, one_by_one(self._readiness)),
         ]
         self.api = Api(core, turn)
         self._router = Router([*self.api.routes, *checks, *demos, self._stream], _MISSING)

@@ -3,7 +3,7 @@
 Space comes back in four steps: a flush records what is dead, a sample finds it, a compaction leaves it out, and a
 snapshot names the new trees. Under load the first and the last happen anyway. On an idle node they are started here.
 
-Only adjacent trees are merged. A lookup probes every layer, so there are few, and their sizes fall geometrically.
+Only adjacent trees are merged. A lookup searches every layer, so there are few, and their sizes fall geometrically.
 Segments are merged late and many at a time, so that a message is rewritten about once. In the functions that choose,
 lists have the oldest tree first, and `room` is the most that a compaction may write.
 """
