@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, NamedTuple
 
 from riverbus.commands.bounds import Name
-from riverbus.commands.facts import AT_HOME, Order, Subjects, command
+from riverbus.commands.facts import DATABASES_AND_SCRIPTS, Order, Subjects, command
 from riverbus.messages import MessageId
 
 CHANNEL_ORDERS = ("name", "messages", "bytes", "rate", "subscribers")
@@ -25,7 +25,7 @@ class BusChannels(NamedTuple):
     Order.WRITE,
     subjects=lambda it: Subjects(channels=it.channels),
     log=114,
-    level=AT_HOME,
+    level=DATABASES_AND_SCRIPTS,
     frees_space=True,
 )
 class Erase(NamedTuple):

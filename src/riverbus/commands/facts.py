@@ -24,7 +24,8 @@ CommandType = TypeVar("CommandType", bound=type)
 ShardOf: TypeAlias = Callable[[bytes], int]
 
 EXISTS, READ, WRITE = 0, 1, 2  # access to a key, as in Redis' key specifications; EXISTS: any grant of the key will do
-AT_HOME, COLLECTIONS, STREAMS_APART, ON_DISK = 3, 8, 8, 9  # the levels that have added commands (core/model/levels.py)
+# The levels that have added commands (core/model/levels.py).
+DATABASES_AND_SCRIPTS, COLLECTIONS, STREAMS_APART, ON_DISK = 3, 8, 8, 9
 HTTP_STREAMS = 10
 BITS_AND_ALGEBRA = 10
 TOKENS = 10

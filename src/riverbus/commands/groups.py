@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Count, NackMode, Name, References
-from riverbus.commands.facts import AT_HOME, READ, STREAMS_APART, WRITE, Order, ShardOf, command
+from riverbus.commands.facts import DATABASES_AND_SCRIPTS, READ, STREAMS_APART, WRITE, Order, ShardOf, command
 from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS
 from riverbus.messages import MessageId
 
@@ -109,7 +109,7 @@ class XAck(NamedTuple):
     ids: Sequence[MessageId]  # a tuple, or the native `Ids`
 
 
-@command("bus.ack", Order.WRITE, keys=WRITE, log=131, level=AT_HOME, frees_space=True, work=_work_of_ack)
+@command("bus.ack", Order.WRITE, keys=WRITE, log=131, level=DATABASES_AND_SCRIPTS, frees_space=True, work=_work_of_ack)
 class BusAck(NamedTuple):
     """Like XACK. Then it drops old messages that all groups are done with, and that the rule no longer keeps."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Condition, Count, Name, ObjectFact, Pattern, Value, Word
-from riverbus.commands.facts import AT_HOME, EXISTS, READ, WRITE, Order, Subjects, command, moved
+from riverbus.commands.facts import DATABASES_AND_SCRIPTS, EXISTS, READ, WRITE, Order, Subjects, command, moved
 
 _TTL_NAMES = {(True, False): "ttl", (False, False): "pttl", (True, True): "expiretime", (False, True): "pexpiretime"}
 
@@ -84,7 +84,7 @@ class FlushAll(NamedTuple):
     command: Word = "flushall"
 
 
-@command("flushdb", Order.WRITE, log=101, level=AT_HOME, frees_space=True, work=lambda _: _FLUSH_WORK)
+@command("flushdb", Order.WRITE, log=101, level=DATABASES_AND_SCRIPTS, frees_space=True, work=lambda _: _FLUSH_WORK)
 class FlushDatabase(NamedTuple):
     """FLUSHDB of one shard, in steps like those of SCAN. Reply: the next cursor, 0 at the end.
 
@@ -105,7 +105,7 @@ class Rename(NamedTuple):
     nx: bool = False
 
 
-@command("move", Order.WRITE, keys=READ | WRITE, log=130, level=AT_HOME)
+@command("move", Order.WRITE, keys=READ | WRITE, log=130, level=DATABASES_AND_SCRIPTS)
 class Move(NamedTuple):
     """Moves a key to the database `to`. Reply: 1, or 0 if the key is not here, or exists there already."""
 
@@ -188,7 +188,7 @@ class StrLen(NamedTuple):
     key: Name
 
 
-@command("getrange", Order.READ, keys=READ, log=132, level=AT_HOME)
+@command("getrange", Order.READ, keys=READ, log=132, level=DATABASES_AND_SCRIPTS)
 class GetRange(NamedTuple):
     """A read. Both ends are inclusive; below 0 they count from the string's end."""
 
@@ -197,7 +197,7 @@ class GetRange(NamedTuple):
     end: I64
 
 
-@command("mget", Order.READ, keys=READ, log=110, level=AT_HOME)
+@command("mget", Order.READ, keys=READ, log=110, level=DATABASES_AND_SCRIPTS)
 class MGet(NamedTuple):
     """A read. A key that is not a string gives null. With `is_part` the reply is Pairs of keys and values."""
 
@@ -205,7 +205,9 @@ class MGet(NamedTuple):
     is_part: bool = False
 
 
-@command(order=Order.WRITE, keys=WRITE, log=111, level=AT_HOME, one_shard=lambda it: it.command == "msetnx")
+@command(
+    order=Order.WRITE, keys=WRITE, log=111, level=DATABASES_AND_SCRIPTS, one_shard=lambda it: it.command == "msetnx"
+)
 class MSet(NamedTuple):
     """MSET, and MSETNX (`command`), which sets all keys or none. `values` are in the order of `keys`."""
 
@@ -214,7 +216,7 @@ class MSet(NamedTuple):
     command: Word = "mset"
 
 
-@command(order=Order.WRITE, keys=READ | WRITE, log=112, level=AT_HOME, is_plain=True)
+@command(order=Order.WRITE, keys=READ | WRITE, log=112, level=DATABASES_AND_SCRIPTS, is_plain=True)
 class Increase(NamedTuple):
     """INCR, INCRBY, DECR, DECRBY (`command`)."""
 
@@ -223,7 +225,7 @@ class Increase(NamedTuple):
     command: Word = "incr"
 
 
-@command("incrbyfloat", Order.WRITE, keys=READ | WRITE, log=133, level=AT_HOME, is_plain=True)
+@command("incrbyfloat", Order.WRITE, keys=READ | WRITE, log=133, level=DATABASES_AND_SCRIPTS, is_plain=True)
 class IncreaseFloat(NamedTuple):
     """`by` is a decimal number, as text. Reply: the new value, in the same form."""
 
@@ -231,7 +233,7 @@ class IncreaseFloat(NamedTuple):
     by: Value
 
 
-@command("append", Order.WRITE, keys=WRITE, log=113, level=AT_HOME, is_plain=True, has_limit=True)
+@command("append", Order.WRITE, keys=WRITE, log=113, level=DATABASES_AND_SCRIPTS, is_plain=True, has_limit=True)
 class Append(NamedTuple):
     """Reply: the string's length."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, NamedTuple
 
 from riverbus.commands.bounds import NOT_EMPTY, Count, Name, Payloads, ReplyStyle, Value
-from riverbus.commands.facts import AT_HOME, WRITE, Command, Order, Subjects, command, nothing
+from riverbus.commands.facts import DATABASES_AND_SCRIPTS, WRITE, Command, Order, Subjects, command, nothing
 from riverbus.messages import XADD, Kind, MessageId
 
 _PREFIXES = {"channel": "", "pattern": "p", "shard": "s"}
@@ -83,7 +83,13 @@ class PublishRun(NamedTuple):
     payloads: Annotated[tuple[Value, ...], NOT_EMPTY]
 
 
-@command("bus.publishrun", Order.WRITE, subjects=lambda it: Subjects(channels=it.channels), log=135, level=AT_HOME)
+@command(
+    "bus.publishrun",
+    Order.WRITE,
+    subjects=lambda it: Subjects(channels=it.channels),
+    log=135,
+    level=DATABASES_AND_SCRIPTS,
+)
 class PublishRuns(NamedTuple):
     """Pipelined BUS.PUBLISHRUNs whose numbers follow each other, as levels 5 and 6 have logged them."""
 

@@ -10,7 +10,7 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta
 
 from riverbus.commands.bounds import U64, Count, Name, Value, Word
-from riverbus.commands.facts import AT_HOME, TOKENS, command
+from riverbus.commands.facts import DATABASES_AND_SCRIPTS, TOKENS, command
 from riverbus.limits import WEB_USER_LENGTH_MAX
 
 OCCUPANCY, MEMBERS, COUNTS = 1, 2, 4
@@ -79,7 +79,7 @@ class HooksSent(NamedTuple):
     numbers: tuple[Count, ...]
 
 
-@command("", log=120, level=AT_HOME, work=lambda it: 1 + len(it.hooks) // 2, is_followed=True)
+@command("", log=120, level=DATABASES_AND_SCRIPTS, work=lambda it: 1 + len(it.hooks) // 2, is_followed=True)
 class HooksSeen(NamedTuple):
     """Like `QueueHooks`, but safe to retry: a node numbers these from its boot on, and each number counts once.
 
@@ -91,14 +91,14 @@ class HooksSeen(NamedTuple):
     hooks: tuple[Hook, ...]
 
 
-@command("", log=121, level=AT_HOME, work=lambda it: 1 + len(it.counts) // 2, is_followed=True)
+@command("", log=121, level=DATABASES_AND_SCRIPTS, work=lambda it: 1 + len(it.counts) // 2, is_followed=True)
 class CountSubscribers(NamedTuple):
     """The subscriber counts of channels whose app wants to know them. Reply: how many of the counts are new."""
 
     counts: tuple[tuple[Name, Count], ...]
 
 
-@command("", log=122, level=AT_HOME)
+@command("", log=122, level=DATABASES_AND_SCRIPTS)
 class WebClientOpen(NamedTuple):
     """A web client that resumes by its name has connected (core/state/web_offsets.py).
 
@@ -111,7 +111,7 @@ class WebClientOpen(NamedTuple):
     mark: tuple[Count, ...]
 
 
-@command("", log=123, level=AT_HOME)
+@command("", log=123, level=DATABASES_AND_SCRIPTS)
 class WebClientLeft(NamedTuple):
     """A web client has disconnected. Without `mark`, its offset stays as `WebClientOpen` found it.
 
@@ -124,7 +124,7 @@ class WebClientLeft(NamedTuple):
     digests: tuple[Count, ...] | None = None
 
 
-@command("", log=124, level=AT_HOME)
+@command("", log=124, level=DATABASES_AND_SCRIPTS)
 class WebClientsAt(NamedTuple):
     """The web clients of the boot `origin` that were opened up to `number` have all reached `mark`. Reply: 1."""
 
@@ -133,7 +133,7 @@ class WebClientsAt(NamedTuple):
     mark: tuple[Count, ...]
 
 
-@command("", log=125, level=AT_HOME, work=lambda it: 1 + len(it.web_clients), is_followed=True)
+@command("", log=125, level=DATABASES_AND_SCRIPTS, work=lambda it: 1 + len(it.web_clients), is_followed=True)
 class WebClientsLost(NamedTuple):
     """The process `origin` has ended, and these were its web clients.
 

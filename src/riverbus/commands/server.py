@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from riverbus.commands.bounds import Name
-from riverbus.commands.facts import AT_HOME, EXISTS, Order, command
+from riverbus.commands.facts import DATABASES_AND_SCRIPTS, EXISTS, Order, command
 
 
 @command("time")
@@ -31,7 +31,7 @@ class ConfigSet(NamedTuple):
     settings: tuple[tuple[bytes, bytes], ...]
 
 
-@command("", log=102, level=AT_HOME, is_followed=True)
+@command("", log=102, level=DATABASES_AND_SCRIPTS, is_followed=True)
 class SettingsChange(NamedTuple):
     """CONFIG SET, for all nodes, on shard 0. A node ignores a setting that it does not know. Reply: Status OK."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, NamedTuple
 
 from riverbus.commands.bounds import Count, Name, References, Value
-from riverbus.commands.facts import AT_HOME, EXISTS, READ, WRITE, Order, command
+from riverbus.commands.facts import DATABASES_AND_SCRIPTS, EXISTS, READ, WRITE, Order, command
 from riverbus.messages import MessageId, Reply
 
 
@@ -45,7 +45,7 @@ class XAdd(NamedTuple):
     idempotent_id: Value | None = None
 
 
-@command("xadd", Order.WRITE, keys=WRITE, log=134, level=AT_HOME)
+@command("xadd", Order.WRITE, keys=WRITE, log=134, level=DATABASES_AND_SCRIPTS)
 class XAddCapped(NamedTuple):
     """Pipelined XADDs with `*` and the same MAXLEN, as levels 5 and 6 have logged them. Reply: that of each.
 

@@ -35,7 +35,7 @@ from riverbus.core.handlers.read_batches import Read
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.local.state import keyspace_of, machine_of, read_time_ms
 from riverbus.core.loop.steps import Steps, whole
-from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
+from riverbus.core.model.levels import DATABASES_AND_SCRIPTS, LAZY_FLUSHDB
 from riverbus.core.model.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.ports.queries import KeyCount, LongRead
 from riverbus.core.ports.writes import first_error
@@ -239,7 +239,7 @@ def flush_all(session: Session, command: commands.FlushAll) -> Reply:
 
 def has_databases(session: Session) -> bool:
     """Can every node of the cluster tell databases apart?"""
-    return session.backend.view.level >= AT_HOME
+    return session.backend.view.level >= DATABASES_AND_SCRIPTS
 
 
 def flush_database(session: Session, command: commands.FlushDatabase) -> Reply:

@@ -16,7 +16,7 @@ import msgspec
 from riverbus import limits
 from riverbus.commands import Hook, HooksSeen, Publish, QueueHooks
 from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE, HOOK_REFUSED, Counters
-from riverbus.core.model.levels import AT_HOME
+from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import Result, submit_one
@@ -41,7 +41,7 @@ def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said:
     channel = session.app.prefix + said.channel.encode()
     member = session.member_of.get(channel)  # the client's user, if this is a presence channel
     user_id: int | str | None = member.decode() if member else None
-    if member and session.backend.view.level >= AT_HOME:  # nodes of the release before read only text
+    if member and session.backend.view.level >= DATABASES_AND_SCRIPTS:  # nodes of the release before read only text
         user_id = presence.signed_id(channel, member)
     payload = msgspec.json.encode(Event(said.event, said.data, session.socket_id, user_id))
     if session.pusher.debug.watches:
@@ -187,14 +187,14 @@ class Sightings:
     def _write(self, shard: int) -> None:
         sequence, some = self._writing[shard]
         hooks = tuple([each.hook for each in some])
-        is_known = self._backend.view.levels[shard] >= AT_HOME
+        is_known = self._backend.view.levels[shard] >= DATABASES_AND_SCRIPTS
         command = HooksSeen(self._origin, sequence, hooks) if is_known else QueueHooks(hooks)
         write(self._backend, shard, command, partial(self._on_written, shard))
 
     def _on_written(self, shard: int, error: BusError | None) -> None:
         """A write has ended. The next step waits for a later turn, because an entry may be applied just now."""
         now, oldest = self._backend.time(), self._writing[shard][1][0].at
-        counts_once = self._backend.view.levels[shard] >= AT_HOME
+        counts_once = self._backend.view.levels[shard] >= DATABASES_AND_SCRIPTS
         can_repeat = isinstance(error, NotAccepted) or (error is not None and counts_once)
         if can_repeat and now - oldest < limits.WEB_JOIN_S:
             self._backend.schedule(now + _RETRY_S, partial(self._write, shard))

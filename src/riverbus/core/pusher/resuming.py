@@ -22,7 +22,7 @@ from zlib import crc32
 from riverbus import limits
 from riverbus.commands import Command, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
 from riverbus.core.delivery.checkpoints import Checkpoints
-from riverbus.core.model.levels import AT_HOME
+from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.model.presence import Mark, WebOffset
 from riverbus.core.ports.queries import AppliedTime, ResumePosition
 from riverbus.core.pusher.ports import write
@@ -182,10 +182,10 @@ class Returns(Checkpoints[NamedSession]):
             self._backend.await_read_index((session.shard,), partial(self._on_read_index, session, greet))
             return
         command = WebClientOpen(session.web_client, session.socket_id.encode(), self._origin, self.mark)
-        write(self._backend, session.shard, command, partial(self._on_opened, session, greet), AT_HOME)
+        write(self._backend, session.shard, command, partial(self._on_opened, session, greet), DATABASES_AND_SCRIPTS)
 
     def _is_at_level(self, web_client: bytes) -> bool:
-        return self._backend.view.levels[self._backend.shard_of(web_client)] >= AT_HOME
+        return self._backend.view.levels[self._backend.shard_of(web_client)] >= DATABASES_AND_SCRIPTS
 
     def _on_read_index(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
         if not session.web_client:
@@ -329,4 +329,4 @@ class Returns(Checkpoints[NamedSession]):
             command = WebClientsAt(self._origin, number, oldest)
             if shard not in self._unsure.values() and command != self._logged.get(shard):
                 self._logged[shard] = command
-                write(self._backend, shard, command, level=AT_HOME)
+                write(self._backend, shard, command, level=DATABASES_AND_SCRIPTS)

@@ -4,7 +4,7 @@ A cursor belongs to (user, name, target). Its offset never goes back: each conne
 one counts. So a report may come late, or twice, or from a dead connection whose node has not noticed yet. None of these
 makes the client get a message again.
 
-That holds from level AT_HOME on. Below it, a cursor has an offset for each connection, by its token. A connection that
+That holds from level DATABASES_AND_SCRIPTS on. Below it, a cursor has an offset for each connection, by its token. A connection that
 opens the cursor begins at the earliest offset, and the others are forgotten.
 
 A cursor expires `keep_ms` after the last report, by the time of the entries. If a limit is exceeded, the user whose
@@ -25,7 +25,7 @@ from typing import NamedTuple
 import msgspec
 
 from riverbus.commands import DurableCursor, DurableOffset, DurableOpen, DurableSave, DurableTarget, earlier, further
-from riverbus.core.model.levels import AT_HOME, LAPSED_CURSORS
+from riverbus.core.model.levels import DATABASES_AND_SCRIPTS, LAPSED_CURSORS
 from riverbus.limits import (
     DURABLE_BYTES_MAX,
     DURABLE_CONNECTIONS_MAX,
@@ -52,7 +52,7 @@ class UserCursors(msgspec.Struct):
 class Cursor(msgspec.Struct, gc=False, frozen=True):
     """`offsets` has one offset, under the token of the connection that opened the cursor last. Only that may delete it.
 
-    Below level AT_HOME there is an offset for each token, and the token that saved last comes last.
+    Below level DATABASES_AND_SCRIPTS there is an offset for each token, and the token that saved last comes last.
     """
 
     expire_ms: int
@@ -116,7 +116,7 @@ class Cursors:
     def _save(self, command: DurableCursor, time_ms: int, level: int) -> None:
         user, durable, token, keep_ms, target, offset = command
         owner = (user, durable)
-        has_one_offset = level >= AT_HOME
+        has_one_offset = level >= DATABASES_AND_SCRIPTS
         if self.lapsed:
             self._maybe_forget_lapse(_digest(owner, target), offset)
         if offset is None:

@@ -20,7 +20,7 @@ from riverbus.commands import (
     XLen,
     XRange,
 )
-from riverbus.core.model.levels import AT_HOME, LEVEL
+from riverbus.core.model.levels import DATABASES_AND_SCRIPTS, LEVEL
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.keys import keyspace
 from riverbus.core.state.machine import StateMachine
@@ -67,7 +67,7 @@ def settle(shard: Shard) -> int:
 
 def test_a_flush_hides_all_keys_at_once_and_frees_them_later(slow: None, level: int) -> None:
     shard = filled(20, level)
-    history = 0 if level >= AT_HOME else 1
+    history = 0 if level >= DATABASES_AND_SCRIPTS else 1
     shard.do(XGroupCreate(b"s1", b"g", ID_MIN))
     assert shard.do(FlushAll()) == "OK"
     assert shard.machine.keyspace.flushed
@@ -221,7 +221,7 @@ def test_no_entry_is_long_in_a_flush_of_many_keys(keys, has_snapshot):
 
 
 def test_flushall_takes_the_history_of_channels_and_flushdb_leaves_it() -> None:
-    shard = Shard(Rules(), level=AT_HOME - 1)
+    shard = Shard(Rules(), level=DATABASES_AND_SCRIPTS - 1)
     publish_run(shard, b"c", 5)
     publish_run(shard, b"d", 5)
     shard.do(XAdd(b"s", body(b"x")))
@@ -229,7 +229,7 @@ def test_flushall_takes_the_history_of_channels_and_flushdb_leaves_it() -> None:
     assert [shard.machine.length(name) for name in (b"c", b"d", b"s")] == [5, 5, 0]
     shard.do(FlushAll())
     assert [shard.machine.length(name) for name in (b"c", b"d", b"s")] == [5, 5, 0], "nodes of the release before do so"
-    shard.do(LevelSet(AT_HOME))
+    shard.do(LevelSet(DATABASES_AND_SCRIPTS))
     shard.do(FlushAll())
     last = shard.machine.last_id(b"c")
     assert [shard.machine.length(name) for name in (b"c", b"d", b"s")] == [0, 0, 0]

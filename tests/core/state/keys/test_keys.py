@@ -26,7 +26,7 @@ from riverbus.commands import (
     XAdd,
     XLen,
 )
-from riverbus.core.model.levels import AT_HOME, LEVEL, LEVEL_MIN
+from riverbus.core.model.levels import DATABASES_AND_SCRIPTS, LEVEL, LEVEL_MIN
 from riverbus.core.state.keys import expiries, keyspace
 from tests.core.state.shard import Shard, body
 
@@ -210,7 +210,7 @@ class Keyspace(RuleBasedStateMachine):
         assert self.shard.do(FlushAll()) == "OK"
         self._changed(*self.model)
         self.model = {}
-        if self.shard.machine.level >= AT_HOME:
+        if self.shard.machine.level >= DATABASES_AND_SCRIPTS:
             self.published = dict.fromkeys(NAMES, 0)
 
     @invariant()

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from riverbus import commands
 from riverbus.commands import argument_work, split_name, stored_name
 from riverbus.commands.bounds import I64_MAX, I64_MIN
-from riverbus.core.model.levels import AT_HOME, HTTP_STREAMS, LAZY_FLUSHDB
+from riverbus.core.model.levels import DATABASES_AND_SCRIPTS, HTTP_STREAMS, LAZY_FLUSHDB
 from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import CREATED
@@ -129,7 +129,7 @@ def del_(space: Keyspace, command: commands.Del) -> Reply:
 def flushall(space: Keyspace, command: commands.FlushAll) -> Reply:
     space.work += argument_work((command,))
     space.flush()
-    if command.command == "flushall" and space.level >= AT_HOME:
+    if command.command == "flushall" and space.level >= DATABASES_AND_SCRIPTS:
         space.store.forget_messages()
     return OK
 

@@ -16,7 +16,7 @@ from riverbus._native import Channel, Pending, PendingEntry, node_entries
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
 from riverbus.commands.fields import field_count
 from riverbus.core.loop.steps import Steps, costing, slices, whole
-from riverbus.core.model.levels import AT_HOME, STREAMS_OF_8_8
+from riverbus.core.model.levels import DATABASES_AND_SCRIPTS, STREAMS_OF_8_8
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
@@ -318,7 +318,7 @@ def _stream_head(space: Keyspace, channel: Channel) -> Map:
     first = next(iter(next(_pages(space, channel, XRange(channel.name, ID_MIN, ID_MAX, 1, False)))), None)
     length = space.length_of(channel)
     # Nodes of the release before have to find the same in a transaction: its replies are in the running hash.
-    nodes = -(-length // node_entries(channel, Trim().node_entries, 0)) if space.level >= AT_HOME else 1
+    nodes = -(-length // node_entries(channel, Trim().node_entries, 0)) if space.level >= DATABASES_AND_SCRIPTS else 1
     reply: Map = {
         b"length": length,
         b"radix-tree-keys": nodes,
