@@ -114,8 +114,8 @@ def test_transactions_that_level_5_left_half_done_replay_so_and_level_6_refuses_
                 yield plain(result.reply)
 
     half_done = [[1, OUT_OF_MEMORY.text], [1, TOO_SMALL]]
-    assert list(replies_in("zzz-level-5")) == half_done
-    assert list(replies_in("zzz-level-6")) == [*half_done, OUT_OF_MEMORY.text, None]
+    assert list(replies_in("level-05")) == half_done
+    assert list(replies_in("level-06")) == [*half_done, OUT_OF_MEMORY.text, None]
 
 
 def test_drafted_effects_count_only_at_their_index() -> None:
@@ -153,7 +153,7 @@ def test_a_stored_backup_has_the_state_of_its_log_before_and_after_a_tear(backup
 
 
 def test_stored_collections_and_streams_apart_hold_what_was_written() -> None:
-    stored = Path(__file__).with_name("zzz-level-8")
+    stored = Path(__file__).with_name("level-08")
     check_contents(snapshot_of(stored), is_torn=False)
     with (stored / "data.backup").open("rb") as file:
         for (_, machine), is_torn in zip(states(BackupReader(file)), (False, True), strict=True):
@@ -180,7 +180,7 @@ def check_contents(machine: StateMachine, is_torn: bool) -> None:
 
 
 def test_stored_history_on_disk_holds_what_was_written(tmp_path: Path) -> None:
-    stored = Path(__file__).with_name("zzz-level-9")
+    stored = Path(__file__).with_name("level-09")
     with (stored / "data.backup").open("rb") as file:
         _, backed_up = next(states(BackupReader(file)))
     for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
@@ -199,7 +199,7 @@ def test_stored_history_on_disk_holds_what_was_written(tmp_path: Path) -> None:
 
 
 def test_stored_users_have_their_versions_and_a_flushed_database_stays_empty(tmp_path: Path) -> None:
-    stored = Path(__file__).with_name("zzz-level-10")
+    stored = Path(__file__).with_name("level-10")
     with (stored / "data.backup").open("rb") as file:
         _, backed_up = next(states(BackupReader(file)))
     for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
@@ -218,7 +218,7 @@ def test_stored_revocations_keep_their_seconds_and_their_order(tmp_path: Path) -
 
 
 def test_stored_apps_keep_their_settings_and_the_ids_that_were_used(tmp_path: Path) -> None:
-    stored = Path(__file__).with_name("zzz-level-10")
+    stored = Path(__file__).with_name("level-10")
     with (stored / "data.backup").open("rb") as file:
         _, backed_up = next(states(BackupReader(file)))
     for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
@@ -230,7 +230,7 @@ def test_stored_apps_keep_their_settings_and_the_ids_that_were_used(tmp_path: Pa
 
 
 def test_stored_streams_over_http_have_their_state(tmp_path: Path) -> None:
-    stored, producers = Path(__file__).with_name("zzz-level-10"), (http_streams.PRODUCER,)
+    stored, producers = Path(__file__).with_name("level-10"), (http_streams.PRODUCER,)
     with (stored / "data.backup").open("rb") as file:
         _, backed_up = next(states(BackupReader(file)))
     for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):

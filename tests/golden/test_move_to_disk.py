@@ -17,7 +17,7 @@ from tests.core.sweeping_node import SweepingNode
 from tests.golden.test_golden import SETS, snapshot_of
 from tests.kit.cluster import until
 
-EARLIER = SETS[: [stored.name for stored in SETS].index(f"zzz-level-{ON_DISK}")]
+EARLIER = SETS[: [stored.name for stored in SETS].index(f"level-{ON_DISK:02}")]
 FILES = [file for stored in EARLIER for file in (stored / "snapshot.txt", stored / "data.backup") if file.exists()]
 
 
@@ -57,7 +57,7 @@ def test_streams_move_to_the_disk_whole(file, monkeypatch):
 
 
 async def test_a_node_that_was_restored_from_an_earlier_backup_uses_its_disk(tmp_path):
-    with (SETS[0].with_name("zzz-level-5") / "data.backup").open("rb") as file:
+    with (SETS[0].with_name("level-05") / "data.backup").open("rb") as file:
         await asyncio.to_thread(restore, file, tmp_path / "data", 1)
     settings = {"history": {"count": 50}, "limits": {"stored": 10**7, "cache": 10**6}}
     async with riverbus.embedded(tmp_path / "data", settings) as bus:
