@@ -3,7 +3,8 @@
 A key of database 0 stands there under its own name. A key of another one has a prefix in front of its name, which no
 client can send (wire/redis/parsing.py). The session puts it on, as the last thing before a command is carried out, so
 an ACL, MONITOR and a transaction that is being queued see bare names. What shows a key to a client takes it off
-(`name_in_database`). Channels are shared by all databases. A key belongs to the same shard in each (core/model/slots.py).
+(`name_in_database`). Channels are shared by all databases. A key belongs to the same shard in each
+(core/model/slots.py).
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@ connected to writes them into the shard of the channel, or for a pattern into al
 name, target). How long a cursor is kept, `keep_ms`, counts from the entry's time and is in the command, so that
 replicas agree whatever their configurations say.
 
-`token` is a number of the connection that writes. It matters only below level DATABASES_AND_SCRIPTS (core/state/cursors.py).
+`token` is a number of the connection that writes. It matters only below level DATABASES_AND_SCRIPTS
+(core/state/cursors.py).
 """
 
 from __future__ import annotations

@@ -60,7 +60,8 @@ class Rejected(NamedTuple):
 class ScriptRequest(NamedTuple):
     """Scripts for the shard's leader in this term. Only release 0.3 sends it.
 
-    `origin` and `number` are its request id. The sender waits for no request of this shard with a number below `oldest`.
+    `origin` and `number` are its request id. The sender waits for no request of this shard with a number below
+    `oldest`.
     """
 
     shard: int

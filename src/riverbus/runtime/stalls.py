@@ -1,7 +1,7 @@
 """Measures how late the event loop is, and finds out what holds it when it does not turn.
 
-The loop records a heartbeat every HEARTBEAT_S. A thread checks them, and if one is late, it takes the stack of the loop's
-thread. When the loop turns again, it decides whether something has held it (`was_held`), and logs the stack.
+The loop records a heartbeat every HEARTBEAT_S. A thread checks them, and if one is late, it takes the stack of the
+loop's thread. When the loop turns again, it decides whether something has held it (`was_held`), and logs the stack.
 
 A process that was merely not scheduled is no case for this. The kernel says which it was. A loop that computes uses up
 processor time: a thread gets none while it waits for a processor, while the machine's own processor is away (steal), or

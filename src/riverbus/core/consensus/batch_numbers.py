@@ -1,7 +1,7 @@
 """What a batch carries to its leader: a batch number, under which the leader answers, and an index for `RightsCheck`.
 
-A batch number has the low bits of the batch's sequence number, and the number of the gateway's feed at the forwarding node,
-or 0 for that node's own batch. Nodes of release 0.2 and before forward their own batches without a batch number.
+A batch number has the low bits of the batch's sequence number, and the number of the gateway's feed at the forwarding
+node, or 0 for that node's own batch. Nodes of release 0.2 and before forward their own batches without a batch number.
 """
 
 from __future__ import annotations

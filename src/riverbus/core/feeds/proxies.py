@@ -304,9 +304,10 @@ class Proxies:
     def check_liveness(self, done: Callable[[], None]) -> float:
         """Asks the gateway whether it still has its link, for a blocked command (core/handlers/blocking.py).
 
-        A home notices a silent gateway only after seconds, and an edge may have left long before. A liveness check is an empty
-        question, which every gateway answers. Records keep their order, so the home has heard of all clients that left
-        before the answer. `done` is called then, or at the end of the link. Returns the time of the oldest open check.
+        A home notices a silent gateway only after seconds, and an edge may have left long before. A liveness check is
+        an empty question, which every gateway answers. Records keep their order, so the home has heard of all clients
+        that left before the answer. `done` is called then, or at the end of the link. Returns the time of the oldest
+        open check.
         """
         self._frame.add(Ask(LIVENESS_CHECK, b""))
         self._liveness_checks.append((self._registry.backend.time(), done))

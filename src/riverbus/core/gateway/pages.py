@@ -1,8 +1,8 @@
 """A gateway's `StreamSource` (core/streams/ports.py): pages come from the tails that it follows, or else from its home.
 
-The reads of one stream wait for a read index together, in a read-index request of tails.py. Those that their tail can't answer ask
-the home, and equal ones share the request. That is safe even if the request is older than the read: answers come in the
-feed's order, so a page shows the feed's position when it arrives, which has passed the read index.
+The reads of one stream wait for a read index together, in one request of tails.py. Those that their tail can't answer
+ask the home, and equal ones share the request. That is safe even if the request is older than the read: answers come in
+the feed's order, so a page shows the feed's position when it arrives, which has passed the read index.
 
 The home follows the stream of a live reader from its page on. Any change but an append resets the tail, and wakes the
 readers, who then ask the home again. So the gateway has no rules of its own for closing, expiry or lost offsets.
@@ -99,7 +99,7 @@ class RemoteSource:
             del self._gathering[key]
 
     def wait_longer(self, group: _Reads) -> None:
-        """A read-index request gives up early. This read index takes as long as a command may, but says nothing about expiry."""
+        """The shared request gives up early. This one takes as long as a command may, but says nothing about expiry."""
         self._backend.await_read_index((self.shard_of(group.channels[0]),), partial(self.serve, group, True))
 
     def serve(self, group: _Reads, may_have_expired: bool, error: BusError | None) -> None:

@@ -3,8 +3,8 @@
 A blocking write (a pop, XREADGROUP) may find something at once. So the first attempts of all connections in a turn are
 one `Write`, and only those that find nothing enter the wait queue.
 
-An edge may have closed a waiting client without its home's knowledge. So the home checks the edge's liveness before it takes
-something for that client. Other waiters get their chance if the answer is late.
+An edge may have closed a waiting client without its home's knowledge. So the home checks the edge's liveness before it
+takes something for that client. Other waiters get their chance if the answer is late.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class BlockingCommand(Batched, BlockedRead):
 
 
 class BlockingWrite(BlockingCommand):
-    """Takes what it waits for, so each attempt is a write. It stays the first waiter if another node's client was faster.
+    """Takes what it waits for, so each attempt is a write. It stays first if another node's client was faster.
 
     An attempt that is under way may have taken something. So a timeout or CLIENT UNBLOCK waits for its result.
     """

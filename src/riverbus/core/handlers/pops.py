@@ -71,7 +71,7 @@ class BlockingPop(BlockingWrite):
 
     @classmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
-        """One that finds an element, and no waiter, only notes its position. A proxy may have to check liveness first."""
+        """One that finds an element, and no waiter, only notes its position. A proxy may check liveness first."""
         waiting, attempts = registry.blocked.waiting, {}
         for pop in batch:
             is_simple = pop._last_reply is None and len(pop._shards) == 1 and not pop.session.is_proxy

@@ -96,7 +96,7 @@ class Warmer:
         return [machine.store.gate for machine in self._state.machines if machine.store.is_midway]
 
     def fetching(self, uses: list[Use]) -> Task[None]:
-        """The results of a fetch attempt take effect together, after its last wait, so that none is evicted meanwhile."""
+        """The results of an attempt take effect together, after its last wait, so that none is evicted meanwhile."""
         attempts = FetchAttempts()
         while not attempts.are_over and (missing := self._probe(uses, attempts.count)):
             attempts.count += 1

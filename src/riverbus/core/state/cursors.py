@@ -4,8 +4,8 @@ A cursor belongs to (user, name, target). Its offset never goes back: each conne
 one counts. So a report may come late, or twice, or from a dead connection whose node has not noticed yet. None of these
 makes the client get a message again.
 
-That holds from level DATABASES_AND_SCRIPTS on. Below it, a cursor has an offset for each connection, by its token. A connection that
-opens the cursor begins at the earliest offset, and the others are forgotten.
+That holds from level DATABASES_AND_SCRIPTS on. Below it, a cursor has an offset for each connection, by its token. A
+connection that opens the cursor begins at the earliest offset, and the others are forgotten.
 
 A cursor expires `keep_ms` after the last report, by the time of the entries. If a limit is exceeded, the user whose
 cursors take the most memory loses those that were untouched for longest. They are counted.
