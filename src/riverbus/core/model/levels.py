@@ -22,6 +22,7 @@ SERVED_MIN = 10  # the last release's level. Below it a node serves nobody (core
 MEMBERSHIP = 2  # from this level on, the members can change, and nodes say which stage they are in
 WEB_STATE = 2  # from this level on, the log has the members of channels, and hooks for webhooks
 DATABASES_AND_SCRIPTS = 3  # adds what Redis' applications need: databases, scripts, settings of the whole cluster
+AT_HOME = DATABASES_AND_SCRIPTS  # only for sim/listeners.py
 LINKS = 3  # from this level on, nodes say which other nodes they are linked to
 SHARED_TOMBSTONES = 4  # from this level on, the shards of a node divide the memory for tombstones among them
 # Level 5 added XAddCapped and PublishRuns, which are only read from old logs.
