@@ -223,9 +223,7 @@ class Proxies:
     is_edge: bool
 
     def __post_init__(self) -> None:
-        self._liveness_checks: deque[tuple[float, Callable[[], None]]] = (
-            deque()
-        )  # the unanswered ones, with the time of each
+        self._liveness_checks: deque[tuple[float, Callable[[], None]]] = deque()  # the unanswered ones, with times
         self.by_client: dict[int, Proxy] = {}
         self.ready: dict[Proxy, None] = {}  # these may have something to send
         self.hung_up: dict[Proxy, None] = {}
