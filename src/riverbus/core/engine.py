@@ -63,6 +63,8 @@ from riverbus.core.turn.peer_inbox import PeerInbox
 
 
 class Engine(CoreBase):
+    """The core of a node. It owns the shards and the sessions, and passes events between them."""
+
     _reservations: Reservations
 
     def __init__(
@@ -180,7 +182,7 @@ class Engine(CoreBase):
             self.clocks.on_gap()
 
     def on_tick(self) -> None:
-        """Call it every TICK_S; and only once after a stall, however long that was."""
+        """Does the periodic work of all parts. Call it every TICK_S, and only once after a stall."""
         now = self.timers.now
         self.turns.on_tick(self.flushed_batch, self.completed_batch)
         self.held_scripts.on_tick()
@@ -199,7 +201,10 @@ class Engine(CoreBase):
         self._touch()
 
     def on_log(self) -> None:
-        """Call it when the log's descriptor is readable: batches are on disk. Raises LogError if the disk failed."""
+        """Tells Raft which batches have reached the disk. Raises LogError if the disk failed.
+
+        Call it when the log's descriptor is readable.
+        """
         completed = self.log.completed()
         if completed == self.completed_batch:
             return
@@ -212,7 +217,7 @@ class Engine(CoreBase):
         self._touch()
 
     def configure(self, rules: Rules, stated: Mapping[str, str], capacity: Capacity | None = None) -> None:
-        """This node's configuration has changed. Other rules are in force once most nodes ask for them."""
+        """Takes a changed configuration. Other rules are in force once most nodes ask for them."""
         self.settings = replace(self.settings, rules=rules, stated=stated)
         self.maintenance.agreement.restate(self.settings, capacity)
         self.maintenance.on_agreement()
@@ -220,6 +225,7 @@ class Engine(CoreBase):
     # --- the turn's end ---------------------------------------------------------------------------------------------
 
     def do_work(self) -> None:
+        """Proposes, sends, flushes and delivers once for all inputs of the turn."""
         if self.drain.has_begun:
             self.drain.on_turn()
         if self._cache.has_turn:
@@ -266,7 +272,7 @@ class Engine(CoreBase):
         self.relayer.flush()
 
     def _apply_rest(self) -> None:
-        """Apply what earlier turns had no room for, first in the shard that has waited longest."""
+        """Applies what earlier turns had no room for, first in the shard that has waited longest."""
         self._is_room_reserved = False
         for number in list(self._unapplied):
             if self._apply_room <= 0:
@@ -278,6 +284,7 @@ class Engine(CoreBase):
     # --- calls from the replicas (Host) -------------------------------------------------------------------------------
 
     def may_apply(self, shard: int) -> bool:
+        """True if this turn has room for another entry. Otherwise it queues the shard for the next turn."""
         if self._apply_room > 0 and not self._is_room_reserved:
             return True
         self.apply_later(shard)
@@ -288,12 +295,14 @@ class Engine(CoreBase):
         self._touch()
 
     def on_long_entry(self) -> None:
+        """Makes reads check whether they have to wait, because an entry is being applied in steps."""
         self.registry.warming = self.registry.warming or Warmer(self.local, self.registry.reads)
 
     def wants_events(self) -> bool:
         return self.registry.applied.wants_events
 
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        """Passes an applied entry on to its writers, subscribers, gateways and the journal."""
         shard = self.shards[replica.shard]
         origin = self.settings.origin
         self.applied_entries += 1
@@ -329,6 +338,7 @@ class Engine(CoreBase):
             self._follow_commit(shard, index, applied)
 
     def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        """Answers the writers that waited for the commit of an entry that was applied early."""
         shard = self.shards[replica.shard]
         for batch in applied.results:
             if batch.origin == self.settings.origin:
@@ -336,6 +346,7 @@ class Engine(CoreBase):
         self._follow_commit(shard, index, applied)
 
     def _follow_commit(self, shard: Shard, index: int, applied: AppliedEntry) -> None:
+        """Wakes the reads and writes that waited for this commit, and acts on changed rules."""
         if not applied.results:  # it may be a new leader's first entry: reads and writes have waited for it
             shard.barriers.ask_again(self.timers.now)
             self.mark(shard.number)
@@ -350,6 +361,7 @@ class Engine(CoreBase):
             self._on_memory_rules(shard)
 
     def on_rewound(self, replica: Replica, old: StateMachine) -> None:
+        """Switches all parts to a shard's rebuilt state, and frees the `old` one."""
         self.local.attach(self.machines)
         shard = self.shards[replica.shard]
         shard.keeper.abort()
@@ -360,7 +372,7 @@ class Engine(CoreBase):
         self.mark(shard.number)
 
     def _read_membership(self) -> None:
-        """Shard 0 may have a new membership."""
+        """Adopts the membership that shard 0 stores, if that is newer."""
         if (membership := self.shards[MEMBERSHIP_SHARD].replica.machine.keyspace.membership) is not None:
             self.follow(membership)
 
@@ -382,6 +394,7 @@ class Engine(CoreBase):
         self.shards[shard].route.on_proposed(seq, index)
 
     def on_rejected(self, shard: int, seq: int, code: str, reason: str) -> None:
+        """Passes a leader's refusal of a batch to the gateway or the route that sent it."""
         if feed_of(seq):
             self.feeds.on_rejected(shard, seq, code, reason)
         else:
@@ -400,6 +413,7 @@ class Engine(CoreBase):
         self.mark(replica.shard)
 
     def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
+        """Switches all parts to the state from a peer's snapshot, and frees the `old` one."""
         self.local.attach(self.machines)
         shard = self.shards[replica.shard]
         shard.keeper.on_installed(shard.install.index)
@@ -421,7 +435,7 @@ class Engine(CoreBase):
         self._touch()
 
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
-        """See `Barriers`. `done` is called once: with None when all shards are current, or with the first error."""
+        """Calls `done` once: with None when all these shards are current, or with the first error. See `Barriers`."""
         shards = set(numbers)
         one_done = done if len(shards) == 1 else last_of(len(shards), done)
         for number in shards:
@@ -436,6 +450,7 @@ class Engine(CoreBase):
         return self.members.peers
 
     def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None], enough: int | None = None) -> None:
+        """Sends a question to all peers, or only to the voters in reach if they are `enough`."""
         peers = self.members.peers
         if enough is not None:
             voters = tuple(peer for peer in peers if peer in self.members.voters and self.links.is_up(peer))
@@ -459,7 +474,7 @@ class Engine(CoreBase):
         return [shard.replica.machine for shard in self.shards]
 
     def unready(self) -> list[str]:
-        """Why this node cannot serve writes now; empty when it can."""
+        """Returns why this node cannot serve writes now; empty when it can."""
         return health.why_unready(self)
 
     def is_unfit(self) -> bool:

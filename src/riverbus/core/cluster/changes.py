@@ -52,6 +52,7 @@ class Change:
         self._backend.await_read_index((MEMBERSHIP_SHARD,), self._on_read_index)
 
     def _on_read_index(self, error: BusError | None) -> None:
+        """Applies the edit to the current membership, and submits the result if it differs."""
         if self._done is None:
             return
         if error is not None:
@@ -82,7 +83,10 @@ class Change:
             self._retry(NotAccepted("others change the members at the same time: nothing was changed, try again"))
 
     def _retry(self, error: BusError) -> None:
-        """Read the membership again: the change may have been made after all."""
+        """Begins again soon, or fails if the error is final or the time is over.
+
+        The next try reads the membership again, because the change may have been made after all.
+        """
         now = self._backend.time()
         if isinstance(error, OutcomeUnknown):
             self._unknown = error
@@ -92,12 +96,13 @@ class Change:
             self._changed(self._unknown or error)
 
     def _give_up(self) -> None:
-        """An operator waits less than a client's command may."""
+        """Fails the change at its deadline. An operator waits less than a client's command may."""
         if self._is_submitted:
             self._unknown = OutcomeUnknown("not confirmed in time: the change may or may not be made")
         self._changed(self._unknown or NotAccepted("no leader has answered in time: nothing was changed, try again"))
 
     def _changed(self, outcome: Membership | Refusal | BusError) -> None:
+        """Reports the outcome, unless one was reported before."""
         done, self._done = self._done, None
         self._timer.cancel()
         if done is not None:
@@ -133,5 +138,5 @@ class MemberFacts:
         return membership.correct(self._agreement.facts)
 
     def _on_changed(self, _: object) -> None:
-        """A refused change is tried again in the next second."""
+        """Allows the next change. A refused change is tried again in the next second."""
         self._is_changing = False

@@ -31,6 +31,8 @@ _EVERYWHERE = ("", "0.0.0.0", "::")  # a node can listen on these, but no client
 
 @dataclass(eq=False)
 class Drain:
+    """Hands over this node's shards before it stops, and takes it out of `away` when it is back."""
+
     _members: Members
     _shards: Sequence[Shard]
     _maintenance: Maintenance
@@ -48,7 +50,7 @@ class Drain:
         self.has_begun = False  # no other node has to come back first
 
     def begin(self, now: float, on_done: Callable[[], None]) -> None:
-        """This node was asked to stop. `on_done` is called once, when it leads nothing any more."""
+        """Announces that this node was asked to stop. `on_done` is called once, when it leads nothing any more."""
         self._on_done = on_done
         self._asked_at = now
         self.is_asked = True
@@ -74,6 +76,7 @@ class Drain:
             self._maybe_leave()
 
     def _maybe_come_back(self, now: float) -> None:
+        """Takes this node out of `away` once it has been ready for READY_S."""
         if self._members.node not in self._members.membership.away or self._unready():
             self._ready_since = None
         elif self._ready_since is None:
@@ -82,6 +85,7 @@ class Drain:
             self._change(lambda membership: membership.come_back(self._members.node))
 
     def _maybe_leave(self) -> None:
+        """Marks this node `away` if a majority stays. Otherwise it waits, unless that is useless."""
         voters, away = self._members.voters, self._members.membership.away
         others = [peer for peer in voters if peer != self._members.node]
         ready = [peer for peer in others if self._successors.is_ready_for(peer, READY_S)]
@@ -96,7 +100,7 @@ class Drain:
             self._obstacle = f"this node stops later, as there is no majority without it: it waits for {missing}"
 
     def _is_useless_to_wait(self) -> bool:
-        """All other nodes are stopping, too, or are out of reach. Or there is only one, which is no majority of two."""
+        """True if all other nodes are stopping or out of reach, or there are at most two voters."""
         return len(self._members.voters) <= 2 or not (self.staying or self._successors.at(Stage.STARTS))
 
     def _change(self, edit: Edit) -> None:
@@ -111,14 +115,14 @@ class Drain:
             self.has_begun = True
 
     def on_turn(self) -> None:
-        """Call it at the end of each turn, once this node `has_begun`."""
+        """Goes on with the handover, and reports its end. Call it in each turn, once this node `has_begun`."""
         is_over = self._has_handed_over() or self._is_useless_to_wait()  # but a shard may come back, if its leader dies
         if is_over and self._on_done is not None:
             on_done, self._on_done = self._on_done, None
             on_done()
 
     def _has_handed_over(self) -> bool:
-        """Begin with the next shard if none is under way. True if another node leads each of them."""
+        """True if other nodes lead all shards. Otherwise it begins the next transfer, if none is under way."""
         for shard in self._shards:
             replica = shard.replica
             if replica.is_transferring or not replica.leader:
@@ -148,7 +152,7 @@ class ClientAddresses:
         self._drain = drain
 
     def now(self) -> Topology:
-        """The nodes that serve now. This node is one of them, unless it stops and another one is there."""
+        """Returns the nodes that serve now. This node is one of them, unless it stops and another one is there."""
         facts, heard = self._agreement.facts, self._successors.has_heard
         others = [peer for peer in self._successors.at(Stage.SERVES) if peer in facts and heard(peer, 0.0)]
         leaders = [shard.replica.leader for shard in self._shards]
@@ -170,10 +174,11 @@ class ClientAddresses:
 
 
 def _address_of(peer: int, facts: NodeFacts) -> NodeAddress:
-    """A node of an older release does not say where clients reach it: then the port is 0."""
+    """Returns where clients reach a peer. The port is 0 if the peer has not said so."""
     return _reachable(peer, facts.client_address, NodeAddress.of(peer, facts.address).host)
 
 
 def _reachable(peer: int, address: str, fallback_host: str) -> NodeAddress:
+    """Parses an address, and replaces a wildcard host by `fallback_host`."""
     parsed = NodeAddress.of(peer, address)
     return parsed._replace(host=fallback_host) if parsed.host in _EVERYWHERE else parsed

@@ -25,6 +25,8 @@ _SEND_US = 20
 
 
 class HeldScripts:
+    """Sends the scripts that are held only in memory to peers, and stores them as soon as the log takes them."""
+
     def __init__(self, delivery: Delivery, ask: Ask) -> None:
         self._scripts = delivery.scripts
         self._backend = delivery.backend
@@ -44,6 +46,7 @@ class HeldScripts:
             yield _SEND_US
 
     def on_tick(self) -> None:
+        """Submits the next held scripts, if the level allows that and no write is under way."""
         backend = self._backend
         if backend.time() < self._due_at or backend.view.levels[SCRIPTS_SHARD] < LOADED_SCRIPTS:
             return

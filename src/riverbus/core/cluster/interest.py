@@ -44,6 +44,7 @@ class CountSender:
         self._sent = Counter[int]()  # by peer; a resync goes on counting, or it could hide a gap
 
     def on_watch(self, peer: int, watch: WatchCounts) -> None:
+        """Answers a watcher with the next piece of the full table, or forgets a watcher that stops."""
         self.flush()
         if watch.mode == Watch.STOP:
             self.forget(peer)
@@ -93,6 +94,8 @@ class CountSender:
 
 @dataclass
 class _Watched:
+    """The state of this node's watch of one peer."""
+
     next_seq: int | None = None  # None: only the first piece of a resync is accepted
     ask_at: float = 0.0
     refill_at: float = 0.0  # no resync for names that were left out begins before this time
@@ -111,7 +114,10 @@ class CountWatcher:
         self._watched: dict[int, _Watched] = {}
 
     def poll(self) -> None:
-        """Call it at each tick, and when a link has come up or the membership has changed."""
+        """Begins, renews and ends the watches of peers.
+
+        Call it at each tick, and when a link has come up or the membership has changed.
+        """
         wanted = list(filter(self._links.is_up, self._members.peers)) if self.is_on else []
         for peer in [peer for peer in self._watched if peer not in wanted]:
             self.forget(peer)
@@ -129,7 +135,7 @@ class CountWatcher:
         self._drop(peer)
 
     def on_counts(self, peer: int, frame: SubscriberCounts) -> None:
-        """Raises BadMessage."""
+        """Stores a peer's counts, and asks for the next piece. A gap leads to a resync. Raises BadMessage."""
         if (watched := self._watched.get(peer)) is None:
             self._links.send(peer, WatchCounts(Watch.STOP))
             return

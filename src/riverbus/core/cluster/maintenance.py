@@ -54,6 +54,8 @@ _REMOVALS_PER_TICK = 8  # operations for a dead process's members: 10,000 member
 
 @dataclass(eq=False)
 class Maintenance:
+    """Runs a node's background work, and reports its health to the other nodes."""
+
     _settings: Settings
     _shards: Sequence[Shard]
     _links: Links
@@ -103,7 +105,7 @@ class Maintenance:
         self.successors.on_health(peer, health)
 
     def on_leave(self) -> None:
-        """This node is about to stop. The others learn it at once, so that they hand no shard to it."""
+        """Tells the other nodes that this one is about to stop, so that they hand no shard to it."""
         self._say(self._health._replace(stage=Stage.LEAVES))
 
     @property
@@ -111,6 +113,7 @@ class Maintenance:
         return self._health._replace(linked=self.successors.linked)
 
     def _say(self, health: Health) -> None:
+        """Sets this node's health, and sends it to all peers in reach."""
         self._health = health
         message = self._health_to_send
         # This includes removed nodes that still vote.
@@ -146,13 +149,16 @@ class Maintenance:
             self.retention.on_leader(shard)
 
     def _note_leader(self, shard: Shard) -> None:
-        """A node that is asked to stop is not the preferred leader any more when it hands over its shards."""
+        """Records a shard's leader, and puts a preferred leader that has lost the shard on probation.
+
+        A node that is asked to stop is not the preferred leader any more when it hands over its shards.
+        """
         before, self._leaders[shard.number] = self._leaders.get(shard.number), shard.replica.leader
         if before == self._settings.members.preferred_leader(shard.number) != shard.replica.leader:
             self.successors.on_lost(before)
 
     def on_agreement(self) -> None:
-        """The nodes' configurations may ask for other rules than before."""
+        """Proposes the rules that the configurations now agree on, in the shards that this node leads."""
         for shard in self._shards:
             if self._may_propose(shard):
                 self._maybe_propose_rules(shard)
@@ -165,6 +171,7 @@ class Maintenance:
             shard.propose(rules)
 
     def _maybe_raise_level(self, shard: Shard) -> None:
+        """Proposes the membership's level and a first share of the disk, if the shard lacks them."""
         if shard.replica.machine.level < (level := self._settings.members.membership.level):
             shard.propose(LevelSet(level))
         self.disk_budget.maybe_begin(shard)
@@ -174,7 +181,7 @@ class Maintenance:
             shard.propose(MarkRestore())
 
     def on_rules(self, shard: Shard) -> None:
-        """Other rules hold in a shard. Those that a command has set in shard 0 must hold in all."""
+        """Copies the rules that a command has set to the other shards, if it is shard 0 whose rules have changed."""
         for other in self._shards if shard.number == RULES_SHARD else ():
             self._maybe_copy_rules(other)
 
@@ -270,6 +277,7 @@ class Maintenance:
                 self._counters.dropped[reason] += max(total - before.get(reason, 0), 0)
 
     def _maybe_propose_clock(self, shard: Shard) -> None:
+        """Asks for an empty entry if something in the shard is due to expire."""
         now, machine = self._timers.now, shard.replica.machine
         expiry_ms = machine.next_expiry_ms
         if expiry_ms is None or expiry_ms > (now_ms := self._clocks.time_ms(shard.number)) + 2000 * _PERIOD_S:
@@ -286,7 +294,10 @@ class Maintenance:
             shard.replica.want_clock_entry()
 
     def _maybe_transfer(self, shard: Shard, is_writable: bool) -> bool:
-        """True if another node takes over, and the next shard has to wait for a second."""
+        """Hands the shard to a better or the preferred leader, if one is fit.
+
+        Returns True after a transfer that was not urgent. The next shard then waits for a second.
+        """
         if self._timers.now - self._leads_since[shard.number] < SETTLED_S:
             return False
         members, successors, may_lead = self._settings.members, self.successors, self._clocks.may_lead
@@ -309,13 +320,14 @@ class Maintenance:
         return False
 
     def _owes_history(self, shard: Shard) -> bool:
-        """A peer in reach is behind the log, and so needs the shard's trees."""
+        """True if a peer in reach is behind the log, and so needs the shard's trees."""
         if not shard.store.catalog.archive.layers:
             return False
         first, progress = shard.keeper.log.first_index(shard.number), read_group(shard.replica.raft).progress
         return any(its.matched + 1 < first and self.successors.has_heard(peer, 0.0) for peer, its in progress.items())
 
     def _maybe_send_snapshot_again(self, shard: Shard) -> None:
+        """Has Raft offer a snapshot again to each follower that has not reported on it in time."""
         replica, now = shard.replica, self._timers.now
         for peer, progress in read_group(replica.raft).progress.items():
             key = (shard.number, peer)
@@ -349,7 +361,10 @@ class Departed:
         self.ending: dict[int, int] = {}  # by shard: the origin that `go_on` is ending
 
     def poll(self, shard: Shard, living: Collection[int], now: float) -> None:
-        """Call it once a second for each shard that this node leads. `living` are the origins of nodes in reach."""
+        """Picks an origin that has been missing for DEPARTED_S, whose entries `go_on` then removes.
+
+        Call it once a second for each shard that this node leads. `living` are the origins in reach.
+        """
         self.ending.pop(shard.number, None)
         self._proposed.pop(shard.number, None)  # it may have been dropped
         keyspace = shard.replica.machine.keyspace
@@ -402,7 +417,7 @@ class Departed:
             shard.propose(removal)
 
     def forget(self, shard: Shard) -> None:
-        """Another node leads the shard."""
+        """Drops what is known of a shard's missing origins, because another node leads it."""
         self.ending.pop(shard.number, None)
         for key in [key for key in self._missing_since if key[0] == shard.number]:
             del self._missing_since[key]

@@ -26,10 +26,10 @@ _PERIOD_S = 1.0
 
 @dataclass(eq=False)
 class Regrouping:
-    """`is_caught_up`: this node's identity says that its disk has all shards.
+    """Changes the Raft groups to match the membership, and tracks whether a joining node has all shards.
 
-    From then on the node may vote, and an empty log means damage. A joining node waits until `has_all_shards`, records
-    that on its disk, and sets `is_caught_up`.
+    `is_caught_up` means that this node's identity says so. From then on the node may vote, and an empty log means
+    damage. A joining node waits until `has_all_shards`, records that on its disk, and sets `is_caught_up`.
     """
 
     _members: Members
@@ -48,7 +48,7 @@ class Regrouping:
         self.refused = ""  # why Raft did not take the last step that it was given
 
     def is_as_wanted(self, shard: Shard) -> bool:
-        """Is the shard's group what the membership asks for, as far as this node's replica knows?"""
+        """True if the shard's group is what the membership asks for, as far as this node's replica knows."""
         roles = self._members.membership.roles
         voters, learners = (tuple(sorted(p for p, role in roles.items() if role == it)) for it in ("voter", "learner"))
         return shard.replica.electorate == Electorate((voters,), learners)
@@ -61,7 +61,7 @@ class Regrouping:
 
     @property
     def is_removed(self) -> bool:
-        """This node is no member any more. It goes on for the shards that can't do without it yet."""
+        """True if this node is no member any more. It goes on for the shards that can't do without it yet."""
         return self._members.node not in self._members.membership.roles
 
     def unready(self) -> list[str]:
@@ -70,10 +70,11 @@ class Regrouping:
         return [] if self.is_caught_up else ["this node has joined, and gets the state of its shards"]
 
     def on_tick(self, now: float, flushed_batch: int, completed_batch: int) -> None:
-        """Polls once a second. A step needs the newest membership: an old one would undo what others have done.
+        """Takes one step a second in each group that this node leads and that differs from the membership.
 
-        Only a node that was removed may go by what it knows. The membership's shard may have dropped it already,
-        and nothing brings it back: the shards that it leads must find another leader.
+        A step needs the newest membership: an old one would undo what others have done. Only a node that was removed
+        may go by what it knows. The membership's shard may have dropped it already, and the shards that it leads must
+        find another leader.
         """
         if now < self._poll_at:
             return
@@ -92,12 +93,13 @@ class Regrouping:
                     self._await_read_index((MEMBERSHIP_SHARD,), partial(self._take_step, shard))
 
     def _have_removed_clients(self, now: float) -> bool:
-        """Do removed nodes have clients? Only for DRAIN_CLIENTS_S: clients may stay, and older releases don't say."""
+        """True if a removed node still serves clients. That counts only for DRAIN_CLIENTS_S, as clients may stay."""
         serving = [peer for peer in self.departing if self._successors.serves(peer)]
         self._serving_since = {peer: self._serving_since.get(peer, now) for peer in serving}
         return any(now - since < DRAIN_CLIENTS_S for since in self._serving_since.values())
 
     def _check_shards(self, flushed_batch: int, completed_batch: int) -> None:
+        """Sets `has_all_shards` once every shard has arrived, and the log on the disk says so."""
         if self._complete_batch is not None:
             self.has_all_shards = completed_batch >= self._complete_batch
         elif self._had_all_shards:
@@ -106,6 +108,7 @@ class Regrouping:
             self._had_all_shards = all(shard.replica.electorate.peers for shard in self._shards)
 
     def _take_step(self, shard: Shard, error: BusError | None) -> None:
+        """Proposes the next change of the shard's group, or transfers its leadership."""
         replica = shard.replica
         if error is not None or not replica.is_leader:
             return

@@ -26,7 +26,7 @@ _KINDS = (Kind.PUBLISH, Kind.SPUBLISH)
 
 
 def ephemeral_replies(write: Write, receivers: list[int]) -> tuple[list[Reply], list[int]]:
-    """The reply to each of its publishes, and their numbers of messages."""
+    """Returns the reply to each publish of a write, and the number of messages in each."""
     replies: list[Reply] = []
     counts = []
     for (_, _, payloads, style), reached in zip(write.commands, receivers, strict=True):
@@ -36,6 +36,8 @@ def ephemeral_replies(write: Write, receivers: list[int]) -> tuple[list[Reply], 
 
 
 class Relayer:
+    """Delivers messages of durability `none`, and exchanges them with the other nodes."""
+
     def __init__(self, links: Links, members: Members, registry: Delivery) -> None:
         self._links = links
         self._members = members
@@ -54,6 +56,7 @@ class Relayer:
             self._deliver(command)
 
     def _deliver(self, command: Command) -> None:
+        """Delivers a publish here, and gathers it for the peers."""
         channel, kind, payloads, _ = command
         self._fanout.traffic.tally.add(channel, len(payloads), size := sum(map(len, payloads)))
         self._fanout.deliver_now(channel, kind, payloads)

@@ -30,6 +30,8 @@ _CLOSE_ENTRIES = 16  # under way at any time while clients publish
 
 
 class Successors:
+    """Tracks the health of the peers, to say which of them can lead or vote."""
+
     def __init__(self, members: Members, timers: Timers, clocks: Clocks) -> None:
         self._members = members
         self._timers = timers
@@ -41,6 +43,7 @@ class Successors:
         self._lost: dict[int, tuple[float, float]] = {}  # by peer that lost shards: its last trouble, and its probation
 
     def on_health(self, peer: int, health: Health) -> None:
+        """Records a peer's report of its health. A late report restarts its probation."""
         now = self._timers.now
         if health.stage == Stage.LEAVES:
             self._lost.pop(peer, None)  # somebody restarts it, and wants its shards back soon
@@ -60,21 +63,21 @@ class Successors:
         self._well_since.pop(peer, None)
 
     def on_lost(self, peer: int) -> None:
-        """Another node leads a shard in its place, and the peer was not asked to stop."""
+        """Puts a peer on probation, twice as long as last time, because it has lost a shard unasked."""
         if self.is_trusted(peer):  # otherwise it is one of several shards that it has lost together
             self._lost[peer] = (self._timers.now, min(2 * self._probation_s(peer), _PROBATION_S_MAX) or SETTLED_S)
 
     def is_trusted(self, peer: int) -> bool:
-        """The peer is not on probation now."""
+        """True if the peer is not on probation now."""
         return peer not in self._lost or self._timers.now - self._lost[peer][0] >= self._probation_s(peer)
 
     def _probation_s(self, peer: int) -> float:
-        """The length of the peer's last probation. 0 if there was none, or the peer is forgiven."""
+        """Returns the length of the peer's last probation. 0 if there was none, or the peer is forgiven."""
         trouble_at, probation_s = self._lost.get(peer, (0.0, 0.0))
         return probation_s if self._timers.now - trouble_at < _FORGIVEN_S else 0.0
 
     def at(self, stage: Stage) -> list[int]:
-        """The other nodes that are in reach and say so."""
+        """Returns the peers in reach that report this stage."""
         return [peer for peer, health in sorted(self._health.items()) if health.stage == stage]
 
     @property
@@ -91,33 +94,40 @@ class Successors:
         return tuple(peer for peer in self._members.peers if self._is_linked(peer))
 
     def reach(self, shard: Shard, peer: int) -> int:
-        """How many of the shard's members the peer is linked to, itself included. If it doesn't say: as many as we."""
+        """Returns how many of the shard's members the peer is linked to, itself included.
+
+        A peer that does not say so counts like this node.
+        """
         said = self._health[peer].linked if peer in self._health else ()
         return len(shard.replica.electorate.peers & ({peer, *said} if said else {self._members.node, *self.linked}))
 
     def reach_lately(self, shard: Shard) -> int:
-        """How many of the shard's members this node has heard in the last seconds."""
+        """Returns how many of the shard's members this node has heard in the last seconds."""
         heard = {peer for peer, at in self._heard_at.items() if self._timers.now - at < _MISSED_S}
         return len(shard.replica.electorate.peers & {self._members.node, *heard})
 
     def has_heard(self, peer: int, since: float) -> bool:
-        """The peer has said how it is, lately and since then."""
+        """True if the peer has reported its health lately, and not before `since`."""
         return self._heard_at.get(peer, -1.0) >= max(since, self._timers.now - _SILENT_S)
 
     def is_ready_for(self, peer: int, seconds: float) -> bool:
-        """The peer serves, and has done so for `seconds`, though it may have been asked to stop."""
+        """True if the peer serves, and has done so for `seconds`, though it may have been asked to stop."""
         since = self._well_since.get(peer)
         return since is not None and self._timers.now - since >= seconds and self.has_heard(peer, since)
 
     def is_settled(self, peer: int) -> bool:
+        """True if the peer has been well for SETTLED_S, and is not leaving."""
         return self.is_ready_for(peer, SETTLED_S) and self._health[peer].stage == Stage.SERVES
 
     def serves(self, peer: int) -> bool:
-        """The peer is in reach, and has not said that it leaves."""
+        """True if the peer is in reach, and has not said that it leaves."""
         return peer in self._health and self._health[peer].stage == Stage.SERVES and self.has_heard(peer, 0.0)
 
     def can_vote(self, peer: int) -> bool:
-        """The peer has been in reach for some seconds, and its disk has room. It may still wait for some shards."""
+        """True if the peer has been in reach for some seconds, and its disk has room.
+
+        It may still wait for some shards.
+        """
         return self._is_linked(peer) and self._health[peer].is_writable
 
     def _is_linked(self, peer: int) -> bool:
@@ -125,10 +135,11 @@ class Successors:
         return since is not None and self._timers.now - since >= SETTLED_S and self.has_heard(peer, since)
 
     def is_fit(self, peer: int, shard: Shard) -> bool:
+        """True if the peer is settled, votes in the shard, and has nearly all of its log."""
         return self.is_settled(peer) and peer in self._behind(shard)
 
     def best(self, shard: Shard) -> int | None:
-        """The peer that should lead the shard when this node has stopped. None if nobody can take over now."""
+        """Returns the peer that should lead the shard when this node has stopped. None if nobody can take over now."""
         behind = self._behind(shard)
         able = [peer for peer in self.at(Stage.SERVES) if peer in behind and self.is_ready_for(peer, 0.0)]
         preferred = self._members.preferred_leader(shard.number)
@@ -140,7 +151,7 @@ class Successors:
         return min(able, key=cost, default=None)
 
     def _behind(self, shard: Shard) -> dict[int, int]:
-        """How many entries of this leader's log a peer lacks. Only the voters that have nearly all of it."""
+        """Returns how many entries each voter lacks, for the voters that have nearly all of this leader's log."""
         group = read_group(shard.replica.raft)
         voters = group.voters & set(self._members.voters)
         behind = {peer: group.last - its.matched for peer, its in group.progress.items() if peer in voters}

@@ -18,7 +18,7 @@ def cluster_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
 
 
 def _shared(machines: Sequence[StateMachine]) -> dict[str, Fill]:
-    """Leaves out the history of channels, which is evicted to make room."""
+    """Returns the fill of memory and disk, without the history of channels, which is evicted to make room."""
     stores = [machine.store for machine in machines]
     retained_max = sum(machine.rules.shard_bytes_max for machine in machines)
     stream_bytes = sum(store.stored_bytes - store.cuttable_bytes for store in stores)
@@ -29,6 +29,7 @@ def _shared(machines: Sequence[StateMachine]) -> dict[str, Fill]:
 
 
 def _of_shard(space: Keyspace) -> dict[str, Fill]:
+    """Returns the fill of each table of one shard."""
     connected_web_clients = len(space.web_clients.offsets) - len(space.web_clients.away)
     connected_bytes = space.web_clients.memory - space.web_clients.away_memory
     ids_budget = space.table_budget(limits.APP_IDS_PART)
@@ -47,7 +48,7 @@ def _of_shard(space: Keyspace) -> dict[str, Fill]:
 
 
 def _revocations(space: Keyspace) -> Fill:
-    """Leaves out the expired rows, which make room for new ones."""
+    """Returns the fill of the table of revocations, without the expired rows, which make room for new ones."""
     table = space.revocations
     budget = space.table_budget(limits.REVOCATIONS_PART)
     fill = _rows(len(table), table.memory, revocations.ROW_COST, limits.REVOCATIONS_MIN, budget)

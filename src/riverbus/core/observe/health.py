@@ -60,7 +60,10 @@ class Reporting(Clock, Protocol):
 
 
 def node_status(engine: Reporting) -> Status:
-    """The runtime adds what only it knows, such as the process id. See also `apps_status`."""
+    """Returns the status of a node's engine.
+
+    The runtime adds what only it knows, such as the process id. See also `apps_status`.
+    """
     peers, reasons, warnings = engine.members.peers, why_unready(engine), node_warnings(engine)
     return Status(
         node=engine.settings.node,
@@ -91,7 +94,7 @@ def node_status(engine: Reporting) -> Status:
 
 
 def alarming(warnings: dict[str, str]) -> list[str]:
-    """The texts that monitoring sees. Valid use is only for the log and the doctor."""
+    """Returns the warnings that monitoring sees. Those about valid use are only for the log and the doctor."""
     return [text for subject, text in warnings.items() if subject != MIXED]
 
 
@@ -111,7 +114,7 @@ def gateway_status(pusher: PusherService, home: int, reasons: list[str]) -> Stat
 
 
 def sessions_status(registry: Registry) -> SessionsStatus:
-    """With the sessions of workers. A proxy is counted at its gateway."""
+    """Returns the statistics of this process's sessions and its workers'. A proxy is counted at its gateway."""
     gateways, connected = registry.gateways, len(registry.by_id)
     own = replace(
         _counted(registry.counters),
@@ -136,12 +139,15 @@ def gateways_status(registry: Registry) -> GatewaysStatus:
 
 
 def apps_status(pusher: PusherService) -> Totals:
-    """`Status.apps`, with the traffic of workers. Only a status that is shown gets it: there may be many apps."""
+    """Returns `Status.apps`, with the traffic of workers.
+
+    Only a status that is shown gets it: there may be many apps.
+    """
     return pusher.registry.gateways.with_apps(pusher.status())
 
 
 def report_apps(pusher: PusherService, given: Given) -> Task[Totals]:
-    """The report `apps`: the traffic of each app, or of the given `app`, here and at all gateways that are linked."""
+    """Returns the traffic of each app, or of the given `app`, here and at all linked gateways."""
     total = pusher.status(given.get("app"))
     for _origin, _name, apps in (yield from ask_gateways("apps", given, Totals)):
         total = {app: summed(traffic, apps.get(app, {})) for app, traffic in total.items()}
@@ -205,7 +211,7 @@ def _shard_status(shard: Shard) -> ShardStatus:
 
 
 def snapshot_warnings(shards: Sequence[Shard]) -> dict[str, str]:
-    """A warning, by subject, if this node can't write snapshots."""
+    """Returns a warning, by subject, if this node can't write snapshots."""
     failures = [shard.keeper.last_failure for shard in shards if shard.keeper.last_failure]
     if not failures:
         return {}
@@ -216,7 +222,7 @@ def snapshot_warnings(shards: Sequence[Shard]) -> dict[str, str]:
 def unready_reasons(
     settings: Settings, shards: Sequence[Shard], links: Links, rules: Rules | None, is_budget_fitted: bool = False
 ) -> list[str]:
-    """Why this node cannot serve writes now; empty when it can. `rules`: those that shards should have, if any."""
+    """Returns why the shards cannot serve writes now. `rules` are those that they should have, if any."""
     reasons: list[str] = []
 
     def add(text: str, numbers: list[int]) -> None:
@@ -256,6 +262,7 @@ def _lag(shard: Shard) -> int:
 
 
 def why_unready(engine: Reporting) -> list[str]:
+    """Returns all reasons why the node is not ready, or an empty list."""
     rules, is_fitted = engine.maintenance.agreement.expected_rules, engine.maintenance.agreement.is_budget_fitted
     reasons = unready_reasons(engine.settings, engine.shards, engine.links, rules, is_fitted)
     reasons += engine.level_gate.unready()
@@ -263,14 +270,17 @@ def why_unready(engine: Reporting) -> list[str]:
 
 
 def is_unfit(engine: Reporting) -> bool:
-    """Unlike `why_unready`, this ignores elections: they affect all nodes at once, and clients would have none left."""
+    """True if clients should use another node, because this one is cut off, broken, joining or leaving.
+
+    Unlike `why_unready`, this ignores elections: they affect all nodes at once, and clients would have none left.
+    """
     is_cut_off = engine.pusher.is_alone or not engine.turns.has_majority
     is_broken = engine.disk.unready() or engine.maintenance.repair.is_halted
     return bool(is_cut_off or engine.drain.unready() or engine.regrouping.unready() or is_broken)
 
 
 def node_warnings(engine: Reporting) -> dict[str, str]:
-    """What an operator should know, though this node serves. Subjects stay the same while words change."""
+    """Returns what an operator should know, though this node serves. Subjects stay the same while words change."""
     shortage = engine.registry.client_memory.shortage(engine.time())
     return {
         **({} if shortage is None else {"clients' memory": shortage}),

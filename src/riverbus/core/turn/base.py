@@ -25,6 +25,8 @@ from riverbus.core.sessions.registry import Registry
 
 
 class CoreBase(ABC):
+    """The base of `Engine` and `Gateway`. It runs their turns and routes their writes."""
+
     deadline: Deadline
     registry: Registry
     view: ClusterView
@@ -36,7 +38,7 @@ class CoreBase(ABC):
     _group_commit: GroupCommit
 
     def __init__(self, touch: Callable[[], None], links: Links | None = None) -> None:
-        """`links` lead to the other nodes. A gateway has none."""
+        """Sets up the timers. `links` lead to the other nodes, and a gateway has none."""
         self.timers = Timers()
         self.time: Callable[[], float] = partial(getattr, self.timers, "now")  # not a method: each write calls it
         self._touch = touch
@@ -47,7 +49,7 @@ class CoreBase(ABC):
     # --- turns --------------------------------------------------------------------------------------------------------
 
     def begin_turn(self, now: float, wall_ms: int) -> None:
-        """Call it before each input. `now` is in monotonic seconds, `wall_ms` in Unix milliseconds."""
+        """Sets the clocks before an input. `now` is in monotonic seconds, `wall_ms` in Unix milliseconds."""
         self.timers.now, self.timers.wall_ms = now, wall_ms
         self.registry.journal.time = now
 
@@ -104,7 +106,7 @@ class CoreBase(ABC):
 
     @abstractmethod
     def _submit_ephemeral(self, write: Write) -> None:
-        """A write of durability `none`, which enters no log."""
+        """Publishes a write of durability `none`, which enters no log."""
 
     def leads(self, shard: int) -> bool:
         return bool(self._replicas) and self._replicas[shard].is_leader

@@ -56,12 +56,14 @@ class Receiving(Protocol):
 
 
 class PeerInbox:
+    """Dispatches the messages of other nodes, and changes of their links, to the parts of the engine."""
+
     def __init__(self, engine: Receiving, touch: Callable[[], None]) -> None:
         self._engine = engine
         self._touch = touch
 
     def on_messages(self, peer: int, messages: Sequence[kinds.PeerMessage]) -> None:
-        """Messages of one peer, in order. One that breaks the protocol is counted, and otherwise ignored."""
+        """Handles one peer's messages in order. One that breaks the protocol is counted, and otherwise ignored."""
         engine = self._engine
         engine.turns.contact.silent_ticks[peer] = 0
         rest = filter(engine.disk.takes, messages) if engine.disk.is_tight else iter(messages)
@@ -101,7 +103,7 @@ class PeerInbox:
         engine.count_watcher.forget(peer)
 
     def _on_message(self, peer: int, message: kinds.PeerMessage) -> None:
-        """Raises BadMessage."""
+        """Hands a message to the part that deals with its kind. Raises BadMessage."""
         engine = self._engine
         match message:
             case kinds.Forward() | kinds.CheckedForward():
@@ -151,6 +153,7 @@ class PeerInbox:
                 engine.replicas.groups.touch(number)
 
     def _on_forward(self, peer: int, forward: kinds.Forward | kinds.CheckedForward) -> None:
+        """Takes a batch that a peer has forwarded, or tells the peer why it is refused."""
         engine = self._engine
         self._shard(forward.shard)  # it checks the number
         if (refusal := engine.intake.take(peer, forward)) is not None:

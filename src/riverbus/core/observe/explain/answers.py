@@ -54,7 +54,7 @@ def described(who: Who) -> str:
 
 
 def digest_of(who: Who) -> int:
-    """A digest that is the same for all connections of a client that has a name."""
+    """Returns a digest that is the same for all connections of a client that has a name."""
     return crc32(f"{who.user} {who.name}".encode())
 
 
@@ -113,7 +113,7 @@ class Connection(msgspec.Struct, omit_defaults=True):
 
 
 class RefusedTo(msgspec.Struct, omit_defaults=True):
-    """`count` commands in a row, the last one at `at_ms`."""
+    """A client's refused commands: `count` in a row, the last one at `at_ms`."""
 
     who: Who
     command: str
@@ -170,7 +170,10 @@ class Trip(msgspec.Struct, omit_defaults=True):
 
 
 class Step(msgspec.Struct):
-    """`after_ms` is since the first step; `what` is received, waited, sent, proposed, on_disk or applied."""
+    """One step on a message's way.
+
+    `after_ms` is since the first step; `what` is received, waited, sent, proposed, on_disk or applied.
+    """
 
     after_ms: int
     at_ms: int
@@ -207,13 +210,16 @@ class Timeline(msgspec.Struct):
 
 
 class DescribedPortion(Portion):
-    """With its outcome as a sentence."""
+    """A portion with its outcome as a sentence."""
 
     text: str
 
 
 class Following(msgspec.Struct):
-    """By node: connections, refusals, and connections by this name that are not subscribed to the channel."""
+    """The joined answer about one subscriber.
+
+    By node: connections, refusals, and connections by this name that are not subscribed to the channel.
+    """
 
     channel: str
     subscriber: str

@@ -58,7 +58,7 @@ Shares = Sequence[tuple[int, str, GatewayShare]]  # with the origin and the name
 
 
 def add_explain(registry: Registry, position: Callable[[int], int]) -> None:
-    """`position` takes a shard."""
+    """Registers a gateway's report for `explain`. `position` returns the last entry that it was fed of a shard."""
 
     def report(given: Given) -> Task[GatewayShare]:
         if not registry.journal.is_on:
@@ -70,6 +70,8 @@ def add_explain(registry: Registry, position: Callable[[int], int]) -> None:
 
 
 class _AtGateway(Witness):
+    """Answers one question of the home from a gateway's journal."""
+
     def __init__(self, registry: Registry, asked: Asked, position: int) -> None:
         super().__init__(registry)
         self._asked = asked
@@ -95,6 +97,7 @@ class _AtGateway(Witness):
     # --- a message ----------------------------------------------------------------------------------------------------
 
     def _trip(self, id_: MessageId) -> Task[Trip]:
+        """Returns who published a message at this gateway, and which subscribers got it."""
         asked, trip = self._asked, Trip(0, 0, False, "")
         page, run = yield from self._find(published_in(self._shard), asked.log, id_)
         if page is not None and run is not None:
@@ -113,6 +116,7 @@ class _AtGateway(Witness):
         return trip
 
     def _name_senders(self) -> Task[None]:
+        """Adds to the answer who published each of the asked ids at this gateway."""
         ids, name = self._asked.ids, hash(self._asked.log)
         oldest = min(ids, default=ID_MAX)
         for page in reversed(list(self._journal.pages.get(published_in(self._shard), ()))):
@@ -129,6 +133,7 @@ class _AtGateway(Witness):
     # --- a subscriber -------------------------------------------------------------------------------------------------
 
     def _portions(self, subscriptions: Subscriptions) -> Task[list[Portion]]:
+        """Returns the ranges of ids that had one outcome for these subscriptions, without counts."""
         if not subscriptions.all:
             return []
         noted = sorted(subscriptions.noted())
@@ -148,7 +153,7 @@ class _AtGateway(Witness):
         return portions
 
     def _fed(self, subscriptions: Subscriptions, noted: list[OutcomeRange]) -> Task[list[OutcomeRange]]:
-        """The outcomes of the messages that came by the feed.
+        """Returns the outcomes of the messages that came by the feed.
 
         Between two of them there may be others that did not, if a subscription began or a cursor was used.
         """
@@ -168,13 +173,17 @@ class _AtGateway(Witness):
 
 
 def _before_it_comes(subscriptions: Subscriptions, subscription: Subscription, standing: Standing) -> tuple[str, int]:
+    """Returns a subscription's outcome for a message that the feed has not reached yet."""
     if subscription.until is None:
         return answers.WAITING, subscription.since
     return subscriptions.outcome(subscription, standing)
 
 
 def _as_it_never_came(subscriptions: Subscriptions, subscription: Subscription, standing: Standing) -> tuple[str, int]:
-    """The moment is an estimate. If it falls into a subscription, it belongs just outside of the nearer end."""
+    """Returns a subscription's outcome for a message that this gateway was not fed.
+
+    The moment is an estimate. If it falls into a subscription, it belongs just outside of the nearer end.
+    """
     since, until, moment = subscription.since, subscription.until, standing.moment
     if since < moment and (until is None or moment <= until):
         found = subscriptions.outcome(subscription, standing._replace(moment=since))
@@ -192,6 +201,7 @@ def _at(who: Who, gateway: str) -> Who:
 
 
 def add_to_trip(trip: Trip, shares: Shares) -> None:
+    """Merges the gateways' answers about a message into the node's."""
     had = set(trip.had)
     for origin, name, share in shares:
         if share.has_forgotten or (part := share.trip) is None:
@@ -212,6 +222,7 @@ def add_to_trip(trip: Trip, shares: Shares) -> None:
 
 
 def add_to_newest(newest: Newest, shares: Shares) -> None:
+    """Merges the gateways' publishers and refusals into the node's answer about a channel."""
     for _, name, share in shares:
         newest.refusals += [replace(each, who=_at(each.who, name)) for each in share.refusals]
         for brief in newest.messages:
@@ -221,7 +232,7 @@ def add_to_newest(newest: Newest, shares: Shares) -> None:
 
 
 def add_to_followed(followed: Followed, shares: Shares) -> None:
-    """All but the portions, for which there is `Elsewhere`."""
+    """Merges the gateways' answers about a subscriber into the node's. `Elsewhere` merges the portions."""
     here = {each.who.id for each in followed.connections}  # a pinned connection subscribes at the node
     for _, name, share in shares:
         if (part := share.followed) is not None:
@@ -265,6 +276,7 @@ class Elsewhere:
 
 
 def _outcome(gateway: _OfOne, id_: MessageId, index: int) -> str:
+    """Returns what became of a message of the entry `index` at one gateway."""
     position = bisect_right(gateway.firsts, id_)
     if position and (stretch := gateway.stretches[position - 1]).has(id_):
         return stretch.what

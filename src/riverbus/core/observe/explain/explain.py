@@ -48,6 +48,8 @@ _SHOWN_BYTES = 60
 
 
 class Explain(Witness):
+    """Answers `riverbus explain` from a node's journal and log, and from its gateways."""
+
     def __init__(self, registry: Registry, shards: Sequence[Shard], clocks: Clocks, log: Log) -> None:
         super().__init__(registry)
         self._shards = shards
@@ -55,7 +57,7 @@ class Explain(Witness):
         self._log = log
 
     def report(self, given: Given) -> Task[object]:
-        """Raises ValueError."""
+        """Returns the task that answers a question about a channel, a message or a subscriber. Raises ValueError."""
         if not self._journal.is_on:
             raise ValueError("this node keeps no journal: journal.size is 0")
         if not given.get("channel"):
@@ -74,6 +76,7 @@ class Explain(Witness):
         return self._backend.wall_ms() - ahead_ms - int(self._backend.time() * 1000) + ms_of(moment)
 
     def _trip(self, channel: bytes, id_: MessageId) -> Task[Trip]:
+        """Returns what this node and its gateways know of one message."""
         shard, journal = self._backend.shard_of(channel), self._journal
         machine = self._shards[shard].replica.machine
         kept_in = [each for each in (channel, machine.store.log_name(channel)) if machine.range(each, id_, id_)]
@@ -98,6 +101,7 @@ class Explain(Witness):
         return trip
 
     def _entry(self, shard: int, page: EntryPage, run: RunOf) -> SeenEntry:
+        """Returns the log entry of a run, with the times at which it was proposed, stored and applied."""
         index, moment, term, time_ms, is_early = page.entry_of(run.at)
         now_ms = self._backend.wall_ms() - self._clocks.ahead_ms(self._backend.topology().node)
         proposed_ms = time_ms + now_ms - self._backend.time_ms(shard)
@@ -113,6 +117,7 @@ class Explain(Witness):
     # --- a channel, and one subscriber --------------------------------------------------------------------------------
 
     def _newest(self, channel: bytes) -> Task[Newest]:
+        """Returns a channel's newest messages and refusals."""
         registry, volume = self._registry, self._registry.reads.volume
         log = yield from fetching(volume, lambda: machine_of(registry, channel).shown_log(channel))
         shard, name = self._backend.shard_of(channel), hash(log)
@@ -137,7 +142,7 @@ class Explain(Witness):
         return Brief(str(id_), at_ms, run.bytes // run.length, None if sent is None else sent.who, text)
 
     def _counts(self, channel: bytes, cuts: Sequence[MessageId]) -> Task[list[int]]:
-        """How many messages there are from each of these ids, which rise, up to the next one."""
+        """Returns how many messages there are from each of these ids, which rise, up to the next one."""
         counts = [0] * len(cuts)
         for run, _ in self._journal.runs(self._backend.shard_of(channel), channel):
             yield 5
@@ -149,6 +154,7 @@ class Explain(Witness):
         return counts
 
     def _followed(self, channel: bytes, subscriber: str) -> Task[Followed]:
+        """Returns what one subscriber got and missed, here and at the gateways."""
         shares = yield from self._ask(Asked(channel, channel, subscriber=subscriber))
         followed, subscriptions = yield from self._follow(channel, subscriber)
         add_to_followed(followed, shares)
@@ -156,6 +162,7 @@ class Explain(Witness):
         return followed
 
     def _portions(self, channel: bytes, subscriptions: Subscriptions, elsewhere: Elsewhere) -> Task[list[Portion]]:
+        """Returns the channel's messages as ranges that had one outcome for the subscriber."""
         replayed = self._journal.replayed.get(self._backend.shard_of(channel), 0)
         portions: list[Portion] = []
         for run, entry in (yield from subscriptions.runs()):
@@ -181,7 +188,7 @@ class Explain(Witness):
         return (yield from ask_gateways(REPORT, as_given(asked), GatewayShare))
 
     def _ended_since(self, moment: int) -> dict[int, str]:
-        """The names of the gateways, by origin, that were linked at that moment and are not now."""
+        """Returns the names of the gateways, by origin, that were linked at that moment and are not now."""
         at, gateways = ms_of(moment) / 1000, self._registry.gateways
         return {
             each.origin: each.title
@@ -191,10 +198,10 @@ class Explain(Witness):
 
 
 def _in_log(log: Log, shard: int, channel: bytes, id_: MessageId) -> tuple[int, int] | None:
-    """For a message that is older than the journal, as after a restart, while the log still has it.
+    """Returns the index and term of the first log entry of the id's time that publishes to the channel.
 
-    Returns the index and term of the first entry of the id's time that publishes to the channel. Several may have the
-    same millisecond. Then the message is in one of them.
+    This finds a message that is older than the journal, as after a restart. Several entries may have the same
+    millisecond. Then the message is in one of them.
     """
     indexes = range(log.first_index(shard), log.commit_index(shard) + 1)
     for index in indexes[bisect_left(indexes, id_.ms, key=lambda index: _time_ms(log, shard, index)) :]:
@@ -210,7 +217,10 @@ def _in_log(log: Log, shard: int, channel: bytes, id_: MessageId) -> tuple[int, 
 
 
 def _time_ms(log: Log, shard: int, index: int) -> int:
-    """The time of an entry. An entry that Raft itself makes has none, so the time of the next entry is taken."""
+    """Returns the time of an entry.
+
+    An entry that Raft itself makes has none, so the time of the next entry is taken.
+    """
     last = log.commit_index(shard)
     while index <= last:
         _, kind, data = log.entry(shard, index)

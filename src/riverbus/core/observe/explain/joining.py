@@ -22,7 +22,7 @@ _decode_followed = msgspec.json.Decoder(answers.Followed).decode
 
 
 def timeline_of(channel: str, id_: str, reports: Mapping[str, Any]) -> answers.Timeline:
-    """A message's steps in order, and the subscribers that missed it."""
+    """Returns a message's steps in order, and the subscribers that missed it."""
     trips = {node: _decode_trip(raw) for node, raw in reports["nodes"].items()}
     entries = {node: trip.entry for node, trip in trips.items() if trip.entry is not None}
     leader = max([entry.leader for entry in entries.values()], default="")
@@ -58,6 +58,7 @@ def timeline_of(channel: str, id_: str, reports: Mapping[str, Any]) -> answers.T
 
 
 def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: str) -> list[Step]:
+    """Returns the steps from a message's receipt to its apply on each node, ordered by time."""
     found: list[Step] = []
     floor = 0  # no step comes before its cause, whatever the nodes' clocks say
 
@@ -90,7 +91,10 @@ def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: 
 
 
 def _absent(trips: Mapping[str, Trip], first_ms: int, unsure: Sequence[str]) -> Iterator[Absent]:
-    """`unsure` are the nodes that can't say which of their subscribers have the message."""
+    """Yields the subscribers that missed a message, each with the reason.
+
+    `unsure` are the nodes that can't say which of their subscribers have the message.
+    """
     had = {digest for trip in trips.values() for digest in trip.had}
     gone = [each for trip in trips.values() for each in trip.missed if each.what == answers.GONE]
     left: dict[object, int] = {
@@ -130,7 +134,7 @@ def _nearer(known: tuple[str, Missed] | None, new: tuple[str, Missed]) -> tuple[
 
 
 def text_of(missed: Missed, first_ms: int) -> str:
-    """Why it did not get the message."""
+    """Returns the sentence that says why a subscriber did not get the message."""
     after, ended = _span(missed.at_ms - first_ms), f", which the node ended: {missed.why}" if missed.why else ""
     match missed.what:
         case answers.UNDER_WAY:
@@ -173,6 +177,7 @@ def _summary(
 
 
 def _remarks(trips: Mapping[str, Trip], behind: Sequence[str], past: Sequence[str]) -> Iterator[str]:
+    """Yields a sentence for each thing that the nodes can't say about the message."""
     for node in behind:
         yield f"node {node} has not applied the message yet"
     for node in past:
@@ -182,7 +187,7 @@ def _remarks(trips: Mapping[str, Trip], behind: Sequence[str], past: Sequence[st
 
 
 def _span(ms: int) -> str:
-    """`350 ms`, `2.4 s`, `3 min`."""
+    """Formats a duration: `350 ms`, `2.4 s`, `3 min`."""
     ms = max(0, ms)
     if ms < 1000:
         return f"{ms} ms"
@@ -224,7 +229,10 @@ class Answers:
         self.cuts = sorted({id_of(portion.first) for portion in portions} | {last.next() for last in self._lasts})
 
     def joined(self, channel: str, subscriber: str, counts: Sequence[int]) -> answers.Following:
-        """`counts` are the messages from each of `cuts` up to the next one. Raises ValueError."""
+        """Returns one answer about the subscriber, made of all nodes' answers.
+
+        `counts` are the messages from each of `cuts` up to the next one. Raises ValueError.
+        """
         self._check_is_one(subscriber)
         by_node = [
             ([id_of(portion.first) for portion in followed.portions], followed.portions)
@@ -252,7 +260,7 @@ class Answers:
         )
 
     def _check_is_one(self, subscriber: str) -> None:
-        """Each node counts its clients by itself. So one id may stand for another client at each node."""
+        """Raises ValueError if the id names clients at several nodes. Each node counts its clients by itself."""
         found = {
             node: who.address
             for node, each in self._followed.items()
@@ -264,6 +272,7 @@ class Answers:
             raise ValueError(f"several clients have the id {subscriber}; name one by its address: {clients}")
 
     def _best(self, found: Sequence[str]) -> str:
+        """Returns the best of the nodes' outcomes. An absence is certain only if every node knows."""
         sure = [what for what in found if what != answers.UNKNOWN]
         best = min(sure, key=answers.OUTCOMES.index, default=answers.UNKNOWN)
         if best in answers.AWAY:
@@ -287,12 +296,12 @@ class Answers:
 
 
 def counts_of(reports: Mapping[str, Any]) -> list[int]:
-    """The answers to the second question. A node that has forgotten messages counts fewer."""
+    """Returns the highest count that a node gives for each portion. One that has forgotten messages counts fewer."""
     counted: list[list[int]] = [msgspec.json.decode(raw, type=list[int]) for raw in reports["nodes"].values()]
     return [max(counts) for counts in zip(*counted, strict=True)]
 
 
 def _at(firsts: Sequence[MessageId], portions: Sequence[Portion], id_: MessageId) -> str:
-    """A node's answer for a message. It doesn't know those from before its journal."""
+    """Returns a node's answer for a message. It doesn't know those from before its journal."""
     position = bisect_right(firsts, id_)
     return portions[position - 1].what if position else answers.UNKNOWN

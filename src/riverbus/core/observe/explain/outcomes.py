@@ -107,12 +107,12 @@ class Subscriptions:
                     self.all.append(Subscription(note.party, key, note.since, note.until, living))
 
     def take_cost(self) -> int:
-        """The work since the last call."""
+        """Returns the estimated microseconds of work since the last call."""
         cost, self._cost_us = self._cost_us, 0
         return cost
 
     def noted(self) -> Iterator[OutcomeRange]:
-        """What the notes and cursors alone say."""
+        """Yields the ranges of ids whose outcome follows from the notes and cursors alone."""
         for party, key, _, until, session in self.all:
             for read in self._reads.get((id(party), key), ()):
                 kept = max(read.after, read.gap_until or ID_MIN)
@@ -125,7 +125,7 @@ class Subscriptions:
                 yield OutcomeRange(behind.next(), ID_MAX, answers.WAITING)
 
     def runs(self) -> Task[list[tuple[RunOf, EntryOf]]]:
-        """All runs of the channel in the journal, ready to be judged."""
+        """Returns all runs of the channel in the journal, ready to be judged."""
         runs: list[tuple[RunOf, EntryOf]] = []
         for run, entry in self._journal.runs(self._registry.backend.shard_of(self._channel), self._channel):
             runs.append((run, entry))
@@ -158,6 +158,7 @@ class Subscriptions:
             first = last.plus(1)
 
     def _best(self, id_: MessageId, run: RunOf, moment: int) -> str:
+        """Returns the best outcome that any subscription had for a message."""
         standing = Standing(id_, run, moment)
         found = [self.outcome(each, standing)[0] for each in self.all if each.key[0] in SPACES[run.kind]]
         if all(what in answers.AWAY for what in found) and any(_was_there(each, moment) for each in self.all):
@@ -165,7 +166,7 @@ class Subscriptions:
         return min(found, key=answers.OUTCOMES.index, default=answers.GONE)
 
     def outcome(self, subscription: Subscription, standing: Standing) -> tuple[str, int]:
-        """One of `answers.OUTCOMES`, and the moment that `Missed.at_ms` is about."""
+        """Returns what became of a message for a subscription (`answers.OUTCOMES`), and the moment of that."""
         if subscription.session is not None and subscription.session.is_closed:  # since they were gathered
             ended = subscription.party.ended if subscription.until is None else subscription.until
             subscription = subscription._replace(session=None, until=ended)
@@ -193,7 +194,10 @@ class Subscriptions:
     # --- what never arrived -------------------------------------------------------------------------------------------
 
     def _if_arrived(self, outcome: str, subscription: Subscription, standing: Standing, handed: int) -> str:
-        """The message went to the socket at the moment `handed`. Are fewer bytes unconfirmed than came after it?"""
+        """Returns `outcome` if the client's machine has confirmed the message, else CUT_OFF or UNDER_WAY.
+
+        The message went to the socket at `handed`. It has arrived if no more bytes are unconfirmed than came after it.
+        """
         left = _unconfirmed(subscription)
         if not left:
             return outcome
@@ -212,7 +216,7 @@ class Subscriptions:
         return answers.CUT_OFF if subscription.session is None else answers.UNDER_WAY
 
     def _handed_after(self, subscription: Subscription, standing: Standing, handed: int) -> Iterator[int]:
-        """The sizes of the output that followed a message, as far as they can be known.
+        """Yields the sizes of the output that followed a message, as far as they can be known.
 
         That output is the messages of the client's channels, and the answers to SUBSCRIBE and UNSUBSCRIBE. For a
         pattern, only the messages of this channel count.
@@ -244,7 +248,9 @@ class Subscriptions:
                     yield _size(encoder, key, run, run.length)
 
     def _offset_in(self, party: Party, session: Subscriber | None, name: WasSubscribed, key: Key) -> MessageId | None:
-        """The last message that the client was handed, if it lagged at the end of this subscription, or lags now."""
+        """Returns the last message that the client was handed, if it lagged at the end of this subscription, or lags
+        now.
+        """
         for after, ended in self._given_up.get((id(party), key), ()):
             if ended == name.until:
                 return after
@@ -259,7 +265,7 @@ def _was_there(subscription: Subscription, moment: int) -> bool:
 
 
 def _unconfirmed(subscription: Subscription) -> int:
-    """Bytes that its client's machine had not confirmed at the end, or has not now."""
+    """Returns the bytes that the client's machine has not confirmed, now or when its connection ended."""
     session = subscription.session
     return subscription.party.unconfirmed if session is None or session.is_closed else session.unconfirmed_bytes
 
@@ -273,6 +279,6 @@ def _subscribed(session: Subscriber) -> list[WasSubscribed]:
 
 
 def _size(encoder: ReplyEncoder, key: Key, run: RunOf, count: int) -> int:
-    """The bytes that so many messages of a run take on the wire, if all have the same length."""
+    """Returns the bytes that so many messages of a run take on the wire, if all have the same length."""
     size = run.bytes // run.length
     return count * (len(encoder.deliver(*key, run.first, [b""])) + len(str(size)) - 1 + size)

@@ -24,7 +24,7 @@ Judge = Callable[[Subscriptions, Subscription, Standing], tuple[str, int]]
 
 
 def id_of(text: str) -> MessageId:
-    """Raises ValueError."""
+    """Parses the id of a message. Raises ValueError."""
     ms, _, seq = text.partition("-")
     if not (ms.isdecimal() and ms.isascii() and (seq or "0").isdecimal() and len(text) <= 41):
         raise ValueError(f"{text[:60]!r} is no id of a message: it looks like 1700000000000-0")
@@ -32,6 +32,8 @@ def id_of(text: str) -> MessageId:
 
 
 class Witness(ABC):
+    """Reads from one process's journal what its clients have published, got and been refused."""
+
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._backend = registry.backend
@@ -39,12 +41,12 @@ class Witness(ABC):
 
     @abstractmethod
     def _wall_ms(self, moment: int) -> int:
-        """A moment as Unix milliseconds, by the clocks of the majority of the nodes."""
+        """Returns a moment as Unix milliseconds, by the clocks of the majority of the nodes."""
 
     # --- a message ----------------------------------------------------------------------------------------------------
 
     def _find(self, shard: int, channel: bytes, id_: MessageId) -> Task[tuple[EntryPage | None, RunOf | None]]:
-        """Searches the newest pages first, because most people ask about new messages.
+        """Returns the journal's page and run that hold a message. It searches the newest pages first.
 
         A run without a page is an earlier one: the journal reaches back beyond this id, and no message has it.
         """
@@ -60,6 +62,7 @@ class Witness(ABC):
         return None, earlier
 
     def _sent(self, page: EntryPage, run: RunOf, id_: MessageId) -> Sent | None:
+        """Returns who published a message and when, or None if that did not happen in this process."""
         if (found := page.sent_of(run, id_)) is None:
             return None
         batch, by, waited_ms = found
@@ -70,6 +73,7 @@ class Witness(ABC):
     def _deliveries(
         self, trip: Trip, channel: bytes, standing: Standing, judge: Judge = Subscriptions.outcome
     ) -> Task[None]:
+        """Adds to `trip` how many subscribers got the message, and who missed it or was refused."""
         subscriptions = Subscriptions(self._registry, channel)
         yield from subscriptions.gather()
         had: set[int] = set()
@@ -109,6 +113,7 @@ class Witness(ABC):
         return sorted([*found, *map(self._web_refusal, self._kept_out(channel))], key=lambda it: it.at_ms)[-NEWEST:]
 
     def _kept_out(self, channel: bytes) -> list[WebRefusal]:
+        """Returns the refusals that kept web clients out of the channel."""
         return [each for each in self._journal.web_refusals if each.keeps_out_of(channel)]
 
     def _web_refusal(self, refusal: WebRefusal) -> RefusedTo:
@@ -119,7 +124,7 @@ class Witness(ABC):
         return RefusedTo(self._who(refusal.by), refusal.command, shown(refusal.error), at_ms, refusal.count)
 
     def _follow(self, channel: bytes, subscriber: str) -> Task[tuple[Followed, Subscriptions]]:
-        """All but the portions, and the subscriptions from which they follow."""
+        """Returns the answer about a subscriber without its portions, and the subscriptions from which those follow."""
         subscriptions = Subscriptions(self._registry, channel)
         yield from subscriptions.gather()
         subscriptions.all = [
@@ -142,6 +147,7 @@ class Witness(ABC):
         return followed, subscriptions
 
     def _is_of(self, refusal: WasRefused, channel: bytes, subscriber: str) -> bool:
+        """True if the refused command was this subscriber's subscription to the channel."""
         who = self._who(refusal.by)
         return _is_about(refusal, channel) and subscriber in (who.name, str(who.id), who.address)
 
@@ -157,14 +163,14 @@ class Witness(ABC):
 
 
 def keep_nearest(trip: Trip, at_ms: int) -> None:
-    """Of too many that missed a message, those are named who were there, or nearly so."""
+    """Cuts `trip.missed` to EXPLAINED_MAX. It keeps the subscribers that were there at `at_ms`, or nearly so."""
     trip.missed.sort(key=lambda each: abs(each.at_ms - at_ms) if each.what in answers.AWAY else -1)
     trip.left_out += max(0, len(trip.missed) - EXPLAINED_MAX)
     del trip.missed[EXPLAINED_MAX:]
 
 
 def _is_about(refusal: WasRefused, channel: bytes) -> bool:
-    """Was the refused command a subscription to the channel?"""
+    """True if the refused command was a subscription to the channel."""
     if refusal.command == "psubscribe":
         return any(Glob(pattern).matches(channel) for pattern in refusal.names)
     return refusal.command in ("subscribe", "ssubscribe", "bus.subscribe") and channel in refusal.names
