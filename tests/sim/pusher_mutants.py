@@ -8,7 +8,7 @@ from typing import Any
 from unittest.mock import patch
 
 from riverbus.commands import Hook
-from riverbus.core.cluster.maintenance import Departed
+from riverbus.core.cluster.departed import Departed
 from riverbus.core.pusher import subscribing
 from riverbus.core.pusher.client_events import Sightings
 from riverbus.core.pusher.hooks import Hooks

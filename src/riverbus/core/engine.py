@@ -91,7 +91,8 @@ class Engine(CoreBase):
         self.questions = Questions(links, self.timers)
         self.members = settings.members
         self.history = self.local = LocalState(settings.shards, self.shard_of)
-        self.query, self.view = self.local.query, self.local.view
+        self.query = self.local.query
+        self.view = self.local.view
         self.registry = Registry(self, HANDLERS, self.local, settings.storage.reads)
         self.registry.take_directly(HANDLERS, BATCHED)
         self.registry.watch_turns.peer_nodes = self.peer_nodes
@@ -123,7 +124,9 @@ class Engine(CoreBase):
         self.turns = ShardTurns(
             self.shards, self.drafters, self.replicas, self.members, links, self.clocks, self.timers, self.disk, touch
         )
-        self.mark, self._dirty, self._group_commit = self.turns.mark, self.turns.dirty, self.turns.group_commit
+        self.mark = self.turns.mark
+        self._dirty = self.turns.dirty
+        self._group_commit = self.turns.group_commit
         self.deadline = self.turns.deadline
         self.maintenance = self._new_maintenance()
         self.intake = Intake(self.shards, self.turns, self.disk)
@@ -135,7 +138,9 @@ class Engine(CoreBase):
         self._journal.open(settings.journal_bytes, {shard: log.last_index(shard) for shard in range(settings.shards)})
         self.registry.reports.add("explain", Explain(self.registry, self.shards, self.clocks, log).report)
         peers = PeerInbox(self, touch)
-        self.on_messages, self.on_peer_up, self.on_peer_down = peers.on_messages, peers.on_peer_up, peers.on_peer_down
+        self.on_messages = peers.on_messages
+        self.on_peer_up = peers.on_peer_up
+        self.on_peer_down = peers.on_peer_down
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
         self._cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
 
@@ -155,7 +160,9 @@ class Engine(CoreBase):
 
     def _follow_members(self) -> None:
         """Makes the parts that carry out changes of membership and drains."""
-        members, shards, maintenance = self.members, self.shards, self.maintenance
+        members = self.members
+        shards = self.shards
+        maintenance = self.maintenance
         is_caught_up = not self.settings.is_joining
         self.regrouping = Regrouping(members, shards, maintenance.successors, self.await_read_index, is_caught_up)
         self._read_membership()
@@ -243,7 +250,9 @@ class Engine(CoreBase):
             self._in_memory = [shard for shard in self._in_memory if shard.end_turn_in_memory()]
         if self.members.peers:
             self.links.flush()  # before the log: a round waits for the other nodes' disks
-        if not (self._in_memory and self._flush_delay.holds(self.replicas.groups.in_batch(self.flushed_batch + 1))):
+        next_batch = self.flushed_batch + 1
+        is_flush_delayed = self._in_memory and self._flush_delay.holds(self.replicas.groups.in_batch(next_batch))
+        if not is_flush_delayed:
             self.flushed_batch = self.log.flush()
         for replica in self._cold:
             replica.prefetcher.look_ahead()
@@ -312,7 +321,8 @@ class Engine(CoreBase):
         if self._journal.is_on:
             term = replica.term if is_early else replica.applied_term
             self._journal.add(shard.number, index, term, applied, origin, is_early)
-        if is_fed := self.feeds.is_on:
+        is_fed = self.feeds.is_on
+        if is_fed:
             self.feeds.begin_entry(shard.number)
         for batch in applied.results:
             if Transaction in map(type, batch.ops):
@@ -320,7 +330,10 @@ class Engine(CoreBase):
                 self.registry.watch_turns.on_batch(batch)
             if batch.origin == origin:
                 # Replies come first: a publisher that also subscribes gets its message after the reply.
-                (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch)
+                if is_early:
+                    shard.route.on_applied_early(batch)
+                else:
+                    shard.route.on_applied(batch)
             self.registry.applied.on_batch(batch)
             if shard.number == MEMBERSHIP_SHARD and MembershipSet in map(type, batch.ops):
                 self._read_membership()

@@ -86,7 +86,8 @@ class Drain:
 
     def _maybe_leave(self) -> None:
         """Marks this node `away` if a majority stays. Otherwise it waits, unless that is useless."""
-        voters, away = self._members.voters, self._members.membership.away
+        voters = self._members.voters
+        away = self._members.membership.away
         others = [peer for peer in voters if peer != self._members.node]
         ready = [peer for peer in others if self._successors.is_ready_for(peer, READY_S)]
         # They have answered since: one that hangs seems healthy for some seconds.
@@ -153,7 +154,8 @@ class ClientAddresses:
 
     def now(self) -> Topology:
         """Returns the nodes that serve now. This node is one of them, unless it stops and another one is there."""
-        facts, heard = self._agreement.facts, self._successors.has_heard
+        facts = self._agreement.facts
+        heard = self._successors.has_heard
         others = [peer for peer in self._successors.at(Stage.SERVES) if peer in facts and heard(peer, 0.0)]
         leaders = [shard.replica.leader for shard in self._shards]
         learners = self._members.learners

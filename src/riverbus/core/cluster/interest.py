@@ -51,7 +51,8 @@ class CountSender:
             return
         if self._is_congested(peer):
             return
-        if is_first := watch.mode == Watch.RESYNC or peer not in self._watchers:
+        is_first = watch.mode == Watch.RESYNC or peer not in self._watchers
+        if is_first:
             self._watchers[peer] = self._fanout.subscribed()
             self._fanout.changed = {}
         counts, has_more = self._take(self._watchers[peer])
@@ -61,7 +62,8 @@ class CountSender:
         """Sends the counts that have changed."""
         if not self._fanout.changed:
             return
-        changed, self._fanout.changed = iter(self._fanout.changed), {}
+        changed = iter(self._fanout.changed)
+        self._fanout.changed = {}
         for peer in list(filter(self._is_congested, self._watchers)):
             self.forget(peer)
         has_more = bool(self._watchers)
@@ -80,10 +82,12 @@ class CountSender:
 
     def _take(self, names: Iterator[tuple[str, bytes]]) -> tuple[bytes, bool]:
         """Encodes the counts of as many names as fill a frame. Also returns whether it is full."""
-        counts, room = [], limits.COUNTS_FRAME_COST
+        counts = []
+        room = limits.COUNTS_FRAME_COST
         for space, name in names:
             counts.append((space, name, self._fanout.count_in(space, name)))
-            if (room := room - cost_of(space, name)) <= 0:
+            room -= cost_of(space, name)
+            if room <= 0:
                 break
         return msgspec.msgpack.encode(counts), room <= 0
 
@@ -156,13 +160,16 @@ class CountWatcher:
 
     def _on_last_piece(self, peer: int, names: int) -> None:
         """Asks for the names that were left out, if they are likely to fit now."""
-        watched, remote, now = self._watched[peer], self._remote, self._registry.backend.time()
+        watched = self._watched[peer]
+        remote = self._remote
+        now = self._registry.backend.time()
         missing = names - len(remote.by_peer[peer])
         if not missing:
             watched.left_out_cost = 0
             remote.partial.discard(peer)
         elif now >= watched.refill_at and remote.held_bytes + missing * watched.left_out_cost <= remote.budget_bytes:
-            watched.next_seq, watched.refill_at = None, now + limits.COUNTS_REFILL_S
+            watched.next_seq = None
+            watched.refill_at = now + limits.COUNTS_REFILL_S
             self._ask(peer)
 
     def _ask(self, peer: int) -> None:

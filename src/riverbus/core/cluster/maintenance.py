@@ -7,18 +7,18 @@
 - Channel rules are replicated state, so all replicas trim alike. A leader proposes the rules that most configurations
   ask for (consensus/agreement.py). It also copies rules that a command has set in shard 0 to the other shards.
 - Messages and keys expire when an entry brings a later time. A shard without traffic gets an empty entry for that.
-- A dead node's presence entries are removed after some seconds (`Departed`).
+- A dead node's presence entries are removed after some seconds (departed.py).
 - A follower may never report what became of a snapshot, and Raft would wait for ever. So it is sent the snapshot again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 
 from riverbus import limits
-from riverbus.commands import AppsBegin, LevelSet, MarkRestore, PresenceUpdate, RulesCopy, WebClientsLost
+from riverbus.commands import AppsBegin, LevelSet, MarkRestore, RulesCopy
+from riverbus.core.cluster.departed import Departed
 from riverbus.core.cluster.successors import SETTLED_S, Successors
 from riverbus.core.consensus.agreement import Agreement, AskNodes
 from riverbus.core.consensus.clocks import Clocks
@@ -34,7 +34,6 @@ from riverbus.core.model.counters import (
     WEB_OFFSETS_FULL,
     Counters,
 )
-from riverbus.core.model.presence import notified_count
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import RULES_SHARD, commanded_to_bytes
 from riverbus.core.ports.interfaces import Links
@@ -43,13 +42,12 @@ from riverbus.core.storage.history.repair import Repair, damage_of
 from riverbus.core.storage.reclaiming import Cleaning, Reclaiming
 from riverbus.core.storage.retention import DiskBudget, Retention
 from riverbus.core.storage.sweeper import Sweeper
-from riverbus.limits import DEPARTED_S, MEMBER_CHANGES_MAX, PRESENCE_NOTIFIED_MAX, TABLE_ROWS_PER_STEP, TICK_S
 from riverbus.messages.peer import Health, Stage
 
 _PERIOD_S = 1.0
+_LOOK_AHEAD_MS = 2000 * _PERIOD_S  # a shard in which nothing expires so soon rests until the next period
 _STALLED_S = 5.0  # a node that waits so long for a flush counts as not writable. Shorter stalls are backpressure
 _SNAPSHOT_REPORT_S = 1.0  # then the offer may be lost, and is repeated. A follower that is installing it ignores that
-_REMOVALS_PER_TICK = 8  # operations for a dead process's members: 10,000 members a second
 
 
 @dataclass(eq=False)
@@ -153,7 +151,8 @@ class Maintenance:
 
         A node that is asked to stop is not the preferred leader any more when it hands over its shards.
         """
-        before, self._leaders[shard.number] = self._leaders.get(shard.number), shard.replica.leader
+        before = self._leaders.get(shard.number)
+        self._leaders[shard.number] = shard.replica.leader
         if before == self._settings.members.preferred_leader(shard.number) != shard.replica.leader:
             self.successors.on_lost(before)
 
@@ -164,7 +163,8 @@ class Maintenance:
                 self._maybe_propose_rules(shard)
 
     def _maybe_propose_rules(self, shard: Shard) -> None:
-        replica, rules = shard.replica, self.retention.rules_for(shard)
+        replica = shard.replica
+        rules = self.retention.rules_for(shard)
         if rules is not None and not replica.machine.rules.is_configured_as(rules):
             if rules.at_level(replica.machine.level) != rules:
                 self._maybe_raise_level(shard)
@@ -278,9 +278,11 @@ class Maintenance:
 
     def _maybe_propose_clock(self, shard: Shard) -> None:
         """Asks for an empty entry if something in the shard is due to expire."""
-        now, machine = self._timers.now, shard.replica.machine
+        now = self._timers.now
+        machine = shard.replica.machine
         expiry_ms = machine.next_expiry_ms
-        if expiry_ms is None or expiry_ms > (now_ms := self._clocks.time_ms(shard.number)) + 2000 * _PERIOD_S:
+        now_ms = 0 if expiry_ms is None else self._clocks.time_ms(shard.number)
+        if expiry_ms is None or expiry_ms > now_ms + _LOOK_AHEAD_MS:
             self._resting[shard.number] = shard.replica.applied_index
             return
         if expiry_ms > now_ms:
@@ -300,7 +302,9 @@ class Maintenance:
         """
         if self._timers.now - self._leads_since[shard.number] < SETTLED_S:
             return False
-        members, successors, may_lead = self._settings.members, self.successors, self._clocks.may_lead
+        members = self._settings.members
+        successors = self.successors
+        may_lead = self._clocks.may_lead
         preferred = members.preferred_leader(shard.number)
         is_copying = self._owes_history(shard)  # a copy begins anew under another leader
         is_urgent = not is_writable or not may_lead(members.node) or (is_copying and bool(damage_of(shard)))
@@ -314,7 +318,8 @@ class Maintenance:
             is_trusted = successors.is_trusted(peer) or members.membership.pins.get(shard.number) == peer
             is_due = peer == preferred and reach[peer] >= reach[members.node] and is_trusted and not is_copying
             # A node whose clock is wrong takes over from one whose disk is full, but from no other.
-            if (is_better or is_due) and (may_lead(peer) or not is_writable) and successors.is_fit(peer, shard):
+            is_allowed = may_lead(peer) or not is_writable
+            if (is_better or is_due) and is_allowed and successors.is_fit(peer, shard):
                 shard.replica.transfer(peer)
                 return not is_better
         return False
@@ -328,7 +333,8 @@ class Maintenance:
 
     def _maybe_send_snapshot_again(self, shard: Shard) -> None:
         """Has Raft offer a snapshot again to each follower that has not reported on it in time."""
-        replica, now = shard.replica, self._timers.now
+        replica = shard.replica
+        now = self._timers.now
         for peer, progress in read_group(replica.raft).progress.items():
             key = (shard.number, peer)
             index = progress.pending_snapshot if progress.state == "snapshot" else 0
@@ -341,83 +347,3 @@ class Maintenance:
                 del self._snapshot_since[key]
                 replica.raft.report(peer, "snapshot_failed")
                 replica.advance()
-
-
-class Departed:
-    """Removes the presence entries of a dead node, and releases the offsets of its web clients.
-
-    Both are stored under the node's boot id (`origin`). Once a second the shard's leader checks which of these ids are
-    in reach (`Health`). If one has been missing for DEPARTED_S, the leader removes its entries, a bounded number at
-    a time. Until then its web clients can reconnect to another node, and nobody sees them leave.
-
-    Only the leader's monotonic clock counts, and only since it began to lead, so a wrong clock cannot remove anybody. A
-    node that was only cut off finds the removal in the log when it is back, and announces its presence members again.
-    """
-
-    def __init__(self, timers: Timers) -> None:
-        self._timers = timers
-        self._proposed: dict[int, PresenceUpdate] = {}  # by shard: the last removal, which may be under way
-        self._missing_since: dict[tuple[int, int], float] = {}  # by shard and origin
-        self.ending: dict[int, int] = {}  # by shard: the origin that `go_on` is ending
-
-    def poll(self, shard: Shard, living: Collection[int], now: float) -> None:
-        """Picks an origin that has been missing for DEPARTED_S, whose entries `go_on` then removes.
-
-        Call it once a second for each shard that this node leads. `living` are the origins in reach.
-        """
-        self.ending.pop(shard.number, None)
-        self._proposed.pop(shard.number, None)  # it may have been dropped
-        keyspace = shard.replica.machine.keyspace
-        held = {*keyspace.presence.origins, *keyspace.web_clients.held}
-        for number, origin in [key for key in self._missing_since if key[0] == shard.number]:
-            if origin in living or origin not in held:
-                del self._missing_since[number, origin]
-        for origin in sorted(held):
-            if origin in living:
-                continue
-            since = self._missing_since.setdefault((shard.number, origin), now)
-            if now - since >= DEPARTED_S:
-                self.ending[shard.number] = origin
-                return
-
-    def go_on(self, shard: Shard) -> None:
-        """Removes the next entries of the origin that is ending. Call it every tick."""
-        if (origin := self.ending.get(shard.number)) is None:
-            return
-        presence, web_clients = shard.replica.machine.keyspace.presence, shard.replica.machine.keyspace.web_clients
-        if origin in presence.origins:
-            self._remove_members(shard)
-            for step in range(1, _REMOVALS_PER_TICK):
-                at = self._timers.now + TICK_S * step / _REMOVALS_PER_TICK
-                self._timers.schedule(at, partial(self._remove_members, shard))
-        elif shard.replica.has_submitted:
-            return
-        elif origin in web_clients.held:
-            shard.propose(WebClientsLost(origin, tuple(web_clients.held[origin].between(0, TABLE_ROWS_PER_STEP))))
-        else:
-            del self.ending[shard.number]
-
-    def _remove_members(self, shard: Shard) -> None:
-        """Proposes the removal of the next members, unless it is under way."""
-        origin = self.ending.get(shard.number)
-        if origin is None or not shard.replica.is_leader:
-            return
-        presence = shard.replica.machine.keyspace.presence
-        last = self._proposed.get(shard.number)
-        if last is not None and presence.is_held(last.origin, last.gone[0]):
-            return
-        gone, notified = [], 0
-        for channel, member in presence.held_by(origin, MEMBER_CHANGES_MAX):
-            gone.append((channel, member))
-            notified += notified_count(presence.members(channel), member, origin)
-            if notified > PRESENCE_NOTIFIED_MAX:
-                break
-        if gone:
-            removal = self._proposed[shard.number] = PresenceUpdate(origin, gone=tuple(gone))
-            shard.propose(removal)
-
-    def forget(self, shard: Shard) -> None:
-        """Drops what is known of a shard's missing origins, because another node leads it."""
-        self.ending.pop(shard.number, None)
-        for key in [key for key in self._missing_since if key[0] == shard.number]:
-            del self._missing_since[key]

@@ -50,7 +50,8 @@ class Regrouping:
     def is_as_wanted(self, shard: Shard) -> bool:
         """True if the shard's group is what the membership asks for, as far as this node's replica knows."""
         roles = self._members.membership.roles
-        voters, learners = (tuple(sorted(p for p, role in roles.items() if role == it)) for it in ("voter", "learner"))
+        voters = tuple(sorted(peer for peer, role in roles.items() if role == "voter"))
+        learners = tuple(sorted(peer for peer, role in roles.items() if role == "learner"))
         return shard.replica.electorate == Electorate((voters,), learners)
 
     @property

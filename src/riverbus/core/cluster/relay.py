@@ -30,7 +30,8 @@ def ephemeral_replies(write: Write, receivers: list[int]) -> tuple[list[Reply], 
     replies: list[Reply] = []
     counts = []
     for (_, _, payloads, style), reached in zip(write.commands, receivers, strict=True):
-        counts.append(count := len(payloads))
+        count = len(payloads)
+        counts.append(count)
         replies.append(Several((b"0-0",) * count) if style == "id" else Repeated(reached, count))
     return replies, counts
 
@@ -58,7 +59,8 @@ class Relayer:
     def _deliver(self, command: Command) -> None:
         """Delivers a publish here, and gathers it for the peers."""
         channel, kind, payloads, _ = command
-        self._fanout.traffic.tally.add(channel, len(payloads), size := sum(map(len, payloads)))
+        size = sum(map(len, payloads))
+        self._fanout.traffic.tally.add(channel, len(payloads), size)
         self._fanout.deliver_now(channel, kind, payloads)
         if self._registry.watcher is not None:
             self._registry.watcher.on_ephemeral(channel, kind, payloads)
@@ -73,7 +75,9 @@ class Relayer:
         """Sends the gathered messages, at the end of a turn. It is cheap when there are none."""
         if not self._messages:
             return
-        frame, self._gathered, self._bytes = Relay(CODEC.encode(0, 0, self._gathered, 0)), [], 0
+        frame = Relay(CODEC.encode(0, 0, self._gathered, 0))
+        self._gathered = []
+        self._bytes = 0
         for peer in self._members.peers:
             if self._links.is_up(peer) and self._links.backlog_bytes(peer) < limits.RELAY_BACKLOG_BYTES_MAX:
                 self._links.send(peer, frame)

@@ -45,9 +45,11 @@ class Successors:
     def on_health(self, peer: int, health: Health) -> None:
         """Records a peer's report of its health. A late report restarts its probation."""
         now = self._timers.now
+        probation_s = self._probation_s(peer)
+        is_late = now - self._heard_at.get(peer, now) > _LATE_S
         if health.stage == Stage.LEAVES:
             self._lost.pop(peer, None)  # somebody restarts it, and wants its shards back soon
-        elif (probation_s := self._probation_s(peer)) and now - self._heard_at.get(peer, now) > _LATE_S:
+        elif probation_s and is_late:
             self._lost[peer] = (now, probation_s)  # it begins anew
         self._health[peer] = health
         self._heard_at[peer] = now

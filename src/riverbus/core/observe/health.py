@@ -64,7 +64,9 @@ def node_status(engine: Reporting) -> Status:
 
     The runtime adds what only it knows, such as the process id. See also `apps_status`.
     """
-    peers, reasons, warnings = engine.members.peers, why_unready(engine), node_warnings(engine)
+    peers = engine.members.peers
+    reasons = why_unready(engine)
+    warnings = node_warnings(engine)
     return Status(
         node=engine.settings.node,
         nodes=1 + len(peers),
@@ -115,7 +117,8 @@ def gateway_status(pusher: PusherService, home: int, reasons: list[str]) -> Stat
 
 def sessions_status(registry: Registry) -> SessionsStatus:
     """Returns the statistics of this process's sessions and its workers'. A proxy is counted at its gateway."""
-    gateways, connected = registry.gateways, len(registry.by_id)
+    gateways = registry.gateways
+    connected = len(registry.by_id)
     own = replace(
         _counted(registry.counters),
         connected=connected - sum(each.is_proxy for each in registry.by_id.values()) if gateways.linked else connected,
@@ -132,7 +135,8 @@ def sessions_status(registry: Registry) -> SessionsStatus:
 
 
 def gateways_status(registry: Registry) -> GatewaysStatus:
-    gateways, status = registry.gateways, registry.gateways.status()
+    gateways = registry.gateways
+    status = registry.gateways.status()
     if gateways.at_edges is not None:
         status.at_edges = _counted(gateways.at_edges).plus(gateways.sessions(is_worker=False))
     return status
@@ -263,7 +267,8 @@ def _lag(shard: Shard) -> int:
 
 def why_unready(engine: Reporting) -> list[str]:
     """Returns all reasons why the node is not ready, or an empty list."""
-    rules, is_fitted = engine.maintenance.agreement.expected_rules, engine.maintenance.agreement.is_budget_fitted
+    rules = engine.maintenance.agreement.expected_rules
+    is_fitted = engine.maintenance.agreement.is_budget_fitted
     reasons = unready_reasons(engine.settings, engine.shards, engine.links, rules, is_fitted)
     reasons += engine.level_gate.unready()
     return [*engine.drain.unready(), *engine.regrouping.unready(), *engine.disk.unready(), *reasons]

@@ -84,7 +84,8 @@ class CoreBase(ABC):
 
     def submit(self, write: Write, may_park: bool = True) -> None:
         """Queues a write for its shards' leaders. With `may_park` it waits for a script that has reserved its keys."""
-        reservations, replicas = self._reservations, self._replicas
+        reservations = self._reservations
+        replicas = self._replicas
         if reservations is not None and reservations.is_active and may_park:
             for part in split(write, write.senders()).values():  # one client's reserved key holds no other client up
                 if not reservations.parks(part):
@@ -93,7 +94,8 @@ class CoreBase(ABC):
         if write.ack == NONE:
             self._submit_ephemeral(write)
             return
-        for shard, part in split_by_shard(write, self.shard_of).items() if len(self.routes) > 1 else ((0, write),):
+        parts = split_by_shard(write, self.shard_of).items() if len(self.routes) > 1 else ((0, write),)
+        for shard, part in parts:
             route = self.routes[shard]
             if not route.submit(part, self.timers.now):
                 continue

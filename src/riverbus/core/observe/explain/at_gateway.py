@@ -83,7 +83,8 @@ class _AtGateway(Witness):
         return ms_of(moment) + self._offset_ms
 
     def share(self) -> Task[GatewayShare]:
-        asked, share = self._asked, self._share
+        asked = self._asked
+        share = self._share
         if asked.id is not None:
             share.trip = yield from self._trip(asked.id)
         elif asked.subscriber is not None:
@@ -98,7 +99,8 @@ class _AtGateway(Witness):
 
     def _trip(self, id_: MessageId) -> Task[Trip]:
         """Returns who published a message at this gateway, and which subscribers got it."""
-        asked, trip = self._asked, Trip(0, 0, False, "")
+        asked = self._asked
+        trip = Trip(0, 0, False, "")
         page, run = yield from self._find(published_in(self._shard), asked.log, id_)
         if page is not None and run is not None:
             trip.sent = self._sent(page, run, id_)
@@ -117,7 +119,8 @@ class _AtGateway(Witness):
 
     def _name_senders(self) -> Task[None]:
         """Adds to the answer who published each of the asked ids at this gateway."""
-        ids, name = self._asked.ids, hash(self._asked.log)
+        ids = self._asked.ids
+        name = hash(self._asked.log)
         oldest = min(ids, default=ID_MAX)
         for page in reversed(list(self._journal.pages.get(published_in(self._shard), ()))):
             runs = list(page.runs_of(name))
@@ -142,7 +145,8 @@ class _AtGateway(Witness):
         if self._journal.has_dropped:
             begun = MessageId(self._wall_ms(self._journal.begun), 0)
             known_from = max(known_from, min([begun, *[each.first for each in fed[:1]]]))
-        fed, noted = fed[-EXPLAINED_MAX:], noted[-EXPLAINED_MAX:]
+        fed = fed[-EXPLAINED_MAX:]
+        noted = noted[-EXPLAINED_MAX:]
         cuts = sorted({cut for each in (*fed, *noted) for cut in (each.first, each.end) if cut > known_from})
         portions = [Portion(str(ID_MIN), str(known_from.previous()), 0, answers.UNKNOWN)] if known_from > ID_MIN else []
         for first, end in zip([known_from, *cuts], cuts, strict=False):
@@ -184,7 +188,9 @@ def _as_it_never_came(subscriptions: Subscriptions, subscription: Subscription, 
 
     The moment is an estimate. If it falls into a subscription, it belongs just outside of the nearer end.
     """
-    since, until, moment = subscription.since, subscription.until, standing.moment
+    since = subscription.since
+    until = subscription.until
+    moment = standing.moment
     if since < moment and (until is None or moment <= until):
         found = subscriptions.outcome(subscription, standing._replace(moment=since))
         if found[0] == answers.NOT_YET and until is not None and until - moment < moment - since:
@@ -204,13 +210,15 @@ def add_to_trip(trip: Trip, shares: Shares) -> None:
     """Merges the gateways' answers about a message into the node's."""
     had = set(trip.had)
     for origin, name, share in shares:
-        if share.has_forgotten or (part := share.trip) is None:
+        part = share.trip
+        if share.has_forgotten or part is None:
             trip.forgetful[origin] = name
             continue
         trip.heard.append(origin)
         if trip.entry is not None and share.position < trip.entry.index:
             trip.lagging.append(name)
-        if (sent := part.sent) is not None and (trip.sent is None or sent.sent_ms < trip.sent.sent_ms):
+        sent = part.sent
+        if sent is not None and (trip.sent is None or sent.sent_ms < trip.sent.sent_ms):
             leader = "" if trip.entry is None else trip.entry.leader  # a gateway does not know it
             trip.sent = replace(sent, who=_at(sent.who, name), leader=leader)
         trip.delivered = summed(trip.delivered, part.delivered)
@@ -254,7 +262,8 @@ class Elsewhere:
         self._gateways: list[_OfOne] = []
         cuts = {ID_MAX}
         for _, _, share in shares:
-            if (part := share.followed) is not None and part.connections:
+            part = share.followed
+            if part is not None and part.connections:
                 some = [OutcomeRange(id_of(it.first), id_of(it.last).next(), it.what) for it in part.portions]
                 is_there = any(each.until_ms is None for each in part.connections)
                 self._gateways.append(_OfOne([it.first for it in some], some, share.position if is_there else None))

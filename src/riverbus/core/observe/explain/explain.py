@@ -77,11 +77,14 @@ class Explain(Witness):
 
     def _trip(self, channel: bytes, id_: MessageId) -> Task[Trip]:
         """Returns what this node and its gateways know of one message."""
-        shard, journal = self._backend.shard_of(channel), self._journal
+        shard = self._backend.shard_of(channel)
+        journal = self._journal
         machine = self._shards[shard].replica.machine
         kept_in = [each for each in (channel, machine.store.log_name(channel)) if machine.range(each, id_, id_)]
-        log, is_kept = kept_in[0] if kept_in else machine.shown_log(channel), bool(kept_in)
-        begins, leaver = self._wall_ms(journal.begun), self._wall_ms(journal.noted_since)
+        log = kept_in[0] if kept_in else machine.shown_log(channel)
+        is_kept = bool(kept_in)
+        begins = self._wall_ms(journal.begun)
+        leaver = self._wall_ms(journal.noted_since)
         trip = Trip(begins, leaver, is_kept, str(machine.last_id(log)))
         page, run = yield from self._find(shard, channel, id_)
         asked = Asked(channel, channel if page is not None else log, id=id_)
@@ -93,7 +96,9 @@ class Explain(Witness):
             moment = page.entry_of(run.at).moment
             yield from self._deliveries(trip, channel, Standing(id_, run, moment))
             if not trip.entry.is_older:
-                asked.run, asked.index, asked.applied_ms = run, trip.entry.index, trip.entry.applied_ms
+                asked.run = run
+                asked.index = trip.entry.index
+                asked.applied_ms = trip.entry.applied_ms
                 trip.forgetful = self._ended_since(moment)
         elif run is None and id_ <= machine.last_id(log) and (found := _in_log(self._log, shard, channel, id_)):
             trip.entry = SeenEntry(shard, *found, id_.ms, id_.ms, is_older=True)
@@ -118,14 +123,17 @@ class Explain(Witness):
 
     def _newest(self, channel: bytes) -> Task[Newest]:
         """Returns a channel's newest messages and refusals."""
-        registry, volume = self._registry, self._registry.reads.volume
+        registry = self._registry
+        volume = self._registry.reads.volume
         log = yield from fetching(volume, lambda: machine_of(registry, channel).shown_log(channel))
-        shard, name = self._backend.shard_of(channel), hash(log)
+        shard = self._backend.shard_of(channel)
+        name = hash(log)
         newest: list[Brief] = []
         for page in reversed(list(self._journal.pages.get(shard, ()))):
             yield 40
             for run in reversed(list(page.runs_of(name))):
-                for offset in range(run.length - 1, max(-1, run.length - 1 - NEWEST + len(newest)), -1):
+                wanted = NEWEST - len(newest)
+                for offset in reversed(range(max(0, run.length - wanted), run.length)):
                     brief = partial(self._brief, channel, page, run, run.first.plus(offset))
                     newest.append((yield from fetching(volume, brief)))
             if len(newest) >= NEWEST:
@@ -189,7 +197,8 @@ class Explain(Witness):
 
     def _ended_since(self, moment: int) -> dict[int, str]:
         """Returns the names of the gateways, by origin, that were linked at that moment and are not now."""
-        at, gateways = ms_of(moment) / 1000, self._registry.gateways
+        at = ms_of(moment) / 1000
+        gateways = self._registry.gateways
         return {
             each.origin: each.title
             for each in gateways.ended

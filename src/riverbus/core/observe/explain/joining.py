@@ -135,7 +135,8 @@ def _nearer(known: tuple[str, Missed] | None, new: tuple[str, Missed]) -> tuple[
 
 def text_of(missed: Missed, first_ms: int) -> str:
     """Returns the sentence that says why a subscriber did not get the message."""
-    after, ended = _span(missed.at_ms - first_ms), f", which the node ended: {missed.why}" if missed.why else ""
+    after = _span(missed.at_ms - first_ms)
+    ended = f", which the node ended: {missed.why}" if missed.why else ""
     match missed.what:
         case answers.UNDER_WAY:
             return "is on its way: the client's machine has not confirmed it yet"

@@ -101,7 +101,8 @@ class Subscriptions:
                 pattern = note.name if note.space == "pattern" else None
                 if pattern is not None and pattern not in patterns:
                     patterns[pattern] = Glob(pattern).matches(self._channel)
-                if patterns[pattern] if pattern is not None else note.name == self._channel:
+                covers_channel = note.name == self._channel if pattern is None else patterns[pattern]
+                if covers_channel:
                     key = (note.space, self._channel, pattern)
                     living = None if note.party.is_web_client else self._registry.by_id.get(note.party.id)
                     self.all.append(Subscription(note.party, key, note.since, note.until, living))
@@ -151,7 +152,8 @@ class Subscriptions:
         """Splits a run into ranges of ids, each with the best outcome that any subscription had for it."""
         first, end = run.first, run.last
         while first <= end:
-            last, what = end, self._best(first, run, moment)
+            last = end
+            what = self._best(first, run, moment)
             while self._best(last, run, moment) != what:  # halve the range until all of it had the same outcome
                 last = first.plus((last.seq - first.seq) // 2)
             yield first, last, what

@@ -84,7 +84,8 @@ class Witness(ABC):
             if subscription.key[0] not in SPACES[standing.run.kind]:
                 continue
             outcome, moment = judge(subscriptions, subscription, standing)
-            who, is_away = who_of(subscription.party), outcome in answers.AWAY
+            who = who_of(subscription.party)
+            is_away = outcome in answers.AWAY
             if outcome != answers.NOT_YET:
                 key = who.name if who.is_web_client else who.id
                 allowed[key] = max(allowed.get(key, 0), moment if is_away else inf)
