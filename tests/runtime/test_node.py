@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import riverbus
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
+from riverbus.core.model.membership import Membership
+from riverbus.messages import NotAccepted
 from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.config import load
 from riverbus.runtime.config.units import Address
+from riverbus.runtime.disk.identity import open_identity, open_log
 from riverbus.runtime.node import Node
 from tests.kit.ports import free_port_range
 
@@ -66,3 +71,40 @@ async def test_the_files_of_a_node_give_the_state_that_it_has_after_snapshots_an
         assert log.first_index(0) > BOOTSTRAP_INDEX + 1
     finally:
         await node.close()
+
+
+async def test_a_node_below_the_served_level_refuses_everybody_and_logs_its_raise_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data = tmp_path / "data"
+    with closing(open_identity(data, 1, 2, (1,))) as identity, closing(open_log(data, identity, 2)):
+        identity.bootstrap({1: identity.incarnation}, 5)
+    port = free_port_range(1)
+    ports = {"resp": {"listen": f"127.0.0.1:{port}"}, "admin": ANY_PORT, "peer": ANY_PORT, "http": ANY_PORT}
+    config = load(flags={"node": {"data": data}, **ports}, environ={})
+    obstacles = ["node 3 is not in reach"]
+    monkeypatch.setattr(Membership, "obstacles", lambda *_, **__: obstacles)
+    monkeypatch.setattr("riverbus.runtime.node.OPEN_S", 0.0)
+    log = Mock()
+    monkeypatch.setattr("riverbus.runtime.node.log", log)
+    node = Node(config)
+    try:
+        async with asyncio.timeout(30):
+            starting = asyncio.ensure_future(node.start())
+            while not log.info.called:  # noqa: ASYNC110 - it tells nobody
+                await asyncio.sleep(0.01)
+            with pytest.raises(ConnectionRefusedError):
+                await asyncio.open_connection("127.0.0.1", port)
+            with pytest.raises(NotAccepted, match=r"the data is at level 5.*node 3 is not in reach"):
+                await node.publish(b"news", b"early", b"")
+            with pytest.raises(NotAccepted, match="the data is at level 5"):
+                await node.backup()
+            obstacles.clear()
+            await starting
+            await node.close()
+            node = Node(config)
+            await node.start()
+    finally:
+        await node.close()
+    raises = [call.kwargs for call in log.info.call_args_list if "was raised" in call.args[0]]
+    assert raises == [{"from_level": 5, "to_level": 10}]

@@ -159,6 +159,8 @@ class Node(OperatedNode):
         if self.stopped.done():
             return
         if stored is not None and not stored.is_served:
+            assert self.member is not None
+            self.member.poll(self.ready_engine())  # writes the level down, so that the next start does not log this
             log.info(
                 f"the data was raised to a newer level: releases before {RELEASES[SERVED_MIN]} can't open it any more",
                 from_level=stored.level,

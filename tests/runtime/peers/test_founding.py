@@ -96,6 +96,7 @@ async def test_a_founded_cluster_goes_on_with_a_majority_though_one_never_wrote_
         await cluster.start(1, 2)  # node 3 stays away
         await cluster.until(lambda: cluster[2].up == [1] and cluster[1].up == [2])
         assert cluster[2].identity.cluster_id == fresh["cluster_id"]
+        assert cluster[2].identity.membership.level == LEVEL, "it would raise a lower one, and so lower the others'"
 
 
 # --- lost memory ------------------------------------------------------------------------------------------------------

@@ -11,14 +11,14 @@ from typing import NamedTuple, Protocol
 import structlog
 
 from riverbus.core.access.logins import host_of
-from riverbus.core.model.levels import MEMBERSHIP
+from riverbus.core.model.levels import LEVEL_MIN
 from riverbus.core.model.membership import Member, Membership, node_of
 from riverbus.limits import VISITOR_S, VISITORS_MAX
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.units import Address, parse_address
 from riverbus.runtime.disk.identity import Identity
 from riverbus.runtime.peers.connection import PeerConnection
-from riverbus.wire.peers.frame_types import Hello, JoinRequest, Known, Refusal, Waits
+from riverbus.wire.peers.frame_types import Founded, Hello, JoinRequest, Known, Refusal, Waits
 
 log = structlog.get_logger("riverbus.peers")
 
@@ -57,7 +57,8 @@ class Link:
         self.process = theirs.process
         self.incarnation = theirs.incarnation
         self.newest_level = theirs.newest
-        self.level = MEMBERSHIP if theirs.membership > 0 else 1  # of its cluster, until it sends its membership
+        self.founding = Founded(theirs.cluster_id, theirs.known)  # as its HELLO states it
+        self.level = LEVEL_MIN  # of its cluster, until it sends its membership
         self.has_record = theirs.is_bootstrapped
         self.is_up = False  # the handler's `on_up` was called
         self.takes_messages = False  # it is up, and will not be dropped

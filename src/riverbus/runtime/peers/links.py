@@ -393,7 +393,8 @@ class PeerLinks(Owner):
         if self.identity.is_bootstrapped:
             self._maybe_up(link)
         elif link.has_record:
-            self._adopt(link, Founded(theirs.cluster_id, theirs.known))
+            if not theirs.membership:  # otherwise its first frame says which level is in force
+                self._adopt(link, link.founding)
         else:
             self._maybe_found()
 
@@ -458,6 +459,8 @@ class PeerLinks(Owner):
                 link.connection.drop(fault)
                 return
             link.level = membership.level  # known before `Founded` comes
+            if link.has_record and not self.identity.is_bootstrapped:
+                self._adopt(link, link.founding)
             if self.identity.is_bootstrapped:
                 self._handler.on_membership(membership)
         elif isinstance(frame, Founded):
