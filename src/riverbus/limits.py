@@ -44,7 +44,7 @@ SUBSCRIPTIONS_PER_SESSION_MAX = 65_536
 TRANSACTION_COMMANDS_MAX = 262_144
 TRANSACTION_WORK_MAX = 1_048_576  # small writes in one operation of the log: the shard's clients wait some seconds
 COMMAND_WORK_MAX = 65_536  # one command of those is applied in one turn: 0.3 s, well below an election timeout
-SHORT_WORK_MAX = 4096  # a transaction that takes 20 ms, and the longest one below level 10
+SHORT_WORK_MAX = 4096  # a transaction that takes 20 ms
 STEPPED_FROM_WORK = SHORT_WORK_MAX  # the most of an entry's first turn. The simulator lowers this and the next
 WORK_US = 5  # a small write, which is the unit of work
 STEP_WORK = 1024  # each further step of a paused entry: 5 ms to apply, and up to twice as long to plan or rehearse
@@ -108,10 +108,6 @@ LINGER_BYTES_MAX = 1 * GIB  # so much of that client's input is thrown away
 LINGERING_MAX = 256  # so many such clients may linger; for one more the oldest is closed
 
 # --- below level 10, whose nodes apply an entry in one turn (core/model/sizes.py) -------------------------------------
-OLD_TRANSACTION_COMMANDS_MAX = 16_384
-OLD_TRANSACTION_BYTES_MAX = 8 * MIB
-OLD_SCRIPT_WORK_MAX = 16_384
-OLD_SCRIPT_COMMANDS_BYTES_MAX = 12 * MIB
 OLD_OPERATION_BYTES_MAX = 16 * MIB - KIB  # their leaders propose no entry above 16 MiB
 
 # --- what is in flight ------------------------------------------------------------------------------------------------
@@ -603,7 +599,7 @@ GATEWAY_BACKLOG_BYTES = 1 * MIB  # a client's commands that wait for its proxy; 
 
 assert MESSAGE_BYTES_MAX < VALUE_BYTES_MAX < FIELDS_BYTES_MAX < 2 * FIELDS_BYTES_MAX < COMMAND_BYTES_MAX
 assert VALUE_BYTES_MAX <= POPPED_BYTES_MAX < 2 * FIELDS_BYTES_MAX < OUTBOX_REPLIES_BYTES_MAX
-assert STEP_WORK <= STEPPED_FROM_WORK < OLD_SCRIPT_WORK_MAX < COMMAND_WORK_MAX < TRANSACTION_WORK_MAX
+assert STEP_WORK <= STEPPED_FROM_WORK < COMMAND_WORK_MAX < TRANSACTION_WORK_MAX
 assert WEB_SILENT_S + WEB_POLL_S < PROXY_PATIENCE_S  # a client may have been checked just before
 assert 3 * WEB_USER_BYTES_HIGHEST < WEB_MESSAGE_BYTES_MAX, "a client's escapes may triple a member's JSON"
 assert 3 * WEB_LIST_BYTES_MAX < OUTBOX_REPLIES_BYTES_MAX, "the list has each id twice, and escapes"

@@ -1,4 +1,4 @@
-"""Transactions that are applied in steps: what they do, what others see meanwhile, and their limits at each level."""
+"""Transactions that are applied in steps: what they do, what others see meanwhile, and their limits."""
 
 from __future__ import annotations
 
@@ -7,10 +7,8 @@ import pytest
 from riverbus import limits
 from riverbus.commands import Del, Exec, LongTransaction, Multi, SetString, Transaction
 from riverbus.core.loop.cold_reads import Midway
-from riverbus.core.model.levels import LARGE_WRITES
-from riverbus.core.model.refusals import TRANSACTION_TOO_LARGE, TRANSACTION_TOO_LONG
+from riverbus.core.model.refusals import TRANSACTION_TOO_LONG
 from riverbus.core.model.rules import Rules
-from riverbus.core.model.sizes import NO_LARGE_VALUES_YET
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.state.entries import decode_entry
 from riverbus.core.state.long_transactions import MALFORMED
@@ -174,12 +172,10 @@ def test_a_malformed_part_refuses_its_transaction_and_stops_no_node(make_node) -
     assert node.connect().do(*parsed("GET k")) is None
 
 
-def test_5000_dels_are_one_transaction_from_level_10_on(make_node) -> None:
-    node = make_node(level=LARGE_WRITES - 1)
+def test_5000_dels_are_one_transaction(make_node) -> None:
+    node = make_node()
     client, dels = node.connect(), [Del((b"k%d" % at,)) for at in range(5000)]
     client.do(SetString(b"k7", b"v"))
-    assert str(transact(client, dels)) == TRANSACTION_TOO_LONG.text
-    node.finish_upgrade()
     assert transact(client, dels) == [int(at == 7) for at in range(5000)]
 
 
@@ -192,19 +188,14 @@ def test_a_command_that_is_too_long_for_one_turn_is_refused_unless_it_is_a_del(m
 
 
 @pytest.mark.parametrize("words", ["SET k", "HSET k f", "RPUSH k", "XADD k * f", "XADD k 1-1 f"])
-def test_a_large_value_waits_for_level_10(make_node, words) -> None:
-    node = make_node(level=LARGE_WRITES - 1)
+def test_a_large_value_is_stored(make_node, words) -> None:
+    node = make_node()
     client, write = node.connect(), command_of([*words_of(words), bytes(limits.MESSAGE_BYTES_MAX + 1)])
-    assert NO_LARGE_VALUES_YET in str(client.do(write))
-    assert str(transact(client, [write, *parsed("SET other 1")])) == TRANSACTION_TOO_LARGE.text
-    node.finish_upgrade()
     assert client.do(write, *parsed("EXISTS k"))[-1] == 1
 
 
-def test_a_string_grows_beyond_8_mib_from_level_10_on(make_node) -> None:
-    node = make_node(level=LARGE_WRITES - 1)
+def test_a_string_grows_beyond_8_mib(make_node) -> None:
+    node = make_node()
     client = node.connect()
     client.do(SetString(b"k", bytes(limits.MESSAGE_BYTES_MAX)))
-    assert "exceeds maximum" in str(client.do(*parsed("APPEND k x")))
-    node.finish_upgrade()
     assert client.do(*parsed("APPEND k x")) == limits.MESSAGE_BYTES_MAX + 1

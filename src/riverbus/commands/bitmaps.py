@@ -25,7 +25,7 @@ BITS_MAX = 2**32  # Redis parses offsets below this. A write is also bound by th
 HLL_WORK = 4  # to read all registers of a HyperLogLog takes as long as so many small writes
 
 _read = partial(command, order=Order.READ, keys=READ, level=BITS_AND_ALGEBRA)
-_write = partial(command, order=Order.WRITE, level=BITS_AND_ALGEBRA)
+_write = partial(command, order=Order.WRITE, level=BITS_AND_ALGEBRA, changes_elements=True)
 
 
 class BitAccess(NamedTuple):

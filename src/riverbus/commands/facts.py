@@ -66,6 +66,7 @@ class Facts:
     frees_space: bool = False  # it removes data, so a leader with a full disk accepts it
     has_limit: bool = False  # stored data may take it over a limit of its own, which refuses its whole transaction
     is_expanding: bool = False  # it may add far more than its arguments hold, so its transaction is rehearsed
+    changes_elements: bool = False  # it writes to a collection, a bitmap or a HyperLogLog
     needs_no_auth: bool = False
     is_for_subscribers: bool = False  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool = False  # is not queued by MULTI
@@ -119,7 +120,9 @@ def stored(it: Any) -> Subjects:
     return Subjects(tuple([(key, READ if at else WRITE) for at, key in enumerate(it.keys)]))
 
 
-storing = partial(command, order=Order.WRITE, level=BITS_AND_ALGEBRA, one_shard=True, is_expanding=True)
+storing = partial(
+    command, order=Order.WRITE, level=BITS_AND_ALGEBRA, one_shard=True, is_expanding=True, changes_elements=True
+)
 
 
 def nothing(_: Any) -> Subjects:
@@ -190,7 +193,7 @@ def types_taken_by(function: Callable[..., Any]) -> tuple[Any, ...]:
 
 # --- what hashes, sets, sorted sets and lists share -------------------------------------------------------------------
 
-collection_write = partial(command, order=Order.WRITE, level=COLLECTIONS)
+collection_write = partial(command, order=Order.WRITE, level=COLLECTIONS, changes_elements=True)
 collection_read = partial(command, order=Order.READ, level=COLLECTIONS)
 
 

@@ -9,7 +9,18 @@ from functools import partial
 from typing import Annotated, NamedTuple
 
 from riverbus.commands.bounds import NOT_EMPTY, Count, Elements, End, Name, Word
-from riverbus.commands.facts import COLLECTIONS, READ, WRITE, Order, ShardOf, command, keys_of, moved, work_of_elements
+from riverbus.commands.facts import (
+    COLLECTIONS,
+    READ,
+    WRITE,
+    Order,
+    ShardOf,
+    collection_write,
+    command,
+    keys_of,
+    moved,
+    work_of_elements,
+)
 
 
 def _order(pop: PopFirst | ListMove, shard_of: ShardOf) -> Order:
@@ -17,7 +28,7 @@ def _order(pop: PopFirst | ListMove, shard_of: ShardOf) -> Order:
     return Order.WRITE if pop.timeout_ms is None and len(set(map(shard_of, keys_of(pop)))) == 1 else Order.ALONE
 
 
-_pop = partial(command, order=Order.WRITE, order_of=_order, level=COLLECTIONS, one_shard=True, frees_space=True)
+_pop = partial(collection_write, order_of=_order, one_shard=True, frees_space=True)
 
 
 @_pop(keys=READ | WRITE, log=200, has_limit=True)
@@ -50,7 +61,7 @@ class ListMove(NamedTuple):
     command: Word = "lmove"
 
 
-@command("", keys=WRITE, log=202, level=COLLECTIONS, frees_space=True, work=work_of_elements)
+@command("", keys=WRITE, log=202, changes_elements=True, level=COLLECTIONS, frees_space=True, work=work_of_elements)
 class PutBack(NamedTuple):
     """Undoes a `PopFirst` whose client has left. It passes wherever the pop did: at a full budget, and a full disk.
 

@@ -282,15 +282,6 @@ def test_a_later_shard_that_fills_up_meanwhile_takes_its_part(commands):
     assert ask(client, "EXISTS a b d") == 3
 
 
-def test_below_level_6_a_script_writes_nothing_new():
-    node = FakeNode(level=5)
-    node.registry.interpreter = LineInterpreter()
-    node.connect().send(eval_of("XADD b * f 1"))
-    run_until_write(node)
-    [[noun]] = [write.commands for write in node.queues[0]]
-    assert (noun.expected, noun.ignores_memory) == ((), False)
-
-
 def test_a_script_that_pops_before_it_adds_drains_a_queue_in_a_full_memory():
     jobs = [f"job{at}" for at in range(5)]
     client = connect(f"RPUSH a {' '.join(jobs)}")

@@ -13,7 +13,7 @@ from riverbus.commands import BitCount, PfAdd, SetRange, SetString, is_plain
 from riverbus.core.loop.steps import whole
 from riverbus.core.state.keys import key as key_module
 from riverbus.core.state.keys.key import StringKey
-from tests.core.fakes import FakeNode, ask, error_text
+from tests.core.fakes import ask, error_text
 from tests.core.handlers.test_admission import assert_refused_whole, connect, each_form, multi, nouns
 from tests.core.handlers.test_workload import work_of_all
 
@@ -144,12 +144,6 @@ def test_too_many_subcommands_or_sources_are_refused():
     client = connect()
     for line in ("BITFIELD k" + " GET u1 0" * 4097, "BITOP OR k" + " k" * 4097, "PFCOUNT" + " k" * 4097):
         assert error_text(ask(client, line)).endswith("the limit is 4096")
-
-
-@pytest.mark.parametrize("line", ["SETBIT k 0 1", "PFADD k e", "SUNIONSTORE k s"])
-def test_writes_wait_for_the_end_of_an_upgrade(line):
-    client = FakeNode(level=9).connect()
-    assert "upgrade" in error_text(ask(client, line))
 
 
 # --- HyperLogLog ------------------------------------------------------------------------------------------------------

@@ -6,15 +6,13 @@ import pytest
 
 from riverbus.commands import written_of
 from riverbus.core.loop.cold_reads import fetching
-from riverbus.core.model.levels import HTTP_STREAMS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.state.replies import STREAM_CLOSED, WRONG_TYPE
 from riverbus.messages.http_streams import OLDEST
 from tests.core.cold_node import ColdNode
-from tests.core.fakes import FakeNode, ask, error_text
+from tests.core.fakes import ask, error_text
 from tests.core.handlers.test_admission import connect, each_form
-from tests.core.line_scripts import LineInterpreter
 from tests.core.shapes import newest_level
 from tests.core.state.streams.over_http import messages_of, post, put
 
@@ -41,17 +39,6 @@ def test_a_transaction_or_script_appends_the_last_entry_and_closes(run):
     client = connect()
     run(client, "XADD s 1 f v", "BUS.CLOSE s")
     assert (ask(client, "XLEN s"), ask(client, "BUS.CLOSE s")) == (1, 0)
-
-
-@each_form
-def test_closing_waits_for_its_level(run):
-    node = FakeNode(level=HTTP_STREAMS - 1)
-    node.registry.interpreter = LineInterpreter()
-    ask(client := node.connect(), "XADD s 1 f v")
-    assert UPGRADE_IS_UNDER_WAY in error_text(ask(client, "BUS.CLOSE s"))
-    assert UPGRADE_IS_UNDER_WAY in error_text(run(client, "XADD s 2 f v", "BUS.CLOSE s"))
-    node.finish_upgrade()
-    assert (ask(client, "XLEN s"), ask(client, "BUS.CLOSE s")) == (1, 1)
 
 
 @newest_level

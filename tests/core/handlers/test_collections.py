@@ -1,12 +1,13 @@
 """Hashes and sets on a node, and what holds for a collection of any type."""
 
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
 from riverbus import limits
-from riverbus.commands import HSet, SAdd
-from riverbus.core.model.levels import COLLECTIONS, UPGRADE_IS_UNDER_WAY
+from riverbus.commands import FACTS, HSet, SAdd
+from riverbus.core.model.levels import LEVEL, UPGRADE_IS_UNDER_WAY
 from riverbus.core.state.restore import Restore
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import (
@@ -114,15 +115,16 @@ def test_a_limit_refuses_the_whole_transaction(run, limit, line, monkeypatch):
 
 @each_form
 @pytest.mark.parametrize("shards", [1, 2])
-def test_a_lower_level_takes_no_part_of_a_transaction(run, shards):
-    node = FakeNode(shards=shards, level=COLLECTIONS - 1)
+def test_a_lower_level_takes_no_part_of_a_transaction(run, shards, monkeypatch):
+    monkeypatch.setitem(FACTS, HSet, replace(FACTS[HSet], level=LEVEL))  # as if this release had added HSET
+    node = FakeNode(shards=shards, level=LEVEL - 1)
     node.registry.interpreter = LineInterpreter()
     client = node.connect()
-    assert UPGRADE_IS_UNDER_WAY in error_text(ask(client, "SADD b x"))
+    assert UPGRADE_IS_UNDER_WAY in error_text(ask(client, "HSET b f v"))
     assert UPGRADE_IS_UNDER_WAY in error_text(run(client, "SET a 1", "HSET b f v"))
     assert ask(client, "DBSIZE") == 0
     node.finish_upgrade()
-    assert ask(client, "SADD b x") == 1
+    assert ask(client, "HSET b f v") == 1
 
 
 @each_type

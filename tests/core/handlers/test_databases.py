@@ -18,7 +18,6 @@ from riverbus.limits import CHANNEL_BYTES_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
-from tests.core.shapes import oldest_level
 from tests.wire.redis.test_keyspace import CASES
 
 
@@ -198,12 +197,3 @@ def test_the_longest_name_is_one_in_every_database(node: FakeNode) -> None:
     assert ask(other, f"DEL {name}") == 1
     assert ask(other, f"XADD {name} * f v")
     assert ask(other, "KEYS *") == [name.encode()]
-
-
-@oldest_level
-def test_there_is_one_database_until_the_whole_cluster_knows_more(make_node) -> None:
-    client = make_node().connect()
-    assert error_text(ask(client, "SELECT 1")).startswith("ERR DB index is out of range until the upgrade")
-    assert ask(client, "SELECT 0") == b"OK"
-    ask(client, "SET k v")
-    assert (ask(client, "FLUSHDB"), ask(client, "DBSIZE")) == (b"OK", 0)

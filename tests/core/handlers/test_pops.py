@@ -8,7 +8,7 @@ from riverbus import limits
 from riverbus.commands import ListPush
 from riverbus.core.model.counters import POP_UNDELIVERED
 from riverbus.messages import NotAccepted, OutcomeUnknown
-from tests.core.fakes import FakeNode, ask, error_text
+from tests.core.fakes import ask, error_text
 from tests.core.handlers.test_blocking import in_one_turn, send
 from tests.core.line_scripts import LineInterpreter
 from tests.core.shapes import SHARDED, SHIPPED
@@ -250,10 +250,6 @@ def test_a_long_outage_ends_the_wait_with_its_error(node, client):
     assert ask(client, "BLPOP q 0") == []
     node.advance(limits.POP_GRACE_S)
     assert error_text(client.do()).startswith("CLUSTERDOWN")
-
-
-def test_an_old_level_refuses_at_once():
-    assert "upgrade" in error_text(ask(FakeNode(level=7).connect(), "BLPOP q 0"))
 
 
 def test_a_waiter_that_loses_its_right_pops_nothing(node, client):

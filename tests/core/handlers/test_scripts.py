@@ -35,6 +35,7 @@ from riverbus.commands import (
     XRange,
     XRead,
 )
+from riverbus.core.model.levels import DRAFTS
 from riverbus.core.model.refusals import SCRIPT_KILLED
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.ports.interfaces import ScriptAborted
@@ -159,8 +160,9 @@ def test_scripts_of_one_node_that_change_a_key_take_turns(node: FakeNode) -> Non
     assert interpreter.runs == 20, "none had to run twice"
 
 
-def test_below_level_7_a_script_whose_key_never_rests_gives_up() -> None:
-    node = FakeNode(level=6)
+def test_a_script_that_always_conflicts_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SCRIPT_TRIES", 1)  # a second attempt would have its key reserved
+    node = FakeNode(level=DRAFTS - 1)
     client = node.connect()
     interpreter = with_scripts(node, add=add)
     client.send(call("add", b"n"))
@@ -297,7 +299,7 @@ def test_a_script_can_not_wait_for_a_message(node: FakeNode, client: FakeClient)
 
 
 def test_a_script_has_a_bound_of_work(node: FakeNode, client: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "SCRIPT_WORK_MAX", limits.OLD_SCRIPT_WORK_MAX)
+    monkeypatch.setattr(limits, "SCRIPT_WORK_MAX", 16_384)
 
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
         some = tuple(b"%d" % number for number in range(limits.SCRIPT_WORK_MAX // 4))
@@ -322,7 +324,7 @@ def test_scripts_with_too_much_work_for_a_draft_succeed(node: FakeNode, client: 
 def test_a_script_can_not_write_more_than_a_frame_between_nodes_carries(
     node: FakeNode, client: FakeClient, make: Callable[[bytes, bytes], object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "SCRIPT_COMMANDS_BYTES_MAX", limits.OLD_SCRIPT_COMMANDS_BYTES_MAX)
+    monkeypatch.setattr(limits, "SCRIPT_COMMANDS_BYTES_MAX", 12 * limits.MIB)
 
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
         yield make(b"k", bytes(limits.MESSAGE_BYTES_MAX))
@@ -362,7 +364,6 @@ def test_commands_without_keys_are_work_too(
 ) -> None:
     monkeypatch.setattr("riverbus.limits.DRAFT_WORK", 10)
     monkeypatch.setattr("riverbus.limits.SCRIPT_WORK_MAX", 10)
-    monkeypatch.setattr("riverbus.limits.OLD_SCRIPT_WORK_MAX", 10)
 
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
         for _ in range(10):

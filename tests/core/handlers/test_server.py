@@ -26,7 +26,6 @@ from riverbus.core.sessions.settings import BadSetting, NodeSettings, read_flags
 from riverbus.messages import Kind, MessageId, NotAccepted
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
-from tests.core.shapes import oldest_level
 
 
 def test_a_monitor_is_shown_commands_until_it_resets(node: FakeNode, client: FakeClient) -> None:
@@ -135,13 +134,6 @@ def test_a_setting_of_a_newer_node_is_passed_over() -> None:
         {b"unheard-of": b"1", b"notify-keyspace-events": b"?", b"stream-node-max-entries": b"5", b"\xff": b""}
     )
     assert settings.shown == {**NodeSettings().shown, "stream-node-max-entries": "5"}
-
-
-@oldest_level
-def test_a_setting_is_the_nodes_own_until_the_upgrade_is_finished(node: FakeNode, client: FakeClient) -> None:
-    assert ask(client, "CONFIG SET notify-keyspace-events KEA") == b"OK"
-    assert not node.machines[0].keyspace.settings
-    assert node.registry.settings.event_flags
 
 
 # --- SLOWLOG ----------------------------------------------------------------------------------------------------------

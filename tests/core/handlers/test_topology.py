@@ -64,7 +64,6 @@ def test_the_other_forms_say_the_same(node: FakeNode) -> None:
 
 def test_a_slot_lists_as_many_keys_as_were_asked_for(make_node) -> None:
     client = make_node(shards=1).connect()
-    client.node.finish_upgrade()  # level 1 has no MSET
     for batch in range(11):
         ask(client, "MSET " + " ".join(f"{{a}}{batch}.{number} v" for number in range(100)))
     assert len(ask(client, f"CLUSTER GETKEYSINSLOT {slot_of(b'a')} 2000")) == 1100

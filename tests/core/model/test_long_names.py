@@ -11,8 +11,7 @@ import redis
 
 from riverbus._native import GlobIndex
 from riverbus.core.model.glob import Glob
-from riverbus.core.model.levels import LONG_NAMES
-from riverbus.core.model.long_names import NO_LONG_NAMES_YET, NameCache
+from riverbus.core.model.long_names import NameCache
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.limits import CHANNEL_BYTES_MAX, KIB, MIB, PATTERN_WILDCARDS_MAX, TOMBSTONES_MIN
 from tests.core.fakes import FakeNode, ask, error_text
@@ -35,26 +34,12 @@ WRITES = [
 
 
 @pytest.mark.parametrize("line", WRITES)
-def test_the_log_takes_long_names_from_their_level_on(line):
-    node = FakeNode(shards=2, level=LONG_NAMES - 1)
+def test_the_log_takes_long_names(line):
+    node = FakeNode(shards=2)
     client = node.connect(3)
     assert [ask(client, each) for each in ("CLIENT SETNAME durable:d", "SELECT 1", f"SET k {NAME}")] == [b"OK"] * 3
-    assert NO_LONG_NAMES_YET in error_text(ask(client, line.format(NAME[:1025])))
-    assert ask(client, "DBSIZE") == 1
-    assert not isinstance(ask(client, line.format(NAME[:1024])), Exception)
-    node.finish_upgrade()
     assert not isinstance(ask(client, line.format(NAME)), Exception)
     assert f"the limit is {CHANNEL_BYTES_MAX}" in error_text(ask(client, line.format(NAME + "q")))
-
-
-@pytest.mark.parametrize("shards", [1, 2])
-@pytest.mark.parametrize("write", ["SET", "PUBLISH"])
-def test_below_that_level_a_transaction_is_refused_whole(shards, write):
-    client = FakeNode(shards=shards, level=LONG_NAMES - 1).connect()
-    for line in ("MULTI", f"{write} a 1", f"{write} {NAME} 1"):
-        ask(client, line)
-    assert NO_LONG_NAMES_YET in error_text(ask(client, "EXEC"))
-    assert ask(client, "XLEN a") == 0
 
 
 @pytest.mark.parametrize(("verb", "target"), [("SUBSCRIBE", NAME), ("PSUBSCRIBE", NAME[:9000] + "*q?*")], ids="cp")

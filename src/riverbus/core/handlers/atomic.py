@@ -17,23 +17,19 @@ from typing import NamedTuple, TypeAlias
 from riverbus import commands, limits
 from riverbus.commands import FACTS, Command, Order, Publish, argument_work, is_plain, names_keys
 from riverbus.core.handlers.channels import own_stream_first
-from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import (
     COUNTED,
-    admits_whole,
     are_replies_too_large,
     bounded,
     by_shard,
     foreseen_refusal,
     steps_of,
 )
-from riverbus.core.handlers.tails import starts_of
 from riverbus.core.local.state import machine_of
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.levels import MEASURED_WORK, STREAMS_OF_8_8
+from riverbus.core.model.levels import MEASURED_WORK
 from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE, TRANSACTION_TOO_LONG
 from riverbus.core.model.rules import NONE
-from riverbus.core.model.sizes import transaction_bytes_max
 from riverbus.core.ports.writes import ack_of
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import aborted
@@ -190,7 +186,7 @@ def _admitted(session: Session, operations: list[Operation], work_max: int) -> T
         return aborted(refusal.text)
     return [
         first,
-        *(each._replace(transaction=each.transaction._replace(ignores_memory=admits_whole(session))) for each in later),
+        *(each._replace(transaction=each.transaction._replace(ignores_memory=True)) for each in later),
     ]
 
 
@@ -204,7 +200,7 @@ def _publishes_to_streams(session: Session, queued: Sequence[Command], size: int
         yield QUANTUM_US
     else:
         return None
-    fits = size <= transaction_bytes_max(session.backend.view.level)
+    fits = size <= limits.TRANSACTION_BYTES_MAX
     if fits and (operation := (yield from _of_plain_writes(session, queued, work_max))):
         return [operation]
     return (yield from _refusal_of_publishes(session, queued))
@@ -237,15 +233,11 @@ def _is_message(command: Command) -> bool:
 def prepared_for_log(session: Session, command: Command, among: int) -> Command:
     """The command as the log takes it: it does not block, nor depend on this node. See `bounded` for `among`."""
     match command:
-        case commands.XRead() if session.backend.view.level >= STREAMS_OF_8_8:
-            return command._replace(block_ms=None)
         case commands.XRead():
-            starts = starts_of(session, command)
-            after = tuple(None if one is None else start for one, start in zip(command.after, starts, strict=True))
-            return command._replace(after=after, block_ms=None)
+            return command._replace(block_ms=None)
         case commands.Erase():
             return own_stream_first(session, command)
         case commands.FlushDatabase():
-            return command._replace(is_whole=True) if has_databases(session) else commands.FlushAll("flushdb")
+            return command._replace(is_whole=True)
         case _:
             return bounded(session.registry, command, among)  # type: ignore[no-any-return]

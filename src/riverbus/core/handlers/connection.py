@@ -5,7 +5,6 @@ from __future__ import annotations
 from riverbus import commands
 from riverbus.commands import name_of
 from riverbus.core.handlers import info as introspection
-from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.reads import after_reports
 from riverbus.core.handlers.users import log_in
 from riverbus.core.loop.steps import NOTHING
@@ -73,8 +72,6 @@ def ping(session: Session, command: commands.Ping) -> Reply:
 
 
 def select(session: Session, command: commands.Select) -> Reply:
-    if command.number and not has_databases(session):
-        return refusals.NO_DATABASES_YET
     session.database = command.number
     session.pipeline.update_ordinary()
     return OK

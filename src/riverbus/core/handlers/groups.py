@@ -20,7 +20,6 @@ from riverbus.core.handlers.reads import query
 from riverbus.core.handlers.streams import expects_one_log
 from riverbus.core.loop.cold_reads import STUCK, STUCK_REPLY
 from riverbus.core.loop.steps import NOTHING
-from riverbus.core.model.levels import STREAMS_APART
 from riverbus.core.ports.queries import StreamLastId
 from riverbus.core.ports.writes import Result, Write, first_error
 from riverbus.core.sessions.registry import Registry
@@ -31,10 +30,9 @@ from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, MessageId, Outco
 
 
 def create(session: Session, command: XGroupCreate | ChannelGroupCreate) -> Reply:
-    """At lower levels every stream shares its channel's log."""
-    level = session.backend.view.levels[session.backend.shard_of(command.key)]
+    """Submits XGROUP CREATE, for the stream or for the channel of that name."""
     is_on_channel = type(command) is ChannelGroupCreate or expects_one_log(session, command.key)
-    kind = ChannelGroupCreate if is_on_channel and level >= STREAMS_APART else XGroupCreate
+    kind = ChannelGroupCreate if is_on_channel else XGroupCreate
     return write_to(session, None, kind(*command))
 
 

@@ -19,7 +19,6 @@ from riverbus.commands import FACTS, SCORED_PER_WRITE
 from riverbus.core.handlers.parts import (
     LOOKUP_US,
     SEEDED,
-    admits_whole,
     bounded,
     by_shard,
     foreseen_refusal,
@@ -35,21 +34,19 @@ from riverbus.core.handlers.read_batches import Read
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.local.state import keyspace_of, machine_of, read_time_ms
 from riverbus.core.loop.steps import Steps, whole
-from riverbus.core.model.levels import DATABASES_AND_SCRIPTS, LAZY_FLUSHDB
 from riverbus.core.model.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.ports.queries import KeyCount, LongRead
-from riverbus.core.ports.writes import first_error
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
-from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
+from riverbus.core.sessions.writing import write_by_plan, write_to
 from riverbus.core.state.collections.sorted_sets import removal_work
 from riverbus.core.state.execute import READS
 from riverbus.core.state.scanning import all_keys, any_key, some_keys
 from riverbus.core.state.streams.deliveries import claimed_ids_max, measure
 from riverbus.core.state.streams.trimming import asked_ids_max
 from riverbus.limits import BYTES_PER_US, COLLECTION_ELEMENTS_MAX, READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
-from riverbus.messages import OK, BusError, ErrorReply, Reply
+from riverbus.messages import BusError, ErrorReply, Reply
 
 _TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
 _ASKED_IDS_MIN = limits.GROUPS_ASKED_MAX // limits.GROUPS_PER_STREAM_MAX  # a trim that takes fewer has ended
@@ -210,8 +207,7 @@ def mset(session: Session, command: commands.MSet) -> Reply:
     checked = [(shard, commands.Transaction((), (part,))) for shard, part in parts.items()]
     if (no := whole(foreseen_refusal(session, checked))) is not None:
         return no
-    if admits_whole(session):
-        parts = {shard: transaction._replace(ignores_memory=True) for shard, transaction in checked}
+    parts = {shard: transaction._replace(ignores_memory=True) for shard, transaction in checked}
     return write_by_plan(session, command, together(parts))
 
 
@@ -237,29 +233,9 @@ def flush_all(session: Session, command: commands.FlushAll) -> Reply:
     return write_by_plan(session, command, together(dict.fromkeys(session.backend.view.shards, command)))
 
 
-def has_databases(session: Session) -> bool:
-    """Can every node of the cluster tell databases apart?"""
-    return session.backend.view.level >= DATABASES_AND_SCRIPTS
-
-
 def flush_database(session: Session, command: commands.FlushDatabase) -> Reply:
-    if not has_databases(session):
-        return flush_all(session, commands.FlushAll("flushdb"))
-    if session.backend.view.level >= LAZY_FLUSHDB:
-        flush = command._replace(is_whole=True)
-        return write_by_plan(session, command, together(dict.fromkeys(session.backend.view.shards, flush)))
-
-    def plan() -> Plan:
-        """Each shard goes on until its cursor is 0 again. It must not meet what is written behind it."""
-        cursors: dict[int, Any] = dict.fromkeys(session.backend.view.shards, 0)
-        while cursors:
-            results = yield {shard: command._replace(cursor=cursor) for shard, cursor in cursors.items()}
-            if error := first_error(results):
-                return error
-            cursors = {shard: at for shard, at in zip(cursors, results, strict=True) if isinstance(at, int) and at}
-        return OK
-
-    return write_by_plan(session, command, plan(), is_alone=True)
+    flush = command._replace(is_whole=True)
+    return write_by_plan(session, command, together(dict.fromkeys(session.backend.view.shards, flush)))
 
 
 def keys(session: Session, command: commands.Keys) -> Reply:

@@ -33,8 +33,7 @@ from riverbus.commands import (
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.local.state import keyspace_of, machines_of
 from riverbus.core.loop.steps import Made, Task
-from riverbus.core.model.levels import ALL_OR_NOTHING, LARGE_WRITES, LEVEL, LONG_NAMES
-from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import ack_of, first_error
@@ -171,11 +170,6 @@ def in_turn(parts: Iterable[tuple[int, Command]], until_below: int = 0) -> Plan:
 _CHECKED = frozenset((Answered, *(kind for kind, facts in FACTS.items() if facts.one_shard)))
 
 
-def admits_whole(session: Session) -> bool:
-    """Do all shards admit transactions as a whole?"""
-    return session.backend.view.level >= ALL_OR_NOTHING
-
-
 def is_across_shards(backend: Backend, command: Command) -> bool:
     """Does it need keys of one shard, and name others?"""
     return needs_one_shard(command) and len(set(map(backend.shard_of, keys_of(command)))) > 1
@@ -194,26 +188,16 @@ def first_refusal(backend: Backend, commands: Iterable[Command]) -> ErrorReply |
     return None
 
 
-def long_name_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply | None:
-    """The route would refuse such a command too, but only after the other parts were done."""
-    if session.backend.view.level >= LONG_NAMES:
-        return None
-    is_long = any(FACTS[type(each)].log is not None and has_long_name(each) for each in commands)
-    return ErrorReply(f"ERR {NO_LONG_NAMES_YET}") if is_long else None
-
-
 def foreseen_refusal(
     session: Session, parts: Iterable[tuple[int, Transaction]], work_max: int | None = None
 ) -> Task[ErrorReply | None]:
     """Returns why a shard would refuse its part, by this node's replica. See `refusal_of` for `work_max`."""
     machines = partial(machines_of, session.registry)
     for shard, command in parts:
-        if (refusal := long_name_refusal(session, [command])) is not None:
-            return refusal
         space = machines()[shard].keyspace
         if space.level < LEVEL and (too_new := refusal_at(space.level, command)) is not None:
             return error_reply(too_new)
-        if len(command.commands) <= limits.STEPPED_FROM_WORK or space.level < LARGE_WRITES:
+        if len(command.commands) <= limits.STEPPED_FROM_WORK:
             steps = refusal_of(space, command, work_max)
         else:
             pieces = [Transaction((), tuple(some)) for some in steps_of(command.commands)]

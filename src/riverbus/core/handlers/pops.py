@@ -16,19 +16,16 @@ from typing import Any, Self
 from riverbus import limits
 from riverbus.commands import ListMove, PopFirst, PutBack, keys_of, split_name, stored_name
 from riverbus.core.delivery.claims import Claim
-from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.blocking import RETRY_S, BlockingWrite
 from riverbus.core.handlers.parts import is_across_shards
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.counters import POP_UNDELIVERED
-from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.model.refusals import CROSS_SHARD
 from riverbus.core.ports.queries import KeySummary, StoredKey
 from riverbus.core.ports.writes import Result, Write
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
-from riverbus.core.state.operations import refusal_at
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, NotAccepted, Reply
 
 
@@ -37,8 +34,6 @@ def pop(session: Session, command: PopFirst | ListMove) -> Reply:
     shards = sorted(set(map(backend.shard_of, keys_of(command))))
     if len(shards) > 1 and isinstance(command, ListMove):
         return CROSS_SHARD
-    if (refusal := refusal_at(backend.view.level, command)) is not None:
-        return error_reply(refusal)
     if len(shards) == 1 and command.timeout_ms is None:
         return write_to(session, shards[0], command)
     session.pipeline.adopt(waiter := BlockingPop.of(session, command))
@@ -65,9 +60,7 @@ class BlockingPop(BlockingWrite):
         """Those that may block, follow no unfinished command, and that `pop` can't refuse."""
         if command.timeout_ms is None or session.commands_in_flight or session.writes_in_flight:
             return False
-        return session.backend.view.level >= LARGE_WRITES and (
-            type(command) is PopFirst or not is_across_shards(session.backend, command)
-        )
+        return type(command) is PopFirst or not is_across_shards(session.backend, command)
 
     @classmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:

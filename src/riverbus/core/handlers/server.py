@@ -13,7 +13,6 @@ from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.reads import after_reports, answer_later, read_keys
 from riverbus.core.loop.steps import NOTHING
-from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.model.refusals import MONITOR_IN_EXEC
 from riverbus.core.ports.interfaces import Cancellable
 from riverbus.core.ports.queries import AppliedIndex, KeyBytes
@@ -67,9 +66,6 @@ def config_set(session: Session, command: commands.ConfigSet) -> Reply:
             registry.settings.check(name, text)
         except BadSetting as error:
             return _failed(name, str(error))
-    if registry.backend.view.levels[SETTINGS_SHARD] < DATABASES_AND_SCRIPTS:
-        registry.settings.change(changes)
-        return OK
     replicated = tuple([(name.encode(), text.encode()) for name, text in changes])
     return write_to(session, SETTINGS_SHARD, commands.SettingsChange(replicated))
 

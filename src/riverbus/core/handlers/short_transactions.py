@@ -14,7 +14,6 @@ from collections.abc import Sequence
 from riverbus import limits
 from riverbus._native import ReadBase, Tickets, size_of
 from riverbus.commands import FACTS, Command, Exec, Multi, Order, Publish, Transaction, count_of, in_database
-from riverbus.core.model.levels import LONG_NAMES
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import APPENDING, Result, Write, ack_of
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
@@ -52,7 +51,7 @@ class ShortTransactions:
         view = registry.backend.view
         logs_every_command = registry.settings.slow_usec == 0
         self._registry = registry
-        self._is_on = view.level >= LONG_NAMES and not logs_every_command
+        self._is_on = not logs_every_command
         self._has_rules = view.has_special_rules or needs_node_size(registry)
         self._count_max = min(FEW_WRITES, limits.STEPPED_FROM_WORK, limits.TRANSACTION_COMMANDS_MAX)
         self._size_max = min(limits.PUBLISH_RUN_BYTES_MAX, limits.TRANSACTION_BYTES_MAX)

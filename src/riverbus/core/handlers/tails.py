@@ -52,7 +52,7 @@ def xread(session: Session, command: XRead) -> Reply:
         shards = set(map(session.backend.shard_of, command.channels))
 
         def produce() -> Reply:
-            starts = starts_of(session, command)
+            starts = _starts_of(session, command)
             reply = _read(session, command, starts, {shard: session.backend.time_ms(shard) for shard in shards})
             return _read_cold(session, command, starts) if reply is NOTHING else reply
 
@@ -61,7 +61,7 @@ def xread(session: Session, command: XRead) -> Reply:
     return NOTHING
 
 
-def starts_of(session: Session, command: XRead) -> _Starts:
+def _starts_of(session: Session, command: XRead) -> _Starts:
     """After which id each channel is read; `$` is what it has now, `+` begins with its newest entry."""
     return tuple(map(partial(_start_of, session), command.channels, command.after))
 
@@ -187,7 +187,7 @@ class TailReader(BlockingCommand, Read):
                 continue
             try:
                 if None in command.after or NEWEST in command.after:
-                    reader._starts = without_blocking(registry.reads.volume, partial(starts_of, session, command))
+                    reader._starts = without_blocking(registry.reads.volume, partial(_starts_of, session, command))
                 else:
                     reader._starts = command.after  # type: ignore[assignment]
                 reply = _read(session, command, reader._starts, times)
@@ -213,7 +213,7 @@ class TailReader(BlockingCommand, Read):
                 parts = (
                     partial(_start_of, session, *each) for each in zip(command.channels, command.after, strict=True)
                 )
-                self._starts = yield from fetching(reads.volume, partial(starts_of, session, command), parts)
+                self._starts = yield from fetching(reads.volume, partial(_starts_of, session, command), parts)
             reply = yield from _read_cold(session, command, self._starts, is_woken)
         except OSError as error:
             reply = reads.report(error)

@@ -10,15 +10,13 @@ from riverbus import commands, limits
 from riverbus.commands import Command, Order, count_of, in_database, name_of
 from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.handlers.atomic import Operation, Planned, atomic_plan
-from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.parts import first_refusal, long_name_refusal, put_together, steps_of
+from riverbus.core.handlers.parts import first_refusal, put_together, steps_of
 from riverbus.core.handlers.reads import answer_after, version_of
 from riverbus.core.handlers.scripts import SCRIPTS, exec_with_scripts
 from riverbus.core.local.state import between_entries
 from riverbus.core.loop.steps import NOTHING, Task, whole
 from riverbus.core.model import refusals
-from riverbus.core.model.levels import LARGE_WRITES, MEASURED_WORK
-from riverbus.core.model.sizes import transaction_bytes_max, transaction_commands_max, transaction_work_max
+from riverbus.core.model.levels import MEASURED_WORK
 from riverbus.core.ports.writes import Result, messages_in
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import (
@@ -110,7 +108,7 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
     if not _SCRIPTS.isdisjoint(map(type, queued)):
         return exec_with_scripts(session, queued, watched)
     plan = whole(_planned(session, queued, watched, transaction.bytes, limits.SHORT_WORK_MAX))
-    if plan is refusals.TRANSACTION_TOO_LONG and session.backend.view.level >= LARGE_WRITES:
+    if plan is refusals.TRANSACTION_TOO_LONG:
         return _begin_long(session, transaction, watched)  # its few commands are heavy, and so is their weighing
     if isinstance(plan, ErrorReply):
         return plan
@@ -151,8 +149,7 @@ def _long_exec(
         queued = yield from _checked(session, transaction)
         if isinstance(queued, ErrorReply):
             return [], queued
-        work_max = transaction_work_max(session.backend.view.level)
-        return queued, (yield from _planned(session, queued, watched, transaction.bytes, work_max))
+        return queued, (yield from _planned(session, queued, watched, transaction.bytes, limits.TRANSACTION_WORK_MAX))
 
     try:
         while True:
@@ -172,7 +169,7 @@ def _long_exec(
 
 def _checked(session: Session, transaction: QueuedTransaction) -> Task[list[Command] | ErrorReply]:
     """The commands as the user may run them, each in its database. An error refuses all of them."""
-    if transaction.command_count > transaction_commands_max(session.backend.view.level):
+    if transaction.command_count > limits.TRANSACTION_COMMANDS_MAX:
         return refusals.TRANSACTION_TOO_LARGE
     queued, database = list[Command](), session.database
     for some in steps_of(transaction.commands):
@@ -181,7 +178,7 @@ def _checked(session: Session, transaction: QueuedTransaction) -> Task[list[Comm
         placed = judged(session, list(some))
         if database or commands.Select in map(type, placed):
             placed, database = _in_databases(session, placed, database)
-        if (refusal := first_refusal(session.backend, placed) or long_name_refusal(session, placed)) is not None:
+        if (refusal := first_refusal(session.backend, placed)) is not None:
             return aborted(refusal.text)
         queued += placed
     return queued
@@ -191,7 +188,7 @@ def _in_databases(session: Session, queued: list[Command], database: int) -> tup
     """Puts each command that is queued after a SELECT into that database. Also returns the last database."""
     found = []
     for command in queued:
-        if isinstance(command, commands.Select) and has_databases(session):
+        if isinstance(command, commands.Select):
             database = command.number
         found.append(in_database(command, database))
     return found, database
@@ -203,7 +200,7 @@ def _planned(
     plan = yield from atomic_plan(session, queued, watched, size, work_max)
     if not isinstance(plan, list):
         return plan
-    if size > transaction_bytes_max(session.backend.view.level):
+    if size > limits.TRANSACTION_BYTES_MAX:
         return refusals.TRANSACTION_TOO_LARGE
     for operation in plan:
         for at, some in enumerate(steps_of(operation.transaction.commands)):

@@ -19,7 +19,6 @@ HELLO_NO_AUTH = ErrorReply(
 HELLO_MANY_SUBSCRIPTIONS = ErrorReply(
     f"ERR HELLO can't change the protocol of a connection with more than {limits.HELLO_SUBSCRIPTIONS_MAX} subscriptions"
 )
-NO_DATABASES_YET = ErrorReply("ERR DB index is out of range until the upgrade of the cluster is finished")
 NO_TRACKING = ErrorReply(
     "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
 )
@@ -55,13 +54,13 @@ SCRIPT_CONFLICT = ErrorReply(
     "BUSY other clients changed the script's keys each time that it ran. Nothing was carried out: a retry is safe"
 )
 SCRIPT_TOO_LONG = ErrorReply(
-    f"ERR a script can do as much work as {limits.SCRIPT_WORK_MAX} small writes ({limits.OLD_SCRIPT_WORK_MAX} during "
-    f"an upgrade), and one of its commands as much as {limits.COMMAND_WORK_MAX}. Each key, id and entry that its "
+    f"ERR a script can do as much work as {limits.SCRIPT_WORK_MAX} small writes, "
+    f"and one of its commands as much as {limits.COMMAND_WORK_MAX}. Each key, id and entry that its "
     "commands name or read counts"
 )
 SCRIPT_TOO_LARGE = ErrorReply(
-    f"ERR the commands of a script can have {limits.SCRIPT_COMMANDS_BYTES_MAX >> 20} MiB together "
-    f"({limits.OLD_SCRIPT_COMMANDS_BYTES_MAX >> 20} during an upgrade), and each counts 256 bytes more"
+    f"ERR the commands of a script can have {limits.SCRIPT_COMMANDS_BYTES_MAX >> 20} MiB together, "
+    "and each counts 256 bytes more"
 )
 NO_INTERPRETER = ErrorReply("ERR this server runs no scripts")
 
@@ -75,13 +74,12 @@ EXEC_ABORTED = ErrorReply("EXECABORT Transaction discarded because of previous e
 EXEC_UNGUARDED = ErrorReply("EXECABORT Transaction discarded because an earlier WATCH of this connection was refused.")
 TRANSACTION_TOO_LARGE = ErrorReply(
     f"ERR transaction is too large: it can have {limits.TRANSACTION_COMMANDS_MAX} commands and "
-    f"{limits.TRANSACTION_BYTES_MAX >> 20} MiB ({limits.OLD_TRANSACTION_COMMANDS_MAX} and "
-    f"{limits.OLD_TRANSACTION_BYTES_MAX >> 20} during an upgrade), and each command counts 256 bytes more"
+    f"{limits.TRANSACTION_BYTES_MAX >> 20} MiB, and each command counts 256 bytes more"
 )
 
 TRANSACTION_TOO_LONG = ErrorReply(
     f"ERR a transaction that changes or watches keys can do as much work as {limits.TRANSACTION_WORK_MAX} small "
-    f"writes ({limits.SHORT_WORK_MAX} during an upgrade), and one of its commands as much as "
+    f"writes, and one of its commands as much as "
     f"{limits.COMMAND_WORK_MAX}. Each key, id and entry of its commands counts. Send it in parts, or without MULTI"
 )
 

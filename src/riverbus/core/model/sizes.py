@@ -22,26 +22,6 @@ def popped_elements_max(level: int) -> int:
     return limits.POPPED_ELEMENTS_MAX if level >= LARGE_WRITES else limits.PICKED_ELEMENTS_MAX
 
 
-def transaction_commands_max(level: int) -> int:
-    return limits.TRANSACTION_COMMANDS_MAX if level >= LARGE_WRITES else limits.OLD_TRANSACTION_COMMANDS_MAX
-
-
-def transaction_work_max(level: int) -> int:
-    return limits.TRANSACTION_WORK_MAX if level >= LARGE_WRITES else limits.SHORT_WORK_MAX
-
-
-def transaction_bytes_max(level: int) -> int:
-    return limits.TRANSACTION_BYTES_MAX if level >= LARGE_WRITES else limits.OLD_TRANSACTION_BYTES_MAX
-
-
-def script_work_max(level: int) -> int:
-    return limits.SCRIPT_WORK_MAX if level >= LARGE_WRITES else limits.OLD_SCRIPT_WORK_MAX
-
-
-def script_bytes_max(level: int) -> int:
-    return limits.SCRIPT_COMMANDS_BYTES_MAX if level >= LARGE_WRITES else limits.OLD_SCRIPT_COMMANDS_BYTES_MAX
-
-
 def has_large_value(field: object) -> bool:
     """Does a command hold bytes that nodes below LARGE_WRITES refuse to decode, at any depth?"""
     if isinstance(field, bytes):

@@ -16,7 +16,7 @@ from typing import Any, Protocol
 import msgspec
 
 from riverbus import commands, limits
-from riverbus.commands import FACTS, READ, Command, Eval, Publish, ScriptLoad, XAdd, level_of
+from riverbus.commands import FACTS, READ, Command, Eval, Publish, ScriptLoad, XAdd
 from riverbus.core.access.rights import Denial
 from riverbus.core.handlers.atomic import prepared_for_log
 from riverbus.core.handlers.reads import has_changed
@@ -28,7 +28,6 @@ from riverbus.core.local.warming import warm
 from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model import refusals
-from riverbus.core.model.sizes import script_bytes_max, script_work_max
 from riverbus.core.ports.interfaces import Script, ScriptAborted
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.drafts.draft import Draft
@@ -63,9 +62,9 @@ class Effect(msgspec.Struct, gc=False):
             return False  # a shard's piece of a command, which did not run by itself
         if type(self.command) in ON_STREAMS:
             return True
-        is_on_collection = level_of(self.command) >= commands.COLLECTIONS
-        keys = FACTS[type(self.command)].subjects_of(self.command).keys
-        return is_on_collection and any(access & READ for _, access in keys)
+        facts = FACTS[type(self.command)]
+        keys = facts.subjects_of(self.command).keys
+        return facts.changes_elements and any(access & READ for _, access in keys)
 
 
 class Attempt(ScriptCaller):
@@ -73,9 +72,9 @@ class Attempt(ScriptCaller):
         registry = session.registry
         self.stamps = Stamps(keyspaces_by_name(registry))
         super().__init__(registry, Draft(keyspace_of(registry, 0), self.stamps.source_of))
-        self.draft.work_max = script_work_max(session.backend.view.level)
+        self.draft.work_max = limits.SCRIPT_WORK_MAX
         self._budget = registry.request_budget
-        self.draft.size_max = min(script_bytes_max(session.backend.view.level), self._budget.size)
+        self.draft.size_max = min(limits.SCRIPT_COMMANDS_BYTES_MAX, self._budget.size)
         self.draft.reply_max = self._budget.unlogged_bytes
         self._permit = Permit(registry.scripting.large)
         self.session = session

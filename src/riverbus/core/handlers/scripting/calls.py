@@ -18,7 +18,6 @@ from riverbus.core.handlers.atomic import PARTS
 from riverbus.core.handlers.connection import PONG, time_reply
 from riverbus.core.handlers.parts import first_refusal
 from riverbus.core.loop.steps import Steps, Task
-from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.model.refusals import NOT_IN_SCRIPT
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.drafts.draft import Draft
@@ -47,7 +46,7 @@ class ScriptCaller(ABC):
         if self.rights is not None and (denial := self.rights.denial(command)) is not None:
             return self._deny(denial)
         if type(command) is commands.Select:
-            self.database = command.number if self._backend.view.level >= DATABASES_AND_SCRIPTS else 0
+            self.database = command.number
             return OK
         return self._carry_out(in_database(command, self.database) if self.database else command)
 

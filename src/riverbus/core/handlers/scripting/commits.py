@@ -2,7 +2,7 @@
 
 The first one is conditional on the stamps of its keys. If it conflicts, nothing is done, and the keys are reserved for
 the next attempt (consensus/reservations.py). Once it has committed, the other shards' parts follow, even if their
-results have changed. Below the level `STAMPS`, versions and digests of results replace stamps, and nothing is reserved.
+results have changed.
 """
 
 from __future__ import annotations
@@ -16,12 +16,11 @@ import msgspec
 from riverbus import limits
 from riverbus.commands import Command, Transaction
 from riverbus.core.delivery.replies import error_reply
-from riverbus.core.handlers.parts import admits_whole, by_shard, foreseen_refusal
+from riverbus.core.handlers.parts import by_shard, foreseen_refusal
 from riverbus.core.handlers.scripting.attempts import Attempt, Effect
 from riverbus.core.handlers.scripting.jobs import Answer, Job, awaiting
-from riverbus.core.local.state import between_entries, machine_of
+from riverbus.core.local.state import between_entries
 from riverbus.core.loop.steps import Task, slices
-from riverbus.core.model.levels import STAMPS
 from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Result, Write, ack_of
@@ -116,8 +115,8 @@ class Commit:
         has_several_shards = len(keyed | parts.keys()) > 1
         if self._watched and has_several_shards:
             return CROSS_SHARD
-        for shard, part in parts.items():
-            if part.is_uncertain or has_several_shards or backend.view.levels[shard] < STAMPS:
+        for part in parts.values():
+            if part.is_uncertain or has_several_shards:
                 yield from self._note_results(part)
         if len(keyed) <= 1:
             return (yield from self._submit_first(min(keyed or parts)))
@@ -137,12 +136,12 @@ class Commit:
             part.is_strict |= must_match
             digests.append(digest_of(effect.outcome) if must_match and not effect.is_uncertain else ANY_RESULT)
             yield _DIGEST_US
-        part.digests = tuple(digests) if part.is_strict and admits_whole(self._session) else ()
+        part.digests = tuple(digests) if part.is_strict else ()
 
     def _submit_first(self, shard: int) -> Task[ErrorReply | None]:
         session, job = self._session, self._job
         part = self._parts.pop(shard, _Part())
-        transaction = yield from self._conditional(shard, part)
+        transaction = self._conditional(shard, part)
         if self._parts:
             foresight = foreseen_refusal(session, self._rest(is_checked=False).items())
             if (refusal := (yield from between_entries(session.registry, foresight))) is not None:
@@ -160,18 +159,13 @@ class Commit:
             job.reserved = job.reserved.difference(dict(transaction.stamps))
         return _error_in([result])
 
-    def _conditional(self, shard: int, part: _Part) -> Task[Transaction]:
+    def _conditional(self, shard: int, part: _Part) -> Transaction:
         """Returns a transaction that takes effect only if the shard's keys are unchanged."""
-        registry, time_ms = self._session.registry, self._attempt.stamps.time_ms
         stamps = tuple(self._stamps.get(shard, ()))
         writes = tuple([effect.command for effect in part.effects])
-        if registry.backend.view.levels[shard] >= STAMPS:
-            expected = part.digests if part.is_uncertain else ()
-            return Transaction(self._watched, writes, expected, False, stamps, time_ms if stamps else 0)
-        versions = [(name, machine_of(registry, name).version(name, time_ms)) for name, _ in stamps]
-        if not (yield from self._is_current()):
-            raise Conflict
-        return Transaction((*self._watched, *versions), writes, part.digests)
+        expected = part.digests if part.is_uncertain else ()
+        time_ms = self._attempt.stamps.time_ms if stamps else 0
+        return Transaction(self._watched, writes, expected, stamps=stamps, time_ms=time_ms)
 
     # --- the other shards ---------------------------------------------------------------------------------------------
 
@@ -179,7 +173,7 @@ class Commit:
         """Commits the other parts. One whose results would differ is submitted again, as the script has called it."""
         has_diverged = False
         while self._parts:
-            rest = self._rest(not has_diverged, admits_whole(self._session))
+            rest = self._rest(is_checked=not has_diverged, ignores_memory=True)
             results = yield from _results_of(self._session, _write_of(rest))
             if (error := _error_in(results)) is not None:
                 text = f"a part of the script's writes is done, and of the others: {error.text}"
@@ -205,11 +199,10 @@ class Commit:
 def reserve(attempt: Attempt) -> Task[ErrorReply]:
     """Reserves the keys of an attempt that would conflict, and raises Conflict. Returns the error if that fails."""
     session, stamps = attempt.session, attempt.stamps
-    if session.backend.view.level >= STAMPS:
-        attempt.job.reserved = attempt.job.reserved.union(stamps.by_name)
-        results = yield from _results_of(session, _stamping(session, stamps.by_name, NEVER, stamps.time_ms))
-        if (error := _error_in(results)) is not None:
-            return error
+    attempt.job.reserved = attempt.job.reserved.union(stamps.by_name)
+    results = yield from _results_of(session, _stamping(session, stamps.by_name, NEVER, stamps.time_ms))
+    if (error := _error_in(results)) is not None:
+        return error
     raise Conflict
 
 
