@@ -26,6 +26,7 @@ from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, supervised
 from tests.kit.plugin import variation
 from tests.kit.programs import need
+from tests.runtime.certificates import Authority
 from tests.upgrade import next_release
 
 pytestmark = pytest.mark.full
@@ -76,10 +77,21 @@ async def upgrade(cluster: Cluster, old: Release, new: Release, refusal: str, st
     await install(new, one, stop)
 
 
+def turn_on_peer_tls(cluster: Cluster, folder: Path) -> None:
+    authority = Authority(folder)
+    for node in cluster.nodes:
+        cert, key = authority.issue(f"node{node.id}")
+        files = {"CERT": cert, "KEY": key, "CA": authority.ca}
+        node.environment |= {f"RIVERBUS_PEER_TLS_{name}": str(file) for name, file in files.items()}
+
+
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("shards", [variation(1), 2])
+@pytest.mark.parametrize(
+    ("shards", "has_peer_tls"),
+    [variation(1, False), (2, False), pytest.param(2, True, id="peer_tls", marks=pytest.mark.long)],
+)
 async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_finished(
-    shards: int, is_long: bool, tmp_path: Path
+    shards: int, has_peer_tls: bool, is_long: bool, tmp_path: Path
 ) -> None:
     old, new, refusal = THIS, NEXT, f"install Riverbus {next_release.RELEASE}"
     load = {"count": 8, "burst": 10} if is_long else {"count": 2, "burst": 2}
@@ -93,6 +105,8 @@ async def test_a_cluster_is_upgraded_under_load_and_can_go_back_until_it_is_fini
 
     history = History(["c0", "c1", "c2"])
     cluster = make_cluster(tmp_path, 3, shards, CONFIG)
+    if has_peer_tls:
+        turn_on_peer_tls(cluster, tmp_path / "tls")
     for node in cluster.nodes:
         node.program, node.python = old
     async with supervised(cluster):
