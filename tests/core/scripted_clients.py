@@ -8,7 +8,7 @@ from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.swarm import Weather, Window
 from riverbus.sim.world import Options, World
 
-_CALM = {
+CALM = {
     "shards": 1,
     "window": Window(),
     "weather": Weather(),
@@ -27,7 +27,7 @@ _CALM = {
 
 def calm_world(nodes, **changes):
     """Returns a world with a leader and one gateway. A sync takes about 5 ms."""
-    world = World(Options(1, gateways=(1, 1), changes=_CALM | {"nodes": nodes} | changes))
+    world = World(Options(1, gateways=(1, 1), changes=CALM | {"nodes": nodes} | changes))
     for node in world.nodes:
         node.disk.sync_s = (0.004, 0.006)
     world.begin()

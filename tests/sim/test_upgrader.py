@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from riverbus.core.model.levels import LEVEL
-from riverbus.sim.cluster import OLD_LEVELS
 from riverbus.sim.world import Options, World
 
 
@@ -14,7 +13,7 @@ from riverbus.sim.world import Options, World
 def test_an_upgrade_comes_to_its_end_whatever_fails(has_operator: bool) -> None:
     returns = 0
     for seed in range(1, 7):
-        changes = {"has_upgrade": True, "old_level": OLD_LEVELS[seed % 2], "has_operator": has_operator}
+        changes = {"has_upgrade": True, "has_operator": has_operator}
         world = World(Options(seed, chaos_s=20.0, changes=changes))
         assert not world.run().violations, f"seed {seed}"
         assert world.upgrader is not None

@@ -66,7 +66,7 @@ def test_without_faults_clients_begin_when_the_last_link_is_up() -> None:
 @pytest.mark.full
 @pytest.mark.parametrize(("seed", "chaos_s", "has_upgrade"), [(2, 6.0, True), (3, 12.0, False)])
 def test_without_faults_a_restarted_or_new_node_may_delay_replies(seed: int, chaos_s: float, has_upgrade: bool) -> None:
-    operators = {"has_upgrade": has_upgrade, "old_level": 10, "has_operator": not has_upgrade}
+    operators = {"has_upgrade": has_upgrade, "has_operator": not has_upgrade}
     changes = {"weather": Weather(), "browsers": 0, **operators}
     assert not run(Options(seed, nodes=3, chaos_s=chaos_s, has_faults=False, changes=changes)).violations
 

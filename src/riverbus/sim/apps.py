@@ -20,7 +20,6 @@ import msgspec
 from riverbus.commands import AppRemove, AppSet
 from riverbus.core.access.apps import prefix_of
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.model.levels import ADDED_APPS
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.service import PusherService
 from riverbus.messages import BusError
@@ -67,8 +66,6 @@ class AppOperators:
     def _change(self, node: SimNode) -> None:
         """It goes by what this node knows, which may be old."""
         core = node.input()
-        if core.view.levels[USERS_SHARD] < ADDED_APPS:
-            return
         rows, draw = list(core.view.apps.present.values()), self._random.random()
         command: AppSet | AppRemove
         if not rows or (draw < 0.3 and len(rows) < _APPS_MAX):

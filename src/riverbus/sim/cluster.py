@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from random import Random
 
-from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.rules import MEMORY, QUORUM
 from riverbus.core.model.slots import ShardMap
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
@@ -37,7 +36,6 @@ from riverbus.sim.swarm import (
 from riverbus.sim.wait_checker import Calm, WaitChecker
 
 WAITS_S = (10.0, 10.0, 3.0, 0.8)  # the short ones make more commands run out of time
-OLD_LEVELS = (1, LEVEL - 1)  # an upgrade begins at the first release, or at the previous one
 LINKED_S = 2.0  # a node that runs for less may have no link to a leader yet
 HANDOVER_S_MAX = 0.1
 CALM_ANSWER_S, CALM_ANSWER_TURNS = 0.03, 10  # the bound when nothing is wrong: a wait that only a tick ends is longer
@@ -109,7 +107,7 @@ class SimCluster:
         self.swarm = replace(self.swarm, wait_s=own.choice(WAITS_S), has_administrator=own.random() < 0.25)
         self.swarm = replace(self.swarm, has_small_steps=own.random() < 0.45 and self.swarm.turn_s <= 0.001)
         has_apps = own.random() < 0.25 if options.has_added_apps is None else options.has_added_apps
-        self.swarm = replace(self.swarm, has_added_apps=has_apps, old_level=own.choice(OLD_LEVELS))
+        self.swarm = replace(self.swarm, has_added_apps=has_apps)
         if options.crowd:
             self.swarm = replace(self.swarm, crowd=options.crowd, workers=0)
         self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]

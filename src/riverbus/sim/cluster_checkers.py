@@ -20,7 +20,6 @@ from riverbus.core.consensus.clocks import DRAW, Clocks
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.engine import Engine
-from riverbus.core.model.levels import CLUSTER_COUNTS
 from riverbus.messages import BusError
 from riverbus.sim.checkers import Violation
 
@@ -131,10 +130,9 @@ def wrong_counts(engines: Mapping[int, Engine]) -> Iterator[str]:
     `engines` has those that serve, by node.
     """
     for node, engine in engines.items():
-        peers = engine.members.peers if engine.members.membership.level >= CLUSTER_COUNTS else ()
         true = {
             (peer, space, name, engines[peer].fanout.count_in(space, name))
-            for peer in peers
+            for peer in engine.members.peers
             if peer in engines and engine.links.is_up(peer)
             for space, name in engines[peer].fanout.subscribed()
         }

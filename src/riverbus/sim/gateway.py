@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.model.levels import RESENDS
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import MessageId
 from riverbus.sim.clock import EPOCH_MS
@@ -81,7 +80,7 @@ class SimGateway(SimProcess):
         return any(map(self.may_choose, self.possible_homes))
 
     def may_choose(self, node: SimNode) -> bool:
-        return self.parent in (None, node) and _takes_gateways(node) and not node.is_draining
+        return self.parent in (None, node) and node.takes_clients and not node.is_draining
 
     @property
     def live_home(self) -> SimNode | None:
@@ -165,8 +164,8 @@ class SimGateway(SimProcess):
         there, back = self.lanes(node)
         if there.cuts or back.cuts or node.is_paused:
             self.after(_UNANSWERED_S, self._dial)
-        elif not _takes_gateways(node):
-            is_hopeless = not any(map(_takes_gateways, homes))
+        elif not node.takes_clients:
+            is_hopeless = not any(home.takes_clients for home in homes)
             self.after(0.1 if is_hopeless else self._random.uniform(*_REFUSED_S), self._dial)
         else:
             self._link_to(node, LinkEnd(self, there, self._random), LinkEnd(node, back, self._random))
@@ -221,11 +220,6 @@ class SimGateway(SimProcess):
         if gateway.unready():
             self._unready_at = self.clock.now
         gateway.on_tick()
-
-
-def _takes_gateways(node: SimNode) -> bool:
-    """The first release has no feeds."""
-    return node.takes_clients and node.runs.high >= RESENDS
 
 
 # --- its link ---------------------------------------------------------------------------------------------------------

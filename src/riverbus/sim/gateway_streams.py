@@ -41,9 +41,10 @@ class _Client(Asking):
 
 
 class TokenWriter(_Client):
+    must_stay = True
+
     def __init__(self, world: SimCluster, seeds: Random, stream: _Stream) -> None:
         super().__init__(world, "token writer", seeds, stream)
-        self.must_stay = not world.swarm.has_upgrade
         self._count = self._checked = 0
         self._ids: dict[bytes, MessageId] = {}  # by value, as the log has them
         self.keep_doing((0.0, 0.3), self.poll)

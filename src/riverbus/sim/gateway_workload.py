@@ -203,6 +203,6 @@ def gateway_clients(world: SimCluster, seeds: Random) -> list[Reconnecting]:
     else:
         clients += [Watcher(world, f"w{number}", seeds, stay_s) for number, stay_s in enumerate(_STAYS_S)]
     # A transaction is refused as a whole where memory is short, and has no keys for retries.
-    if not (swarm.has_upgrade or swarm.window.is_memory_short or (swarm.has_keys and swarm.retries)):
+    if not (swarm.window.is_memory_short or (swarm.has_keys and swarm.retries)):
         clients.append(Mixer(world, "mixer1", world.channels, _MIXED_PER_S, seeds=seeds))
     return clients + stream_clients(world, seeds)

@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from riverbus.core.model.levels import AT_HOME
 from riverbus.core.pusher.publishing import NewEvent, publish
 from riverbus.core.pusher.signatures import sign
 from riverbus.limits import WEB_AWAY_MS
@@ -129,7 +128,7 @@ class Listeners:
     """All listening web clients, and their checker."""
 
     def __init__(self, web_clients: WebClients, random: Random, has_names: bool) -> None:
-        """`has_names`: the log can store the offsets of named web clients, and its time is right."""
+        """`has_names`: web clients may resume by name, because the log's time is right."""
         self.web_clients = web_clients
         self.has_names = has_names
         self.checker = EventChecker(web_clients.world)
@@ -138,13 +137,8 @@ class Listeners:
         self._published = 0
 
     def begin(self) -> None:
-        """Begins once a new cluster is at its level. Before that, a web client with a name is like any other."""
+        """Starts the listeners, a stranger, and the backend that publishes to them."""
         if not self._count:
-            return
-        engines = [node.engine for node in self.web_clients.world.nodes if node.engine is not None]
-        machines = [machine for engine in engines for machine in engine.machines]
-        if self.has_names and min([machine.level for machine in machines], default=0) < AT_HOME:
-            self.web_clients.clock.after(0.1, self.begin)
             return
         for number in range(self._count):
             self.checker.watch(EventListener(self, number, Random(self._random.getrandbits(64))))

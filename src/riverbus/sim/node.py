@@ -16,13 +16,13 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import HistoryDamaged, LogError, RaftError
-from riverbus.commands import LevelSet, MembershipSet
+from riverbus.commands import LevelSet
 from riverbus.core.consensus.members import Electorate, Members
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.model.levels import CLUSTER_COUNTS, LEVEL, MEMBERSHIP, OURS
+from riverbus.core.model.levels import LEVEL, OURS
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import AppliedEntry
@@ -30,7 +30,7 @@ from riverbus.core.sessions.lua import Codec, LuaInterpreter
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import CODES, refusal_at
 from riverbus.limits import COMMIT_WAIT_S, TICK_S
-from riverbus.messages.peer import Health, PeerMessage, SubscriberCounts, WatchCounts
+from riverbus.messages.peer import PeerMessage
 from riverbus.messages.pusher import App
 from riverbus.sim.clients import RESP2, RESP3
 from riverbus.sim.clock import EPOCH_MS
@@ -315,12 +315,6 @@ class SimNode(SimProcess):
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None:
         if self.engine is None:
             return
-        if self.runs.high < MEMBERSHIP and any(
-            type(each) is Health and (each.stage or each.linked) for each in messages
-        ):
-            self._observer.on_newer(self.id, "a node's stage, or its links,")
-        if self.runs.high < CLUSTER_COUNTS and any(type(each) in (WatchCounts, SubscriberCounts) for each in messages):
-            self._observer.on_newer(self.id, "a frame of subscriber counts")
         self.while_running(lambda: self.input().on_messages(peer, messages))
 
     def on_peer_up(self, peer: int) -> None:
@@ -432,8 +426,6 @@ class ObservedEngine(Engine):
 
 def _is_beyond(level: int, op: object) -> bool:
     """True if a release that knows only this level can't apply the operation."""
-    if type(op) in (LevelSet, MembershipSet) and level < MEMBERSHIP:
-        return True
     if type(op) is LevelSet:
         return op.level > level
     return type(op) in CODES and refusal_at(level, op) is not None

@@ -232,7 +232,7 @@ def _is_outlived(voters: Collection[int], lost: Set[int]) -> bool:
 
 
 class Upgrader:
-    """Upgrades the cluster, whose nodes begin with an old release.
+    """Upgrades the cluster, whose nodes begin with the previous release.
 
     One after the other gets the present one, and some go back. In between it asks to finish, and is refused until all
     nodes are able. In the end all are upgraded, and the new level is in force. M8: a node of the old release never
@@ -246,8 +246,8 @@ class Upgrader:
         self._restart = restart
         self._asked_at = -_BACK_AFTER_S
         self._is_in_haste = False
-        self._old = Levels(1, world.swarm.old_level)
-        is_quick = self._old.high > 1 and random.random() < 0.7
+        self._old = Levels(1, LEVEL - 1)
+        is_quick = random.random() < 0.7
         self._pace_s = _QUICK_PACE_S if is_quick else _UPGRADE_PACE_S
         self.returns = 0
         for node in world.nodes:

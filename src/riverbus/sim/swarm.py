@@ -116,8 +116,7 @@ class Swarm:
     has_twin: bool = False  # another client has the name of the last one
     is_apart: bool = False  # streams have logs of their own; in an upgrade, only those made after it
     has_operator: bool = False  # an operator changes the cluster's members
-    has_upgrade: bool = False  # its nodes begin with an old release
-    old_level: int = 1  # the highest that this release knows
+    has_upgrade: bool = False  # its nodes begin with the previous release
     browsers: int = 0  # web clients in a presence channel, and as many that listen to events
     transactors: int = 0  # clients of transactions and scripts
     producers: int = 0  # clients of hashes, sets, sorted sets and lists, each with three blocked consumers

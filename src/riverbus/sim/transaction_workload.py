@@ -18,7 +18,6 @@ from zlib import crc32
 
 import hiredis
 
-from riverbus.core.model.levels import ALL_OR_NOTHING, NAMED_DELETIONS
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.sim.checkers import Audit, Result, Violation
 from riverbus.sim.cluster import SimCluster
@@ -74,10 +73,10 @@ class Transactor(Asking):
         elif len(self._kept) > (0 if self._needs_room else _KEPT_MAX):
             self._needs_room = False
             self.ask(ignore, (b"MULTI",), *((b"DEL", key) for key in self._kept.popleft()), (b"EXEC",))
-        elif (level := self.connection.node.core.registry.backend.view.level) >= ALL_OR_NOTHING:
-            self._write(level)
+        else:
+            self._write()
 
-    def _write(self, level: int) -> None:
+    def _write(self) -> None:
         self._count += 1
         self._result = "info"
         self._keys = first, second, third = [f"{{{self.name}:{self._count}}}{at}".encode() for at in range(3)]
@@ -92,7 +91,7 @@ class Transactor(Asking):
         ]
         form = self.random.choice(forms)
         if form[0] == (b"MULTI",) and self._count % 2:
-            self._ask_watching(form, first, level)
+            self._ask_watching(form, first)
         else:
             self.ask(self._on_written, *form)
         self.world.clock.after(
@@ -103,12 +102,12 @@ class Transactor(Asking):
                 self.random.uniform(0.0, _POLLS_S), partial(self._count_early, self._count, self._keys)
             )
 
-    def _ask_watching(self, transaction: list[tuple[bytes, ...]], start: bytes, level: int) -> None:
+    def _ask_watching(self, transaction: list[tuple[bytes, ...]], start: bytes) -> None:
         is_touched, name, replies = self._count % 8 == 7, f"{self.name}:{self._count}", list[object]()
         passing = start + (_WATCHED if is_touched else _NEIGHBOUR)
 
         def on_executed(reply: object) -> None:
-            if reply is None and not is_touched and level >= NAMED_DELETIONS:
+            if reply is None and not is_touched:
                 self.world.noticed.append(Violation("C23", name, "it was aborted, though its watched name had no key"))
             elif isinstance(reply, list) and is_touched and replies[:2] == [b"OK", b"OK"]:
                 self.world.noticed.append(Violation("C23", name, "it was done, though its watched name had had a key"))

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.model.levels import RESENDS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY
 from riverbus.sim.checkers import Violation
 from riverbus.sim.disk import FAST_S
 from riverbus.sim.gateway import SimGateway
@@ -123,8 +123,6 @@ class Calm:
                 return None
             replica = leader.engine.shards[shard].replica
             if not replica.electorate.is_majority(ids):
-                return None
-            if replica.machine.level < RESENDS:  # until an upgrade is finished, a batch is sent only once
                 return None
             terms.append(replica.term)
         return terms

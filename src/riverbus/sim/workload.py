@@ -70,8 +70,8 @@ class Publisher(Reconnecting):
         self._again: deque[tuple[str, str]] = deque()
         self._answered_at = 0.0
         self.last_ok = -1.0
-        # A gateway leaves transactions to the home, and XADD too below the level KEYS_AT_GATEWAYS.
-        self.is_forwarded = self.has_transactions or (stream is not None and swarm.has_upgrade)
+        # A gateway leaves transactions to the home.
+        self.is_forwarded = self.has_transactions
         self.must_stay = not self.is_forwarded
         super().__init__(world, name, seeds)
         world.clock.after(self.random.expovariate(rate), self._publish)

@@ -104,7 +104,7 @@ class World(SimCluster):
         random = Random(options.seed * 2)  # apart, as the operator's
         self.web_clients = WebClients(self, random, self.swarm.browsers)
         self.observer.on_members = self.web_clients.checker.on_update
-        has_names = self.time_checker is not None and self.upgrader is None
+        has_names = self.time_checker is not None
         self.listeners = Listeners(self.web_clients, Random(options.seed * 2 + 3), has_names)
         self.stream_clients = StreamClients(self.web_clients, Random(f"clients of streams of {options.seed}"))
         self.app_operators = AppOperators(self, Random(f"apps of {options.seed}"))
