@@ -84,13 +84,14 @@ def test_every_setting_is_listed():
 
 
 def test_the_table_of_levels_has_every_level():
-    rows = re.findall(r"^\| (\d+) \| (\S+) \|", (ROOT / "docs/operate/upgrading.md").read_text(), re.M)
+    rows = re.findall(r"^\| (\d+) \| (\S+) \|", (ROOT / "docs/reference/older-releases.md").read_text(), re.M)
     assert {int(level): release for level, release in rows} == RELEASES
 
 
-def test_only_the_guide_to_upgrading_speaks_of_levels():
+def test_only_the_pages_on_upgrading_speak_of_levels():
     guides = [page for page in PAGES if page.parent.name in ("start", "use", "operate", "reference")]
-    assert [page.name for page in guides if re.search(r"\blevels?\s+\d", page.read_text(), re.I)] == ["upgrading.md"]
+    found = {page.name for page in guides if re.search(r"\blevels?\s+\d", page.read_text(), re.I)}
+    assert found == {"upgrading.md", "older-releases.md"}
 
 
 def test_commands_and_flags_in_the_docs_exist():
