@@ -1,0 +1,90 @@
+"""Directories that old releases have left (old_directories.py) serve all their data after one start."""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from riverbus.core.model.levels import SERVED_MIN
+from tests.kit.cluster import Cluster, operate, supervised
+from tests.upgrade.old_directories import DIRECTORY, ask, at_fixed_ports
+from tests.upgrade.test_rolling_upgrade import BEFORE, THIS, install
+
+pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
+
+LEVELS = {"5e09e3d": 1, "73367993": 9}
+RAISED = "the data was raised to a newer level"
+
+
+@pytest.fixture
+def cluster(commit, count, tmp_path):
+    """The recorded cluster, not started yet."""
+    with tarfile.open(DIRECTORY / f"{commit}-{count}.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # since Python 3.11.4
+        archive.extractall(tmp_path)
+    with at_fixed_ports(tmp_path, count) as made:
+        yield made
+
+
+async def assert_serves(nodes):
+    """Checks that each node replies as the old release did, and takes writes that all nodes see."""
+    recorded = json.loads(nodes[0].data.with_name("replies.json").read_text())
+    for node in nodes:
+        assert await ask(node, recorded["reads"]) == recorded["replies"]
+        for name in ("snapshot{a}", "tail{b}"):
+            [added] = await ask(node, [f"XADD {name}new * node {node.id}"])
+            assert await ask(nodes[0], [f"XRANGE {name}new {added} +"]) == [[[added, ["node", str(node.id)]]]]
+
+
+def raises_in_log(node):
+    events = [json.loads(line) for line in node.log_text().splitlines() if RAISED in line]
+    return [(event["from_level"], event["to_level"]) for event in events]
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("commit", LEVELS)
+async def test_an_old_directory_serves_after_one_start(cluster, commit, count):
+    async with supervised(cluster):
+        await assert_serves(cluster.nodes)
+        if count == 1:
+            await install(THIS, cluster.nodes[0])  # the second start has nothing to raise
+        going_on = ["XADD snapshot{a}orders 4-0 item 4", "XACK snapshot{a}orders g 2-0", "SETRANGE tail{b}key 5 s"]
+        assert await ask(cluster.nodes[-1], going_on) == ["4-0", 1, 6]
+        await cluster.wait_converged()
+    for node in cluster.nodes:
+        assert raises_in_log(node) == [(LEVELS[commit], SERVED_MIN)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("count", [3])
+@pytest.mark.parametrize("commit", LEVELS)
+async def test_the_step_waits_for_a_lost_voter_until_an_operator_does_without_it(cluster):
+    survivors = Cluster(cluster.nodes[:2])
+    first = survivors.nodes[0]
+    try:
+        await survivors.start()
+        await first.wait_says("this node takes no clients yet")
+        await first.wait_says("linked to node")
+        status, reason = await first.get("/readyz")
+        assert status == 503
+        assert b"node 3 is not in reach" in reason
+        await operate(first, "upgrade", "finalize", "--without", "3")
+        await survivors.wait_ready()
+        await assert_serves(survivors.nodes)
+    finally:
+        await survivors.close()
+
+
+@pytest.mark.long
+@pytest.mark.needs(Path(BEFORE.python))
+@pytest.mark.parametrize(("commit", "count"), [("73367993", 3)])
+async def test_the_first_upgraded_node_finishes_an_upgrade_that_was_never_finalized(cluster):
+    for node in cluster.nodes:
+        node.program, node.python = BEFORE
+    async with supervised(cluster):
+        await install(THIS, cluster.nodes[-1])
+        assert f"level in force: {SERVED_MIN}" in await operate(cluster.nodes[0], "upgrade", "status")
+        await assert_serves(cluster.nodes)
