@@ -167,7 +167,8 @@ class Node(OperatedNode):
                 to_level=self.ready_engine().members.membership.level,
             )
         self._note_guards()
-        self._open_pusher()  # before the feeds, whose first view must have the apps
+        # Not earlier, as the webhooks of apps write to the log. Before the feeds, whose first view must have the apps.
+        self._open_pusher()
         self._start_feeds(cluster_id)
         await self._wait_for(opening, max(0.0, open_at - self.loop.time()))
         self._opening = None

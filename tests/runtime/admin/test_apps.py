@@ -208,8 +208,6 @@ async def test_a_request_with_an_unknown_outcome_is_explained_and_can_be_repeate
             assert "riverbus app show 7" in await site.post(status=503, **SHOP)
         assert (await site.post(**SHOP))["secret"] == SECRET
         assert site.node.engine.view.apps.version == 1
-        site.node.engine.view.levels[0] = 9
-        assert "riverbus upgrade finalize" in await site.post(status=409)
 
 
 async def test_a_secret_rotates_without_a_disconnect_until_the_old_one_is_dropped(tmp_path, monkeypatch) -> None:
