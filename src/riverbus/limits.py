@@ -107,9 +107,6 @@ CLOSE_LINGER_S = 30.0  # a client that is refused while it is sending is heard s
 LINGER_BYTES_MAX = 1 * GIB  # so much of that client's input is thrown away
 LINGERING_MAX = 256  # so many such clients may linger; for one more the oldest is closed
 
-# --- below level 10, whose nodes apply an entry in one turn (core/model/sizes.py) -------------------------------------
-OLD_OPERATION_BYTES_MAX = 16 * MIB - KIB  # their leaders propose no entry above 16 MiB
-
 # --- what is in flight ------------------------------------------------------------------------------------------------
 SESSION_INFLIGHT_COMMANDS_MAX = 65_536  # then its socket is not read until some are answered
 SESSION_INFLIGHT_BYTES_MAX = 32 * MIB

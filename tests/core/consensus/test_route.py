@@ -13,7 +13,6 @@ from riverbus.core.consensus.batch_numbers import RightsCheck, StaleRights
 from riverbus.core.consensus.route import Route, writes_in
 from riverbus.core.journal.journal import Journal
 from riverbus.core.model.counters import Counters
-from riverbus.core.model.levels import RESENDS
 from riverbus.core.model.rules import MEMORY, QUORUM, Rules
 from riverbus.core.ports.writes import Write
 from riverbus.core.state.entries import DamagedEntry, encode_entry
@@ -423,7 +422,8 @@ def test_heavy_commands_share_no_batch_with_many_others() -> None:
     assert all(len(each.outcomes) == 1 for each in waiters)
 
 
-def test_a_write_that_no_frame_between_nodes_carries_is_refused() -> None:
+def test_a_write_that_no_frame_between_nodes_carries_is_refused(monkeypatch) -> None:
+    monkeypatch.setattr("riverbus.limits.OPERATION_BYTES_MAX", 16 * MIB)
     route = new_route()
     waiter = submit_write(route, Transaction((), (SetString(b"k", bytes(MESSAGE_BYTES_MAX)),) * 3))
     assert route.next_batch(LEADER) is None
@@ -475,7 +475,6 @@ def test_a_write_with_a_grace_period_outlasts_the_others_of_its_batch(fate):
 
 def test_after_a_lost_link_the_same_leader_gets_the_same_batches_before_newer_ones():
     route = new_route()
-    route._replica.machine.store.level = RESENDS
     sent = [(submit(route), take(route))[1] for _ in range(3)]
     Log(route).apply(sent[0][1])
     submit(route)
@@ -488,7 +487,7 @@ def test_after_a_lost_link_the_same_leader_gets_the_same_batches_before_newer_on
 @pytest.mark.parametrize("is_leader", [False, True])
 def test_the_batches_behind_a_late_one_go_to_another_leading_node_once_more(is_leader):
     route = new_route()
-    route._replica.machine.store.level, route._replica.node = RESENDS, LEADER[0] if is_leader else 9
+    route._replica.node = LEADER[0] if is_leader else 9
     sent = [(submit(route, now=now), take(route))[1] for now in (0.0, 0.25, 0.5)]
     tick(route, 1.0)
     assert list(iter(lambda: route.next_batch(LEADER), None)) == ([] if is_leader else sent[1:])
@@ -500,21 +499,19 @@ def test_the_batches_behind_a_late_one_go_to_another_leading_node_once_more(is_l
 @pytest.mark.parametrize("is_leader", [False, True])
 def test_a_late_refusal_by_an_earlier_leader_does_not_make_a_leader_propose_its_own_batch_twice(is_leader):
     route = new_route()
-    route._replica.machine.store.level, route._replica.node = RESENDS, LEADER[0] if is_leader else 9
+    route._replica.node = LEADER[0] if is_leader else 9
     submit(route)
     sent = take(route)
     route.on_rejected(sent[0] + 100, StaleRights.code, "users have changed")
     assert route.next_batch(LEADER) == (None if is_leader else sent)
 
 
-@pytest.mark.parametrize(("level", "target"), [(RESENDS - 1, LEADER), (RESENDS, NEXT_LEADER)])
-def test_a_leader_that_would_not_recognise_a_batch_does_not_get_it_again(level, target):
+def test_a_leader_that_would_not_recognise_a_batch_does_not_get_it_again():
     route = new_route()
-    route._replica.machine.store.level = level
     submit(route)
     take(route)
     route.send_again()
-    assert route.next_batch(target) is None
+    assert route.next_batch(NEXT_LEADER) is None
     assert not route.is_waiting
 
 

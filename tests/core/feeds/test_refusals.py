@@ -7,11 +7,12 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import Publish
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.state.entries import OF_GATEWAY, encode_batch
 from riverbus.messages import feed
 from tests.core.gateway.rig import Home, Pipe
 
-ATTACH = feed.Attach(feed.VERSION, 77)
+ATTACH = feed.Attach(feed.VERSION, 77, LEVEL)
 BATCH = encode_batch(77, OF_GATEWAY | 1, [Publish(b"a", 0, [b"x"])])
 
 
@@ -19,11 +20,12 @@ BATCH = encode_batch(77, OF_GATEWAY | 1, [Publish(b"a", 0, [b"x"])])
     ("records", "words"),
     [
         ([feed.Attach(feed.VERSION + 1, 77)], f"speaks version {feed.VERSION + 1} of the feed"),
+        ([feed.Attach(feed.VERSION, 77)], "the edge is too old: it offers levels up to 9"),
         ([feed.Sync(1)], "Sync before Attach"),
         ([ATTACH, ATTACH], "Attach is out of place"),
         ([ATTACH, feed.Welcome("x", 1, 1)], "a bad frame"),
         ([ATTACH, feed.Submit(1, 1, True, BATCH)], "for no shard"),
-        ([feed.Attach(feed.VERSION, 78), feed.Submit(0, 1, True, BATCH)], "another origin"),
+        ([feed.Attach(feed.VERSION, 78, LEVEL), feed.Submit(0, 1, True, BATCH)], "another origin"),
         ([ATTACH, feed.Submit(0, 1, True, b"short")], "a batch of 5 bytes"),
         ([ATTACH, feed.Commands(5, [[b"PING"]])], "client 5 has no proxy"),
         ([ATTACH, feed.Resume([feed.Position(3, 0, 0, 0)])], "other shards"),

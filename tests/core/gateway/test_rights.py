@@ -1,13 +1,8 @@
 """A change of rights takes effect at its position in the log, at a node and at a gateway, however far behind."""
 
-import msgspec
 import pytest
 
 from riverbus import limits
-from riverbus.core.gateway import home as home_link
-from riverbus.core.model.levels import ORDERED_FEED
-from riverbus.messages.feed import UsersChanged, View
-from tests.core.gateway.rig import Home
 
 BOB = "ACL SETUSER bob on >old ~* &* +@all"
 NEW_BOB = ("ACL DELUSER bob", "ACL SETUSER bob on >new ~* &* +@all")
@@ -120,18 +115,6 @@ def test_a_login_is_not_undone_by_an_earlier_deletion_that_the_gateway_gets_late
     monkeypatch.setattr(limits, "FEED_BACKLOG_BYTES", 10_000)
     home.advance(0.2)
     assert bob.do("GET k") == [b"OK", b"v"]
-
-
-def test_a_gateway_of_the_release_before_gets_users_only_as_it_can_read_them(monkeypatch):
-    monkeypatch.setattr(home_link, "LEVEL", ORDERED_FEED - 1)
-    home = Home()
-    linked = home.add_gateway()
-    linked.down.is_stalled = True
-    home.connect().do(BOB)
-    records = [record for frame in linked.down.frames for record in msgspec.msgpack.decode(frame)]
-    assert UsersChanged.__struct_config__.tag not in [record[0] for record in records]
-    [view] = [msgspec.convert(record, View) for record in records if record[0] == View.__struct_config__.tag]
-    assert [name for name, _ in msgspec.msgpack.decode(view.users)] == ["bob", "default"]
 
 
 @pytest.mark.parametrize(("change", "kept"), [(NEW_BOB, []), (["ACL SETUSER bob resetchannels &open"], [b"1", b"3"])])

@@ -227,12 +227,11 @@ def revoked_in(frames) -> list[list[str]]:
 def test_a_gateway_gets_the_table_when_it_attaches_and_then_only_new_rows() -> None:
     place = Place(is_gateway=False)
     place.revoke("ann")
-    linked, older = place.add_gateway(), place.add_gateway()
+    linked = place.add_gateway()
     assert linked.gateway.view.revocations.refuses("1", "ann", place.now_s)
-    older.feed.level = 9
-    linked.down.is_stalled = older.down.is_stalled = True
+    linked.down.is_stalled = True
     place.revoke("bob")
-    assert (revoked_in(linked.down.frames), revoked_in(older.down.frames)) == ([["bob"]], [])
+    assert revoked_in(linked.down.frames) == [["bob"]]
     linked.cut()
     linked.link()
     place.home.settle()

@@ -9,7 +9,6 @@ import pytest
 
 from riverbus.commands import Sweep
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.model.levels import ON_DISK
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.storage.sweeper import Ages
 from tests.core.sweeping_node import SweepingNode
@@ -31,17 +30,6 @@ def test_rules_choose_the_storage():
     assert "storage is memory or disk, not 'tape'" in str(node.do("BUS.RULE SET a STORAGE tape"))
     node.do("XADD is * f v", "XADD ds * f v", "PUBLISH dc x")
     assert node.on_disk() == [b"dc", b"ds"]
-
-
-def test_the_disk_waits_for_its_level_and_then_history_moves():
-    node = SweepingNode(Rules(channels=(ChannelRule("d*", storage="disk"),)), level=ON_DISK - 1)
-    node.do("XADD s * f v", "PUBLISH d x", "PUBLISH m x")
-    assert "upgrade" in str(node.do("BUS.RULE SET a STORAGE disk"))
-    assert list(node.warnings()) == ["rule storage"]
-    assert node.after(2).on_disk() == []
-    node.finalize()
-    assert node.after(3).on_disk() == [b"d", b"s"]
-    assert (node.store.messages, node.warnings()) == (3, {})
 
 
 def test_what_would_be_cut_on_the_disk_stays_in_memory():

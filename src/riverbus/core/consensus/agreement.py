@@ -5,8 +5,8 @@ the voters ask for are in force. While there are none, the earlier ones stay. So
 and a change that is rolled out node by node takes effect once, for all nodes, when it has reached the majority.
 A restored cluster grows from one node, so it goes back to the default rules only when no voter has others.
 
-A statement travels as a question between nodes (`Ask`). A node of an older version can't read it and answers with
-nothing: it isn't counted. The leaders propose the rules (cluster/maintenance.py).
+A statement travels as a question between nodes (`Ask`). A node that can't read it answers with nothing, and isn't
+counted. The leaders propose the rules (cluster/maintenance.py).
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from functools import partial
 import msgspec
 
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.model.levels import FITTED_BUDGET, ON_DISK, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.membership import OLDER, NodeFacts, name_of
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import Capacity, ChannelRule, DiskCapacity, Rules, rules_from_bytes, rules_to_bytes
@@ -57,7 +56,7 @@ class Agreement:
     _request_budget: RequestBudget = dataclasses.field(default_factory=RequestBudget)
 
     def __post_init__(self) -> None:
-        self._heard: dict[int, Statement | None] = {}  # by peer: its last statement, None if its version has none
+        self._heard: dict[int, Statement | None] = {}  # by peer: its last statement, None if that was unreadable
         self._present: set[int] = set()  # they have said it since they have a link
         self.rules: Rules | None = None
         self._most_stated = b""
@@ -68,7 +67,7 @@ class Agreement:
     @property
     def own_rules(self) -> Rules:
         """The rules that this node asks for."""
-        return self._settings.rules.at_level(self._settings.members.membership.level)
+        return self._settings.rules
 
     @property
     def is_complete(self) -> bool:
@@ -98,10 +97,9 @@ class Agreement:
 
     @property
     def own_disk(self) -> DiskCapacity | None:
-        """None if this node has no disk, or the level keeps history in memory."""
+        """Returns this node's room for history on disk, or None if it has no disk."""
         storage = self._settings.storage
-        is_used = storage.stored_bytes and self._settings.members.membership.level >= ON_DISK
-        return DiskCapacity(storage.stored_bytes, storage.stored_setting) if is_used else None
+        return DiskCapacity(storage.stored_bytes, storage.stored_setting) if storage.stored_bytes else None
 
     @property
     def disks(self) -> list[DiskCapacity | None]:
@@ -122,8 +120,6 @@ class Agreement:
         self._heard = {peer: statement for peer, statement in self._heard.items() if peer in peers}
         self._present.intersection_update(peers)
         self._count()
-        if self._statement() != self._mine:  # the level has risen
-            self.restate(self._settings)
 
     def on_peer_up(self, peer: int) -> None:
         """The peer may have been started again, with another release."""
@@ -175,8 +171,6 @@ class Agreement:
                 found[f"configuration of node {name_of(peer)}"] = (
                     f"the configuration of node {name_of(peer)} differs from this node's: {shown}"
                 )
-        for field in self._settings.rules.fields_above(self._settings.members.membership.level):
-            found[f"rule {field}"] = f"the setting `{field}` has no effect yet, because {UPGRADE_IS_UNDER_WAY}"
         if self._is_omission and self.is_complete:
             found["channel rules"] = (
                 "most nodes of this restored cluster have no [history] or [[channel]] in their configuration: the "
@@ -208,8 +202,7 @@ class Agreement:
     def _statement(self) -> Statement:
         settings = self._settings
         rules = rules_to_bytes(self.own_rules)
-        capacity = self._capacity if settings.members.membership.level >= FITTED_BUDGET else None
-        room = capacity or msgspec.UNSET, self.own_disk or msgspec.UNSET
+        room = self._capacity or msgspec.UNSET, self.own_disk or msgspec.UNSET
         own_bytes = self._request_budget.own_bytes
         request_bytes = own_bytes if own_bytes < REQUEST_BYTES_MAX else msgspec.UNSET
         return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, *room, request_bytes)

@@ -1,7 +1,7 @@
 """What a batch carries to its leader: a batch number, under which the leader answers, and an index for `RightsCheck`.
 
 A batch number has the low bits of the batch's sequence number, and the number of the gateway's feed at the forwarding
-node, or 0 for that node's own batch. Nodes of release 0.2 and before forward their own batches without a batch number.
+node, or 0 for that node's own batch.
 """
 
 from __future__ import annotations
@@ -11,10 +11,8 @@ from functools import partial
 from math import inf
 
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.model.levels import CHECKED_WRITES
 from riverbus.core.ports.interfaces import Backend
 from riverbus.messages import BusError, NotAccepted
-from riverbus.messages.peer import CheckedForward, Forward
 
 IS_BATCH_NUMBER = 1 << 62
 IS_FIRST = 1 << 61  # the sender waits for no earlier batch
@@ -29,11 +27,6 @@ def batch_number_of(feed: int, seq: int, is_first: bool) -> int:
 def feed_of(batch_number: int) -> int:
     """0 for a batch of a node."""
     return (batch_number >> 32) % FEED_NUMBERS if batch_number & IS_BATCH_NUMBER else 0
-
-
-def for_level(forward: CheckedForward, level: int) -> Forward | CheckedForward:
-    """The frame that a peer at this level can read."""
-    return forward if level >= CHECKED_WRITES else Forward(forward.shard, forward.term, forward.seq, forward.batch)
 
 
 class StaleRights(NotAccepted):

@@ -7,8 +7,8 @@ Ids, ages and expiries are measured by the time that a leader writes into its en
 - A node that has just started takes the time from nodes that know it. Only after a start of the whole cluster does a
   leader begin with the wall clocks' time, once it has heard a majority of them.
 
-Nodes ask each other every second, by an `Ask` with the number CLOCK_ASK. A node of an older version answers with b"":
-it counts as heard, and has no clock.
+Nodes ask each other every second, by an `Ask` with the number CLOCK_ASK. A node whose answer is unreadable
+counts as heard, and has no clock.
 """
 
 from __future__ import annotations

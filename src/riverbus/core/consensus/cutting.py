@@ -13,18 +13,16 @@ from riverbus import limits
 from riverbus._native import size_of
 from riverbus.commands import LongTransaction, Transaction, argument_work
 from riverbus.core.consensus.disk_watch import frees_space
-from riverbus.core.consensus.replica import Replica
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.ports.writes import Write
 from riverbus.core.state.operations import encode_part
 from riverbus.messages import BusError
 
 
-def make_long(write: Write, replica: Replica) -> None:
-    """Does nothing unless the write is one transaction, and the level allows steps."""
+def make_long(write: Write) -> None:
+    """Sets a write up to be encoded and applied in parts, if it is a single transaction."""
     [transaction, *others] = write.commands
-    if type(transaction) is Transaction and not others and replica.machine.level >= LARGE_WRITES:
+    if type(transaction) is Transaction and not others:
         write.long = _cut(transaction)
         write.grace_s = limits.LONG_WRITE_GRACE_S if len(transaction.commands) > limits.SHORT_WORK_MAX else 0.0
 

@@ -21,13 +21,11 @@ from dataclasses import dataclass
 from riverbus import limits
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.consensus.batch_numbers import (
-    IS_BATCH_NUMBER,
     IS_FIRST,
     UNCHECKED,
     StaleRights,
     batch_number_of,
     feed_of,
-    for_level,
 )
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
@@ -41,7 +39,7 @@ from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.state.entries import BATCH, IN_MEMORY, DamagedEntry
-from riverbus.messages import BusError, NotAccepted
+from riverbus.messages import BusError
 from riverbus.messages.peer import CheckedForward, Forward
 
 _IDLE_TICKS = 10  # an idle shard is checked once in this many ticks
@@ -307,7 +305,7 @@ class ShardTurns:
                 seq, data = batch
                 batch_number = batch_number_of(0, seq, route.is_first(seq))
                 forward = CheckedForward(shard.number, replica.term, batch_number, route.users_index(seq), data)
-                self._links.send(replica.leader, for_level(forward, self._members.membership.level))
+                self._links.send(replica.leader, forward)
         else:
             route.why = FOR_LEADER
 
@@ -338,19 +336,20 @@ class Intake:
         """Returns a refusal that the sender can rely on: the batch is in no log. Raises DamagedEntry."""
         replica = self._shards[forward.shard].replica
         if not replica.is_leader or replica.term != forward.term:
-            is_only_copy = not forward.seq & IS_BATCH_NUMBER
-            return NotAccepted("the leader changed before the command was proposed") if is_only_copy else None
-        if forward.seq & IS_BATCH_NUMBER:
-            origin, seq = header_of(forward.batch)
-            key, number = (forward.shard, origin), (forward.term, seq & ~IN_MEMORY)
-            if not self._is_next(key, number, bool(forward.seq & IS_FIRST)):
-                return None
-            if type(forward) is CheckedForward and UNCHECKED != forward.users_index < self.users_changed:
-                return StaleRights("users have changed")  # its number stays free, so the next batches are not taken
-            self._taken[key] = number
-            self._taken.move_to_end(key)
-            if len(self._taken) > limits.SENDERS_MAX:
-                self._taken.popitem(last=False)
+            return None  # no refusal: another copy may be in the log
+        origin, seq = header_of(forward.batch)
+        key = forward.shard, origin
+        number = forward.term, seq & ~IN_MEMORY
+        if not self._is_next(key, number, bool(forward.seq & IS_FIRST)):
+            return None
+        # A node of release 0.3 sends a `Forward` until its cluster is at a served level (cluster/level_gate.py).
+        users_index = forward.users_index if type(forward) is CheckedForward else UNCHECKED
+        if users_index != UNCHECKED and users_index < self.users_changed:
+            return StaleRights("users have changed")  # its number stays free, so the next batches are not taken
+        self._taken[key] = number
+        self._taken.move_to_end(key)
+        if len(self._taken) > limits.SENDERS_MAX:
+            self._taken.popitem(last=False)
         if isinstance(count := writes_in(forward.batch), BusError):
             return count
         if (refusal := self._disk.refusal(forward.batch)) is not None:

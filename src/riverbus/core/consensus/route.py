@@ -33,13 +33,13 @@ from riverbus.commands import (
     count_of,
 )
 from riverbus.core.consensus import cutting
-from riverbus.core.consensus.batch_numbers import SEQ_MASK, UNCHECKED, RightsCheck, StaleRights
+from riverbus.core.consensus.batch_numbers import SEQ_MASK, RightsCheck, StaleRights
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, SentBatch
 from riverbus.core.model.counters import Counters
-from riverbus.core.model.levels import LARGE_WRITES, LEVEL, RESENDS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.levels import LEVEL, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import MEMORY
 from riverbus.core.ports.results import BatchResult
@@ -166,7 +166,7 @@ class BaseRoute(ABC):
         return write
 
     def _make_long(self, write: Write) -> None:  # noqa: B027 - a gateway submits no long ones
-        """Has the write's transaction applied in steps, if the level allows that."""
+        """Has the write's transaction applied in steps."""
 
     @property
     @abstractmethod
@@ -187,20 +187,18 @@ class BaseRoute(ABC):
         return bool(self._queue) and self.why == FOR_ROUND and cutting.has_parts_left(self._queue[0])
 
     def send_again(self) -> None:
-        """A link may have lost what is in flight. Below the level RESENDS a leader could take it twice."""
-        if self._level >= RESENDS:
-            self._again = deque(self._flying)
+        """Queues all batches in flight to be sent once more, because a link may have lost them."""
+        self._again = deque(self._flying)
 
     def users_index(self, seq: int) -> int:
         """See `RightsCheck`. Every copy of a batch has the index with which it was first sent."""
         if (batch := self._flying[seq & SEQ_MASK]).users_index is None:
-            is_ordered = self._level >= RESENDS  # else the leader would take the batches behind a stale one
-            batch.users_index = self._rights.index_for(batch.submitted_at) if is_ordered else UNCHECKED
+            batch.users_index = self._rights.index_for(batch.submitted_at)
         return batch.users_index
 
     def is_first(self, seq: int) -> bool:
         """The leader need not wait for the batch before this one."""
-        return seq & SEQ_MASK == next(iter(self._flying)) or self._level < RESENDS
+        return seq & SEQ_MASK == next(iter(self._flying))
 
     def next_batch(self, target: Target) -> tuple[int, bytes] | None:
         """A batch to send again, or else as much from the queue as fits into one entry. Returns it with its number.
@@ -309,9 +307,8 @@ class BaseRoute(ABC):
             for command in commands:
                 if (refusal := refusal_at(level, command)) is not None:
                     return refusal
-        bytes_max = limits.OPERATION_BYTES_MAX if level >= LARGE_WRITES else limits.OLD_OPERATION_BYTES_MAX
         try:
-            return encode_batch(self._origin, seq, commands, bytes_max)
+            return encode_batch(self._origin, seq, commands, limits.OPERATION_BYTES_MAX)
         except ValueError as error:
             return BusError(f"the command cannot be replicated: {error}")
 
@@ -411,7 +408,7 @@ class BaseRoute(ABC):
     def _take_back(self, first_seq: int = 0) -> None:
         """These batches are in no log, and never will be. Their writes go before all that waits.
 
-        Below the level RESENDS a later batch may have overtaken a lost one. That fails, or it would be out of order.
+        A later batch may have overtaken one whose refusal was lost. That one fails, or it would be out of order.
         """
         for seq in [seq for seq, it in self._flying.items() if first_seq <= it.seq & ~IN_MEMORY < self._applied_seq]:
             self._fail(seq, NotAccepted(_OVERTAKEN))
@@ -513,7 +510,7 @@ class Route(BaseRoute):
         return self._replica.machine.level
 
     def _make_long(self, write: Write) -> None:
-        cutting.make_long(write, self._replica)
+        cutting.make_long(write)
 
     def send_again(self) -> None:
         """A leader's own batches cross no link, and do not pass `Intake`: a second copy would be applied too."""

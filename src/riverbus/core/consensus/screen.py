@@ -15,12 +15,10 @@ from riverbus._native import Job, Run
 from riverbus.commands import FlushDatabase, Publish, Transaction, Unreadable
 from riverbus.core.consensus.prefetch import FetchAttempts
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.model.levels import REPAIRS
 from riverbus.core.state.entries import Batch, check_batch, encode_batch
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.probing import probe, uses_of
 from riverbus.core.state.quarantine import Quarantine
-from riverbus.messages import BusError, unreadable
 
 
 class Screen:
@@ -55,7 +53,7 @@ class Screen:
             return None
         count = len(self._batches)
         if attempts.has_failed or replica.machine.catalog.quarantine is not None or _may_flush(ops):
-            count = self._refuse(self._damage_for(ops, time_ms)[len(ahead) :])
+            self._refuse(self._damage_for(ops, time_ms)[len(ahead) :])
         if fetch is not None:
             attempts.end()
         self._submitted, self._batches = [], []
@@ -70,20 +68,15 @@ class Screen:
         in_catalog = next(filter(None, (layer.damage for layer in machine.catalog.archive.layers)), "")
         return [damage or (in_catalog if _may_flush([op]) else "") for op, damage in zip(ops, found, strict=True)]
 
-    def _refuse(self, found: list[str]) -> int:
-        """Returns how many batches are left. Below the level that has `Unreadable`, a batch is rejected as a whole."""
-        replica, kept, rest = self._replica, [], iter(found)
-        for submitted, batch in zip(self._submitted, self._batches, strict=True):
+    def _refuse(self, found: list[str]) -> None:
+        """Replaces each submitted operation that needs a damaged file by `Unreadable`. `found` has the damages."""
+        rest = iter(found)
+        for at, batch in enumerate(self._batches):
             damages = [next(rest) for _ in batch.ops]
-            if not any(damages):
-                kept.append(submitted)
-            elif replica.machine.level >= REPAIRS:
+            if any(damages):
                 ops = [Unreadable(it) if it else _command_of(op) for op, it in zip(batch.ops, damages, strict=True)]
-                kept.append((*submitted[:2], encode_batch(batch.origin, batch.seq, ops)))
-            else:
-                replica.reject([submitted], BusError.code, unreadable(max(damages)))
-        replica.submitted[: len(self._submitted)] = kept
-        return len(kept)
+                peer, seq, _ = self._submitted[at]
+                self._replica.submitted[at] = peer, seq, encode_batch(batch.origin, batch.seq, ops)
 
 
 def _may_flush(ops: list[AnyCommand]) -> bool:

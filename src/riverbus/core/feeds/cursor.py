@@ -23,7 +23,7 @@ from riverbus.core.feeds.ring import Item, Ring, RingEntry, Views
 from riverbus.core.feeds.tails import WatchedTails
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task, slices
-from riverbus.core.model.levels import MARKED_OFFSETS, ORDERED_FEED, ROOMS_IN_PARTS
+from riverbus.core.model.levels import MARKED_OFFSETS, ROOMS_IN_PARTS
 from riverbus.core.model.presence import members_between
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.interfaces import Backend
@@ -114,8 +114,6 @@ class FeedCursor:
 
     def __post_init__(self) -> None:
         ring, positions = self._ring, self.positions
-        self._is_ordered = self._level >= ORDERED_FEED
-        self.is_first = not positions  # the gateway has not started at any home
         self.positions = positions or list(ring.ends)
         self.number = -1 if positions else ring.next  # of the next entry to read
         self._began = ring.next  # the last home has sent the ephemeral messages before this entry
@@ -130,7 +128,7 @@ class FeedCursor:
 
     @property
     def lags_in_users(self) -> bool:
-        return self._is_ordered and self.is_before(self._ring.users_changed)
+        return self.is_before(self._ring.users_changed)
 
     def is_before(self, number: int) -> bool:
         """May the gateway's position in shard 0 be before this entry of the ring, or one that the ring has dropped?"""
@@ -188,7 +186,7 @@ class FeedCursor:
         watches, add = self._watches, self._frame.add
         if isinstance(item, list):
             runs = watches.select(item)
-            if self._ring.erased and self._is_ordered and self.number < self._ring.fresh:
+            if self._ring.erased and self.number < self._ring.fresh:
                 runs = self._withhold_erased(shard, runs)
             if runs:
                 add(feed.Fed(shard, runs))
@@ -209,10 +207,7 @@ class FeedCursor:
         elif isinstance(item, feed.UserDismissed):
             if item.command.user in watches.rooms:
                 add(item)
-        elif isinstance(item, feed.UsersChanged):
-            if self._is_ordered:
-                add(item)
-        elif item.command.origin == self._origin:
+        elif isinstance(item, feed.UsersChanged) or item.command.origin == self._origin:
             add(item)
 
     def _add_tails(self, item: feed.TailsFed) -> None:
@@ -253,7 +248,7 @@ class FeedCursor:
         backend, end, first = self._registry.backend, self._ring.ends[shard], self._ring.first
         pushed_rooms = self._watches.rooms if self._level < ROOMS_IN_PARTS else ()
         rooms = {name: room_of(backend, name) for name in pushed_rooms if backend.shard_of(name) == shard}
-        users = views.current().users if shard == USERS_SHARD and self._is_ordered else None
+        users = views.current().users if shard == USERS_SHARD else None
         changed, forgotten_until = yield from self._changed(shard, before(self.positions[shard]))
         if end.index > self._ring.ends[shard].index and first != self._ring.first:
             return  # the state was rewound meanwhile

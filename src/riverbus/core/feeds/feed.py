@@ -24,6 +24,7 @@ from riverbus.core.feeds.revocations import RevocationsCursor
 from riverbus.core.feeds.tails import answer_to, page_for
 from riverbus.core.loop.meter import FEED_FIXED_S
 from riverbus.core.loop.steps import Task
+from riverbus.core.model.levels import too_old
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Write
 from riverbus.core.state.entries import DamagedEntry
@@ -179,6 +180,8 @@ class Feed:
             )
         elif not record.origin:
             raise BadMessage("a gateway needs an origin")
+        elif reason := too_old("the edge", record.level):
+            self.close(reason)
         else:
             self.origin, self.level = record.origin, record.level
             self.revoked = RevocationsCursor(record.revoked)

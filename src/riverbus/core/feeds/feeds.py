@@ -17,7 +17,7 @@ from riverbus import limits
 from riverbus._native import BadMessage, Runs
 from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.consensus.batch_numbers import FEED_NUMBERS, SEQ_MASK, batch_number_of, feed_of, for_level
+from riverbus.core.consensus.batch_numbers import FEED_NUMBERS, SEQ_MASK, batch_number_of, feed_of
 from riverbus.core.consensus.group_commit import Intake, header_of
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.delivery import cluster_query
@@ -28,7 +28,6 @@ from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring, Views, change_of
 from riverbus.core.feeds.tails import WatchedTails, size_of_record
 from riverbus.core.loop.meter import FEED_FIXED_S
-from riverbus.core.model.levels import LOST_EDGES, TOKENS
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import ERASED
 from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
@@ -178,7 +177,7 @@ class Feeds:
                 writes_in(submit.batch), BusError
             ):
                 raise BadMessage("a batch that no node can take")
-            links.send(replica.leader, for_level(forward, self._node.members.membership.level))
+            links.send(replica.leader, forward)
 
     def on_rejected(self, shard: int, batch_number: int, code: str, reason: str) -> None:
         if (feed := self._open.get(feed_of(batch_number))) is not None:
@@ -332,23 +331,19 @@ class Feeds:
         table = self._backend.view.revocations
         share = limits.TABLE_ROWS_PER_STEP * _STEPS_PER_TURN // max(_STEPS_PER_TURN, len(self.awake))
         rows = feed.revoked.read(table, max(1, share))
-        if rows and feed.level >= TOKENS:
+        if rows:
             feed.frame.add(records.TokensRevoked(rows))
         if feed.revoked.is_behind(table):
             self._behind.append(feed.number)
 
     def _may_show_view(self, feed: Feed, cursor: FeedCursor) -> bool:
-        """An edge takes clients from its first view on. That waits until all shards are at the cluster's level.
+        """True if the gateway has been fed all that must come before the present view.
 
-        The logs of a new cluster begin at level 1, where an edge would lose writers with its home. Once its positions
-        are past the change of level, no later home can show it a lower one. A worker has only this node anyway.
-
-        Likewise a gateway gets an app only when its position is past that change, so no later home lacks the app.
+        It takes clients from its first view on, so that waits for the last revocation.
+        A gateway gets an app only when its position is past that change, so no later home lacks the app.
         """
         if feed.view is None and feed.revoked.is_behind(self._backend.view.revocations):
             return False
-        if feed.view is None and cursor.is_first and not feed.is_worker:
-            return cursor.is_live and self._backend.view.level >= self._node.members.membership.level
         lags_in_apps = self._backend.view.apps.version and cursor.is_before(self.ring.apps_changed)
         return not (cursor.ahead or feed.lags_in_users or lags_in_apps)
 
@@ -417,9 +412,8 @@ class Liveness:
         if self._own and (now := self._backend.time()) >= self._notify_at:
             self._notify_at = now + _NOTIFY_S
             given = {"origins": " ".join(map(str, self._own))}
-            if self._backend.view.level >= LOST_EDGES:
-                feeds = [each.feed for each in self._gateways.linked.values()]
-                given["edges"] = "\n".join(f"{it.origin} {it.name}" for it in feeds if not it.is_worker)
+            feeds = [each.feed for each in self._gateways.linked.values()]
+            given["edges"] = "\n".join(f"{it.origin} {it.name}" for it in feeds if not it.is_worker)
             self._notify(cluster_query.encode(cluster_query.About(_REPORT, given)))
 
     def _on_notified(self, given: Given) -> None:

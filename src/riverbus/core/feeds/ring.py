@@ -20,7 +20,7 @@ import msgspec
 from riverbus._native import Runs
 from riverbus.core.access.replicated import encode_users
 from riverbus.core.access.rules import User
-from riverbus.core.model.levels import CHANGED_APPS, ORDERED_FEED
+from riverbus.core.model.levels import CHANGED_APPS
 from riverbus.core.model.rules import rules_to_bytes
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.pusher.service import PusherService
@@ -131,7 +131,6 @@ class Views:
         self._pusher = pusher
         self._sources: tuple[object, ...] = ()
         self._view: View | None = None
-        self._older: View | None = None  # `_view` for gateways below ORDERED_FEED
         self._changes: tuple[View, View, View] | None = None  # an earlier view, a later one, and the record between
 
     def current(self) -> View:
@@ -152,7 +151,8 @@ class Views:
             registry.settings.stream_node_entries,
         )
         if self._view is None or sources != self._sources:
-            self._sources, self._view, self._older = sources, self._make(), None
+            self._view = self._make()
+            self._sources = sources
         return self._view
 
     def for_level(self, level: int, last: View | None) -> View:
@@ -160,12 +160,7 @@ class Views:
         view = self.current()
         if level >= CHANGED_APPS and last is not None:
             return self._changes_between(last, view)
-        if level >= ORDERED_FEED:
-            return view
-        if self._older is None:
-            users = [replace(user, version=0) for user in self._users()]
-            self._older = msgspec.structs.replace(view, users=encode_users(users))
-        return self._older
+        return view
 
     def _changes_between(self, last: View, view: View) -> View:
         """Returns `view` without the apps that `last` has too. Most gateways need the same."""

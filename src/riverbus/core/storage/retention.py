@@ -7,7 +7,7 @@ change. Each leader sees from its own replicas what all shards hold, and moves t
 - Once the budget is passed, the largest shards shrink to one common level. So a shard always keeps an equal part.
 
 New messages may pass the budget until the next tick. Keys and streams are never dropped: history makes room for them.
-Until every node is known to read `MemoryShare`, each shard has its equal part of the memory.
+Until every node has stated its configuration, each shard has its equal part of the memory.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from riverbus.commands import MemoryShare, StoredShare
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.loop.timers import Timers
-from riverbus.core.model.levels import FITTED_BUDGET, LARGEST_FIRST
+from riverbus.core.model.levels import SERVED_MIN
 from riverbus.core.model.rules import UNLIMITED, Rules, fitted_budget
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.store import RANKED_FROM
@@ -162,7 +162,7 @@ class Retention:
         if rules is None or not self._agreement.is_budget_fitted:
             return rules
         current = (rules if machine.rules == Rules() else machine.rules).shard_bytes_max  # a new log has none yet
-        if machine.level < FITTED_BUDGET:
+        if machine.level < SERVED_MIN:  # an old log may still be replayed, so the budget must not fall
             return rules.with_memory(max(current, rules.shard_bytes_max))
         budget = fitted_budget(current * count, self._stored(), self._agreement.capacities)
         return rules.with_memory(max(1, budget // count))
@@ -172,8 +172,8 @@ class Retention:
         if not all(shard.is_current for shard in self._shards):
             return None
         machines = [shard.replica.machine for shard in self._shards]
-        if any(machine.level < FITTED_BUDGET for machine in machines):
-            return None  # it may not have applied all that the release before has stored
+        if any(machine.level < SERVED_MIN for machine in machines):
+            return None  # it may not have applied all that an older release has stored
         in_equal_parts = [machine.store.memory_bytes * len(machines) for machine in machines if not machine.store.share]
         return max([sum(machine.store.memory_bytes for machine in machines), *in_equal_parts])
 
@@ -183,12 +183,11 @@ class Retention:
         filled = sum(each.store.memory_bytes for each in machines) / (machines[0].rules.shard_bytes_max * len(machines))
         step = 1 + PARTITIONS * _RANKED_PER_TICK // (1 + sum(each.store.channels for each in machines))
         for machine in machines:
-            ranking, is_used = machine.store.ranking, machine.level >= LARGEST_FIRST
-            if is_used and filled > RANKED_FROM:
+            store = machine.store
+            ranking = store.ranking
+            if filled > RANKED_FROM:
                 ranking.cover(len(ranking.heaps) + step)
-            elif ranking.heaps and (
-                not is_used or max(filled, machine.store.memory_bytes / machine.store.memory_max) < 1 / 2
-            ):
+            elif ranking.heaps and max(filled, store.memory_bytes / store.memory_max) < 1 / 2:
                 ranking.release(step)
 
     def _balance(self, led: Sequence[Shard]) -> None:

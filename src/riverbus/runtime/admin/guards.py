@@ -32,7 +32,7 @@ _WITHOUT_NAMES = frozenset(  # subjects without a row of their own in console/tr
         *("memory", "memory settings", "clients' memory", "workers' client memory", "subscriber counts", "open files"),
         *("history", "history on disk", "stored", "small disk", "flush", "compaction", "unreadable history"),
         *("repaired history", "idempotency keys"),
-        *("channel rules", "rule streams", "rule storage", "time", "the stop"),
+        *("channel rules", "time", "the stop"),
     )
 )
 _QUOTED = re.compile(r"""(?<!\w)b?(['"])(?:\\.|(?!\1).)*(?:\1|\Z)""", re.DOTALL)

@@ -7,7 +7,7 @@ import redis.asyncio as redis
 
 import riverbus
 from riverbus.commands import FlushAll, RuleSet
-from riverbus.core.model.rules import APART, ChannelRule, Rules, rules_to_bytes
+from riverbus.core.model.rules import APART, ChannelRule, Rules
 from riverbus.core.state.channels.store import MIGRATE_STEPS
 from riverbus.core.state.restore import fed_with
 from riverbus.core.state.streams.append import append
@@ -113,15 +113,6 @@ def test_both_commands_on_one_name_raise_no_alert():
     run(client, "XADD k * f a", "PUBLISH k x")
     status = client.node.status()
     assert (list(status.warnings_by_subject), status.warning_count) == ([MIXED], 0)
-
-
-def test_the_rule_waits_for_level_8():
-    node = FakeNode(RULES, level=7)
-    client = node.connect()
-    assert "upgrade" in str(ask(client, ON))
-    assert "upgrade" in node.warnings()["rule streams"]
-    assert b"streams" not in rules_to_bytes(node.machines[0].rules)
-    assert run(client, "XGROUP CREATE k g 0 MKSTREAM CHANNEL", "PUBLISH k x", "XLEN k") == 1
 
 
 async def test_the_python_client_reads_the_channel():

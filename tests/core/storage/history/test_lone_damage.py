@@ -11,7 +11,6 @@ from riverbus import limits
 from riverbus._native import Volume
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.screen import Screen
-from riverbus.core.model.levels import REPAIRS
 from riverbus.limits import TICK_S
 from tests.core.churn import Client
 from tests.core.storage.history.disk_node import DiskNode, HeldStorage
@@ -160,16 +159,6 @@ def test_each_kind_of_command_gets_the_error(tmp_path, is_in_log):
         assert str(table) in node.ask(*lines), lines
     assert node.ask("INFO", "INCR kept").endswith(":2")
     assert (node.take_snapshot() is not None) == is_in_log
-
-
-def test_during_an_upgrade_the_whole_batch_stays_out_of_the_log(tmp_path):
-    node = cold_node(tmp_path, level=REPAIRS - 1)
-    flip(table := node.table("layers"))
-    assert str(table) in node.ask("XADD s * f new")
-    assert node.ask("INCR kept") == ":2"
-    flip(table)
-    node.restart()
-    assert node.ask("XLEN s") == ":20"
 
 
 @pytest.mark.parametrize("kind", NEEDS)

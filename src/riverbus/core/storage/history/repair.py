@@ -20,7 +20,6 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.loop.disk_jobs import Storage, Worker
 from riverbus.core.loop.timers import Timers
-from riverbus.core.model.levels import REPAIRS
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.writes import Write
 from riverbus.core.storage.history.compactor import trees_of
@@ -95,7 +94,7 @@ class Repair:
             self._last_damage, self._warn_until = damage, self._timers.now + _WARNING_S
             if shard.replica.is_alone:
                 shard.replica.apply_rest()  # its last peer may have left while it was halted
-            elif self._members.membership.level >= REPAIRS and not shard.install.is_under_way:
+            elif not shard.install.is_under_way:
                 self._maybe_ask(shard)
 
     def _maybe_ask(self, shard: Shard) -> None:
@@ -141,6 +140,4 @@ class Repair:
                 "Commands that need it are refused. Stop the node, and put the file back from a copy, "
                 "restore a backup, or run `riverbus salvage`"
             )
-        if self._members.membership.level < REPAIRS:
-            return "Run `riverbus upgrade finalize`, so that the node can repair itself, or `riverbus member replace`"
         return "The node copies the shard from another node that has no damage. Check its disk"
