@@ -82,7 +82,7 @@ def execute_whole(space: Keyspace, command: Transaction) -> Lookups[Outcome]:
 
 
 def is_stale(space: Keyspace, transaction: Transaction) -> bool:
-    """Has one of its stamps changed?"""
+    """True if a name that the script has used has changed since it ran."""
     for name, stamp in transaction.stamps:  # noqa: SIM110 - a generator would cost a call for each
         if not stamp_of(space, name, space.time_ms).startswith(stamp):
             return True
@@ -90,7 +90,10 @@ def is_stale(space: Keyspace, transaction: Transaction) -> bool:
 
 
 def delayed(script: Transaction, delay_ms: int) -> Transaction:
-    """A claim takes the entries that were idle for long enough when its script ran."""
+    """Returns the script with `delay_ms` added to the minimum idle times of its claims.
+
+    So a claim takes the entries that were idle for long enough when its script ran.
+    """
     if _IDLE_FIELDS.keys().isdisjoint(map(type, script.commands)):
         return script
     return script._replace(commands=tuple(_delayed(each, delay_ms) for each in script.commands))
@@ -104,8 +107,9 @@ def _delayed(command: AnyCommand, delay_ms: int) -> AnyCommand:
 
 
 def refusal_of(space: Keyspace, transaction: Transaction, work_max: int | None) -> Lookups[Reply]:
-    """Returns None if it is admitted, NULL_ARRAY for a conflict, or else an error. The state does not change.
+    """Decides whether a transaction may be carried out.
 
+    Returns None if it is admitted, NULL_ARRAY for a conflict, or else an error. The state does not change.
     Without `work_max`, neither its work nor its replies can refuse it.
     """
     room = limits.OUTBOX_REPLIES_BYTES_MAX - transaction.earlier_reply_bytes
@@ -149,7 +153,7 @@ def rehearse(
     is_script: bool = False,
     reply_sizes: list[int] | None = None,
 ) -> Lookups[Reply]:
-    """Like `refusal_of`, but it always runs the commands on a draft.
+    """Runs a transaction on a draft, and returns its refusal, or None if it is admitted.
 
     `parts` have the commands. Each begins with a pause, unless it is the transaction itself. If it is admitted,
     `reply_sizes` gets the bytes of its replies and of the earlier ones.
@@ -259,7 +263,7 @@ def _try(space: Keyspace, draft: Draft, command: AnyCommand) -> Outcome:
 
 
 def _judge(space: Keyspace, draft: Draft, outcome: Outcome, digest: int | None) -> Reply:
-    """None if the transaction may go on after the write that had this outcome."""
+    """Returns the refusal that a rehearsed write means for its transaction, or None if that may go on."""
     if draft.store.cut.refused:
         space.store.cut.refuse()
         return replies.OUT_OF_MEMORY
@@ -272,7 +276,10 @@ def _judge(space: Keyspace, draft: Draft, outcome: Outcome, digest: int | None) 
 
 
 def _count_flush(space: Keyspace, draft: Draft, command: AnyCommand, unflushed: set[int | None]) -> None:
-    """A flush also frees the keys that were not copied. `unflushed` has databases, and None for the whole shard."""
+    """Credits the draft with the memory that a flush frees in keys that were not copied.
+
+    `unflushed` has databases, and None for the whole shard.
+    """
     if isinstance(command, commands.FlushAll) or space.sizes(command.database)[0] == space.count > 0:
         draft.store.explicit_bytes = space.memory - space.store.key_bytes + draft.store.key_bytes
         draft.freeable = iter(())
@@ -292,13 +299,17 @@ def _count_flush(space: Keyspace, draft: Draft, command: AnyCommand, unflushed: 
 
 
 def digest_of(outcome: Outcome) -> int:
-    """A number for the result of a write, above `ANY_RESULT`. Idle times, which change by themselves, don't count."""
+    """Returns a hash of a write's result, which is above `ANY_RESULT`.
+
+    Idle times, which change by themselves, don't count.
+    """
     if isinstance(outcome, commands.Pairs):  # XREADGROUP with CLAIM
         outcome = [[entry[0] for entry in entries] for _, entries in outcome.items if isinstance(entries, list)]
     return 1 + xxh3_64_intdigest(b" ".join(b"%d" % number for number in replies.effect_of(outcome))) // 4
 
 
 def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
+    """True unless cheap bounds prove that no write of the transaction can be refused."""
     if transaction.expected or space.store.stored_bytes >= space.store.stored_max > 0:
         return True
     if not _EXPANDING.isdisjoint(map(type, transaction.commands)):
@@ -332,7 +343,7 @@ def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
 
 
 def _may_refuse_a_producer(space: Keyspace, transaction: Transaction) -> bool:
-    """Might a run, or an XADD with IDMP, find no room for its producer? Streams may be renamed on the way."""
+    """True if a run, or an XADD with IDMP, might find no room for its producer. Streams may be renamed on the way."""
     if space.level < LASTING_PRODUCERS:
         return False
     added = 0
@@ -348,7 +359,7 @@ def _may_refuse_a_producer(space: Keyspace, transaction: Transaction) -> bool:
 
 
 def _has_large_collection(space: Keyspace, transaction: Transaction, growth: int, may_pop: bool) -> bool:
-    """Might a collection be too long to grow, or too large to be popped?"""
+    """True if one of the transaction's collections might be too long to grow, or too large to be popped."""
     keys = map(space.find, {name for command in transaction.commands for name in touched_by(command)})
     stored = [key.items for key in keys if isinstance(key, CollectionKey)]
     length = max(map(len, stored), default=0) + growth // _ITEM_COST
@@ -358,7 +369,10 @@ def _has_large_collection(space: Keyspace, transaction: Transaction, growth: int
 
 
 def _is_near_a_limit(space: Keyspace, transaction: Transaction, growth: int) -> bool:
-    """Might a command get one of `LIMIT_ERRORS`? All keys count, since they may be renamed on the way."""
+    """True if the transaction might exceed the limit of a string's size, of groups, or of consumers.
+
+    All keys count, since they may be renamed on the way.
+    """
     keys = [space.find(name) for name in {name for command in transaction.commands for name in touched_by(command)}]
     streams = [key.groups for key in keys if isinstance(key, StreamKey)]
     joined = {command.group for command in transaction.commands if isinstance(command, _MAKE_CONSUMERS)}

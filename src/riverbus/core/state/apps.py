@@ -14,6 +14,7 @@ from riverbus.messages import OK, ErrorReply, Reply
 
 
 def app_set(space: Keyspace, command: commands.AppSet) -> Reply:
+    """Adds an app, or changes it if it still has the command's version. Returns 0 if it does not."""
     table = space.apps
     if command.version:
         row = table.present.get(command.app_id)
@@ -36,6 +37,7 @@ def app_remove(space: Keyspace, command: commands.AppRemove) -> Reply:
 
 
 def apps_begin(space: Keyspace, command: commands.AppsBegin) -> Reply:
+    """Notes in the shard's rules that the cluster has apps."""
     if not (rules := space.store.latest_rules).has_apps:
         space.store.change_rules(msgspec.structs.replace(rules, has_apps=True), space.time_ms)
     return OK

@@ -95,20 +95,25 @@ class BackupWriter:
         return self._counted(MAGIC + _framed(header))
 
     def shard(self, section: Section, slices: Iterable[bytes], rows: LiveRows = ()) -> Generator[bytes, None, None]:
-        """Some parts are empty. It raises the OSError of its sources, after which `end` may follow."""
+        """Yields the bytes of one shard, in parts that may be empty.
+
+        It raises the OSError of its sources, after which `end` may follow.
+        """
         yield from self._list(section, slices)
         for blocks in rows:
             yield from self._list(TreeHead(), (block and frame(block) for block in blocks))
 
     def write(self, file: BinaryIO, section: Section, slices: Iterable[bytes], rows: LiveRows = ()) -> None:
-        """Write a whole shard."""
+        """Writes a whole shard to the file."""
         file.writelines(self.shard(section, slices, rows))
 
     def end(self, failure: str = "") -> bytes:
+        """Returns the last bytes of the backup. `failure` says why it is incomplete."""
         closing = self._counted(_EMPTY if self._is_in_list else b"")
         return closing + _framed(End(self.bytes, self._digest.hexdigest(), failure))
 
     def _list(self, head: Section | TreeHead, frames: Iterable[bytes]) -> Iterator[bytes]:
+        """Yields the head, the frames, and the empty frame that ends them."""
         self._is_in_list = True
         yield self._counted(_framed(head))
         yield from map(self._counted, frames)
@@ -116,6 +121,7 @@ class BackupWriter:
         yield self._counted(_EMPTY)
 
     def _counted(self, data: bytes) -> bytes:
+        """Adds the data to the backup's size and digest, and returns it."""
         self._digest.update(data)
         self.bytes += len(data)
         return data
@@ -150,7 +156,10 @@ class BackupReader:
             raise BadBackup(f"a backup of {self.header.shards} shards")
 
     def sections(self) -> Iterator[tuple[Section, Iterator[bytes]]]:
-        """Each shard with its slices, which have to be read before the next shard. Ends only if the file is whole."""
+        """Yields each shard with its slices, which have to be read before the next shard.
+
+        Ends only if the file is whole.
+        """
         self._go_on()
         for number in range(self.header.shards):
             section = self._next
@@ -168,7 +177,7 @@ class BackupReader:
             raise BadBackup(f"there is something behind its end, at byte {self.bytes}")
 
     def trees(self) -> Iterator[Iterator[bytes]]:
-        """The blocks of each tree of the shard whose slices were just read."""
+        """Yields the blocks of each tree of the shard whose slices were just read."""
         while isinstance(self._next, TreeHead):
             yield (framed[FRAME.size :] for framed in self._slices())
 
@@ -178,6 +187,7 @@ class BackupReader:
         self._go_on()  # at once: if the node could not read the rest of this shard, it says so here
 
     def _go_on(self) -> None:
+        """Reads the head of the next part. Raises BadBackup if that reports the writer's failure."""
         self._expected = End(self.bytes, self._digest.hexdigest())
         self._next = _decode(self._payload(), Section | TreeHead | End)
         if isinstance(self._next, End) and self._next.failure:
@@ -187,6 +197,7 @@ class BackupReader:
         return self._frame()[FRAME.size :]
 
     def _frame(self) -> bytes:
+        """Reads the next frame, and checks its length and checksum."""
         at = self.bytes
         head = self._read(FRAME.size)
         size, _ = FRAME.unpack(head)
@@ -221,7 +232,10 @@ class ReadShard(NamedTuple):
 
 
 def states(reader: BackupReader, volume: Volume | None = None) -> Iterator[tuple[Section, StateMachine]]:
-    """The state of each shard, one after the other. By default its trees are in memory. Raises BadBackup, OSError."""
+    """Yields the state of each shard, one after the other.
+
+    By default its trees are in memory. Raises BadBackup, OSError.
+    """
     for section, slices in reader.sections():
         machine = read_shard(section, slices, reader.trees(), volume or Volume.in_memory(0)).machine
         yield section, machine
@@ -232,7 +246,10 @@ def states(reader: BackupReader, volume: Volume | None = None) -> Iterator[tuple
 def read_shard(
     section: Section, slices: Iterable[bytes], rows: LiveRows = (), volume: Volume | None = None
 ) -> ReadShard:
-    """Without a volume the rows are only checked, and the state has just their totals. Raises BadBackup, OSError."""
+    """Builds a shard's state from its part of a backup.
+
+    Without a volume the rows are only checked, and the state has just their totals. Raises BadBackup, OSError.
+    """
     try:
         restore = fed_with(slices, volume)
         newest = ID_MIN if restore.archive is None else import_live_rows(restore.archive, rows, volume)
@@ -245,7 +262,10 @@ def read_shard(
 
 
 def disk_bytes_of(*machines: StateMachine) -> int | msgspec.UnsetType:
-    """About what their trees take after a restore. Files also have dead rows, and the stored size is uncompressed."""
+    """Estimates the disk space that these shards take after a restore.
+
+    Files also have dead rows, and the stored size is uncompressed.
+    """
     total = 0
     for machine in machines:
         file_bytes = sum(tree.bytes for _, tree in trees_in(machine.catalog.archive))
@@ -254,7 +274,7 @@ def disk_bytes_of(*machines: StateMachine) -> int | msgspec.UnsetType:
 
 
 def slices_of(machine: StateMachine) -> Iterator[bytes]:
-    """A snapshot of a state that nothing changes meanwhile."""
+    """Yields the slices of a snapshot of a state that nothing changes meanwhile."""
     writer = machine.begin_snapshot()
     while (framed := writer.next_slice(SNAPSHOT_CHUNK_BYTES)) is not None:
         if framed:
@@ -262,7 +282,7 @@ def slices_of(machine: StateMachine) -> Iterator[bytes]:
 
 
 def sound(slices: Iterable[bytes], shard: int) -> Iterator[bytes]:
-    """The slices of a snapshot on a disk. Raises OSError if one is damaged."""
+    """Yields the slices of a stored snapshot, and checks each. Raises OSError if one is damaged."""
     for framed in slices:
         if not is_intact(framed):
             raise OSError(f"the snapshot of shard {shard} is damaged on this node's disk")

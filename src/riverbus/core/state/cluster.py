@@ -20,8 +20,9 @@ _TOO_MANY_RULES = ErrorReply(f"ERR there are {RULES_MAX} rules already: delete s
 
 
 def membership_set(space: Keyspace, command: commands.MembershipSet) -> Reply:
-    """A compare-and-swap: of two commands based on one version, the first wins. The other must be proposed anew.
+    """Replaces the cluster's membership and returns 1, or returns 0 if its version is not the next.
 
+    A compare-and-swap: of two commands based on one version, the first wins. The other must be proposed anew.
     The first membership in a log may succeed the one that the founders stored on disk (runtime/disk/identity.py).
     """
     new = membership.from_bytes(command.table)
@@ -32,6 +33,7 @@ def membership_set(space: Keyspace, command: commands.MembershipSet) -> Reply:
 
 
 def level_set(space: Keyspace, command: commands.LevelSet) -> Reply:
+    """Raises the shard's level, and returns the level in force."""
     space.store.level = max(space.level, command.level)
     return space.level
 
@@ -41,7 +43,10 @@ def unreadable_operation(space: Keyspace, command: commands.Unreadable) -> Reply
 
 
 def mark_restore(space: Keyspace, command: commands.MarkRestore) -> Reply:
-    """The first entry of a shard that was restored from a backup. A second leader may propose it again."""
+    """Records the restore gap of a restored shard and returns 1, or returns 0 if none is due.
+
+    A second leader may propose it again.
+    """
     store = space.store
     if not store.restore_gaps.is_due:
         return 0
@@ -66,7 +71,10 @@ def change_settings(space: Keyspace, command: commands.SettingsChange) -> Reply:
 
 
 def rule_set(space: Keyspace, command: commands.RuleSet | commands.RuleSetStreams | commands.RuleSetStorage) -> Reply:
-    """Replaces the rule with the same pattern in its place. A new rule comes after the other commanded ones."""
+    """Adds a channel rule, or replaces the one with the same pattern.
+
+    A new rule comes after the other commanded ones.
+    """
     rules = space.store.latest_rules
     streams = storage = ""
     if isinstance(command, commands.RuleSetStorage):
@@ -114,6 +122,7 @@ def rule_del(space: Keyspace, command: commands.RuleDel) -> Reply:
 
 
 def rules_copy(space: Keyspace, command: commands.RulesCopy) -> Reply:
+    """Takes the commanded rules of shard 0, if they are newer than this shard's."""
     if command.version > space.store.latest_rules.version:
         _change_rules(space, commanded_from_bytes(command.commanded), command.version)
     return OK

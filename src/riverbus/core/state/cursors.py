@@ -50,8 +50,9 @@ class UserCursors(msgspec.Struct):
 
 
 class Cursor(msgspec.Struct, gc=False, frozen=True):
-    """`offsets` has one offset, under the token of the connection that opened the cursor last. Only that may delete it.
+    """The stored position of a durable subscriber in one target, with its time of expiry.
 
+    `offsets` has one offset, under the token of the connection that opened the cursor last. Only that may delete it.
     Below level DATABASES_AND_SCRIPTS there is an offset for each token, and the token that saved last comes last.
     """
 
@@ -75,7 +76,10 @@ class FrozenCursor(NamedTuple):
 
 
 class Cursors:
-    """`memory` is what all cursors take. `dropped` counts those that were given up because of a limit."""
+    """The cursors of a shard's durable subscribers.
+
+    `memory` is what all cursors take. `dropped` counts those that were given up because of a limit.
+    """
 
     def __init__(self) -> None:
         self.names: dict[Owner, dict[DurableTarget, Cursor]] = {}  # in both, the longest untouched comes first
@@ -89,7 +93,10 @@ class Cursors:
     def open(
         self, command: DurableOpen, time_ms: int, level: int, now: Callable[[DurableTarget], DurableOffset]
     ) -> list[object]:
-        """See DurableOpen. `now` gives the offset of a subscriber that has received everything."""
+        """Opens a subscriber's cursors, and returns for each target where it resumes (see DurableOpen).
+
+        `now` gives the offset of a subscriber that has received everything.
+        """
         owner = (command.user, command.durable)
         replies: list[object] = []
         for target in command.targets:
@@ -108,12 +115,14 @@ class Cursors:
         return replies
 
     def save(self, command: DurableSave, time_ms: int, level: int) -> int:
+        """Stores the reported offsets, and returns how many cursors the shard has."""
         for cursor in command.cursors:
             self._save(cursor, time_ms, level)
         self._tidy(time_ms, level)
         return self.count
 
     def _save(self, command: DurableCursor, time_ms: int, level: int) -> None:
+        """Stores one reported offset. A report without an offset deletes the cursor."""
         user, durable, token, keep_ms, target, offset = command
         owner = (user, durable)
         has_one_offset = level >= DATABASES_AND_SCRIPTS
@@ -137,7 +146,7 @@ class Cursors:
         self._trim_name(owner, level)
 
     def _offsets(self, owner: Owner, target: DurableTarget, time_ms: int) -> Mapping[int, DurableOffset]:
-        """Empty if the cursor is missing or has expired."""
+        """Returns a cursor's offsets by token, or none if it is missing or has expired."""
         cursor = self.names.get(owner, {}).get(target)
         return cursor.offsets if cursor is not None and cursor.expire_ms > time_ms else {}
 

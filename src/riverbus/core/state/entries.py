@@ -63,7 +63,10 @@ _checked: dict[bytes, tuple[bytes, Batch]] = {}
 def encode_batch(
     origin: int, seq: int, commands: Sequence[AnyCommand], bytes_max: int = limits.OPERATION_BYTES_MAX
 ) -> bytes:
-    """Raises ValueError unless every replica can read the batch. `bytes_max` is for each operation."""
+    """Encodes commands as a batch of the log.
+
+    Raises ValueError unless every replica can read the batch. `bytes_max` is for each operation.
+    """
     try:
         data = CODEC.encode(origin, seq, commands, bytes_max)
         check_batch(data)
@@ -73,7 +76,7 @@ def encode_batch(
 
 
 def check_batch(data: bytes) -> Batch:
-    """Like `decode_batch`, for a batch that is about to be proposed."""
+    """Decodes a batch that is about to be proposed, and caches the result for when it is applied."""
     batch = decode_batch(data)
     if len(data) <= _CHECKED_BYTES_MAX:
         if len(_checked) >= _CHECKED_MAX:
@@ -87,7 +90,7 @@ def encode_entry(time_ms: int, batches: Sequence[bytes]) -> bytes:
 
 
 def decode_entry(data: bytes) -> Entry:
-    """Raises DamagedEntry, UnknownEntry."""
+    """Decodes a log entry with all its batches. Raises DamagedEntry, UnknownEntry."""
     try:
         version, time_ms, batch_count = ENTRY.unpack_from(data)
         if version != ENTRY_VERSION:
@@ -125,7 +128,7 @@ def is_in_memory(data: bytes) -> bool:
 
 
 def decode_batch(data: bytes) -> Batch:
-    """Raises DamagedEntry, UnknownEntry."""
+    """Decodes the bytes of exactly one batch. Raises DamagedEntry, UnknownEntry."""
     try:
         batch, at = _decode_batch(data, 0)
     except struct.error as error:
@@ -136,6 +139,7 @@ def decode_batch(data: bytes) -> Batch:
 
 
 def _decode_batch(data: bytes, at: int) -> tuple[Batch, int]:
+    """Returns the batch that begins at `at`, and the offset of its end."""
     known = _checked.pop(data[at : at + BATCH.size], None)
     if known is not None and data.startswith(known[0], at):
         return known[1], at + len(known[0])
@@ -153,5 +157,5 @@ def _decode_batch(data: bytes, at: int) -> tuple[Batch, int]:
 
 
 def message_fields(kind: int, body: bytes) -> list[bytes]:
-    """The fields and values, in turn, of a message as a stream entry. Raises DamagedFields."""
+    """Returns the fields and values, in turn, of a message as a stream entry. Raises DamagedFields."""
     return decode_fields(body) if kind == XADD else [b"message", body]

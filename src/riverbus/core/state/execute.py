@@ -40,7 +40,7 @@ Read = Callable[[Keyspace, Any, int], Reply | Steps]  # the last parameter is th
 
 
 def _by_type(parameter_count: int) -> dict[type[AnyCommand], Any]:
-    """The public functions with so many parameters, of which the first is a keyspace, by each type of the second."""
+    """Returns a table from each command type to the function with so many parameters that carries it out."""
     table: dict[type[AnyCommand], Any] = {}
     for name, function in (item for module in _MODULES for item in vars(module).items()):
         if name[0] == "_" or not isfunction(function) or function.__code__.co_argcount != parameter_count:
@@ -59,12 +59,13 @@ def execute(space: Keyspace, command: AnyCommand) -> Outcome:
 
 
 def query(space: Keyspace, command: AnyCommand, now_ms: int) -> Reply:
+    """Answers a read at once, even a long one."""
     answer = READS[type(command)](space, command, now_ms)
     return whole(measured(space, answer)) if isinstance(answer, GeneratorType) else answer
 
 
 def has_conflict(space: Keyspace, command: Transaction) -> bool:
-    """Has a watched key changed?"""
+    """True if a key that the transaction watches has changed."""
     return any(space.has_changed(name, version, space.time_ms) for name, version in command.watched)
 
 

@@ -41,7 +41,7 @@ class HookQueue:
         self._evicted = deque[int](maxlen=limits.HOOKS_MIN)  # numbers; like `dropped`, they are in no snapshot
 
     def add_seen(self, command: HooksSeen, level: int, budget: int) -> int:
-        """Returns how many were queued."""
+        """Queues the hooks that a node reports, unless the report is a repeat. Returns how many were queued."""
         last = self.sequences.pop(command.origin, 0)
         self.sequences[command.origin] = max(last, command.sequence)
         if command.sequence <= last:
@@ -59,6 +59,7 @@ class HookQueue:
         return len(command.hooks)
 
     def add(self, hooks: Iterable[Hook], budget: int) -> None:
+        """Queues hooks, and evicts the oldest ones beyond the budget."""
         bytes_max = self._bytes_max(budget)
         self._append(hooks)
         self._trim(bytes_max)
@@ -101,7 +102,7 @@ class HookQueue:
         return list(islice(reversed(self._evicted), count))[::-1]
 
     def remove(self, numbers: Sequence[int]) -> int:
-        """Returns how many of them were there."""
+        """Removes the hooks with these numbers. Returns how many of them were there."""
         before = len(self.waiting)
         for number in numbers:
             for found, hook in self.after(number - 1, 1):
@@ -141,6 +142,7 @@ class HookQueue:
 
 
 def member_hooks(names: Iterable[str], channel: bytes, member: bytes) -> list[Hook]:
+    """Returns the hooks of these names for a member that has joined or left a channel."""
     user = msgspec.json.encode({"user_id": member.decode(errors="replace")})
     more = {"member_added": user, "member_removed": user, "subscription_count": count_of(0)}
     return [Hook(name, channel, more.get(name, b"{}")) for name in names]

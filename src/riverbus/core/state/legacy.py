@@ -48,7 +48,7 @@ def publish_runs(space: Keyspace, command: PublishRuns) -> Deferred:
 
 
 def growth_at_level_6(space: Keyspace, command: AnyCommand, streams: set[bytes]) -> int:
-    """The most memory that a command may take. Adds the names that may become streams to `streams`."""
+    """Returns the most memory that a command may take. Adds the names that may become streams to `streams`."""
     match command:
         case commands.SetString() | commands.Append():
             return _WRITE_COST + len(command.value)

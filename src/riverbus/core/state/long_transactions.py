@@ -30,7 +30,7 @@ MALFORMED = ErrorReply("ERR a part of the transaction cannot be read")
 
 
 def decode(command: LongTransaction) -> Lookups[list[Transaction]]:
-    """The parts. There are none if one of them is malformed."""
+    """Decodes the parts of a long transaction, one in each step. There are none if one of them is malformed."""
     parts = []
     for data in command.parts:
         yield NO_LOOKUPS
@@ -42,6 +42,7 @@ def decode(command: LongTransaction) -> Lookups[list[Transaction]]:
 
 
 def joined(parts: list[Transaction]) -> Transaction:
+    """Returns one transaction with the commands and stamps of all parts."""
     commands: list[AnyCommand] = []
     stamps: list[tuple[bytes, bytes]] = []
     for part in parts:
@@ -51,12 +52,12 @@ def joined(parts: list[Transaction]) -> Transaction:
 
 
 def opened(operation: AnyCommand) -> AnyCommand:
-    """A long transaction as the `Transaction` that it was, at once. Any other operation stays as it is."""
+    """Returns a long transaction as the `Transaction` that it was, at once. Any other operation stays as it is."""
     return joined(whole(decode(operation))) if type(operation) is LongTransaction else operation
 
 
 def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outcome]:
-    """Like `execute_whole`."""
+    """Carries out all commands of a long transaction, or none, with pauses between its parts."""
     if not parts:
         return MALFORMED
     head, is_script = parts[0], any(part.stamps for part in parts)
@@ -81,7 +82,10 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
 
 
 def _pieces(part: Transaction) -> list[Transaction]:
-    """A heavy command is the last of its part. If it is a DEL, its further keys get steps of their own."""
+    """Splits a part that ends in a DEL of many keys into several steps.
+
+    Only its last command can be heavy. If it is a DEL, its further keys get steps of their own.
+    """
     last, size = part.commands[-1], limits.WRITE_ITEMS_MAX
     if type(last) is not Del or len(last.keys) <= size:
         return [part]
@@ -90,6 +94,7 @@ def _pieces(part: Transaction) -> list[Transaction]:
 
 
 def _carry_out(space: Keyspace, steps: list[Transaction], rests: set[int]) -> Lookups[list[Outcome]]:
+    """Executes admitted steps, and returns the outcomes. The steps in `rests` add to the DEL before them."""
     outcomes: list[Outcome] = []
     room = limits.OUTBOX_REPLIES_BYTES_MAX
     space.is_admitted = True

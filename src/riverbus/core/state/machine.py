@@ -51,6 +51,7 @@ _pack_counters = Struct("11Q").pack
 
 
 def _transact(space: Keyspace, command: Transaction) -> Outcome | Lookups[Outcome]:
+    """Applies a transaction, or the effects of scripts."""
     if command.drafted_for:
         return apply_effects(space, command)
     return (execute_whole if space.store.level >= ALL_OR_NOTHING else execute_unchecked)(space, command)
@@ -70,7 +71,10 @@ _Before = tuple[int, tuple[int, int, object]]  # the memory before an entry, and
 
 
 class StateMachine:
-    """`rules` hold until an entry replaces them. The log begins after `applied_index`."""
+    """The replicated state of one shard, which applies log entries and answers reads.
+
+    `rules` hold until an entry replaces them. The log begins after `applied_index`.
+    """
 
     def __init__(self, rules: Rules, applied_index: int = 0, volume: Volume | None = None) -> None:
         self.store = Store(rules, volume)
@@ -87,16 +91,18 @@ class StateMachine:
     # --- the log ------------------------------------------------------------------------------------------------------
 
     def apply(self, index: int, data: bytes, wants_events: bool = False, entry: Entry | None = None) -> AppliedEntry:
-        """Raises DamagedEntry or UnknownEntry: then nothing was applied, and the node must stop.
+        """Applies a whole log entry, and returns what it did.
 
+        Raises DamagedEntry or UnknownEntry: then nothing was applied, and the node must stop.
         `data` is empty in the entries that Raft itself makes. Keyspace events are recorded only on demand.
         `entry` is `data`, if that is decoded already. After HistoryDamaged the state is unusable.
         """
         return whole(self._applying(index, data, wants_events, entry))
 
     def step(self, index: int, data: bytes, wants_events: bool, entry: Entry | None = None) -> AppliedEntry | None:
-        """Like `apply`, but returns None if the entry pauses. The next call then goes on with it.
+        """Applies an entry up to its next pause, and returns what it did, or None if it has paused.
 
+        The next call then goes on with it.
         Meanwhile the store refuses lookups. The replica opens its gate when it has passed on what the entry did.
         `applied_index`, `time_ms` and the hash change in the last step.
         """
@@ -114,6 +120,7 @@ class StateMachine:
         return None
 
     def _applying(self, index: int, data: bytes, wants_events: bool, entry: Entry | None) -> Lookups[AppliedEntry]:
+        """Applies an entry's batches in order. At each pause it yields what the next step will read."""
         assert index > self.applied_index, f"entry {index} after {self.applied_index}"
         if not data:
             self.applied_index = index
@@ -169,6 +176,7 @@ class StateMachine:
     def _finish(
         self, index: int, data: bytes, results: list[BatchResult], hashed: list[bytes], before: _Before
     ) -> AppliedEntry:
+        """Ends an entry: frees what is due, advances the running hash, and returns what the entry did."""
         store, keyspace, (memory_before, view) = self.store, self.keyspace, before
         time_ms = self.time_ms = keyspace.time_ms
         self.lookups = NO_LOOKUPS
@@ -204,7 +212,7 @@ class StateMachine:
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """From this time on, an empty entry would free something. None: there is nothing to free.
+        """The time from which an empty entry would free something. None: there is nothing to free.
 
         It may be too early, but never too late. At or before `time_ms` it means: propose an entry at once.
         """
@@ -224,14 +232,17 @@ class StateMachine:
         return query(self.keyspace, command, max(now_ms, self.time_ms))
 
     def query_in_steps(self, command: AnyCommand, now_ms: int) -> Any:
-        """Like `query`, but a command that may be long gives a task. Entries may be applied between its steps.
+        """Answers a read, or returns a task if the command may be long. Entries may be applied between its steps.
 
         Its reply shows the state at the first step.
         """
         return READS[type(command)](self.keyspace, command, now_ms if now_ms > self.time_ms else self.time_ms)
 
     def version(self, name: bytes, now_ms: int) -> int:
-        """What WATCH notes, for the `watched` of a Transaction. Early entries may be lost, so they don't count."""
+        """Returns the version of a key that WATCH notes, for the `watched` of a Transaction.
+
+        Early entries may be lost, so they don't count.
+        """
         return self.keyspace.version(name, max(now_ms, self.time_ms), self.applied_index - self.early_count)
 
     def has_changed(self, name: bytes, version: int, now_ms: int) -> bool:
@@ -241,26 +252,26 @@ class StateMachine:
         return isinstance(self.keyspace.see(name, self.time_ms), StreamKey)
 
     def is_xadd_stream(self, name: bytes) -> bool:
-        """Would a publish write into a stream that XADD has made?"""
+        """True if a publish to this name would write into a stream that XADD has made."""
         key = self.keyspace.see(name, self.time_ms)
         if not isinstance(key, StreamKey) or (channel := self.store.get(name)) is None:
             return False
         return channel.is_explicit and is_of_xadd(key, channel) and not self.store.keeps_apart(name)
 
     def shown_log(self, name: bytes) -> bytes:
-        """Which log tools show under a name: the channel's, unless only a stream that is apart has messages."""
+        """Returns the log that tools show for a name: the channel's, unless only a separate stream has messages."""
         log_name = self.store.log_name(name)
         return log_name if log_name != name and self.length(log_name) and not self.length(name) else name
 
     def shown_name(self, log_name: bytes) -> bytes | None:
-        """The reverse of `shown_log`. None for a log that tools don't list."""
+        """Returns the name under which tools show a log. None for a log that tools don't list."""
         if not log_name.startswith(OTHERS):
             return log_name
         name = name_in_database(log_name)
         return name if self.shown_log(name) == log_name else None
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
-        """The memory and disk space that a key takes; None if there is none."""
+        """Returns the memory and disk space that a key takes; None if there is none."""
         key = self.keyspace.see(name, max(now_ms, self.time_ms))
         if key is None:
             return None
@@ -275,7 +286,10 @@ class StateMachine:
         return self.store.level
 
     def database_sizes(self) -> dict[int, tuple[int, int]]:
-        """The keys of each database, and how many of them expire. An entry counts only when all of it is applied."""
+        """Returns the keys of each database, and how many of them expire.
+
+        An entry counts only when all of it is applied.
+        """
         return self._sizes_before if self.store.is_midway else self.keyspace.database_sizes()
 
     @property
@@ -288,16 +302,16 @@ class StateMachine:
         return self.store.latest_rules
 
     def names(self) -> Iterator[bytes]:
-        """All channels that have state, in no meaningful order."""
+        """Yields the names of all channels that have state, in no meaningful order."""
         return (channel.name for channel in self.store)
 
     @property
     def forgotten_until(self) -> MessageId:
-        """A channel with neither state nor a tombstone never had an id above this."""
+        """An upper bound on the ids of all channels that have neither state nor a tombstone."""
         return max(self.store.floor, self.store.restore_gaps.last)
 
     def forgotten_after(self, id_: MessageId, partition: int | None = None) -> list[tuple[bytes, MessageId]]:
-        """Channels without state whose last id was above `id_`, with that last id."""
+        """Returns the dropped channels whose last id was above `id_`, each with that last id."""
         packed_id = id_.ms << 64 | id_.seq
         tombstones = self.store.tombstones
         items = tombstones.items() if partition is None else tombstones.of_partition(partition)
@@ -310,7 +324,7 @@ class StateMachine:
         return 0 if channel is None else history.visible_length(channel, self.store.cut_ms(channel, self.time_ms))
 
     def figures(self, channel: Channel, now_ms: int) -> tuple[int, int, float]:
-        """The number of a channel's messages, their bytes, and the messages per second since the oldest of them."""
+        """Returns the count and the bytes of a channel's messages, and their rate per second since the oldest."""
         cut_ms = self.store.cut_ms(channel, self.time_ms)
         count = history.visible_length(channel, cut_ms)
         if not count:
@@ -321,25 +335,25 @@ class StateMachine:
         return count, channel.retained_bytes * count // channel.length, count * 1000 / max(1000, now_ms - first_ms)
 
     def last_id(self, name: bytes) -> MessageId:
-        """The channel's last id: later messages get higher ones. 0-0 if it never had a message.
+        """Returns the channel's last id: later messages get higher ones. 0-0 if it never had a message.
 
         If the channel's state is long gone, this may be above its last id.
         """
         return self.store.last_id(name, self.time_ms)
 
     def end(self, name: bytes) -> MessageId:
-        """A reader that starts after this id gets all messages from now on, and no gap."""
+        """Returns the id after which a reader gets all messages from now on, and no gap."""
         return max(self.last_id(name), self.store.restore_gaps.last)
 
     def range(
         self, name: bytes, first: MessageId, last: MessageId, count: int | None = None, reverse: bool = False
     ) -> list[Message]:
-        """Messages with first <= id <= last; the oldest `count`, or with `reverse` the newest, newest first."""
+        """Returns the oldest `count` messages from `first` to `last`, or with `reverse` the newest, newest first."""
         view = self.view(name)
         return [] if view is None else view.range(first, last, count, reverse)
 
     def view(self, name: bytes) -> View | None:
-        """A view to read a range in parts, valid until the next entry (see View.frozen).
+        """Returns a view to read a range in parts, valid until the next entry (see View.frozen).
 
         None: the channel has no state.
         """
@@ -347,7 +361,7 @@ class StateMachine:
         return None if channel is None else View(channel, self.store.cut_ms(channel, self.time_ms))
 
     def stream_view(self, name: bytes) -> View | None:
-        """Like `view`, for stream commands."""
+        """Returns a view of the log that stream commands read under this name, if there is one."""
         return self.view(self.store.log_name(name) if self.store.may_have_apart else name)
 
     def read_after(
@@ -358,7 +372,7 @@ class StateMachine:
         bytes_max: int | None = None,
         kinds: int | None = None,
     ) -> ReadResult:
-        """The messages after an id: at least one, if there is one. `kinds` is a mask of 1 << kind.
+        """Returns the messages after an id: at least one, if there is one. `kinds` is a mask of 1 << kind.
 
         `gap_until` is exact while the channel has state or a tombstone. Later, every `after` below the shard's
         floor has a gap. `more` without runs means that many messages of other kinds were skipped: read on.
@@ -375,8 +389,9 @@ class StateMachine:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def begin_snapshot(self, start: Callable[[Job], object] = Job.run) -> SnapshotWriter:
-        """A snapshot of the state as it is now, written while entries are applied. There may be one at a time.
+        """Starts a snapshot of the present state, which is written while later entries are applied.
 
+        There may be one at a time.
         None may begin while entries still free keys that FLUSHALL deleted (`Keyspace.flushed`).
         """
         return SnapshotWriter(self.keyspace, self.applied_index, self.time_ms, self.running_hash, start)

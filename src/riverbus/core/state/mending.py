@@ -33,7 +33,10 @@ def run_now(job: Job) -> None:
 def mended(
     restore: Restore, source: Volume, target: Volume, watched: Callable[[Iterable[bytes]], Iterable[bytes]] = iter
 ) -> tuple[StateMachine, list[str]]:
-    """`restore` has got all slices, and has the volume `target`. Raises DamagedSnapshot, OSError."""
+    """Builds a state from the readable rows of damaged trees, and returns it with a list of its losses.
+
+    `restore` has got all slices, and has the volume `target`. Raises DamagedSnapshot, OSError.
+    """
     assert restore.archive is not None
     (_, _, layers, segments), mending, copies = restore.archive.manifest, Mending(), []
     for is_segment, named in ((False, layers), (True, segments)):
@@ -48,6 +51,8 @@ def mended(
 
 
 class _Recount:
+    """Counts the disk channels of a salvaged state anew, and rewrites their records."""
+
     def __init__(self, space: Keyspace, mending: Mending) -> None:
         self._space = space
         self._store = space.store
@@ -86,13 +91,17 @@ class _Recount:
         self.losses.append(f"its history on disk has {store.disk_messages} messages of {messages}")
 
     def _channels(self) -> Iterator[Channel]:
-        """Those whose records are surely the latest come first: of two with the same rows, the first keeps them."""
+        """Yields all disk channels.
+
+        Those whose records are surely the latest come first: of two with the same rows, the first keeps them.
+        """
         catalog = self._catalog
         yield from (channel for name in catalog.pinned if (channel := catalog.peek(name)) is not None)
         for number in sorted(range(PARTITIONS), key=self._mending.lacks_records):
             yield from (each for each in catalog.scan(number, number + 1) if each.name not in catalog.pinned)
 
     def _is_superseded(self, channel: Channel) -> bool:
+        """True if a record is outdated, because its name has a channel, a tombstone or a key in memory."""
         store, name = self._store, channel.name
         if name in store.partitions[crc32(name) % PARTITIONS] or name in store.tombstones:
             return True
@@ -100,6 +109,7 @@ class _Recount:
         return key is not None and key.name in self._space.partitions[crc32(key.name) % PARTITIONS]
 
     def _mend(self, channel: Channel) -> None:
+        """Recounts a channel's messages. A loss is reported, and becomes a gap for readers."""
         length, last_id, ranges = channel.length, channel.last_id, self._mending.lost_ids(channel)
         self._mending.recount(channel)
         if is_outdated := channel.last_id > last_id:  # then its length says nothing about a loss
@@ -122,7 +132,7 @@ class _Recount:
             self._unlisted += 1
 
     def _clear_totals(self) -> None:
-        """Leaves the totals of what is in memory."""
+        """Resets the shard's totals, so that they count only what is in memory."""
         space, store = self._space, self._store
         self._add_totals(-1)
         self._catalog.channels = space.cataloged = 0

@@ -55,7 +55,10 @@ class _TransactionParts(NamedTuple):
 
 
 def _decode_ack(command: type[AnyCommand], decode: Callable[[bytes], AnyCommand], fields: bytes) -> AnyCommand:
-    """The same as `decode`, but with native `Ids`. `decode` gets what has another form, and says what is wrong."""
+    """Decodes an XACK or a BUS.ACK, with its ids as native `Ids`.
+
+    `decode` gets what has another form, and says what is wrong.
+    """
     try:
         key, group, packed = _decode_ack_parts(fields)
     except ValueError:
@@ -70,7 +73,7 @@ _decode_parts = msgspec.msgpack.Decoder(_TransactionParts).decode
 
 
 def refusal_at(level: int, command: AnyCommand) -> BusError | None:
-    """The refusal of a command that needs a higher level than this one. None if it may be in the log."""
+    """Returns the refusal of a command that needs a higher level than this one. None if it may be in the log."""
     if level < levels.LONG_NAMES and has_long_name(command):
         return BusError(NO_LONG_NAMES_YET)
     if level < levels.LARGE_WRITES and has_large_value(command):
@@ -80,7 +83,7 @@ def refusal_at(level: int, command: AnyCommand) -> BusError | None:
 
 
 def _encode_transaction(command: Transaction) -> bytes:
-    """Encodes it without the last fields if they are unused, because lower levels can't read those."""
+    """Encodes a transaction. Unused fields at its end are left out, because lower levels can't read them."""
     parts = command.watched, [(CODES[type(each)], each) for each in command.commands], *command[2:]
     if command.earlier_reply_bytes:
         return _encode(parts)
@@ -112,7 +115,7 @@ def decode_transaction(data: bytes) -> Transaction:
 
 
 def explain(code: int | None, fields: bytes, error: BaseException) -> BaseException:
-    """What to raise for the error of a decoder, or for the KeyError of a code that has none."""
+    """Returns what to raise for the error of a decoder, or for the KeyError of a code that has none."""
     if not isinstance(error, KeyError | ValueError | RecursionError):
         return error
     if code is None:
@@ -182,6 +185,7 @@ _CHECKS: dict[type[AnyCommand], Callable[[AnyCommand], object]] = {
 
 
 def _decoder(command: type[AnyCommand]) -> tuple[Callable[[Any], AnyCommand], Callable[[AnyCommand], object] | None]:
+    """Returns the decoder of a command type, and its further check if it has one."""
     decode = msgspec.msgpack.Decoder(command).decode
     if command in (commands.XAck, commands.BusAck):
         return partial(_decode_ack, command, decode), _CHECKS.get(command)

@@ -34,6 +34,8 @@ ROOM_COST = 400
 
 
 class PresenceState:
+    """The members of a shard's presence channels, and the origins that hold them."""
+
     def __init__(self) -> None:
         self.rooms = RoomTable()
         self.origins: dict[int, Table[float]] = {}  # the keys that each origin holds, scored by their room's number
@@ -92,6 +94,7 @@ class PresenceState:
         return new
 
     def _come(self, origin: int, joining: PresenceMember) -> list[MemberChange]:
+        """Lets an origin hold a member. Returns a change only if the member is new to its channel."""
         channel, member, info, hooks = joining
         key = key_of((channel, member))
         row = self.rooms.rows.find(key)
@@ -108,6 +111,7 @@ class PresenceState:
         return [MemberChange(channel, member, info, True, self._wanted(channel, room, member, "channel_occupied"))]
 
     def _leave(self, origin: int, channel: bytes, member: bytes) -> list[MemberChange]:
+        """Takes a member from an origin. Returns a change only if no other origin holds it."""
         key = key_of((channel, member))
         row = self.rooms.rows.find(key)
         if row is None or origin not in row.present.origins:
@@ -128,7 +132,7 @@ class PresenceState:
         return [MemberChange(channel, member, info, False, wanted)]
 
     def _wanted(self, channel: bytes, room: Room, member: bytes, occupancy: str) -> tuple[str, ...]:
-        """The hooks of a member who is the channel's first or last one, or one of several."""
+        """Returns the names of the hooks to queue for a member that joins or leaves."""
         if not room.hooks:
             return ()
         is_alone, has_come = room.size == 1, occupancy == "channel_occupied"

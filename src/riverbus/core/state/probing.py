@@ -38,6 +38,7 @@ _NAMES_OF[commands.DurableOpen] = lambda it: [target.name for target in it.targe
 
 
 def uses_of(ops: Sequence[Any]) -> list[Use]:
+    """Returns each name that the operations use, paired with its operation."""
     uses: list[Use] = []
     for op in ops:
         if (kind := type(op)) is Run:
@@ -56,13 +57,18 @@ def uses_of(ops: Sequence[Any]) -> list[Use]:
 
 
 class Missing(NamedTuple):
+    """The disk job that fetches what a probe has missed."""
+
     catalog: Catalog
     job: Job
     unknown: list[bytes]  # the job returns their records
     needed: dict[bytes, Any]  # all names that have to be resident
 
     def finish(self) -> bool:
-        """False if the job has failed. Whoever needs that read will get the error."""
+        """Makes the fetched records resident.
+
+        False if the job has failed. Whoever needs that read will get the error.
+        """
         try:
             records = self.job.finish()
         except OSError:
@@ -73,8 +79,9 @@ class Missing(NamedTuple):
 
 
 def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0, now_ms: int = 0) -> Missing | None:
-    """None if nothing is missing. With `time_ms`, it includes the keys that expire at the end of an entry.
+    """Returns the job that fetches what these operations will read from disk, or None if all is cached.
 
+    With `time_ms`, it includes the keys that expire at the end of an entry.
     `now_ms` is the time of a command that is in no entry yet.
     """
     store, needed = space.store, dict(uses)
@@ -109,7 +116,7 @@ class Reader:
         self._broken: dict[bytes, str] = {}  # a read has broken off in the probe's copy of these logs
 
     def damage_for(self, op: Any) -> str:
-        """Empty if all that the next operation needs can be read."""
+        """Does the reads of the next operation, and returns the damage that they meet, or an empty string."""
         store, uses = self._space.store, [use for use in uses_of([op]) if self._may_need_log(*use)]
         if store.may_have_apart:
             uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
@@ -125,7 +132,10 @@ class Reader:
         return ""
 
     def _may_need_log(self, name: bytes, op: Any) -> bool:
-        """A command on a string or a collection finds its key in memory, and asks the catalog nothing."""
+        """True if the operation may read the name's log or catalog record.
+
+        A command on a string or a collection finds its key in memory, and asks the catalog nothing.
+        """
         key = self._space.partitions[crc32(name) % PARTITIONS].get(name)
         if key is None or type(key) is StreamKey or NO_EXPIRY < key.expire_ms <= self._probe.time_ms:
             return True
@@ -133,14 +143,17 @@ class Reader:
 
 
 def _appends_max(uses: list[Use]) -> int:
-    """How many messages a stream can get from those operations that `_may_be_read` leaves out."""
+    """Returns an upper bound on the messages that these operations append to one stream."""
     return sum(
         [op.count if type(op) is Run else len(op.bodies) if type(op) is commands.StreamWrite else 1 for _, op in uses]
     )
 
 
 def _may_be_read(uses: list[Use], cold: dict[bytes, Channel], count: int) -> dict[bytes, Channel]:
-    """Leaves out the streams that only grow, which are most. They get at most `count` appends."""
+    """Selects the channels whose stored messages may be read.
+
+    Most streams only grow, and are left out. They get at most `count` appends.
+    """
     found = {}
     for name, op in uses:
         if (kind := type(op)) not in _READS or (channel := cold.get(name)) is None:
@@ -155,6 +168,8 @@ def _may_be_read(uses: list[Use], cold: dict[bytes, Channel], count: int) -> dic
 
 
 class _Probe:
+    """Imitates the disk reads of operations on copies of their channels."""
+
     def __init__(self, space: Keyspace, time_ms: int) -> None:
         self.space = space
         self.time_ms = time_ms
@@ -179,7 +194,7 @@ class _Probe:
         return copy
 
     def make_stream(self, channel: Channel) -> None:
-        """A channel drops its aged messages when it becomes a stream (keys/lifetime.py)."""
+        """Imitates how a channel drops its aged messages when it becomes a stream (keys/lifetime.py)."""
         if channel.is_explicit:
             return
         copy = self.copy(channel)
@@ -189,6 +204,7 @@ class _Probe:
             _read_lone(copy)
 
     def add(self, channel: Channel, count: int, size: int) -> None:
+        """Notes an append, and imitates the trim that the channel's rule then causes."""
         before = self.added.get(channel.name, (0, 0))
         count, size = self.added[channel.name] = before[0] + count, before[1] + size
         if not channel.is_explicit:
@@ -197,6 +213,7 @@ class _Probe:
                 self.apply_rule(channel)
 
     def apply_rule(self, channel: Channel) -> None:
+        """Trims a channel's copy by its rule, leaving room for the noted appends."""
         copy, (count, size) = self.copy(channel), self.added.get(channel.name, (0, 0))
         window = copy.rule = Window(self.space.store.window_for(channel.name).rule, 0)
         window.count, window.bytes = max(1, window.count - count), max(1, window.bytes - size)
@@ -204,6 +221,7 @@ class _Probe:
         _read_lone(copy)
 
     def trim(self, channel: Channel, how: Trim) -> None:
+        """Imitates the reads of a stream's trim, after the noted appends."""
         key = channel.stream  # None if XADD is about to make a stream of the channel
         added, _ = self.added.get(channel.name, (0, 0))
         if how.maxlen is not None:
@@ -218,7 +236,10 @@ class _Probe:
 
 
 def _read_lone(copy: Channel) -> None:
-    """A copy lacks the new messages, so it keeps its last one where the channel reads and drops that."""
+    """Reads the message of a copy that has only one left.
+
+    A copy lacks the new messages, so it keeps its last one where the channel reads and drops that.
+    """
     if copy.length == 1:
         Excerpt(copy, ID_MIN, 1, 1)
 
@@ -344,7 +365,7 @@ def _query(probe: _Probe, command: commands.XRange | commands.XRead | commands.X
 
 @_register
 def _xinfo_stream(probe: _Probe, command: commands.XInfoStream, channel: Channel) -> None:
-    """FULL does its own fetching, which can't be done within a probe."""
+    """Does the disk reads of XINFO STREAM. FULL does its own fetching, which can't be done within a probe."""
     query(probe.space, command._replace(full=False), probe.time_ms)
     if command.full:
         Excerpt(channel, ID_MIN, command.limit or channel.length, limits.PREFETCH_BYTES_MAX)

@@ -24,7 +24,7 @@ from riverbus.messages import PUBLISH, ErrorReply, MessageId, Reply
 
 
 def publish(space: Keyspace, command: commands.Publish) -> list[Reply]:
-    """Returns a reply for each payload."""
+    """Appends the messages to their channel. Returns a reply for each payload."""
     channel, kind, payloads, style = command
     first = append(space, channel, kind, payloads)
     if style == "id" or type(first) is ErrorReply:
@@ -33,6 +33,7 @@ def publish(space: Keyspace, command: commands.Publish) -> list[Reply]:
 
 
 def publish_once(space: Keyspace, command: commands.PublishOnce) -> Reply:
+    """Publishes a message unless its idempotency key is known, and returns its id either way."""
     channel, kind, payload, key = command
     digest, window_ms = PublishKeys.digest(channel, key), space.store.window_for(channel).rule.window_ms
     if (known := space.publish_keys.find(digest, space.time_ms, window_ms)) is not None:
@@ -45,6 +46,7 @@ def publish_once(space: Keyspace, command: commands.PublishOnce) -> Reply:
 
 
 def publish_run(space: Keyspace, command: commands.PublishRun) -> Deferred:
+    """Publishes those messages of a numbered run that are new. The reply has an id or an error for each."""
     channel, producer, sequence, payloads = command
     is_new = producer not in space.sequences.producers
     if is_new and not space.is_admitted and refuses_producer(space, producer):
@@ -71,7 +73,10 @@ def refuses_producer(space: Keyspace, name: bytes) -> bool:
 
 
 def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Reply]:
-    """Each part is a count, and the first of so many ids or their refusal."""
+    """Returns a reply for each message of a publish: its id, or an error.
+
+    Each part is a count, and the first of so many ids or their refusal.
+    """
     ids: list[Reply] = []
     for count, first in parts:
         if isinstance(first, MessageId):
@@ -127,12 +132,18 @@ def hooks_sent(space: Keyspace, command: commands.HooksSent) -> Reply:
 
 
 def dismiss(space: Keyspace, command: commands.Dismiss) -> Reply:
-    """Changes nothing, as connections are not replicated. Each node that applies this checks its own clients."""
+    """Passes an order to disconnect clients through the log.
+
+    Changes nothing, as connections are not replicated. Each node that applies this checks its own clients.
+    """
     return 1
 
 
 def pass_replies(space: Keyspace, command: commands.ScriptReplies) -> Reply:
-    """Changes nothing. Each node that applies this answers its own clients."""
+    """Passes the replies of scripts through the log, and returns their count.
+
+    Changes nothing. Each node that applies this answers its own clients.
+    """
     return len(command.replies)
 
 
@@ -160,6 +171,9 @@ def _charged(space: Keyspace, reply: Reply) -> Reply:
 
 
 def _offset_now(space: Keyspace, target: commands.DurableTarget) -> commands.DurableOffset:
-    """The offset of a subscriber that has everything. For a pattern, messages of this millisecond may still come."""
+    """Returns the offset of a subscriber that has everything.
+
+    For a pattern, messages of this millisecond may still come.
+    """
     last_id = max(space.store.last_id(target.name, space.time_ms), space.store.restore_gaps.last)
     return commands.DurableOffset(whole_ms(space.time_ms - 1) if target.space == "pattern" else last_id)

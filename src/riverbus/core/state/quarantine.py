@@ -48,7 +48,10 @@ class _FailingJob:
 
 
 class Quarantine:
-    """The quarantine of one state machine. The catalog keeps it once the state differs from other replicas."""
+    """Skips the operations that meet damaged history, and makes reads of their names fail.
+
+    The catalog keeps it once the state differs from other replicas.
+    """
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
@@ -77,7 +80,7 @@ class Quarantine:
     # --- reads --------------------------------------------------------------------------------------------------------
 
     def check_scan(self) -> None:
-        """Fails like a read of damage if a list of all names might be wrong."""
+        """Raises the error of a damaged read if writes were skipped, since a scan might then miss names."""
         if self.lacking and not self._is_lifted:
             raise self._error(self.lacking)
 
@@ -85,7 +88,10 @@ class Quarantine:
         return self._everything or self.names.get(name.removeprefix(APART_PREFIX), "")
 
     def _guard_lookups(self) -> None:
-        """The guards shadow the methods of these two objects, so that a sound state pays nothing for them."""
+        """Wraps the lookups of the keyspace and the store, so that they fail for quarantined names.
+
+        The guards shadow the methods of these two objects, so that a sound state pays nothing for them.
+        """
         for owner, method in ((self._space, "see"), (self._space, "find"), (self._space.store, "get")):
             setattr(owner, method, partial(self._look_up, getattr(owner, method)))
 
@@ -95,7 +101,10 @@ class Quarantine:
         return method(name, *rest)
 
     def _error(self, damage: str) -> Exception:
-        """A read fails in the same steps as one that meets the damage itself (loop/cold_reads.py)."""
+        """Returns the exception for a read of a quarantined name.
+
+        A read fails in the same steps as one that meets the damage itself (loop/cold_reads.py).
+        """
         return HistoryDamaged(damage) if self._machine.store.volume.may_block else NotYet(_FailingJob(damage))
 
     @contextmanager
@@ -109,13 +118,14 @@ class Quarantine:
     # --- writes -------------------------------------------------------------------------------------------------------
 
     def damage_for(self, ops: Sequence[AnyCommand], time_ms: int) -> list[str]:
-        """For each operation the damage that keeps it from being carried out, or "". It waits for the disk."""
+        """Returns for each operation the damage that keeps it from being carried out, or "". It waits for the disk."""
         ops = list(map(opened, ops))
         reader = Reader(self._space, ops, time_ms)
         with self._lifted():
             return [self._quarantined(op) or reader.damage_for(op) for op in ops]
 
     def _quarantined(self, op: AnyCommand) -> str:
+        """Returns the damage of a quarantined name that the operation depends on, or ""."""
         if not self.damage:
             return ""
         found = [self._damage_of(name) for name, _ in uses_of([op])]
@@ -125,6 +135,7 @@ class Quarantine:
         return next(filter(None, found), "")
 
     def _expiry_damage(self, time_ms: int) -> str:
+        """Loads the disk keys that have expired, and returns the damage that prevents it, or ""."""
         try:
             with self._lifted():
                 if not self._expiry and self._space.disk_keys.next_due[0] <= time_ms:
@@ -134,7 +145,7 @@ class Quarantine:
         return self._expiry
 
     def obstacle(self, entry: Entry, failures: dict[int, str]) -> str:
-        """The damage that keeps an entry from being applied as on other replicas, or ""."""
+        """Returns the damage that keeps an entry from being applied as on other replicas, or ""."""
         time_ms = max(self._machine.time_ms, entry.time_ms)
         found = self.damage_for([op for batch in entry.batches for op in batch.ops], time_ms)
         return next(filter(None, [self.damage, *failures.values(), *found]), "") or self._expiry_damage(time_ms)
@@ -142,7 +153,7 @@ class Quarantine:
     def apply(
         self, index: int, entry: Entry, data: bytes, wants_events: bool, failures: dict[int, str]
     ) -> AppliedEntry:
-        """Applies what it can. Raises like `StateMachine.apply`."""
+        """Applies an entry, but skips the operations that meet damage. Raises like `StateMachine.apply`."""
         time_ms = max(self._machine.time_ms, entry.time_ms)
         self._expiry = failures.get(_end_of(entry)) or self._expiry_damage(time_ms)
         if self._expiry:
@@ -158,6 +169,7 @@ class Quarantine:
             return self._machine.apply(index, data, wants_events, Entry(entry.time_ms, batches))
 
     def _or_skipped(self, op: AnyCommand, damage: str) -> AnyCommand:
+        """Returns the operation if it can run. Otherwise it quarantines its names, and returns an `Unreadable`."""
         logged, op = op, opened(op)
         if not (damage := damage or self._quarantined(op)):
             return logged
@@ -173,7 +185,7 @@ class Quarantine:
 
 
 def note_failure(failures: Failures, machine: StateMachine, index: int, error: HistoryDamaged) -> bool:
-    """Call it when an entry has broken off. False if it has failed at that point before."""
+    """Records the operation at which damage has broken off an entry. False if it has failed at that point before."""
     known, position = failures.setdefault(index, {}), machine.store.operation
     is_new = position not in known
     known[position] = str(error)
@@ -189,5 +201,5 @@ def replay(machine: StateMachine, index: int, data: bytes, failures: Failures) -
 
 
 def _end_of(entry: Entry) -> int:
-    """The position at which the entry frees what has expired."""
+    """Returns the position at which the entry frees what has expired."""
     return len(entry.batches[-1].ops) if entry.batches else 0

@@ -91,7 +91,10 @@ ENTRY_BYTES = 48  # about the bytes that an entry takes in a reply, without its 
 
 @final
 class Deferred(msgspec.Struct, gc=False):
-    """`render` makes the reply, and is called once at most. Nothing that it refers to may change."""
+    """A reply that is made only at the node whose client waits for it.
+
+    `render` makes the reply, and is called once at most. Nothing that it refers to may change.
+    """
 
     render: Callable[[], Reply]
     effect: tuple[int, ...]
@@ -111,7 +114,10 @@ _OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'shard_b
 
 
 def effect_of(outcome: Outcome) -> tuple[int, ...]:
-    """The numbers that the running hash covers. They never change, because nodes of two releases compare the hash."""
+    """Returns the numbers that stand for an outcome in the running hash.
+
+    They never change, because nodes of two releases compare the hash.
+    """
     if isinstance(outcome, Deferred):
         return outcome.effect
     if outcome is OUT_OF_MEMORY:
@@ -123,7 +129,7 @@ def effect_of(outcome: Outcome) -> tuple[int, ...]:
 
 
 def together(outcomes: Sequence[Outcome]) -> Deferred:
-    """An array of the replies."""
+    """Combines outcomes into one deferred array."""
     if Deferred not in map(type, outcomes):
         return Deferred(partial(list, outcomes), (len(outcomes),))
     effect = [number for outcome in outcomes if type(outcome) is Deferred for number in outcome.effect]
@@ -143,7 +149,7 @@ def _render(outcomes: Sequence[Outcome]) -> Reply:
 
 
 def text(name: bytes) -> str:
-    """A name as part of an error's text."""
+    """Returns a name as part of an error's text."""
     return name_in_database(name).decode("utf-8", "surrogateescape").replace("\r", " ").replace("\n", " ")
 
 
@@ -162,7 +168,10 @@ def no_group_to_read(key: bytes, group: bytes) -> ErrorReply:
 
 
 def pop_too_large(level: int) -> ErrorReply:
-    """The running hash covers the text, and so the limit in it."""
+    """Returns the error for a pop that is too large, as this level words it.
+
+    The running hash covers the text, and so the limit in it.
+    """
     return POP_TOO_LARGE if level >= LARGE_WRITES else PICK_TOO_LARGE
 
 

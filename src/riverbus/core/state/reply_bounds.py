@@ -30,12 +30,12 @@ _ALWAYS_SHORT = _NUMERIC | {kind for kind, facts in FACTS.items() if facts.is_pl
 
 
 def may_return_data(queued: Sequence[AnyCommand]) -> bool:
-    """False if the types of these commands show that all their replies are short."""
+    """True if one of these commands, by its type, may have a long reply."""
     return not _ALWAYS_SHORT.issuperset(map(type, queued))
 
 
 def may_reply_too_much(space: Keyspace, queued: Sequence[AnyCommand], work_max: int, room: int) -> bool:
-    """False if the replies to these commands certainly fit into `room` bytes, and their work is within the limit.
+    """True if the replies to these commands might exceed `room` bytes, or their work `work_max`.
 
     It ignores what an `is_expanding` command adds, because such a transaction is always rehearsed.
     """

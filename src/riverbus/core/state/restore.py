@@ -24,7 +24,10 @@ from riverbus.messages import MessageId
 
 
 class Restore:
-    """Feed it all slices in order, then call `finish`. `rules` hold until those of the snapshot are read."""
+    """Builds a shard's state from a snapshot.
+
+    Feed it all slices in order, then call `finish`. `rules` hold until those of the snapshot are read.
+    """
 
     def __init__(self, rules: Rules, volume: Volume | None = None) -> None:
         self._buffer = bytearray()
@@ -55,11 +58,14 @@ class Restore:
             raise DamagedSnapshot(f"slices are not in order: {error}") from error
 
     def release_some(self) -> bool:
-        """Instead of `finish`: frees a part of what was read. False once nothing is left."""
+        """Frees a part of what an abandoned restore has read. False once nothing is left."""
         return self._machine.release_some()
 
     def finish(self) -> StateMachine:
-        """The volume must have the snapshot's trees by now. Raises DamagedSnapshot, HistoryDamaged."""
+        """Checks that the snapshot was complete, and returns the restored state.
+
+        The volume must have the snapshot's trees by now. Raises DamagedSnapshot, HistoryDamaged.
+        """
         if not self._is_ended or self._buffer:
             raise DamagedSnapshot("the end is missing")
         store = self._store
@@ -76,7 +82,10 @@ class Restore:
         return self._machine
 
     def _take(self, payload: memoryview) -> None:
-        """Nearly all bytes are chunks. One that lies within a slice is copied once."""
+        """Reads the records of a slice, and buffers an incomplete last one.
+
+        Nearly all bytes are chunks. One that lies within a slice is copied once.
+        """
         if self._buffer:
             payload = self._finish_buffered(payload)
         at = 0
@@ -213,7 +222,7 @@ class Restore:
         self._is_ended = True
 
     def _retired_window(self, cut_ms: int) -> Window:
-        """The window of channels that had not moved to the new rules yet when the snapshot began."""
+        """Returns the window of channels that had not moved to the new rules yet when the snapshot began."""
         window = self._retired.get(cut_ms)
         if window is None:
             window = self._retired[cut_ms] = Window(self._store.rules.default, -1)
@@ -231,7 +240,7 @@ def fed_with(slices: Iterable[bytes], volume: Volume | None = None) -> Restore:
 
 
 def _end_of_record(data: bytearray | memoryview, at: int) -> int:
-    """Where the record ends that begins at `at`; or its header, if not even that is there."""
+    """Returns the end of the record that begins at `at`, or the end of its header if that is incomplete."""
     header_end = at + RECORD.size
     size: int = RECORD.unpack_from(data, at)[1] if header_end <= len(data) else 0
     return header_end + size

@@ -50,6 +50,8 @@ class FrozenRoom(NamedTuple):
 
 
 class RoomTable:
+    """The members of all presence channels, in the order of their arrival."""
+
     def __init__(self) -> None:
         self.by_channel = TypedTable(Room)
         self.rows = TypedTable(Row)  # by key

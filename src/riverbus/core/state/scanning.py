@@ -31,7 +31,10 @@ _KEY_BYTES = 8  # about the bytes of framing around a key in a reply
 
 
 class Page:
-    """From `start` up to `end`: about `count` names, or fewer of those on disk. It is valid until the next entry."""
+    """One step of a scan: about `count` names from `start` up to `end`, or fewer of those on disk.
+
+    It is valid until the next entry.
+    """
 
     def __init__(self, space: Keyspace, start: Position, count: int, of_keys: bool = False) -> None:
         store = space.store
@@ -52,6 +55,7 @@ class Page:
         self.cost_us = 10 + len(self._records)  # it grows with what is taken from the page
 
     def _within(self, tables: list[dict[bytes, Item]]) -> list[Item]:
+        """Returns the items of a partitioned table that are in this range."""
         if not self.start[1] and not self.end[1]:
             return list(chain.from_iterable(map(dict.values, tables[self.start[0] : self.end[0]])))
         self.cost_us += sum(len(tables[number]) for number in self.partitions) // 4
@@ -70,7 +74,10 @@ class Page:
         return chain(filter(None, resident), store.catalog.copies(records))
 
     def channels(self, is_wanted: Filter = None) -> list[Channel]:
-        """Records whose names are not wanted are not decoded. Channels in memory are all there."""
+        """Returns the channels in this range, in memory and on disk.
+
+        Records whose names are not wanted are not decoded. Channels in memory are all there.
+        """
         return [*self._within(self.space.store.partitions), *self._on_disk(is_wanted)]
 
     def keys(self) -> list[Key]:
@@ -84,7 +91,10 @@ class Page:
 
 
 class Scanner(Generic[Found]):
-    """`take` is a read (loop/cold_reads.py) that gets what is wanted from a page."""
+    """Goes through the channels or keys of a shard in steps.
+
+    `take` is a read (loop/cold_reads.py) that gets what is wanted from a page.
+    """
 
     def __init__(self, source: Source, take: Callable[[Page], Found], partition: int = 0) -> None:
         self.position: Position = partition, b""
@@ -106,13 +116,13 @@ class Scanner(Generic[Found]):
 
 
 def position_after(key: Key) -> Position:
-    """Where a scan goes on behind this key."""
+    """Returns where a scan goes on behind this key."""
     name = key.log_name if isinstance(key, StreamKey) else key.name
     return catalog_partition(name), name + b"\0"
 
 
 def key_names(keys: list[Key], database: int, now_ms: int) -> list[bytes]:
-    """The names of those that are in this database, and have not expired."""
+    """Returns the names of the keys that are in this database, and have not expired."""
     names = [key.name for key in keys if not NO_EXPIRY < key.expire_ms <= now_ms]
     if not database:
         return [name for name in names if not name.startswith(OTHERS) or not split_name(name)[0]]
@@ -120,7 +130,10 @@ def key_names(keys: list[Key], database: int, now_ms: int) -> list[bytes]:
 
 
 def all_keys(source: Source, now_ms: int, command: Keys, room: int) -> Task[tuple[list[bytes], int]]:
-    """The names, and what they leave of `room` bytes: it gives up below 0. Keys that are simply listed are one page."""
+    """Returns the names that match a KEYS command, and what they leave of `room` bytes.
+
+    It gives up below 0. Keys that are simply listed are one page.
+    """
     glob, scanner = Glob(command.pattern), Scanner(source, Page.keys)
     found: list[bytes] = []
     while scanner.has_more and room >= 0:
@@ -135,7 +148,10 @@ def all_keys(source: Source, now_ms: int, command: Keys, room: int) -> Task[tupl
 
 
 def some_keys(source: Source, now_ms: int, command: Scan) -> Task[tuple[int, list[bytes]]]:
-    """The next cursor, and names. It reads whole partitions, because a cursor has no room for a name."""
+    """Does one call of SCAN, and returns the next cursor and the names.
+
+    It reads whole partitions, because a cursor has no room for a name.
+    """
     wanted = None if command.type is None else command.type.decode("utf-8", "replace")
     scanner, left = Scanner(source, Page.keys, command.cursor), command.limit
     found: list[bytes] = []
@@ -153,6 +169,7 @@ def some_keys(source: Source, now_ms: int, command: Scan) -> Task[tuple[int, lis
 
 
 def any_key(source: Source, now_ms: int, command: RandomKey) -> Task[bytes | None]:
+    """Returns the name of a random key of the database, or None if it is empty."""
     choice, partition = divmod(command.choice, PARTITIONS)
     for cursor in (partition, 0):
         _, names = yield from some_keys(source, now_ms, Scan(cursor, limit=1, database=command.database))

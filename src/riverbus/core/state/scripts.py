@@ -12,6 +12,7 @@ from riverbus.messages import Reply
 
 
 def script_store(space: Keyspace, command: commands.ScriptStore) -> Reply:
+    """Stores a loaded script unless a SCRIPT FLUSH came in between, and returns its digest."""
     table = space.scripts
     digest = script_digest(command.script)
     is_flushed = command.flushes != table.flushes

@@ -17,21 +17,25 @@ from riverbus.messages import OK, Reply
 
 
 def claimed_bytes(store: Store) -> int:
-    """The lowest share with which no cut is due."""
+    """Returns the lowest share of the disk with which the shard need not cut its channels."""
     return store.stored_bytes + store.cuttable_bytes // 15
 
 
 def is_short(store: Store) -> bool:
+    """True if the shard is so short of disk space that a cut is due."""
     return store.cuttable_bytes > 0 and claimed_bytes(store) > store.stored_max
 
 
 def excess_bytes(store: Store) -> int:
-    """What a cut has still to free."""
+    """Returns how many bytes on disk a cut has still to free."""
     return store.cuttable_bytes - max(0, store.stored_max - store.stored_bytes + store.cuttable_bytes) // 8 * 7
 
 
 def count_to_cut(store: Store, channel: Channel, cut_ms: int) -> int:
-    """The leader has only estimated the time, so a cut stops earlier if it has freed enough."""
+    """Returns how many of a channel's messages up to `cut_ms` are dropped for lack of disk space.
+
+    The leader has only estimated the time, so a cut stops earlier if it has freed enough.
+    """
     enough = -(-max(0, excess_bytes(store)) * channel.length // channel.stored())
     return min(enough, channel.count_below((cut_ms + 1, 0)))
 
@@ -41,6 +45,7 @@ def belongs_on_disk(store: Store, channel: Channel) -> bool:
 
 
 def stored_share(space: Keyspace, command: StoredShare) -> Reply:
+    """Sets the shard's share of the disk. A first share never replaces another."""
     store = space.store
     if not (command.is_first and store.stored_max):
         store.stored_max = max(1, command.size)
@@ -49,6 +54,7 @@ def stored_share(space: Keyspace, command: StoredShare) -> Reply:
 
 
 def sweep(space: Keyspace, command: Sweep) -> Reply:
+    """Frees what the named channels no longer need, or moves them to the disk."""
     store = space.store
     space.work += len(command.names)
     for channel in filter(None, map(store.get, command.names)):
@@ -87,6 +93,7 @@ def _move_to_disk(space: Keyspace, channel: Channel) -> None:
 
 
 def _trim(store: Store, channel: Channel, time_ms: int, room_ms: int) -> None:
+    """Applies a disk channel's rule, and cuts it up to `room_ms` if space is short. An idle, empty one goes."""
     cut_ms = store.cut_ms(channel, time_ms)
     store.open(channel.name, time_ms)
     store.expire(channel, cut_ms)

@@ -26,6 +26,8 @@ FREED_PER_MARK = 16  # forgotten offsets. One entry may have the marks of many g
 
 
 class WebOffsets:
+    """Where each resumable web client stands, whether it is connected or away."""
+
     def __init__(self) -> None:
         self.offsets = OrderedTable(bytes, WebOffset)  # in the order of their last change
         self.away = SortedKeys(bytes)  # only the clients that are away, in the same order
@@ -77,6 +79,7 @@ class WebOffsets:
         return 1
 
     def advance(self, command: WebClientsAt, time_ms: int, level: int) -> int:
+        """Stores the mark that the connected clients of one origin have reached."""
         if level >= SCALED_TABLES:
             self._forget_old(time_ms, FREED_PER_MARK)
         if command.origin in self.held:
@@ -84,6 +87,7 @@ class WebOffsets:
         return 1
 
     def lose(self, command: WebClientsLost, time_ms: int) -> int:
+        """Marks clients of a lost origin as away, and returns how many it held."""
         lost = [web_client for web_client in command.web_clients if web_client in self.held.get(command.origin, ())]
         for web_client in lost:
             known = self.offsets[web_client]
@@ -93,7 +97,7 @@ class WebOffsets:
         return len(lost)
 
     def _resume_point(self, known: WebOffset) -> tuple[Mark, tuple[int, ...] | None]:
-        """Where a client resumes, and the channels that it had."""
+        """Returns where a client resumes, and the channels that it had."""
         if not known.origin:
             return known.mark, known.digests
         number, floor = self.floors.get(known.origin, (0, ()))
@@ -111,6 +115,7 @@ class WebOffsets:
         return known
 
     def _forget_old(self, time_ms: int, most: int) -> None:
+        """Frees up to `most` offsets of clients that have been away for too long."""
         if time_ms < self._due_ms:
             return
         for _ in range(min(most, len(self.away))):
@@ -152,7 +157,7 @@ class WebOffsets:
         self._release(web_client, offset)
 
     def _release(self, web_client: bytes, offset: WebOffset) -> None:
-        """Takes an offset out of all but `offsets`."""
+        """Takes an offset out of the indexes and the memory counts, but leaves it in `offsets`."""
         size = _size(web_client, offset)
         self.memory -= size
         if not offset.origin:

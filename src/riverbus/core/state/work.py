@@ -87,7 +87,7 @@ def measured(space: Keyspace, task: Steps, work_max: int = UNLIMITED, bytes_max:
 
 
 def with_pauses(space: Keyspace, task: Steps, work_max: int = UNLIMITED) -> Lookups[Reply]:
-    """Like `measured`, for a command of an entry."""
+    """Runs a command's task within an entry, counts its work, and pauses whenever a step's work is done."""
     steps = measured(space, task, work_max)
     while True:
         try:

@@ -32,7 +32,7 @@ _Records = list[tuple[bytes, bytes]]  # each with its name
 
 
 class KeyRecords(Protocol):
-    """The part of a record that belongs to the keyspace (keys/disk_keys.py)."""
+    """Encodes and decodes the key's part of a catalog record (keys/disk_keys.py)."""
 
     def encode(self, channel: Channel) -> tuple[bytes, bytes]: ...
 
@@ -56,6 +56,8 @@ class Quarantined(Protocol):
 
 
 class Catalog:
+    """Loads, evicts and flushes the disk channels of a shard."""
+
     keys: KeyRecords
 
     def __init__(self, store: Store, archive: Archive) -> None:
@@ -85,13 +87,13 @@ class Catalog:
         table[name] = channel
 
     def peek(self, name: bytes) -> Channel | None:
-        """The channel, if it is resident."""
+        """Returns the channel, if it is resident."""
         return self._table(name).get(name)
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
     def mark(self, name: bytes) -> None:
-        """Must be called before a channel or its key changes."""
+        """Marks a name as dirty for the next flush. Call it before the channel or its key changes."""
         if self._flush is not None:
             self._capture(self._flush, name)
         self.dirty[name] = None
@@ -111,7 +113,7 @@ class Catalog:
         store.unflushed_bytes += channel.retained_bytes
 
     def remove(self, channel: Channel) -> None:
-        """The reverse of `add`, for an empty channel that is no stream."""
+        """Takes an empty channel that is no stream out of the catalog and its totals."""
         self.mark(channel.name)
         self._put(channel.name, None)
         self.channels -= 1
@@ -128,21 +130,22 @@ class Catalog:
         return channel
 
     def adopt(self, name: bytes, record: bytes) -> Channel:
+        """Decodes a record, and makes its channel resident."""
         self._put(name, channel := self._decode(name, record))
         return channel
 
     def load(self, name: bytes) -> Channel | None:
-        """Makes a name resident. Raises NotYet, HistoryDamaged."""
+        """Reads a name's record into memory, and returns its channel, if it has one. Raises NotYet, HistoryDamaged."""
         return self._take_record(name, self.archive.record(name))
 
     def take_records(self, records: dict[bytes, bytes | None]) -> None:
-        """Like `load`, for what was read since the last flush ended."""
+        """Makes names resident from their records, which must have been read since the last flush ended."""
         unknown, _ = self.store.survey(records)
         for name in unknown:
             self._take_record(name, records[name])
 
     def hold(self, names: Container[bytes], page_bytes: int) -> None:
-        """Until the next call these names are not evicted, and the cache has more room for pages."""
+        """Protects these names from eviction and enlarges the page cache, until the next call."""
         self._held, self._may_evict = names, True
         self.archive.enlarge_cache(page_bytes)
 
@@ -156,7 +159,7 @@ class Catalog:
         return channel
 
     def scan(self, start: int, stop: int) -> Iterator[Channel]:
-        """The channels of some partitions. Those that are not resident are copies, which must not be changed."""
+        """Yields the channels of some partitions. Those that are not resident are copies, which must not be changed."""
         store = self.store
         records = self.archive.records(start, stop) if store.absent else []
         copies = self.copies(records)
@@ -164,11 +167,14 @@ class Catalog:
         yield from copies
 
     def copies(self, records: _Records) -> list[Channel]:
-        """The channels of those records whose names are not resident. They must not be changed."""
+        """Returns the channels of those records whose names are not resident. They must not be changed."""
         return [self._decode(name, record) for name, record in records if name not in self._table(name)]
 
     def evict(self, bytes_max: int, steps: int) -> None:
-        """Frees what the archive has, while more than `bytes_max` is resident. Never call it within an entry."""
+        """Evicts flushed channels from memory while more than `bytes_max` is resident.
+
+        Never call it within an entry.
+        """
         store, flushing = self.store, () if self._flush is None else self._flush.names
         if (resident := store.resident) is None or not self._may_evict or store.is_midway:
             return
@@ -205,13 +211,13 @@ class Catalog:
 
     @property
     def unwritten_bytes(self) -> int:
-        """`unflushed_bytes`, and those of the flush that is under way."""
+        """The memory of all changes that are not on disk yet, including those of a running flush."""
         flushing = 0 if self._flush is None else self._flush.bytes + _EMPTY_COST * len(self._flush.names)
         return min(self.store.resident_bytes, self.unflushed_bytes + flushing)
 
     @property
     def evictable_bytes(self) -> int:
-        """An estimate, which may be negative."""
+        """An estimate of the memory that eviction could free now. It may be negative."""
         return self.store.resident_bytes - self.unwritten_bytes - _EMPTY_COST * len(self.pinned)
 
     @property
@@ -220,11 +226,11 @@ class Catalog:
 
     @property
     def is_waiting(self) -> bool:
-        """The job of a flush is running."""
+        """True while the disk job of a flush is running."""
         return self._flush is not None and self._flush.job is not None and not self._flush.job.has_run
 
     def begin_flush(self, with_pinned: bool = True) -> None:
-        """`with_pinned`: a snapshot needs the records of all pinned channels."""
+        """Starts a flush of the dirty channels. A snapshot needs `with_pinned`, which adds all pinned ones."""
         assert self._flush is None, "one flush at a time"
         store, pinned = self.store, self.pinned.copy() if with_pinned else {}
         store.epoch += 1
@@ -233,6 +239,7 @@ class Catalog:
         self.dirty, store.unflushed_bytes, store.unflushed_holes = {}, 0, 0
 
     def _capture(self, flush: _Flush, name: bytes) -> None:
+        """Adds a channel's present state to the flush, if the flush needs it and lacks it."""
         is_dirty, is_pinned = name in flush.names, name in flush.pinned
         names = flush.names if is_dirty else flush.pinned
         if not (is_dirty or is_pinned) or names[name]:
@@ -246,7 +253,10 @@ class Catalog:
             flush.pinned_records.append((name, record))
 
     def finish_flush(self, start: Callable[[Job], object]) -> Generator[bytes, None, _Records]:
-        """Yields b"" after each step. Returns the records of the pinned channels. Raises OSError."""
+        """Captures the flush's remaining channels, and writes all of them to the archive.
+
+        Yields b"" after each step. Returns the records of the pinned channels. Raises OSError.
+        """
         flush = self._flush
         assert flush is not None
         names = chain(flush.names, flush.pinned)
@@ -270,7 +280,7 @@ class Catalog:
         return flush.pinned_records
 
     def abort_flush(self) -> None:
-        """The next flush has to write all that this one had."""
+        """Cancels the running flush, and marks its channels as dirty again."""
         flush, self._flush = self._flush, None
         if flush is not None:
             self.dirty |= dict.fromkeys(flush.names)
@@ -302,6 +312,7 @@ class _Flush:
 
 
 def _cost(name: bytes, channel: Channel | None) -> int:
+    """Returns the memory of a resident name with its channel."""
     if channel is None:
         return NAME_COST + len(name)
     return (

@@ -19,7 +19,7 @@ from riverbus.messages import MessageId
 
 
 def last_id_without_key(channel: Channel, time_ms: int) -> MessageId:
-    """The last id of the log that is left once the stream's key is gone.
+    """Returns the last id of the log that is left once the stream's key is gone.
 
     An id later than now was invented by a client. It does not bind the ids that are made from now on. The ids that
     were given as offsets without a mark do (keys/succession.py).

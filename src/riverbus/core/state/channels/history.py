@@ -66,13 +66,16 @@ class View(msgspec.Struct, frozen=True, gc=False):
         return self.channel.retained_bytes // (self.channel.length or 1)
 
     def range(self, first: MessageId, last: MessageId, count: int | None, reverse: bool) -> list[Message]:
-        """Messages with first <= id <= last; the oldest `count`, or with `reverse` the newest, newest first."""
+        """Returns the oldest `count` messages from `first` to `last`, or with `reverse` the newest, newest first."""
         return read_range(self.channel, self.cut_ms, first, last, count, reverse)
 
     def pages(
         self, volume: Volume, first: MessageId, last: MessageId, limit: int, reverse: bool
     ) -> Iterator[list[Message] | int]:
-        """A range in pages, as of the first read. A number is a step of `fetching`, which the caller must yield."""
+        """Yields the messages of a range in lists, as they were at the first read.
+
+        A number is a step of `fetching`, which the caller must yield.
+        """
         most = entries_per_quantum(self.body_bytes)
         view, cold_most = self, max(1, most // _COLD_SHARE)
         while first <= last:
@@ -92,17 +95,20 @@ class View(msgspec.Struct, frozen=True, gc=False):
             first, last = (first, end.previous()) if reverse else (end.next(), last)
 
     def frozen(self) -> View:
-        """The channel as it is now, whatever happens to it later. Its files stay on disk while the copy exists."""
+        """Returns a copy of the view that later changes leave as it is.
+
+        Its files stay on disk while the copy exists.
+        """
         return View(self.channel.frozen(), self.cut_ms)
 
 
 def chunk_from(channel: Channel, first: Id) -> Iterator[Piece]:
-    """The retained pieces from an id to the end of their chunk."""
+    """Yields the retained pieces from an id to the end of their chunk."""
     return map(Piece._make, _native.read_pieces(channel, (first, ID_MAX), False))
 
 
 def pieces_from(channel: Channel, ms: int, seq: int) -> Iterator[Piece]:
-    """The retained pieces from ms-seq on."""
+    """Yields the retained pieces from ms-seq on."""
     while True:
         piece = None
         for piece in chunk_from(channel, (ms, seq)):
@@ -115,13 +121,13 @@ def pieces_from(channel: Channel, ms: int, seq: int) -> Iterator[Piece]:
 def read_range(
     channel: Channel, cut_ms: int, first: Id, last: Id, count: int | None, reverse: bool = False
 ) -> list[Message]:
-    """See `View.range`."""
+    """Returns up to `count` messages from `first` to `last` that are newer than `cut_ms`. See `View.range`."""
     most = SEQ_MAX if count is None else max(0, count)
     return _native.read_range(channel, (max(first, (cut_ms + 1, 0)), last), most, reverse)
 
 
 def dropped_until(channel: Channel, cut_ms: int) -> MessageId:
-    """The id of the newest message that was dropped or is too old; 0-0 if there is none."""
+    """Returns the id of the newest message that was dropped or is too old; 0-0 if there is none."""
     if not channel.length or channel.last_ms <= cut_ms:
         return channel.last_id if channel.length else channel.dropped_id
     if cut_ms < channel.first_id.ms:
@@ -138,7 +144,7 @@ def visible_length(channel: Channel, cut_ms: int) -> int:
 def read_after(
     channel: Channel, cut_ms: int, after: MessageId, count: int | None, bytes_max: int | None, kinds: int | None
 ) -> ReadResult:
-    """Messages above `after` of the kinds in the mask: at least one, if there is one, and more within the bounds."""
+    """Reads the messages above `after` whose kinds are in the mask. The first one may exceed `bytes_max`."""
     gone = dropped_until(channel, cut_ms)
     gap_until = gone if gone > after else None
     cursor = max(after, gone)
@@ -150,7 +156,7 @@ def read_after(
 
 
 def is_bulky(channel: Channel) -> bool:
-    """Is it on disk, with messages so large that a command can't read all the pending ones that it may examine?
+    """True for a disk channel with messages so large that a command can't read all that it may examine.
 
     XAUTOCLAIM depends on it, so a change needs a new level.
     """
@@ -159,7 +165,7 @@ def is_bulky(channel: Channel) -> bool:
 
 
 def read_ids(channel: Channel, ids: Sequence[MessageId]) -> Iterator[Stored | None]:
-    """The message of each id, if it exists. Those on disk are copies, so only a few are read ahead."""
+    """Yields the message of each id, if it exists. Those on disk are copies, so only a few are read ahead."""
     ahead = 1 if is_bulky(channel) else _IDS_AHEAD
     for offset in range(0, len(ids), ahead):
         rising = sorted(set(some := ids[offset : offset + ahead]))

@@ -25,7 +25,10 @@ _SLACK = 8  # outdated ranks that even the smallest heap may hold
 
 
 def rank_of(channel: Channel) -> bytes:
-    """The lowest goes first. Of channels of one size, that is the one idle for longest. A change needs a new level."""
+    """Returns a channel's sort key for eviction: empty channels come first, and then the largest.
+
+    Of channels of one size, that is the one idle for longest. A change needs a new level.
+    """
     if not channel.length:
         return _ORDER.pack(0, channel.last_ms) + channel.name
     size = channel.retained_bytes + _MESSAGE_COST * channel.length + len(channel.name)
@@ -34,7 +37,10 @@ def rank_of(channel: Channel) -> bytes:
 
 
 class Ranking:
-    """While there are `heaps`, the name of every channel that changes must be added to `changed`."""
+    """An index of the channels, in the order in which they give up memory.
+
+    While there are `heaps`, the name of every channel that changes must be added to `changed`.
+    """
 
     def __init__(self, partitions: Sequence[dict[bytes, Channel]]) -> None:
         self._partitions = partitions
@@ -74,7 +80,7 @@ class Ranking:
         self.changed.clear()
 
     def first(self) -> Channel | None:
-        """Completes the index if it has to."""
+        """Returns the channel that gives up memory next, if any. Completes the index if it has to."""
         self.catch_up(0)
         self.cover(len(self._partitions))
         while self._heads:
@@ -90,6 +96,7 @@ class Ranking:
         return None
 
     def _offer_head(self, number: int) -> None:
+        """Enters a partition's lowest rank into the heap of heads."""
         if len(self._heads) > 2 * len(self._partitions):
             self._rebuild_heads()
         elif heap := self.heaps[number]:

@@ -50,10 +50,10 @@ class Snapshot(Protocol):
     """The part of a `SnapshotWriter` that the store uses."""
 
     def preserve(self, channel: Channel) -> None:
-        """The channel is about to change."""
+        """Saves a copy of a channel that is about to change, if the snapshot still needs it."""
 
     def preserve_key(self, key: Any) -> None:
-        """The key is about to change."""
+        """Saves a copy of a key that is about to change, if the snapshot still needs it."""
 
     def discard_some(self) -> bool:
         """Frees a bounded part of a snapshot that was given up. True once nothing is left."""
@@ -77,7 +77,10 @@ class DatabaseFlush(msgspec.Struct, array_like=True, gc=False):
 
 
 class Store(ChannelStore):
-    """Counters are exact after each entry. `memory_bytes` is what `memory_max` bounds."""
+    """Holds the channels of a shard, and applies their rules and the limit of memory.
+
+    Counters are exact after each entry. `memory_bytes` is what `memory_max` bounds.
+    """
 
     def __init__(self, rules: Rules, volume: Volume | None = None) -> None:
         self.catalog = Catalog(self, Archive(volume or Volume.in_memory(0)))
@@ -110,6 +113,7 @@ class Store(ChannelStore):
     # --- rules --------------------------------------------------------------------------------------------------------
 
     def _take_rules(self, rules: Rules) -> None:
+        """Puts rules in force, with a new window for each."""
         self.rules = rules
         self.memory_max = self.share or rules.shard_bytes_max
         self.windows = [Window(rule, self.generation) for rule in rules.in_order]
@@ -125,7 +129,10 @@ class Store(ChannelStore):
         return self.next_rules or self.rules
 
     def change_rules(self, rules: Rules, time_ms: int) -> None:
-        """Later entries move the channels to the new rules. Until that is done, a further change waits."""
+        """Replaces the channel rules.
+
+        Later entries move the channels to the new rules. Until that is done, a further change waits.
+        """
         if self.retired:
             self.next_rules = rules
         elif rules != self.rules:
@@ -158,22 +165,29 @@ class Store(ChannelStore):
             self._evict_oldest(SHARE_STEPS)
 
     def window_for(self, name: bytes) -> Window:
+        """Returns the window of the first rule that matches a name."""
         matching = self._by_pattern.matching(name)
         return matching[0] if matching else self.windows[-1]  # the last is for all other names
 
     def keeps_apart(self, name: bytes) -> bool:
-        """Does a new stream of this name get a log of its own? A key of another database has one by its prefix."""
+        """True if a new stream of this name gets a log apart from its channel's.
+
+        A key of another database has one by its prefix.
+        """
         return self.may_have_apart and self.window_for(name).rule.streams == APART and not name.startswith(OTHERS)
 
     def keeps_on_disk(self, name: bytes, is_stream: bool) -> bool:
-        """Is a new channel, or a new stream, of this name a disk channel?"""
+        """True if a new channel, or a new stream, of this name is stored on disk."""
         if not self.stored_max:
             return False
         storage = self.window_for(name).rule.storage
         return storage != MEMORY if is_stream else storage == DISK and not name.startswith(OTHERS)
 
     def log_name(self, name: bytes) -> bytes:
-        """Where stream commands find a name's entries. An existing stream stays where it is, whatever the rule says."""
+        """Returns the name of the log in which stream commands find this name's entries.
+
+        An existing stream stays where it is, whatever the rule says.
+        """
         if not self.may_have_apart:
             return name
         for each in (apart := APART_PREFIX + name, name):
@@ -182,10 +196,11 @@ class Store(ChannelStore):
         return apart if self.keeps_apart(name) else name
 
     def log_of(self, name: bytes) -> Channel | None:
+        """Returns the log that stream commands use for a name, if it exists."""
         return self.get(self.log_name(name) if self.may_have_apart else name)
 
     def cut_ms(self, channel: Channel, time_ms: int) -> int:
-        """Messages of this millisecond and before are too old."""
+        """Returns the last millisecond whose messages are too old for this channel."""
         if channel.is_explicit:
             return UNLIMITED if self.is_deleted(channel) else -1
         if channel.is_on_disk:
@@ -197,30 +212,31 @@ class Store(ChannelStore):
         return max(-1, self.restore_gaps.cut_ms(time_ms, window.age_ms))
 
     def disk_cut_ms(self, name: bytes, time_ms: int) -> int:
+        """Returns the last millisecond that is too old for a disk channel, by present and past rules."""
         return max(self.past_cuts.cut_ms(name), self.restore_gaps.cut_ms(time_ms, self.window_for(name).age_ms))
 
     def is_hidden(self, channel: Channel) -> bool:
-        """Is it a stream that FLUSHALL deleted, whose messages are not freed yet?"""
+        """True for a stream that FLUSHALL has deleted, and whose messages are not freed yet."""
         return channel.stream is not None and channel.stream.flushes != self.flushes
 
     def flush_of(self, key: Any) -> DatabaseFlush | None:
-        """The FLUSHDB that has deleted a key which is still stored, if any."""
+        """Returns the FLUSHDB that has deleted a key which is still stored, if any."""
         flush = self.database_flushes.get(split_name(key.name)[0])
         return flush if flush is not None and key.version <= flush.index and key.name not in flush.spared else None
 
     def is_deleted(self, channel: Channel) -> bool:
-        """Is it a stream that FLUSHALL or FLUSHDB deleted, whose messages are not freed yet?"""
+        """True for a stream that FLUSHALL or FLUSHDB has deleted, and whose messages are not freed yet."""
         if (key := channel.stream) is None:
             return False
         return key.flushes != self.flushes or (bool(self.database_flushes) and self.flush_of(key) is not None)
 
     @property
     def has_deleted(self) -> bool:
-        """Do such streams wait for a sweep?"""
+        """True if disk streams that FLUSHALL or FLUSHDB has deleted wait for a sweep."""
         return self.hidden > 0 or any(flush.is_only_on_disk for flush in self.database_flushes.values())
 
     def on_freed(self, hidden: Channel) -> None:
-        """A disk stream that FLUSHALL had deleted is gone."""
+        """Updates the counts after a disk stream that FLUSHALL had deleted is freed."""
         if hidden.name in self.catalog.pinned:
             del self.catalog.pinned[hidden.name]
         else:
@@ -248,7 +264,7 @@ class Store(ChannelStore):
             self.is_midway = was_midway
 
     def refuse_lookup(self) -> None:
-        """Raises NotYet or Midway."""
+        """Refuses a lookup during a paused entry, by raising NotYet or Midway."""
         if not self.volume.may_block:
             raise NotYet(self.gate)
         self.gate.refused += 1
@@ -260,6 +276,7 @@ class Store(ChannelStore):
         return self.catalog.load(name)
 
     def create(self, name: bytes, time_ms: int, on_disk: bool = False) -> Channel:
+        """Creates an empty channel, whose ids go on above those that its name has had."""
         packed = self.tombstones.pop(name)
         last = self.floor if packed is None else unpack(packed)
         window = self.window_for(name)
@@ -300,7 +317,7 @@ class Store(ChannelStore):
         self._insert(channel)
 
     def open(self, name: bytes, time_ms: int) -> Channel:
-        """The channel of a name that is no stream, ready to be changed, and under the present rules."""
+        """Finds or creates the channel of a name that is no stream, and prepares it for a change."""
         channel = self.get(name) or self.create(name, time_ms, self.keeps_on_disk(name, False))
         self.preserve(channel)
         if channel.is_on_disk or (channel.rule.is_retired and self.applies_rules):
@@ -347,6 +364,7 @@ class Store(ChannelStore):
         self._hold(channel, len(chunk) + CHUNK_COST)
 
     def _hold(self, channel: Channel, memory: int) -> None:
+        """Charges the shard for a channel's memory, which may be negative."""
         self.memory_bytes += memory
         if channel.is_explicit:
             self.explicit_bytes += memory
@@ -359,7 +377,10 @@ class Store(ChannelStore):
         channel.is_explicit = is_explicit
 
     def set_key(self, channel: Channel, key: Any) -> None:
-        """What HTTP keeps of a stream may be large, so it counts for the cache while the channel is resident."""
+        """Attaches a stream's key to its channel, or with None detaches it.
+
+        What HTTP keeps of a stream may be large, so it counts for the cache while the channel is resident.
+        """
         if channel.is_on_disk:
             old = channel.stream
             self.resident_bytes += (0 if key is None else key.http_memory) - (0 if old is None else old.http_memory)
@@ -374,7 +395,7 @@ class Store(ChannelStore):
         return ID_MIN if packed is None else unpack(packed)
 
     def last_id(self, name: bytes, time_ms: int) -> MessageId:
-        """An id at or above every id that the channel ever had. Without state and tombstone it is the floor."""
+        """Returns an id at or above every id that the channel ever had. Without state and tombstone it is the floor."""
         channel = self.get(name)
         if channel is not None:
             return last_id_without_key(channel, time_ms) if self.is_deleted(channel) else channel.last_id
@@ -382,7 +403,7 @@ class Store(ChannelStore):
         return self.floor if packed is None else unpack(packed)
 
     def preserve(self, channel: Channel) -> None:
-        """Must be called before a channel changes: a snapshot may need a copy, and its rank may change."""
+        """Prepares a channel for a change: a snapshot may need a copy, and its rank may change."""
         if self.ranking.heaps:
             self.ranking.changed.add(channel.name)
         if channel.epoch != self.epoch:
@@ -440,7 +461,7 @@ class Store(ChannelStore):
         self.enqueue(channel, window)
 
     def requeue(self, channel: Channel) -> None:
-        """Call it if a channel's oldest chunk may end earlier than its key in the heap says."""
+        """Moves a channel up in its window's heap, if its oldest chunk now ends earlier than the heap says."""
         window = channel.home
         if window is None or channel.key() >= channel.queued:
             return
@@ -454,6 +475,7 @@ class Store(ChannelStore):
         self.due_ms = min(self.due_ms, self.restore_gaps.due_ms(channel.queued, window.age_ms))
 
     def _migrate(self) -> None:
+        """Moves a bounded number of channels from retired windows to those of the present rules."""
         enough = len(self.garbage) + CHUNKS_PER_ENTRY
         for _ in range(MIGRATE_STEPS):
             self.retired = [window for window in self.retired if window.heap]
@@ -468,12 +490,14 @@ class Store(ChannelStore):
                 self.push(channel, retired if is_over else window)
 
     def _after_migration(self, time_ms: int) -> None:
+        """Drops the emptied windows. After the last one, it starts a change of rules that has waited."""
         self.retired = [window for window in self.retired if window.heap]
         if not self.retired and self.next_rules is not None:
             rules, self.next_rules = self.next_rules, None
             self.change_rules(rules, time_ms)
 
     def _sweep(self, time_ms: int) -> None:
+        """Frees aged messages in a bounded number of channels, and notes when more are due."""
         steps = SWEEP_STEPS
         enough = len(self.garbage) + CHUNKS_PER_ENTRY
         for window in self.windows:
@@ -518,7 +542,7 @@ class Store(ChannelStore):
         cut.memory += self.dropped - before
 
     def _evict_oldest(self, steps: int) -> None:
-        """What entries below the level LARGEST_FIRST do instead: they drop the oldest chunks of the whole shard."""
+        """Drops the shard's oldest chunks while it holds too much. Only entries below LARGEST_FIRST do so."""
         cut, before = self.cut, self.dropped
         for _ in range(steps):
             windows = [window for window in (*self.retired, *self.windows) if window.heap]
@@ -539,7 +563,7 @@ class Store(ChannelStore):
         cut.memory += self.dropped - before
 
     def next_due_ms(self, time_ms: int) -> int | None:
-        """The time from which on an empty entry would free something here; time_ms if one would now; None if never."""
+        """Returns the time from which an empty entry would free something: `time_ms` for now, None for never."""
         over = self.memory_bytes > max(self.memory_max, self.explicit_bytes)
         if self.retired or self.garbage or over:
             return time_ms

@@ -24,7 +24,7 @@ def unpack(packed_id: int) -> MessageId:
 
 
 class Tombstones:
-    """The last ids, by name. An id is packed as `ms << 64 | seq`: one object instead of three."""
+    """The last ids of dropped channels, by name. An id is packed as `ms << 64 | seq`: one object instead of three."""
 
     __slots__ = ("_blocks", "_count", "_index", "_last", "_unread", "weight")
 
@@ -78,6 +78,7 @@ class Tombstones:
         return self._index[crc32(name) % len(self._index)]
 
     def _writable(self, number: int) -> Block:
+        """Returns a block that may be changed. It copies one that a snapshot has still to read."""
         block = self._blocks.setdefault(number, {})
         if self._unread.get(number) is block:
             block = self._blocks[number] = block.copy()
@@ -88,12 +89,12 @@ class Tombstones:
             yield from block.items()
 
     def of_partition(self, partition: int) -> Iterator[tuple[bytes, int]]:
-        """The tombstones of one partition, in no meaningful order."""
+        """Yields the tombstones of one partition, in no meaningful order."""
         for name, number in self._index[partition].items():
             yield name, self._blocks[number][name]
 
     def frozen(self) -> Iterator[tuple[bytes, int]]:
-        """The items as they are now, whatever changes until they are read. One at a time: `thaw` ends it."""
+        """Yields the items as they are now, whatever changes until they are read. One at a time: `thaw` ends it."""
         self._unread = self._blocks.copy()
         return _read(self._unread)
 

@@ -79,6 +79,7 @@ class PastCuts:
         ]
 
     def with_change(self, change: PastCut) -> PastCuts:
+        """Returns these cuts with one more change, merged with an earlier one of the same patterns."""
         for each in self.changes:
             if each.patterns == change.patterns:
                 change = change._replace(cuts=tuple(map(max, each.cuts, change.cuts)))
@@ -88,6 +89,7 @@ class PastCuts:
         return PastCuts(each for each in self.changes if each.time_ms >= time_ms)
 
     def cut_ms(self, name: bytes) -> int:
+        """Returns the last millisecond that was too old for this name under earlier rules, or -1."""
         latest = -1
         for index, other in self._indexes:
             latest = max(latest, matching[0] if (matching := index.matching(name)) else other)
@@ -95,7 +97,10 @@ class PastCuts:
 
 
 class RestoreGap(NamedTuple):
-    """Lost ids are below `ms`-0, and later ids are above. `pause_ms` is the time from the backup to the restore."""
+    """The point in a shard's history where a backup was restored.
+
+    Lost ids are below `ms`-0, and later ids are above. `pause_ms` is the time from the backup to the restore.
+    """
 
     ms: int
     pause_ms: int
@@ -121,7 +126,7 @@ class RestoreGaps:
     __slots__ = ("due_since", "gaps", "last")
 
     def __init__(self, gaps: Sequence[RestoreGap] = (), due_since: int | None = None) -> None:
-        """Raises ValueError."""
+        """Stores the gaps. Raises ValueError if they are too many or out of order."""
         if len(gaps) > RESTORE_GAPS_MAX or any(b.ms <= a.ms for a, b in pairwise(gaps)):
             raise ValueError("restore gaps are not in order")
         self.gaps = tuple(gaps)
@@ -138,11 +143,11 @@ class RestoreGaps:
         return RestoreGaps((*self.gaps, RestoreGap(ms, max(0, ms - self.due_since)))[-RESTORE_GAPS_MAX:])
 
     def with_hole(self, ms: int) -> RestoreGaps:
-        """Some entries before this time could not be read."""
+        """Returns these gaps and one more, for entries before `ms` that a salvage could not read."""
         return RestoreGaps((*self.gaps, RestoreGap(ms, 0)), self.due_since)
 
     def cut_ms(self, time_ms: int, age_ms: int) -> int:
-        """Messages of this millisecond and before are too old."""
+        """Returns the last millisecond that is at least `age_ms` old, not counting the pauses before restores."""
         cut_ms = time_ms - age_ms
         for ms, pause_ms in reversed(self.gaps):
             if cut_ms >= ms:
@@ -151,7 +156,7 @@ class RestoreGaps:
         return cut_ms
 
     def due_ms(self, ms: int, age_ms: int) -> int:
-        """When messages of this millisecond become too old."""
+        """Returns when messages of this millisecond become too old."""
         return ms + age_ms + sum(gap.pause_ms for gap in self.gaps if ms < gap.ms)
 
     def split(self, read: ReadResult, after: MessageId) -> ReadResult:

@@ -38,7 +38,7 @@ class _Source(NamedTuple):
     weight: float
 
     def weighted(self, values: Iterable[Any]) -> list[float]:
-        """The scores that these values of `items` stand for. Zero times infinity is not a number."""
+        """Returns the scores that these values of `items` stand for. Zero times infinity is not a number."""
         return [self.weight * value for value in values] if self.has_scores else [self.weight for _ in values]
 
 
@@ -57,7 +57,10 @@ class _Extent(NamedTuple):
 
 
 def _sources_of(command: Combination, keys: list[Key | None]) -> list[_Source] | ErrorReply:
-    """The first source leads an intersection or a difference. As in Redis, scores are added from the smallest on."""
+    """Returns frozen copies of the operands, in the order in which they are combined.
+
+    The first source leads an intersection or a difference. As in Redis, scores are added from the smallest on.
+    """
     kinds = (SetKey, SortedSetKey) if command.is_sorted else (SetKey,)
     sources = []
     for key, weight in zip(keys, getattr(command, "weights", ()) or repeat(1.0), strict=False):
@@ -71,14 +74,17 @@ def _sources_of(command: Combination, keys: list[Key | None]) -> list[_Source] |
 
 
 def _leading(operation: str, extents: Sequence[_Extent]) -> _Extent:
-    """The members that may be in the result."""
+    """Returns the count and size of the members that may be in the result."""
     if operation == "union":
         return _Extent(*map(sum, zip(*extents, strict=True)))
     return extents[0] if operation == "diff" else min(extents, key=attrgetter("length"))
 
 
 def _visited(operation: str, extents: Sequence[_Extent]) -> _Extent:
-    """A source that is smaller than the leading members is read. In any other, these members are looked up."""
+    """Returns the count and size of the members that a set operation has to visit.
+
+    A source that is smaller than the leading members is read. In any other, these members are looked up.
+    """
     leading = _leading(operation, extents)
     return _leading("union", [each if each.length < leading.length else leading for each in extents])
 
@@ -91,7 +97,7 @@ def _cost_us(chunk: Chunk) -> int:
 
 
 def _filtered(items: Table[Any], others: Sequence[Table[Any]] = (), is_member: bool = True) -> Chunks:
-    """The members that all of the others have, or that none of them has."""
+    """Yields the members that all of the others have, or that none of them has."""
     for chunk in map(dict, common.chunks_of(items, Table.pairs, 0, len(items))):
         yield _cost_us(chunk)
         for other in others:
@@ -103,7 +109,10 @@ def _filtered(items: Table[Any], others: Sequence[Table[Any]] = (), is_member: b
 
 
 def _members(operation: str, sources: Sequence[_Source]) -> Chunks:
-    """Of an intersection or a difference. Small sources of a difference become one, so that each is only read once."""
+    """Yields the members of an intersection or a difference, in chunks.
+
+    Small sources of a difference become one, so that each is only read once.
+    """
     first, *others = [source.items for source in sources]
     if operation == "diff":
         small = SetKey.new_items("hashtable")
@@ -116,6 +125,7 @@ def _members(operation: str, sources: Sequence[_Source]) -> Chunks:
 
 
 def _combined(command: Combine | CombineStore, sources: list[_Source]) -> Task[Table[Any] | ErrorReply]:
+    """Computes a union, an intersection or a difference in steps, and returns it as a table."""
     result: Table[Any] = (SortedSetKey if command.is_sorted else SetKey).new_items()
     if command.operation == "union":
         parts = [(_filtered(source.items), [source]) for source in sources]
@@ -137,7 +147,10 @@ def _combined(command: Combine | CombineStore, sources: list[_Source]) -> Task[T
 
 
 def _add_scored(result: Table[float], chunk: Chunk, sources: Sequence[_Source], aggregate: Aggregate) -> Task[None]:
-    """The chunk is from the first source, and all others have its members too."""
+    """Adds a chunk's members to the result, with their weighted and aggregated scores.
+
+    The chunk is from the first source, and all others have its members too.
+    """
     scores = _stored_as(sources[0].weighted(chunk.values()))
     for source in sources[1:]:
         scores = _stored_as(map(aggregate, scores, source.weighted(map(source.items.get, chunk))))
@@ -148,7 +161,7 @@ def _add_scored(result: Table[float], chunk: Chunk, sources: Sequence[_Source], 
 
 
 def _stored_as(scores: Iterable[float]) -> list[float]:
-    """A score that is not a number becomes 0, and so does -0."""
+    """Returns the scores as they are stored: NaN and -0 become 0."""
     return [0.0 if isnan(score) else score + 0.0 for score in scores]
 
 
@@ -156,7 +169,10 @@ def _stored_as(scores: Iterable[float]) -> list[float]:
 
 
 def combine(space: Keyspace, command: Combine, now_ms: int) -> Reply:
-    """SINTER and SDIFF send their members as they find them. The others need the whole result first."""
+    """Answers a union, an intersection or a difference of sets or sorted sets.
+
+    SINTER and SDIFF send their members as they find them. The others need the whole result first.
+    """
     if isinstance(sources := _sources_of(command, [space.see(name, now_ms) for name in command.keys]), ErrorReply):
         return sources
     if not command.is_sorted and command.operation != "union":
@@ -174,6 +190,7 @@ def combine(space: Keyspace, command: Combine, now_ms: int) -> Reply:
 
 
 def combine_count(space: Keyspace, command: CombineCount, now_ms: int) -> Reply:
+    """Answers SINTERCARD and ZINTERCARD."""
     if isinstance(sources := _sources_of(command, [space.see(name, now_ms) for name in command.keys]), ErrorReply):
         return sources
 
@@ -190,6 +207,7 @@ def combine_count(space: Keyspace, command: CombineCount, now_ms: int) -> Reply:
 
 
 def combine_store(space: Keyspace, command: CombineStore) -> Reply:
+    """Stores a union, an intersection or a difference under the first key, and returns its size."""
     name, *names = command.keys
     if isinstance(sources := _sources_of(command, [space.take(each) for each in names]), ErrorReply):
         return sources

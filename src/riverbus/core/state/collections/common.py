@@ -54,18 +54,22 @@ _KINDS: dict[type, type[CollectionKey]] = {
 
 
 def for_reading(space: Keyspace, name: bytes, kind: type[KeyT], now_ms: int) -> KeyT | ErrorReply | None:
+    """Returns a collection's key for a read, None if it is missing, or WRONGTYPE."""
     key = space.see(name, now_ms)
     return key if key is None or isinstance(key, kind) else replies.WRONG_TYPE
 
 
 def table_of(space: Keyspace, name: bytes, kind: type[CollectionKey], now_ms: int) -> Table[Any] | ErrorReply:
-    """The items of a hash, set or sorted set, for reading. A missing key has none."""
+    """Returns the items of a hash, set or sorted set, for reading. A missing key has none."""
     key = space.see(name, now_ms)
     return key.items if type(key) is kind else EMPTY[kind] if key is None else replies.WRONG_TYPE
 
 
 def for_changing(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT | ErrorReply | None:
-    """For a write that creates no key. If it adds something, it must ask `for_adding` too."""
+    """Returns an existing collection's key for a write, None if it is missing, or WRONGTYPE.
+
+    If it adds something, it must ask `for_adding` too.
+    """
     key = space.take(name)
     if not isinstance(key, kind):
         return None if key is None else replies.WRONG_TYPE
@@ -75,7 +79,10 @@ def for_changing(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT | Error
 
 
 def for_adding(space: Keyspace, name: bytes, kind: type[KeyT], strings: tuple[object, ...]) -> KeyT | ErrorReply | None:
-    """For a write that may add these strings. None: there is no key, but room to `create` it."""
+    """Returns a collection's key for a write that may add these strings, or the write's refusal.
+
+    None: there is no key, but room to `create` it.
+    """
     key, store = space.take(name), space.store
     memory = size_of(strings) + ELEMENT_COST_MAX * len(strings)
     if key is None:
@@ -93,7 +100,7 @@ def for_adding(space: Keyspace, name: bytes, kind: type[KeyT], strings: tuple[ob
 
 
 def create(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT:
-    """A new key, whatever the budget. The caller must fill it."""
+    """Creates an empty collection, whatever the budget. The caller must fill it."""
     space.changes.append(("", CREATED, name))
     created = kind(name, space.store.epoch, space.index, kind.new_items())
     space.add(created)
@@ -137,7 +144,7 @@ def store(space: Keyspace, name: bytes, kind: type[CollectionKey], items: Items,
 
 
 def is_too_much_to_pop(space: Keyspace, items: Items, start: int, count: int) -> bool:
-    """Are these consecutive elements too many for one step, or too large for one reply?"""
+    """True if these consecutive elements are too many for one step, or too large for one reply."""
     is_too_many = count > popped_elements_max(space.level)
     return is_too_many or items.measure(start, start + count, limits.POPPED_BYTES_MAX)[0] < count
 
@@ -180,7 +187,7 @@ def values_of(space: Keyspace, command: commands.HMGet | commands.ZMScore, now_m
 def random_picks(
     space: Keyspace, command: commands.HRandField | commands.SRandMember | commands.ZRandMember, now_ms: int
 ) -> Reply:
-    """Without `picks` the reply is one name, and no array."""
+    """Answers HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. Without `picks` the reply is one name, and no array."""
     key, picks, seed = for_reading(space, command.key, _KINDS[type(command)], now_ms), command.picks, command.seed
     with_values = not isinstance(command, commands.SRandMember) and command[2]
     if not isinstance(key, CollectionKey):
@@ -202,7 +209,7 @@ def random_picks(
 
 
 def listing(items: Items, read: Read, start: int, stop: int, wrap: Wrap = None, is_reversed: bool = False) -> Reply:
-    """The elements of a range, or a task if they are many."""
+    """Returns the elements of a range, or a task if they are many."""
     count = min(stop, len(items)) - start
     is_light = count <= CHUNK_ELEMENTS and (
         items.size <= ELEMENT_CHUNK_BYTES or items.measure(start, stop, ELEMENT_CHUNK_BYTES)[0] >= count
@@ -216,7 +223,7 @@ def listing(items: Items, read: Read, start: int, stop: int, wrap: Wrap = None, 
 
 
 def chunks_of(items: Items, read: Read, start: int, stop: int, is_reversed: bool = False) -> Iterator[list[Any]]:
-    """A range of a frozen container, in lists of bounded length and size."""
+    """Yields a range of a frozen container, in lists of bounded length and size."""
     step = -1 if is_reversed else 1
     for at in range(start, stop, CHUNK_ELEMENTS)[::step]:
         first, end, ranges = at, min(at + CHUNK_ELEMENTS, stop), []
@@ -228,7 +235,7 @@ def chunks_of(items: Items, read: Read, start: int, stop: int, is_reversed: bool
 
 
 def gathered(found: Iterable[Reply], wrap: Wrap = None, each_us: int = 0) -> Reply:
-    """Like `listing`, for elements that are looked up one by one in a frozen container."""
+    """Returns an array of elements that are read one by one from a frozen container, or a task for many."""
     rest = iter(found)
     first, second = _chunk(rest), _chunk(rest)
     if not second:
@@ -239,6 +246,7 @@ def gathered(found: Iterable[Reply], wrap: Wrap = None, each_us: int = 0) -> Rep
 
 
 def _chunk(found: Iterator[Reply]) -> list[Reply]:
+    """Takes the next elements, up to the length or the size of a chunk."""
     chunk, size = [], 0
     for each in found:
         chunk.append(each)
@@ -249,8 +257,9 @@ def _chunk(found: Iterator[Reply]) -> list[Reply]:
 
 
 def random_ranks(length: int, count: int, seed: int) -> Iterator[int]:
-    """Distinct ranks, by a Fisher-Yates shuffle that stores only what it has moved. A negative count allows repeats.
+    """Yields distinct random ranks, by a Fisher-Yates shuffle that stores only what it has moved.
 
+    A negative count allows repeats.
     Log entries depend on the result, and the module `random` may change with Python's version.
     """
     moved: dict[int, int] = {}
@@ -267,7 +276,7 @@ def random_ranks(length: int, count: int, seed: int) -> Iterator[int]:
 def scan_page(
     command: commands.HScan | commands.SScan | commands.ZScan, items: Table[Any], show: Callable[[Page], list[bytes]]
 ) -> Reply:
-    """The next cursor, and what `show` makes of the matching names with their values."""
+    """Does one call of HSCAN, SSCAN or ZSCAN: returns the next cursor, and what `show` makes of the matches."""
     glob = None if command.pattern is None else Glob(command.pattern)
     cursor, page = items.scan(command.cursor, min(command.limit, SCAN_KEYS_MAX), _page_bytes(glob))
     cost_us = 0
@@ -281,5 +290,5 @@ def scan_page(
 
 
 def _page_bytes(glob: Glob | None) -> int:
-    """A slow pattern gets smaller pages."""
+    """Returns how many bytes one call of a scan may read. A slow pattern gets fewer."""
     return ELEMENT_CHUNK_BYTES // (1 if glob is None else 1 + glob.cost_us(ELEMENT_CHUNK_BYTES) // _PAGE_US)

@@ -21,6 +21,7 @@ _SEARCHED_PER_STEP = 16_384
 
 
 def _span(length: int, start: int, stop: int) -> range:
+    """Returns the indexes of a Redis range, whose ends are included and may be negative."""
     return range(length)[start : None if stop == -1 else stop + 1] or range(0)
 
 
@@ -66,6 +67,7 @@ def pop(space: Keyspace, command: ListPop) -> Reply:
 
 
 def move(space: Keyspace, command: ListMove) -> Reply:
+    """Moves an element from one list to another, and returns it."""
     source = common.for_changing(space, command.key, ListKey)
     if not isinstance(source, ListKey):
         return source
@@ -120,7 +122,7 @@ def lrem(space: Keyspace, command: LRem) -> Reply:
 
 
 def ltrim(space: Keyspace, command: LTrim) -> Reply:
-    """As in Redis, it counts as a change even if it removes nothing."""
+    """Cuts a list down to a range. As in Redis, it counts as a change even if it removes nothing."""
     key = common.for_changing(space, command.key, ListKey)
     if not isinstance(key, ListKey):
         return key or OK

@@ -14,6 +14,7 @@ _PAIRS_PER_US = 4
 
 
 def pop_first(space: Keyspace, command: PopFirst) -> Reply:
+    """Pops from the first of the keys that exists, and returns its name with the elements."""
     name = next((name for name in command.keys if space.take(name) is not None), None)
     if name is None:
         return NULL_ARRAY
@@ -39,7 +40,10 @@ def _long_reply(name: bytes, popping: Task[sorted_sets.Scored]) -> Steps:
 
 
 def put_back(space: Keyspace, command: PutBack) -> Reply:
-    """A member that was added again meanwhile keeps its new score."""
+    """Undoes a pop: puts its elements back into their list or sorted set.
+
+    A member that was added again meanwhile keeps its new score.
+    """
     kind = SortedSetKey if command.scores else ListKey
     if isinstance(key := for_changing(space, command.key, kind), ErrorReply):
         return key

@@ -23,6 +23,7 @@ _NOT_A_NUMBER = ErrorReply("ERR resulting score is not a number (NaN)")
 
 
 def _rank_at(scores: Table[float], end: commands.RangeEnd, length: int) -> int:
+    """Turns one end of a range, which is an index, a name or a score, into a rank."""
     at, is_after = end
     if isinstance(at, int):
         return min(max(at + is_after + (length if at < 0 else 0), 0), length)
@@ -30,7 +31,7 @@ def _rank_at(scores: Table[float], end: commands.RangeEnd, length: int) -> int:
 
 
 def _ranks(scores: Table[float], command: Selection | commands.ZCount | commands.ZRemRange) -> range:
-    """The ranks between the command's ends."""
+    """Returns the ranks between the command's ends."""
     length = len(scores)
     start = _rank_at(scores, command.low, length)
     return range(start, max(start, _rank_at(scores, command.high, length)))
@@ -64,6 +65,7 @@ def zadd(space: Keyspace, command: commands.ZAdd) -> Reply:
 
 
 def _allows(flags: int, old: float | None, new: float) -> bool:
+    """True if ZADD's flags allow a member's score to go from `old` to `new`."""
     if old is None:
         return not flags & ZADD_XX
     return not (flags & ZADD_NX or (flags & ZADD_GT and new <= old) or (flags & ZADD_LT and new >= old))
@@ -190,13 +192,13 @@ def zcount(space: Keyspace, command: commands.ZCount, now_ms: int) -> Reply:
 
 
 def _limited(command: Selection, count: int) -> int:
-    """How many of so many members LIMIT leaves."""
+    """Returns how many of `count` members remain after the command's LIMIT."""
     count = count - command.offset if 0 <= command.offset <= count else 0
     return count if command.limit < 0 else min(count, command.limit)
 
 
 def selected(scores: Table[float], command: Selection) -> range:
-    """The ranks between the command's ends that its LIMIT leaves, in ascending order."""
+    """Returns the ranks between the command's ends that its LIMIT leaves, in ascending order."""
     ranks = _ranks(scores, command)
     if not (count := _limited(command, len(ranks))):
         return range(0)
@@ -215,7 +217,7 @@ def zrange(space: Keyspace, command: commands.ZRange, now_ms: int) -> Reply:
 
 
 def zscan(space: Keyspace, command: commands.ZScan, now_ms: int) -> Reply:
-    """Its scores are strings in RESP3 too. Redis writes those of a large sorted set with 17 digits."""
+    """Answers ZSCAN. Its scores are strings in RESP3 too. Redis writes those of a large sorted set with 17 digits."""
     if isinstance(scores := common.table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     write = format_double if scores.encoding == "listpack" else "{:.17g}".format

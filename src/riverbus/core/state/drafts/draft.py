@@ -52,8 +52,9 @@ _LOG_WRITES = WRITES | {Publish: pubsub.publish}
 
 
 class Draft(Keyspace):
-    """Holds copies of a few names. It has none of a shard's tables, so it costs a few microseconds.
+    """A keyspace with copies of a few names, on which commands run without changing the shard.
 
+    It has none of a shard's tables, so it costs a few microseconds.
     Memory has no limit, unless `limit_memory` is called. `source_of` finds the shard of a name, if there are several.
     """
 
@@ -153,11 +154,12 @@ class Draft(Keyspace):
         return self.refuse(SCRIPT_TOO_LARGE) if self.size > self.size_max else None
 
     def refuse(self, error: ErrorReply) -> ErrorReply:
-        """Notes that the effects must not be logged, even if the script catches this error."""
+        """Records a refusal and returns it. The effects must then not be logged, even if the script catches it."""
         self.refusal = self.refusal or error
         return error
 
     def _charge_reply(self, outcome: Outcome, is_read: bool) -> Reply | Steps:
+        """Renders an outcome and counts its work. Returns the reply, a task, or a refusal."""
         if type(outcome) is GeneratorType:
             return self._read_in_steps(outcome)
         reply = outcome.render() if type(outcome) is Deferred else outcome
@@ -169,12 +171,14 @@ class Draft(Keyspace):
         return self.refuse(REPLY_TOO_LARGE) if is_too_large else reply
 
     def _read_in_steps(self, steps: Steps) -> Steps:
+        """Runs a command's task within the script's limits of work and reply size."""
         reply = yield from measured(self, steps, self.work_max, self.reply_max)
         if reply is TOO_MUCH_WORK:
             return self.refuse(SCRIPT_TOO_LONG)
         return self.refuse(REPLY_TOO_LARGE) if reply is REPLY_TOO_LARGE else reply
 
     def _space_to_read(self, command: AnyCommand, names: Sequence[bytes]) -> Keyspace:
+        """Returns the keyspace for a read: the shard's if possible, or else the draft with the needed copies."""
         parts = parts_for(command) if type(command) in ON_STREAMS else KEY_ONLY
         first = names[0]
         if len(names) == 1 and first not in self.store.sources and first not in self._partial:
@@ -187,6 +191,7 @@ class Draft(Keyspace):
         return self
 
     def _borrow_and_write(self, command: AnyCommand, names: Sequence[bytes]) -> Outcome:
+        """Copies what a write needs of its names, and carries it out."""
         kind = type(command)
         if len(names) > 1:
             parts = WHOLE  # the write could not be replayed for one of its names
@@ -271,6 +276,7 @@ class Draft(Keyspace):
         return key
 
     def _borrow_channel(self, channel: Channel, real: Store, stream: StreamKey | None, parts: Parts) -> None:
+        """Copies a channel into the draft. A stream's entries are left out unless `parts` has them."""
         store = self.store
         if stream is not None and not parts >= ENTRIES:
             copy = Channel(channel.queued, channel.name, channel.rule, None, COPY_EPOCH, channel.last_id)
@@ -332,13 +338,17 @@ class Draft(Keyspace):
             self.count_in_database(key.name, -1, 0)
 
     def set_expiry(self, key: Key, expire_ms: int) -> None:
-        """Sets only the key's own fields. No entry ends on a draft, so it neither counts nor orders expiries."""
+        """Sets when a key expires, only in the key's own fields.
+
+        No entry ends on a draft, so it neither counts nor orders expiries.
+        """
         key.version, key.expire_ms = self.index, expire_ms
 
     def expiry_event(self, event: str, key: StreamKey) -> None:
         """Does nothing, because no client reads a copy."""
 
     def _reclaim(self, memory: int) -> bool:
+        """True if so much more memory fits, after counting flushed keys and any overdraft."""
         while memory > self.store.room:
             if (freed := next(self.freeable, None)) is None:
                 self._grant_overdraft()

@@ -57,6 +57,7 @@ def apply_effects(space: Keyspace, effects: Transaction) -> int:
 
 
 def _execute(space: Keyspace, writes: Sequence[AnyCommand]) -> None:
+    """Executes writes at once, without refusing any for lack of room."""
     space.is_admitted = True
     try:
         whole(execute_each(space, writes, [], limits.OUTBOX_REPLIES_BYTES_MAX))  # DRAFT_WORK bounds them
@@ -65,6 +66,7 @@ def _execute(space: Keyspace, writes: Sequence[AnyCommand]) -> None:
 
 
 def _install(draft: Draft, space: Keyspace) -> None:
+    """Moves a draft's values into the shard, and executes its writes to logs again."""
     values = draft.values
     for name in filter(values.__contains__, draft.store.sources):  # the order of a set would vary from run to run
         old, new = space.find(name), draft.find(name)

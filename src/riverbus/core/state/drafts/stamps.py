@@ -37,6 +37,7 @@ def stamp_of(space: Keyspace, name: bytes, now_ms: int) -> bytes:
 
 
 def _stamp(store: Store, name: bytes, key: Key | None, version: int) -> bytes:
+    """Packs a key's version and the state of one log into a stamp."""
     channel = store.get(name)
     if channel is None:
         last = store.tombstones.get(name) or 0

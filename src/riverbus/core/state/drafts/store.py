@@ -57,10 +57,10 @@ class DraftStore(Store):
         return self.sources[name].disk_cut_ms(name, time_ms)
 
     def on_freed(self, hidden: Channel) -> None:
-        """There is no catalog."""
+        """Does nothing, because a draft has no catalog to update."""
 
     def enqueue(self, channel: Channel, window: Window) -> None:
-        """The windows are the shard's, and must not get copies."""
+        """Does nothing, because the windows are the shard's, and must not get copies."""
 
     def forget_messages(self) -> None:
         self.wipes += 1

@@ -25,6 +25,8 @@ PUBLISH_KEY_COST = 250
 
 
 class Used(msgspec.Struct, gc=False, frozen=True):
+    """When an idempotency key was used, and the id of its message."""
+
     time_ms: int
     ms: int
     seq: int
@@ -44,7 +46,7 @@ _NO_PRODUCERS: RecencyMap[Producer] = RecencyMap()  # most streams have none, an
 
 
 class Producers(msgspec.Struct, gc=False):
-    """The window of a stream (XADD IDMP, as in Redis 8.6).
+    """The idempotency keys of a stream, by producer (XADD IDMP, as in Redis 8.6).
 
     The newest `size` keys of a producer are known, each for `duration_s`. Producers are in the order of their last new
     key, so those that have been silent for long are found at once. No producer is forgotten to make room for another:
@@ -61,7 +63,10 @@ class Producers(msgspec.Struct, gc=False):
 
     @property
     def is_asked_for(self) -> bool:
-        """Was the window ever used or configured? Only then XINFO shows the fields that came with Redis 8.6."""
+        """True if the idempotency window was ever used or configured.
+
+        Only then XINFO shows the fields that came with Redis 8.6.
+        """
         return bool(self.added) or (self.duration_s, self.size) != (IDMP_DURATION_S_DEFAULT, IDMP_SIZE_DEFAULT)
 
     def frozen(self) -> Producers:
@@ -69,7 +74,7 @@ class Producers(msgspec.Struct, gc=False):
         return Producers(self.duration_s, self.size, self.added, self.duplicates, by_name, self.memory, self.tracked)
 
     def find(self, producer: bytes, key: bytes, time_ms: int) -> MessageId | None:
-        """The id that a key stands for."""
+        """Returns the id that a producer's idempotency key stands for, or None outside the window."""
         known = self.by_name.get(producer)
         used = None if known is None else known.used.get(key)
         if used is None or used.time_ms + self.duration_s * 1000 <= time_ms:
@@ -77,7 +82,7 @@ class Producers(msgspec.Struct, gc=False):
         return MessageId(used.ms, used.seq)
 
     def has_room_for(self, name: bytes, time_ms: int) -> bool:
-        """False if the producer is new, and the most that a stream may have are all within the window."""
+        """True if the stream knows this producer, or can add it without forgetting one within the window."""
         if len(self.by_name) < limits.IDMP_PRODUCERS_MAX or self.by_name.get(name) is not None:
             return True
         _, oldest = self.by_name.oldest()
@@ -127,7 +132,7 @@ class Producers(msgspec.Struct, gc=False):
         return producer
 
     def configure(self, duration_s: int, size: int) -> None:
-        """A change of the bounds forgets all keys, as in Redis."""
+        """Sets the duration and the size of the window. A change of the bounds forgets all keys, as in Redis."""
         if (duration_s, size) != (self.duration_s, self.size):
             self.duration_s, self.size = duration_s, size
             self.clear()
@@ -137,7 +142,7 @@ class Producers(msgspec.Struct, gc=False):
         self.memory = self.tracked = 0
 
     def have_expired(self, time_ms: int) -> bool:
-        """There are producers, but the window holds none of their keys."""
+        """True if there are producers, but all their keys are older than the window."""
         if not self.tracked:
             return False
         _, newest = self.by_name.newest()
@@ -191,7 +196,10 @@ class PublishKeys:
         return MessageId(used.ms, used.seq)
 
     def add(self, digest: bytes, id_: MessageId, time_ms: int, epoch: int, window_ms_max: int = PUBLISH_KEYS_MS) -> int:
-        """Returns the growth of `memory`."""
+        """Remembers the id of a keyed publish, and forgets its bucket's aged or surplus keys.
+
+        Returns the growth of `memory`.
+        """
         number = digest[0] % BUCKETS
         bucket = self.buckets[number]
         if bucket.epoch != epoch:

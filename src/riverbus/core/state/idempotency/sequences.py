@@ -45,7 +45,10 @@ class Stretch(msgspec.Struct, gc=False, frozen=True):
 
 
 class RunProducer(msgspec.Struct, gc=False):
-    """`stretches[head:]` are in order of `first`, which `firsts` repeats. Other numbers under `below` are forgotten."""
+    """The sequence numbers that one producer has used, with their ids.
+
+    `stretches[head:]` are in order of `first`, which `firsts` repeats. Other numbers under `below` are forgotten.
+    """
 
     epoch: int
     firsts: list[int]
@@ -67,6 +70,8 @@ Span = tuple[int, int, MessageId | Literal["forgotten"] | None]
 
 
 class Sequences:
+    """The idempotency window of a shard's numbered runs."""
+
     def __init__(self) -> None:
         self.producers: dict[bytes, RunProducer] = {}
         self.dormant: RecencyMap[Dormant] = RecencyMap()
@@ -111,7 +116,7 @@ class Sequences:
     # --- what is new --------------------------------------------------------------------------------------------------
 
     def has_room_for(self, name: bytes, cut_ms: int, free_bytes: int) -> bool:
-        """False if the producer is new, and there is no room for it. The window begins after `cut_ms`."""
+        """True if the producer is known, or there is room for a new one. The window begins after `cut_ms`."""
         if name in self.producers or self.dormant.get(name) is not None:
             return True
         fits_budget = PRODUCER_COST + len(name) + STRETCH_COST <= free_bytes
@@ -147,6 +152,7 @@ class Sequences:
         return self.memory - before
 
     def _add(self, name: bytes, producer: RunProducer, first: int, count: int, id_: MessageId, time_ms: int) -> None:
+        """Stores a stretch of numbers, or extends the producer's last one if they continue it."""
         firsts, stretches = producer.firsts, producer.stretches
         if len(firsts) > producer.head:
             last = stretches[-1]
@@ -205,7 +211,7 @@ class Sequences:
         return self.dormant.pop(name)
 
     def _expired_dormant(self, cut_ms: int) -> bytes | None:
-        """Returns the name of the oldest one, if the window has passed it."""
+        """Returns the name of the oldest dormant producer, if the window has passed it."""
         if not self.dormant:
             return None
         name, oldest = self.dormant.oldest()
@@ -234,7 +240,7 @@ class Sequences:
         self.memory += STRETCH_COST * len(stretches)
 
     def finish(self) -> None:
-        """Raises ValueError."""
+        """Ends a restore: orders the stretches of all producers by age. Raises ValueError."""
         made = [(each.number, name, each) for name, producer in self.producers.items() for each in producer.stretches]
         made.sort(key=lambda item: item[0])
         if any(one[0] == other[0] for one, other in pairwise(made)):
@@ -258,6 +264,7 @@ class Sequences:
 
 
 def _unknown(offset: int, count: int, first: int, below: int) -> list[Span]:
+    """Splits numbers that no stretch has into the forgotten ones, under `below`, and the new ones."""
     forgotten = min(max(below - first, 0), count)
     spans: list[Span] = [(offset, forgotten, "forgotten")] if forgotten else []
     return spans + ([(offset + forgotten, count - forgotten, None)] if count > forgotten else [])

@@ -25,7 +25,10 @@ _NO_STRING = StringKey(b"", 0, 0, b"")
 
 
 def _grown(space: Keyspace, name: bytes, size: int) -> tuple[StringKey, bool] | ErrorReply:
-    """The string, with zeros added up to this size, and whether it has grown. A missing key is created."""
+    """Pads a string with zeros up to this size, and returns its key and whether it has grown.
+
+    A missing key is created.
+    """
     key = space.take(name)
     if key is not None and not isinstance(key, StringKey):
         return replies.WRONG_TYPE
@@ -65,7 +68,7 @@ def setrange(space: Keyspace, command: SetRange) -> Reply:
 
 
 def set_bits(space: Keyspace, command: SetBits) -> Reply:
-    """The string grows first, even for a subcommand that fails."""
+    """Carries out SETBIT or BITFIELD. The string grows first, even for a subcommand that fails."""
     if isinstance(grown := _grown(space, command.key, _reach(command)), ErrorReply):
         return grown
     key, has_grown = grown
@@ -112,13 +115,13 @@ def bitop(space: Keyspace, command: BitOp) -> Reply:
 
 
 def _span(access: BitAccess) -> tuple[int, int, int]:
-    """The range of bytes that holds the field, and how many bits of the last one follow it."""
+    """Returns the range of bytes that holds the field, and how many bits of the last one follow it."""
     end = access.offset + access.width
     return access.offset // 8, (end + 7) // 8, -end % 8
 
 
 def _reach(command: SetBits) -> int:
-    """The size that the string needs."""
+    """Returns the bytes that a string needs for all bit fields that the command writes."""
     return max((_span(access)[1] for access in command.accesses if access.verb != "get"), default=0)
 
 
@@ -127,6 +130,7 @@ def _lowest(access: BitAccess) -> int:
 
 
 def _wrapped(access: BitAccess, number: int) -> int:
+    """Wraps a number around into the range of the bit field."""
     lowest = _lowest(access)
     return lowest + (number - lowest) % (1 << access.width)
 
@@ -137,7 +141,10 @@ def _field(key: StringKey, access: BitAccess) -> int:
 
 
 def _fitted(access: BitAccess, old: int) -> int | None:
-    """The field's next value, or None if it fails. To Redis, a negative value of an unsigned SET is very large."""
+    """Returns the field's next value, or None if it fails.
+
+    To Redis, a negative value of an unsigned SET is very large.
+    """
     number = old + access.value if access.verb == "incrby" else access.value
     if access.verb == "set" and not access.is_signed:
         number %= 2**64
@@ -191,7 +198,7 @@ def bitpos(space: Keyspace, command: BitPos, now_ms: int) -> Reply:
 
 
 def _bits_of(command: BitCount | BitPos, size: int) -> range:
-    """The positions that it examines in a string of this size."""
+    """Returns the positions of the bits that the command examines in a string of this size."""
     unit = 1 if command.in_bits else 8
     length, ends = 8 * size // unit, (command.start, -1 if command.end is None else command.end)
     start, end = (max(0, at + length) if at < 0 else at for at in ends)
@@ -199,7 +206,7 @@ def _bits_of(command: BitCount | BitPos, size: int) -> range:
 
 
 def _parts(key: StringKey, bits: range) -> Iterator[tuple[int, bytes]]:
-    """The bytes that hold these bits. Each part comes with the position of its first bit."""
+    """Yields the bytes that hold these bits. Each part comes with the position of its first bit."""
     stop = (bits.stop + 7) // 8
     for at in range(bits.start // 8, stop, _STEP_BYTES) if bits else ():
         yield 8 * at, key.part(at, min(at + _STEP_BYTES, stop))

@@ -110,7 +110,7 @@ def _delete(space: Keyspace, key: Key) -> None:
 
 
 def delete_if_there(space: Keyspace, name: bytes) -> None:
-    """For a command that stores an empty result."""
+    """Deletes the key of a name, if it has one."""
     if (key := space.take(name)) is not None:
         _delete(space, key)
 
@@ -135,7 +135,7 @@ def flushall(space: Keyspace, command: commands.FlushAll) -> Reply:
 
 
 def flush_database(space: Keyspace, command: commands.FlushDatabase) -> Reply:
-    """If the shard has keys of this database alone, all go at once."""
+    """Carries out FLUSHDB, or one part of it. If the shard has keys of this database alone, all go at once."""
     space.work += argument_work((command,))
     size, cursor = space.sizes(command.database)[0], 0
     if size and size == space.count:
@@ -148,7 +148,7 @@ def flush_database(space: Keyspace, command: commands.FlushDatabase) -> Reply:
 
 
 def _remove_keys(space: Keyspace, command: commands.FlushDatabase) -> int:
-    """Goes through whole partitions, as SCAN does. Returns the next cursor."""
+    """Deletes a database's keys from the cursor on, by whole partitions. Returns the next cursor."""
     number, examined = command.cursor, 0
     while number < PARTITIONS and (command.is_whole or examined < WRITE_ITEMS_MAX):
         partition = space.partition(number)
@@ -178,7 +178,7 @@ def rename(space: Keyspace, command: commands.Rename) -> Reply:
 
 
 def to_database(space: Keyspace, command: commands.Move) -> Reply:
-    """MOVE"""
+    """Carries out MOVE, which gives a key to another database."""
     number, name = split_name(command.key)
     if command.to == number or command.to >= DATABASES:
         return replies.SAME_OBJECT
@@ -193,7 +193,10 @@ def to_database(space: Keyspace, command: commands.Move) -> Reply:
 
 
 def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
-    """The new name has no key. If a stream takes over a channel, its messages go, and its ids are not reused."""
+    """Moves a key to a name that has none.
+
+    If a stream takes over a channel, its messages go, and its ids are not reused.
+    """
     space.event("n", "new", new_name)
     if not isinstance(key, StreamKey):
         space.leave(key)
@@ -243,12 +246,13 @@ def expire(space: Keyspace, command: commands.Expire) -> Reply:
 
 
 def _end_sliding(space: Keyspace, key: StreamKey, state: HttpState) -> None:
-    """EXPIRE and PERSIST replace a sliding TTL."""
+    """Removes a stream's sliding TTL, which EXPIRE and PERSIST replace."""
     if state.ttl_s is not None:
         space.set_http(key, replace(state, ttl_s=None, is_default_ttl=False))
 
 
 def _may_expire(key: Key, at_ms: int, condition: str) -> bool:
+    """True if the condition of EXPIRE (NX, XX, GT or LT) allows the new time."""
     has_expiry = key.expire_ms != NO_EXPIRY
     if condition == "nx":
         return not has_expiry
@@ -370,7 +374,7 @@ def increase_float(space: Keyspace, command: commands.IncreaseFloat) -> Reply:
 
 
 def is_too_long(space: Keyspace, size: int) -> bool:
-    """Is it more than a string may grow to?"""
+    """True if a string may not grow to this size."""
     return size > value_bytes_max(space.level)
 
 
@@ -396,7 +400,7 @@ def append(space: Keyspace, command: commands.Append) -> Reply:
 
 
 def parse_integer(text: bytes) -> int | None:
-    """None unless the text is a signed 64-bit integer in canonical form."""
+    """Parses a signed 64-bit integer in canonical form. Returns None for any other text."""
     return number if _INTEGER.fullmatch(text) and I64_MIN <= (number := int(text)) <= I64_MAX else None
 
 
@@ -405,7 +409,7 @@ def is_float(text: bytes) -> bool:
 
 
 def float_sum(left: bytes, right: bytes) -> bytes | None:
-    """None if it is too large."""
+    """Adds two decimal numbers, and returns the sum as text, or None if it is too large."""
     total = _FLOATS.add(Decimal(left.decode()), Decimal(right.decode()))
     if abs(total) > _FLOAT_MAX:
         return None

@@ -24,12 +24,15 @@ _DIGEST_BYTES = 8
 
 
 class Deletions:
+    """The last versions of recently deleted keys, for WATCH."""
+
     def __init__(self) -> None:
         self.forgotten = array("Q", bytes(8 * PARTITIONS))
         # By partition: rising versions, all above `forgotten`, and the digests in the same order.
         self._recent: dict[int, tuple[array[int], bytearray]] = {}
 
     def add(self, name: bytes, version: int) -> None:
+        """Records the version of a deleted key. A full partition forgets its lowest version."""
         number = crc32(name) % PARTITIONS
         if version <= self.forgotten[number]:
             return
@@ -47,12 +50,12 @@ class Deletions:
             del versions[:count], digests[: count * _DIGEST_BYTES]
 
     def forget(self, number: int, index: int) -> None:
-        """The present entry, at `index`, deletes keys of a partition without naming them."""
+        """Notes that the entry at `index` may have deleted any key of this partition."""
         self.forgotten[number] = index
         self._recent.pop(number, None)
 
     def last_version(self, name: bytes) -> int:
-        """No deleted key of this name had a higher version."""
+        """Returns an upper bound on the versions of the deleted keys of this name."""
         number = crc32(name) % PARTITIONS
         if (recent := self._recent.get(number)) and (at := _position(recent[1], xxh3_64_digest(name))) is not None:
             return recent[0][at]
@@ -63,7 +66,7 @@ class Deletions:
         return [(number, versions[:], bytes(digests)) for number, (versions, digests) in recent if versions]
 
     def restore(self, number: int, versions: Sequence[int], digests: bytes) -> None:
-        """`forgotten` is restored already. Raises ValueError."""
+        """Takes a partition's deletions from a snapshot, after `forgotten`. Raises ValueError."""
         if not 0 <= number < PARTITIONS or number in self._recent or len(digests) != _DIGEST_BYTES * len(versions):
             raise ValueError(f"the deletions of partition {number} do not add up")
         if not versions or versions[0] <= self.forgotten[number] or sorted(versions) != list(versions):

@@ -48,6 +48,8 @@ _decode = msgspec.msgpack.Decoder(_Record).decode
 
 
 class DiskKeys:
+    """Encodes the keys that are in the catalog, and loads them when they expire."""
+
     def __init__(self, store: Store, expiries: Expiries, find_resident: Find) -> None:
         self._store = store
         self._expiries = expiries
@@ -56,6 +58,7 @@ class DiskKeys:
         self.next_due = _NEVER  # no such key has an earlier (time, name)
 
     def of(self, channel: Channel | None) -> StreamKey | None:
+        """Returns a channel's key, if that is in the catalog and FLUSHALL has not deleted it."""
         key = None if channel is None else channel.stream
         return key if key is not None and key.is_cataloged and key.flushes == self._store.flushes else None
 
@@ -66,7 +69,7 @@ class DiskKeys:
     # --- for the catalog ----------------------------------------------------------------------------------------------
 
     def encode(self, channel: Channel) -> tuple[bytes, bytes]:
-        """The key's part of the record, and its deadline."""
+        """Returns the key's part of the record, and its deadline."""
         if (key := channel.stream) is None or not key.is_cataloged:
             return b"", b""
         producers = key.producers
@@ -81,6 +84,7 @@ class DiskKeys:
         return _encode((key.version, key.flushes, idmp, key.expire_ms, *rest, *newer)), deadline
 
     def decode(self, channel: Channel, data: bytes) -> None:
+        """Builds a stream's key from its part of a record, and attaches it to the channel."""
         version, flushes, idmp, expire_ms, *rest, created, http, marking = _decode(data)
         name = channel.name.removeprefix(APART_PREFIX)
         key = StreamKey(name, channel.epoch, version, flushes, {}, Producers(*idmp), 0, expire_ms, expire_ms)
@@ -107,11 +111,14 @@ class DiskKeys:
         self.next_due = (0, b"") if absent_expiring else _NEVER
 
     def pass_over_due(self) -> None:
-        """The index can't be read. Keys that are not resident stay until a command names them."""
+        """Stops loading expired keys from disk, because their index can't be read.
+
+        Keys that are not resident stay until a command names them.
+        """
         self.next_due = _NEVER
 
     def _index(self) -> Iterator[tuple[int, bytes]]:
-        """The deadlines from `next_due` on. That of a resident name may be out of date."""
+        """Yields the deadlines from `next_due` on. That of a resident name may be out of date."""
         store = self._store
         first = _DEADLINE.pack(store.flushes, self.next_due[0]) + self.next_due[1]
         while self.absent_expiring:
@@ -132,7 +139,10 @@ class DiskKeys:
         self.next_due = _NEVER
 
     def due_names(self, time_ms: int, count: int, changing: Container[bytes]) -> Iterator[bytes]:
-        """The names that `load_due` may need once some keys have changed, as far as the index is cached."""
+        """Yields the names of the disk keys that may expire by `time_ms`, as far as their index is cached.
+
+        The keys in `changing` don't count towards `count`, because their expiry may still move.
+        """
         with suppress(NotYet):
             for due_ms, name in self._index():
                 if due_ms > time_ms or not count:

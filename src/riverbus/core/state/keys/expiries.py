@@ -24,6 +24,8 @@ Find = Callable[[bytes], Key | None]
 
 
 class Expiries:
+    """A queue of the keys that expire, the earliest first."""
+
     def __init__(self) -> None:
         self.count = 0  # keys that expire
         self.heap: list[tuple[int, bytes]] = []
@@ -33,12 +35,12 @@ class Expiries:
         self.garbage: list[list[tuple[int, bytes]]] = []  # old heaps, to be freed in parts
 
     def enter(self, key: Key) -> None:
-        """A key that expires was added to the keyspace."""
+        """Schedules the expiry of a key that was added to the keyspace."""
         self.count += 1
         self._enqueue(key)
 
     def leave(self, key: Key, find: Find) -> None:
-        """A key that expires was taken out of the keyspace."""
+        """Accounts for a key with an expiry that was taken out of the keyspace."""
         self.count -= 1
         self._surplus += len(key.name) // KEY_COST
         self._tidy(find)
@@ -64,7 +66,10 @@ class Expiries:
     # --- what is due --------------------------------------------------------------------------------------------------
 
     def pop_due(self, now_ms: int, find: Find) -> Key | None:
-        """The next key that has expired. It has lost its item, so the caller must delete it."""
+        """Takes the next expired key out of the queue, if there is one.
+
+        It has lost its item, so the caller must delete it.
+        """
         while (heap := self._earlier()) and heap[0][0] <= now_ms:
             item = heappop(heap)
             key = self._key_of(item, heap is self.old, find)
@@ -82,12 +87,12 @@ class Expiries:
         return heap[0][0] if heap else None
 
     def _earlier(self) -> list[tuple[int, bytes]]:
-        """The heap with the earlier top."""
+        """Returns the heap with the earlier top."""
         heap, old = self.heap, self.old
         return old if old and (not heap or old[0] < heap[0]) else heap
 
     def _key_of(self, item: tuple[int, bytes], is_old: bool, find: Find) -> Key | None:
-        """The key that has this item; None if the item is stale."""
+        """Returns the key that has this item; None if the item is stale."""
         key = find(item[1])
         if key is None or key.queued_ms != item[0] or (key.queued_in != self._number) != is_old:
             return None
@@ -96,6 +101,7 @@ class Expiries:
     # --- stale items --------------------------------------------------------------------------------------------------
 
     def _tidy(self, find: Find) -> None:
+        """Drops a few stale items, by moving to a new heap in steps once they are the majority."""
         if not self.old:
             if len(self.heap) + self._surplus <= 2 * self.count + SLACK:
                 return
@@ -110,7 +116,7 @@ class Expiries:
                 heappush(self.heap, item)
 
     def clear(self) -> None:
-        """No key expires any more. Later entries free the items, a part each."""
+        """Empties the queue of expiries. Later entries free the items, a part each."""
         # The lists are kept as they are: to copy half a million items takes 20 ms.
         self.garbage += filter(None, (self.old, self.heap))
         self.heap, self.old = [], []

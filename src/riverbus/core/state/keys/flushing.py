@@ -21,6 +21,7 @@ KEY_STEPS, STREAM_STEPS = 6, 24  # to remove one
 
 
 def flush_lazily(space: Keyspace, database: int) -> None:
+    """Marks all keys of a database as deleted. Later entries free them."""
     space.store.database_flushes[database] = DatabaseFlush(space.index, *space.stored_sizes(database))
     space.flush_index = space.index
 
@@ -46,7 +47,7 @@ def remove_flushed(space: Keyspace) -> bool:
 
 
 def memory_by_partition(space: Keyspace, is_counted: Callable[[Key], bool]) -> Iterator[int]:
-    """The memory that it would free to remove these keys."""
+    """Yields for each partition the memory of the keys that `is_counted` selects, with their messages."""
     for partition in space.partitions:
         keys = [*filter(is_counted, partition.values())]
         logs = [space.store.get(key.log_name) for key in keys if isinstance(key, StreamKey)]

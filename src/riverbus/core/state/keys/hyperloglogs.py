@@ -17,7 +17,10 @@ _VALUE_US = 5 * HLL_WORK
 
 
 def _values_of(keys: list[Key | None]) -> list[bytes] | ErrorReply:
-    """Of the keys that exist. A string that is too long is cut where it is still too long, so the work is bounded."""
+    """Returns the HyperLogLogs of the keys that exist, or an error if one holds something else.
+
+    A string that is too long is cut where it is still too long, so the work is bounded.
+    """
     values = []
     for key in filter(None, keys):
         if not isinstance(key, StringKey):

@@ -43,8 +43,9 @@ def _pieces_of(data: bytes) -> tuple[bytes, ...]:
 
 @final
 class StringKey(msgspec.Struct, gc=False):
-    """Its value is `first`, and then the pieces of `appended`. So a write copies only the pieces that it changes.
+    """A key that holds a string.
 
+    Its value is `first`, and then the pieces of `appended`. So a write copies only the pieces that it changes.
     All of `appended` but the last have PIECE_BYTES. If there are any, `first` has at least as many.
     """
 
@@ -75,7 +76,7 @@ class StringKey(msgspec.Struct, gc=False):
         return KEY_COST + len(self.name) + self.size
 
     def part(self, start: int, stop: int) -> bytes:
-        """`value[start:stop]`, without a copy of the rest. Neither number is negative."""
+        """Returns `value[start:stop]`, without a copy of the rest. Neither number is negative."""
         found = self.first[start:stop]
         if not self.appended:
             return found
@@ -202,6 +203,8 @@ def new_producer_table() -> Table[bytes]:
 
 @final
 class StreamKey(msgspec.Struct, gc=False):
+    """The key of a stream, with its groups, producers and settings. The messages are in its channel."""
+
     type_name: ClassVar[str] = "stream"
 
     name: bytes
@@ -244,11 +247,11 @@ class StreamKey(msgspec.Struct, gc=False):
         return 0 if self.producer_table is None else self.producer_table.memory
 
     def record_memory(self) -> int:
-        """The memory of all that a record of the catalog can hold."""
+        """Returns the memory of all that a record of the catalog can hold."""
         return KEY_COST + STREAM_COST + len(self.name) + self.http_memory
 
     def counted(self) -> int:
-        """The value that `memory` must have."""
+        """Counts the key's memory anew, to check `memory`."""
         of_groups = sum(group.memory for group in self.groups.values())
         return self.record_memory() + self.producers.memory + self.table_memory + of_groups
 
@@ -266,7 +269,10 @@ class StreamKey(msgspec.Struct, gc=False):
 
 
 class CollectionKey(msgspec.Struct, gc=False):
-    """`items` is persistent, so a copy is cheap whatever its size. Commands use collections/common.py."""
+    """A key that holds a hash, a list, a set or a sorted set.
+
+    `items` is persistent, so a copy is cheap whatever its size. Commands use collections/common.py.
+    """
 
     type_name: ClassVar[str]
     event_class: ClassVar[str]  # its letter in notify-keyspace-events

@@ -60,7 +60,10 @@ _encode = Encoder().encode
 
 
 class Keyspace:
-    """`time_ms` and `index` belong to the entry that is applied now."""
+    """The keys of a shard, and its other replicated tables.
+
+    `time_ms` and `index` belong to the entry that is applied now.
+    """
 
     reply_bytes = 0  # of the present entry's transactions so far
     reply_strings: dict[bytes, bytes] | None = None  # from an entry's first pause to its end; see `work.shared`
@@ -114,11 +117,11 @@ class Keyspace:
         return self._expiries.count + (self.disk_keys.absent_expiring if self.cataloged else 0)
 
     def sizes(self, database: int) -> tuple[int, int]:
-        """How many keys the database has, and how many of them expire."""
+        """Returns how many keys the database has, and how many of them expire."""
         return self.database_sizes().get(database, (0, 0))
 
     def database_sizes(self) -> dict[int, tuple[int, int]]:
-        """Returns `sizes` for all databases that are in use."""
+        """Returns for each database in use how many keys it has, and how many of them expire."""
         keys, expiring = self.count, self.expiring_count
         for other_keys, other_expiring in self.others.values():
             keys -= other_keys
@@ -130,6 +133,7 @@ class Keyspace:
         return sizes
 
     def stored_sizes(self, database: int) -> tuple[int, int]:
+        """Counts a database's keys and those that expire, including flushed ones that are not freed yet."""
         if database:
             return self.others.get(database, (0, 0))
         others = self.others.values()
@@ -146,7 +150,7 @@ class Keyspace:
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def find(self, name: bytes) -> Key | None:
-        """The key, even if it has expired."""
+        """Returns the key, even if it has expired."""
         key = self.store.find_key(name, self.partitions, self.cataloged)
         return None if key is not None and self.store.database_flushes and self.store.flush_of(key) else key
 
@@ -155,14 +159,17 @@ class Keyspace:
         return self.disk_keys.peek(name) if key is None and self.cataloged else key
 
     def see(self, name: bytes, now_ms: int) -> Key | None:
-        """The key for a read, which changes nothing."""
+        """Returns a name's key for a read, or None if it is missing or has expired. It changes nothing."""
         key = self.store.find_key(name, self.partitions, self.cataloged)
         if key is None or NO_EXPIRY < key.expire_ms <= now_ms:
             return None
         return None if self.store.database_flushes and self.store.flush_of(key) else key
 
     def take(self, name: bytes) -> Key | None:
-        """The key for a command that may change it. One that has expired, or that FLUSHDB has deleted, is freed."""
+        """Returns the key for a command that may change it.
+
+        One that has expired, or that FLUSHDB has deleted, is freed.
+        """
         store = self.store
         if self.flushed or store.hidden:
             self._unhide(name)
@@ -175,13 +182,16 @@ class Keyspace:
         return key
 
     def version(self, name: bytes, now_ms: int, index: int) -> int:
-        """What WATCH notes when the log is applied up to `index`. It is odd if the key exists."""
+        """Returns the version of a name that WATCH notes when the log is applied up to `index`.
+
+        It is odd if the key exists.
+        """
         if (key := self.see(name, now_ms)) is not None:
             return 2 * key.version + 1
         return 2 * (index if self.level >= NAMED_DELETIONS else self.deletions.last_version(name))
 
     def has_changed(self, name: bytes, version: int, now_ms: int) -> bool:
-        """Has the name's key changed, come or gone since WATCH noted this version?"""
+        """True if the name's key has changed, come or gone since WATCH noted this version."""
         if version % 2 or self.level < NAMED_DELETIONS:
             return self.version(name, now_ms, 0) != version
         if self.see(name, now_ms) is not None:
@@ -194,7 +204,7 @@ class Keyspace:
         return visible_length(channel, self.store.cut_ms(channel, self.time_ms))
 
     def partition(self, number: int) -> Collection[Key]:
-        """Some may be copies: `find` a key to change it."""
+        """Returns the keys of a partition, in memory and on disk. Some may be copies: `find` a key to change it."""
         if not self.cataloged:
             return self.partitions[number].values()
         on_disk = map(self.disk_keys.of, self.store.catalog.scan(number, number + 1))
@@ -209,7 +219,7 @@ class Keyspace:
     # --- changing -----------------------------------------------------------------------------------------------------
 
     def touch(self, key: Key) -> None:
-        """Must be called before a key changes: a snapshot that is being written may need a copy."""
+        """Prepares a key for a change: a snapshot that is being written may need a copy."""
         if key.epoch != self.store.epoch:
             if type(key) is StreamKey and key.is_on_disk:
                 self.store.catalog.mark(key.log_name)
@@ -220,27 +230,36 @@ class Keyspace:
             key.revision = self.index
 
     def changed(self, key: Key) -> None:
-        """Like `touch`, for a change that WATCH must notice."""
+        """Prepares a key for a change, and gives it a new version so that WATCH notices."""
         if key.epoch != self.store.epoch:
             self.touch(key)
         key.version = self.index
 
     def event(self, kind: str, event: str, name: bytes) -> None:
-        """Frequent commands that concern no blocked reader skip this call unless `wants_events`."""
+        """Records an event of a key, for keyspace notifications and blocked readers.
+
+        Frequent commands that concern no blocked reader skip this call unless `wants_events`.
+        """
         if (self.wants_events or kind == "t") and event != "xadd":
             self.changes.append((kind, event, name))
         if self.wants_events:
             self.events.setdefault(self.store.operation, []).append((kind, event, name))
 
     def expiry_event(self, event: str, key: StreamKey) -> None:
-        """Readers over HTTP learn of a stream's new expiry, whether or not events are wanted."""
+        """Records that a stream's expiry has changed.
+
+        Readers over HTTP learn of a stream's new expiry, whether or not events are wanted.
+        """
         if self.wants_events:
             self.event("g", event, key.name)
         else:
             self.changes.append(("g", event, key.name))
 
     def admits(self, memory: int) -> bool:
-        """May a write take so much more memory? Frequent commands skip this call if it fits into `store.room`."""
+        """True if a write may take so much more memory.
+
+        Frequent commands skip this call if it fits into `store.room`.
+        """
         return self.is_admitted or self._reclaim(memory) or self.store.cut.refuse()
 
     def _reclaim(self, memory: int) -> bool:
@@ -251,10 +270,11 @@ class Keyspace:
         return True
 
     def is_shrunk_by(self, key: Key | None, value: bytes) -> bool:
-        """Does the new value only free memory? Then a full shard takes it, too."""
+        """True if the value is shorter than the string that it replaces. Then a full shard takes it, too."""
         return isinstance(key, StringKey) and len(value) < key.size and self.level >= ALL_OR_NOTHING
 
     def charge_stream(self, key: StreamKey, memory: int) -> None:
+        """Adds to the memory of a stream's key, which may move it into the catalog or out of it."""
         if key.is_on_disk and (key.is_cataloged or not key.groups):
             self.refile(key, memory)
             return
@@ -262,6 +282,7 @@ class Keyspace:
         self.store.charge_keys(memory)
 
     def set_http(self, key: StreamKey, state: HttpState) -> None:
+        """Replaces the `HttpState` of a stream, and accounts for its memory."""
         growth = state.memory - key.http_memory
         self.changed(key)
         key.http = state
@@ -273,7 +294,7 @@ class Keyspace:
                 self.store.unflushed_bytes += max(0, growth)
 
     def refile(self, key: StreamKey, memory: int, log_name: bytes = b"") -> None:
-        """The key of a disk stream grows by `memory`, and so may leave the catalog or enter it. It was touched."""
+        """Adds `memory` to a disk stream's key, and files it anew in the catalog or in a partition. It was touched."""
         partition = self.partitions[crc32(key.name) % PARTITIONS]
         if not (key.is_on_disk and self._leaves_catalog(key)):
             del partition[key.name]
@@ -291,11 +312,12 @@ class Keyspace:
         return key.is_cataloged
 
     def _leaves_catalog(self, key: StreamKey) -> bool:
-        """Undoes `_enters_catalog`, and returns the same."""
+        """Undoes the filing of a disk stream's key. True if it was in the catalog, and so in no partition."""
         self._file_on_disk(key, False)
         return key.is_cataloged
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
+        """Counts a disk stream's key as cataloged or pins its channel, or undoes that."""
         catalog = self.store.catalog
         if key.is_cataloged:
             self.cataloged += 1 if is_there else -1
@@ -313,8 +335,9 @@ class Keyspace:
     def put_string(
         self, name: bytes, key: Key | None, value: bytes, event: str, memory: int | None = None
     ) -> StringKey | None:
-        """Sets the key that `take` gave. A string keeps its expiry. None if there is no room for `memory`.
+        """Stores a string under a name, whose present `key` comes from `take`, and returns its key.
 
+        A string keeps its expiry. None if there is no room for `memory`.
         By default it needs room for what it adds.
         """
         store = self.store
@@ -365,7 +388,7 @@ class Keyspace:
             self.event("n", "new", key.name)
 
     def adopt(self, key: Key) -> None:
-        """Like `add`, without the event: the key is from a snapshot, is renamed, or replaces one of another type."""
+        """Adds a key that is restored, is renamed or replaces another, with its expiry and without an event."""
         self.add(key, is_new=False)
         if key.expire_ms != NO_EXPIRY:
             self._expiries.enter(key)
@@ -405,6 +428,7 @@ class Keyspace:
     # --- all of them --------------------------------------------------------------------------------------------------
 
     def flush(self) -> None:
+        """Deletes all keys at once. Later entries free them."""
         old = self.partitions
         self.partitions = [{} for _ in range(PARTITIONS)]
         for number, partition in enumerate(old):
@@ -427,6 +451,7 @@ class Keyspace:
         return self.count <= SMALL_KEYS and not self.cataloged
 
     def _unhide(self, name: bytes) -> None:
+        """Frees the messages of a name's stream, if FLUSHALL has deleted it."""
         channel = self.store.log_of(name)
         if channel is not None and self.store.is_hidden(channel):
             make_implicit(self.store, channel, self.time_ms)
@@ -448,7 +473,7 @@ class Keyspace:
 
     @property
     def has_flushed(self) -> bool:
-        """Does `discard_some` have something to do?"""
+        """True if flushed keys or their expiries still wait to be freed."""
         return bool(self.flushed or self.garbage or self._expiries.garbage)
 
     # --- expiry -------------------------------------------------------------------------------------------------------
@@ -466,7 +491,7 @@ class Keyspace:
         self._expiries.change(key, expire_ms, self._find_resident)
 
     def _free(self, key: Key) -> None:
-        """The key has expired, or FLUSHDB has deleted it."""
+        """Removes a key that has expired, with its event, or one that FLUSHDB has deleted."""
         flush = self.store.flush_of(key) if self.store.database_flushes else None
         self.remove(key)
         if flush is None:
@@ -516,7 +541,10 @@ class Keyspace:
 
     @property
     def web_offsets_budget(self) -> int:
-        """The table's budget, as far as keys leave it free. The same holds for `hooks_budget`."""
+        """The memory that the offsets of web clients may take, as far as keys leave it free.
+
+        The same holds for `hooks_budget`.
+        """
         return min(self.table_budget(limits.WEB_OFFSETS_PART), self.web_clients.memory + max(0, self.store.room))
 
     @property

@@ -46,7 +46,7 @@ def make_implicit(store: Store, channel: Channel, time_ms: int) -> None:
 
 
 def empty_like(store: Store, name: bytes, model: Channel, time_ms: int) -> Channel:
-    """The channel of a name that is no stream, without its messages, and in the class of `model`."""
+    """Empties or creates the channel of a name that is no stream, on disk or in memory as `model` is."""
     channel = store.get(name) or store.create(name, time_ms, model.is_on_disk)
     store.preserve(channel)
     store.discard(channel)

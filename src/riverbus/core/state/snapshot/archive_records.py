@@ -62,7 +62,7 @@ def archive_records(
 
 
 class ArchiveRestore:
-    """Raises ValueError."""
+    """Restores a shard's history on disk from the records of a snapshot. Raises ValueError."""
 
     def __init__(self, space: Keyspace, payload: bytes) -> None:
         self._space = space

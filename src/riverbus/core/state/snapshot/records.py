@@ -185,7 +185,10 @@ _decode_elements = Decoder(tuple[bytes | float, ...]).decode
 
 
 def keyspace_records(space: Keyspace) -> Iterator[Record]:
-    """The records of all but the keys, as it is now. What may be long is frozen here, and encoded as it is read."""
+    """Returns the snapshot records of all but the keys, for the present state.
+
+    What may be long is frozen here, and encoded as it is read.
+    """
     forgotten = tuple((number, index) for number, index in enumerate(space.deletions.forgotten) if index)
     cluster, flushes = _Cluster(space.level, space.membership), space.store.database_flushes
     hooks, web_clients = space.hooks, space.web_clients
@@ -231,7 +234,10 @@ def _row_parts(rows: Iterable[_Item], at_least_one: bool = False) -> Iterator[li
 
 
 def _hook_payloads(next_number: int, waiting: Iterable[tuple[int, Hook]]) -> Iterator[bytes]:
-    """Gives each part the number of the next one's first hook: the last release can read no other."""
+    """Encodes the waiting hooks in parts.
+
+    Gives each part the number of the next one's first hook: the last release can read no other.
+    """
     parts = chain(_row_parts(waiting, at_least_one=next_number > 1), [[]])
     for some, following in pairwise(parts):
         yield _encode(_Hooks(following[0][0] if following else next_number, some))
@@ -261,7 +267,7 @@ def _cursor_payloads(owners: list[tuple[Owner, list[tuple[DurableTarget, Cursor]
 
 
 def records_of(key: Key) -> Iterator[Record]:
-    """The records of a frozen key."""
+    """Yields the records of a frozen key."""
     if isinstance(key, StringKey):
         yield STRING, _encode(_String(key.name, key.version, key.expire_ms, key.value))
         return
@@ -324,6 +330,7 @@ class KeyspaceRestore:
         self._pending_left = 0
 
     def take(self, kind: int, payload: bytes) -> None:
+        """Restores one record, by its kind."""
         if (self._announced is None) != (kind == KEYSPACE) or (self._collection is None) == (kind == ELEMENTS):
             raise ValueError("the keyspace's records are not in order")
         if kind == KEYSPACE:
@@ -375,6 +382,7 @@ class KeyspaceRestore:
             self._take_of_key(kind, payload)
 
     def _take_of_key(self, kind: int, payload: bytes) -> None:
+        """Restores a record that is a key, or a part of the key that is being read."""
         if self._collection is not None:
             self._take_elements(payload, *self._collection)
         elif kind == COLLECTION:
@@ -444,6 +452,7 @@ class KeyspaceRestore:
         self._collection = key, head
 
     def _take_elements(self, payload: bytes, key: CollectionKey, head: _Collection) -> None:
+        """Adds elements to a collection. After the last ones, it checks the key and stores it."""
         elements: tuple[Any, ...] = _decode_elements(payload)
         try:
             if isinstance(key.items, Deque):
@@ -488,6 +497,7 @@ class KeyspaceRestore:
         self._groups_left, self._producers_left = record.groups, record.producers
 
     def _close_stream(self) -> None:
+        """Checks that the stream that was being read is complete, and stores its key."""
         stream = self._stream
         if stream is None:
             return
@@ -509,6 +519,7 @@ class KeyspaceRestore:
         self._group = stream.groups[name] = Group(name, last_id, entries_read, {}, {}, next_number, new_pending())
 
     def _close_group(self) -> None:
+        """Checks that the group that was being read is complete."""
         group, self._group = self._group, None
         if group is None:
             return

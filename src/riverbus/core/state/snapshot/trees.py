@@ -18,7 +18,10 @@ _NO_TREES: Manifest = (0, 0, [], [])
 
 
 def manifest_of(slices: Iterable[bytes]) -> Manifest:
-    """Reads no more than the first two records. Raises OSError."""
+    """Returns the manifest of the trees that a snapshot names.
+
+    Reads no more than the first two records. Raises OSError.
+    """
     data = b""
     for framed in slices:
         if not is_intact(framed):
@@ -41,12 +44,15 @@ def archive_of(slices: Iterable[bytes], volume: Volume) -> Archive:
 
 
 def trees_in(archive: Archive) -> list[tuple[bool, Tree]]:
-    """Each with whether it is a segment."""
+    """Returns all trees of an archive, each with whether it is a segment."""
     return [(False, tree) for tree in archive.layers] + [(True, tree) for tree in archive.segments]
 
 
 def live_rows(archive: Archive) -> Iterator[Export]:
-    """Of the trees that the archive has when the iteration begins. Raises OSError."""
+    """Yields an export of the live rows of the catalog, and then one for each segment.
+
+    It uses the trees that the archive has when the iteration begins. Raises OSError.
+    """
     if archive.layers:
         yield Export.live_catalog(archive)
         for segment in archive.segments:

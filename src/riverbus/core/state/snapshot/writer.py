@@ -84,7 +84,7 @@ def frame(payload: bytes) -> bytes:
 
 
 def is_intact(framed: bytes) -> bool:
-    """Whether the payload has the length and the checksum that its header states."""
+    """True if a frame's payload has the length and the checksum that its header states."""
     payload = memoryview(framed)[FRAME.size :]
     return FRAME.unpack_from(framed) == (len(payload), xxh3_64_intdigest(payload))
 
@@ -95,7 +95,10 @@ class SnapshotWriter:
     def __init__(
         self, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes, start: Callable[[Job], object]
     ) -> None:
-        """`start` runs the job of the flush, at once or on another thread."""
+        """Begins a snapshot of the present state, and a flush of the disk channels.
+
+        `start` runs the job of the flush, at once or on another thread.
+        """
         store = keyspace.store
         assert store.snapshot is None, "one snapshot at a time"
         assert not keyspace.flushed, "what is flushed goes first"
@@ -132,17 +135,17 @@ class SnapshotWriter:
     # --- called by the store ------------------------------------------------------------------------------------------
 
     def preserve(self, channel: Channel) -> None:
-        """The channel is about to change or to be dropped."""
+        """Saves a copy of a channel that is about to change or go, unless it is written already."""
         if channel.epoch < self._epoch:
             self._saved.setdefault(crc32(channel.name) % PARTITIONS, {})[channel.name] = channel.frozen()
 
     def preserve_key(self, key: Key) -> None:
-        """The key is about to change or to be deleted."""
+        """Saves a copy of a key that is about to change or go, unless it is written already."""
         if key.epoch < self._epoch:
             self._saved_keys.setdefault(crc32(key.name) % PARTITIONS, {})[key.name] = key.frozen()
 
     def discard_some(self) -> bool:
-        """After `abort`: frees a bounded part of the copies. True once nothing is left."""
+        """Frees a bounded part of the copies of an aborted snapshot. True once nothing is left."""
         garbage = self._store.garbage
         garbage += self._chunks
         self._chunks = []
@@ -161,11 +164,11 @@ class SnapshotWriter:
 
     @property
     def is_waiting(self) -> bool:
-        """There is no slice until the job of the flush has run."""
+        """True while no slice can be made, because the disk job of the flush is running."""
         return self._is_flushing and self._store.catalog.is_waiting
 
     def next_slice(self, bytes_max: int) -> bytes | None:
-        """The next slice, with at most `bytes_max` of payload; None after the last one.
+        """Returns the next slice, with at most `bytes_max` of payload; None after the last one.
 
         b"" while the flush is under way. If that fails, this raises OSError, and `abort` must follow.
         """
@@ -218,6 +221,7 @@ class SnapshotWriter:
     # --- the stream ---------------------------------------------------------------------------------------------------
 
     def _stream(self) -> Iterator[bytes]:
+        """Yields all records of the snapshot, after empty steps while the flush runs."""
         digest, chunks = xxh3_128(), 0
         pinned = yield from self._store.catalog.finish_flush(self._start)
         self._is_flushing = False
@@ -259,7 +263,10 @@ class SnapshotWriter:
                 yield _record(RECORD_CHUNK, chunk)
 
     def _let_go(self, number: int) -> None:
-        """A partition of keys is written. If FLUSHALL replaced it meanwhile, its keys are garbage now."""
+        """Releases a partition of keys that has been written.
+
+        If FLUSHALL replaced it meanwhile, its keys are garbage now.
+        """
         keys, self._key_partitions[number] = self._key_partitions[number], {}
         if keys is not self._space.partitions[number]:
             self._space.garbage += keys.values()
@@ -267,7 +274,7 @@ class SnapshotWriter:
     def _frozen(
         self, partitions: list[dict[bytes, Item]], saved: Saved[Item], done: Callable[[int], None] | None
     ) -> Iterator[Item]:
-        """A copy of each channel, or key, as it was when the snapshot began."""
+        """Yields a copy of each channel, or key, as it was when the snapshot began."""
         epoch = self._epoch
         for number, partition in enumerate(partitions):
             if not partition and not (saved and number in saved):

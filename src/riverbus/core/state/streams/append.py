@@ -23,7 +23,7 @@ from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, XADD, ErrorReply, Message
 
 
 def append(space: Keyspace, name: bytes, kind: int, payloads: Sequence[bytes]) -> MessageId | ErrorReply:
-    """Returns the id of the first message."""
+    """Appends messages to a channel or a stream, unless they are refused. Returns the id of the first message."""
     return space.store.append(Run(name, kind, payloads), space.time_ms, open_channel, space)
 
 
@@ -50,7 +50,10 @@ def open_channel(
 
 
 def _log_for(space: Keyspace, name: bytes, channel: Channel | None, kind: int) -> Channel | None:
-    """The first publish under the rule `apart` separates a stream from its channel."""
+    """Returns the log that messages of this kind go to, if it exists.
+
+    The first publish under the rule `apart` separates a stream from its channel.
+    """
     store = space.store
     if kind == XADD:
         key = space.find(name)
@@ -72,7 +75,10 @@ def _open_stream(
     memory: int,
     floor: Id | None = None,
 ) -> tuple[Channel, Id] | ErrorReply:
-    """Like `open_channel`, for a stream that may have to be made. A client's own `floor` replaces that of the key."""
+    """Prepares or creates a stream for an append, and returns its log and the floor of the new ids, or an error.
+
+    A client's own `floor` replaces that of the key.
+    """
     store, http = space.store, None if key is None else key.http
     if http is not None and http.is_closed:
         return replies.STREAM_CLOSED
@@ -164,7 +170,7 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
 
 
 def _top(space: Keyspace, channel: Channel | None) -> Id:
-    """The last id of the stream, or of the one that `create` would make."""
+    """Returns the last id of the stream, or of the one that `create` would make."""
     if channel is None:
         return ID_MIN
     is_kept = channel.is_explicit or space.length_of(channel)
@@ -172,7 +178,7 @@ def _top(space: Keyspace, channel: Channel | None) -> Id:
 
 
 def _id_before(given: MessageId, is_seq_auto: bool, top: Id) -> Id | None:
-    """The id just before the one that a client has chosen. None unless that is above `top`."""
+    """Returns the id just before the one that a client has chosen. None unless that is above `top`."""
     ms, seq = given
     if is_seq_auto:
         seq = top[1] + 1 if ms == top[0] else 0

@@ -62,7 +62,10 @@ class _Budget:
         self._fields_max = limits.COPIED_FIELDS_MAX // shares if space.level >= MEASURED_WORK else inf
 
     def admits(self, message: history.Stored | None) -> bool:
-        """Counts a message's fields. If they don't fit, the budget is spent. Those of the first one always fit."""
+        """Counts a message's fields, and returns True if they fit.
+
+        If they don't fit, the budget is spent. Those of the first one always fit.
+        """
         is_first = not self._fields
         if message is not None and message.kind == XADD:
             self._fields += field_count(message.body)
@@ -128,6 +131,7 @@ def _render(answers: Sequence[tuple[bytes, Excerpt | list[Reply]]]) -> Reply:
 
 
 def _hand_out(space: Keyspace, target: FoundGroup, consumer: Consumer, no_ack: bool, new: Excerpt) -> None:
+    """Moves a group past new entries, and makes them pending for the consumer unless `no_ack`."""
     advance(target, new)
     if no_ack:
         return
@@ -185,7 +189,10 @@ def _read_history(
 def _read_and_claim(
     space: Keyspace, command: XReadGroup, targets: Sequence[FoundGroup], consumers: Sequence[Consumer], claim_ms: int
 ) -> Outcome:
-    """XREADGROUP with CLAIM: first entries that have been idle for long, then new ones. COUNT is for all streams."""
+    """Carries out XREADGROUP with CLAIM: delivers entries that have been idle for long, then new ones.
+
+    COUNT is for all streams.
+    """
     budget = _Budget(space, command.limit)
     claimed: list[list[Reply]] = []
     for target, consumer, after in zip(targets, consumers, command.after, strict=True):
@@ -218,6 +225,7 @@ def _new_entries(target: FoundGroup, budget: _Budget) -> Excerpt | None:
 
 
 def _claim_idle(space: Keyspace, target: FoundGroup, consumer: Consumer, claim_ms: int, budget: _Budget) -> list[Reply]:
+    """Gives the consumer the entries that have been idle for `claim_ms`, and returns their replies."""
     found: list[Reply] = []
     now_ms = space.time_ms
     if budget.is_spent or claim_ms > now_ms:
@@ -287,6 +295,7 @@ def xnack(space: Keyspace, command: XNack) -> Reply:
 
 
 def _deliveries_after(command: XNack, deliveries: int) -> int:
+    """Returns the delivery count that XNACK leaves to an entry."""
     if command.deliveries is not None:
         return command.deliveries
     if command.mode == "fatal":
@@ -336,7 +345,10 @@ def xclaim(space: Keyspace, command: XClaim) -> Reply:
 
 
 def _claims_too_much(space: Keyspace, channel: Channel, command: XClaim) -> bool:
-    """True if its entries have too many bytes or fields for one reply. It can't leave some for a next call."""
+    """True if the entries of an XCLAIM have too many bytes or fields for one reply.
+
+    It can't leave some for a next call.
+    """
     is_small = len(command.ids) <= 1 or len(command.ids) * channel.retained_bytes <= READ_GROUP_BYTES_MAX
     if is_small or command.just_id or space.level < MEASURED_WORK:
         return False
@@ -391,13 +403,16 @@ def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
 
 
 def _attempts(group: Group, command: XAutoClaim) -> list[PendingEntry]:
-    """The pending entries that it may examine."""
+    """Returns the pending entries that an XAUTOCLAIM may examine."""
     most = min(max(command.limit, 1) * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX)
     return list(islice(group.pending.entries(command.start, ID_MAX), most))
 
 
 def _must_read(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: int) -> Callable[[PendingEntry], bool]:
-    """It reads the entries that it returns, and those that may have been trimmed or deleted."""
+    """Returns a test for whether XAUTOCLAIM has to read a pending entry's message.
+
+    It reads the entries that it returns, and those that may have been trimmed or deleted.
+    """
     if space.level < UNREAD_ATTEMPTS or channel.stream is None or not history.is_bulky(channel):
         return lambda _: True
     first_id, max_deleted, idle_since_ms = channel.first_id, channel.stream.max_deleted, now_ms - command.min_idle_ms
@@ -410,7 +425,7 @@ def _must_read(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: i
 def measure(
     channel: Channel | None, ids: Sequence[MessageId], bytes_max: float = READ_GROUP_BYTES_MAX
 ) -> tuple[list[int], list[int]]:
-    """For each id: the bytes of its entry, and how many names and values it has.
+    """Returns two lists: the bytes of each id's entry, and how many names and values each has.
 
     A bulky stream is read only until the sum exceeds `bytes_max`, where commands stop too. The rest counts as 0.
     """
@@ -435,7 +450,10 @@ class Foreseen(NamedTuple):
 
 
 def foresee(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: int) -> Foreseen:
-    """Reads no message. Only for a bulky stream does it go by the time; of others, it lists all attempts."""
+    """Predicts which messages an XAUTOCLAIM will read, without reading any.
+
+    Only for a bulky stream does it go by the time; of others, it lists all attempts.
+    """
     group = None if channel.stream is None else channel.stream.groups.get(command.group)
     attempts = [] if group is None else _attempts(group, command)
     if not history.is_bulky(channel) or not attempts:
@@ -469,12 +487,12 @@ def candidates(group: Group, command: XReadGroup, after: MessageId | None) -> li
 
 
 def claimed_ids_max(channel: Channel | None, command: XClaim) -> int:
-    """Returns how many of its first ids have few enough fields for one operation."""
+    """Returns how many of an XCLAIM's first ids have few enough fields for one operation."""
     ids = () if command.just_id else command.ids[: limits.WRITE_ITEMS_MAX]
     _, fields = measure(channel, ids, inf)
     return _fitting(fields, limits.COPIED_FIELDS_MAX)
 
 
 def _fitting(fields: list[int], most: int) -> int:
-    """How many entries an operation may take from the front, for at most so many fields. At least one."""
+    """Returns how many entries an operation may take from the front, for at most so many fields. At least one."""
     return limits.WRITE_ITEMS_MAX if sum(fields) <= most else max(1, bisect_right(list(accumulate(fields)), most))

@@ -47,6 +47,7 @@ class Summary(NamedTuple):
 
 
 def bus_ack(space: Keyspace, command: BusAck) -> Reply:
+    """Acknowledges messages, and drops those that neither a group nor the channel's rule keeps."""
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
         return target or 0
@@ -65,7 +66,7 @@ def bus_ack(space: Keyspace, command: BusAck) -> Reply:
 
 
 def read_done(store: Store, channel: Channel, command: BusAck, time_ms: int) -> None:
-    """Reads about what the command will read of a disk channel."""
+    """Does about the disk reads that a BUS.ACK will do, for a probe."""
     window = store.window_for(command.key)
     if _has_left_behind(channel):
         history.read_range(channel, -1, ID_MIN, channel.dropped_id, LEFT_BEHIND_EXAMINED)
@@ -88,6 +89,7 @@ def _drop_left_behind(space: Keyspace, found: Found, ids: Sequence[MessageId]) -
 
 
 def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
+    """Drops the oldest chunks that all groups have read and the rule lets go. Pending messages stay."""
     key, channel = found
     store, cut, length = space.store, space.store.cut, channel.length
     window = store.window_for(key.name) if channel.rule.is_retired or channel.name != key.name else channel.rule
@@ -121,12 +123,12 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
 
 
 def _may_drop(store: Store, window: Window, cut_ms: int, channel: Channel) -> bool:
-    """False if the rule keeps even the first message, which is known without a read."""
+    """True if the rule lets the first message go, which is known without a read."""
     return _reason_to_drop(store, window, cut_ms, channel, Summary(channel.first_id, 1, 0), 0) is not None
 
 
 def _oldest(channel: Channel, behind: int) -> Summary:
-    """Of the oldest chunk above the dropped id."""
+    """Returns the last id, the length and the size of the oldest chunk above the dropped id."""
     if channel.is_on_disk:
         some = Excerpt(channel, channel.dropped_id, *DISK_CHUNK)
         return Summary(some.last_id, len(some), some.bytes)
@@ -139,7 +141,7 @@ def _oldest(channel: Channel, behind: int) -> Summary:
 def _reason_to_drop(
     store: Store, window: Window, cut_ms: int, channel: Channel, oldest: Summary, behind: int
 ) -> str | None:
-    """Which limit, by its name in `Cut`, lets the oldest chunk go. None: the rule keeps it.
+    """Returns the limit that lets the oldest chunk go, by its name in `Cut`. None: the rule keeps it.
 
     `behind` is the number of messages that were left behind before. The rule applies only to the others.
     """

@@ -97,7 +97,7 @@ def xgroup_create(space: Keyspace, command: commands.XGroupCreate | commands.Cha
 
 
 def _misses_messages(space: Keyspace, key: StreamKey) -> bool:
-    """Has the channel of the stream's name messages that the stream's groups can't get?"""
+    """True if the channel of the stream's name has messages that the stream's groups can't get."""
     channel = None if key.log_name == key.name else space.store.get(key.name)
     return channel is not None and space.length_of(channel) > 0
 
@@ -122,7 +122,10 @@ def xgroup_setid(space: Keyspace, command: commands.XGroupSetId) -> Reply:
 
 
 def _shrunk(table: dict[Name, Item]) -> dict[Name, Item]:
-    """A dict keeps the room of deleted items. A copy replaces it once it is larger than the rest is charged."""
+    """Returns the dict, or a compact copy of it.
+
+    A dict keeps the room of deleted items. A copy replaces it once it is larger than the rest is charged.
+    """
     return dict(table) if getsizeof(table) > CONSUMER_COST * (len(table) + 1) else table
 
 
@@ -175,7 +178,7 @@ def has_room_for(group: Group, consumer: bytes) -> bool:
 
 
 def consumer_of(space: Keyspace, target: FoundGroup, name: bytes) -> Consumer | ErrorReply:
-    """The consumer, which is made if it is new. The caller has touched the key."""
+    """Returns a group's consumer, and creates it if it is new. The caller has touched the key."""
     group = target.group
     consumer = group.consumers.get(name)
     if consumer is None:
@@ -196,19 +199,22 @@ def consumer_of(space: Keyspace, target: FoundGroup, name: bytes) -> Consumer | 
 
 
 def _stated_read(space: Keyspace, channel: Channel, stated: int | None) -> int:
-    """ENTRIESREAD. More than was ever added would make the lag negative."""
+    """Returns the count of read entries for a group's ENTRIESREAD, capped at those that were added.
+
+    More than was ever added would make the lag negative.
+    """
     if stated is None:
         return UNKNOWN
     return min(stated, channel.added) if space.level >= STREAMS_OF_8_8 else stated
 
 
 def has_tombstones(key: StreamKey, channel: Channel, start: MessageId) -> bool:
-    """Was an entry at or above `start` deleted?"""
+    """True if an entry at or above `start` was deleted from a stream that is not empty."""
     return bool(channel.length) and key.max_deleted != ID_MIN and start <= key.max_deleted
 
 
 def estimate_read(key: StreamKey, channel: Channel, id_: MessageId) -> int:
-    """How many entries were ever added up to this id; UNKNOWN where Redis does not know it either."""
+    """Returns how many entries were ever added up to this id; UNKNOWN where Redis does not know it either."""
     if not channel.added:
         return 0
     if not channel.length and id_ <= channel.last_id:
@@ -227,7 +233,10 @@ def estimate_read(key: StreamKey, channel: Channel, id_: MessageId) -> int:
 
 
 def advance(target: FoundGroup, new: Excerpt) -> None:
-    """The group delivers these entries, which are above its last one. It estimates until it can count the rest."""
+    """Moves a group's last id and its count of read entries past these new entries.
+
+    It estimates until it can count the rest.
+    """
     key, channel, group = target.key, target.channel, target.group
     first_id, left, ids = channel.first_id, len(new), None
     while left and not (group.entries_read != UNKNOWN and first_id <= group.last_id > key.max_deleted):

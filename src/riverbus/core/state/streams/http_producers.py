@@ -44,7 +44,10 @@ def is_over_limit(key: StreamKey, id_: bytes) -> bool:
 
 
 def has_memory_for(space: Keyspace, key: StreamKey, id_: bytes) -> bool:
-    """False if a new producer does not fit the budget. The table is in memory even if the stream is on disk."""
+    """True if the producer is known, or fits the memory budget.
+
+    The table is in memory even if the stream is on disk.
+    """
     memory = HTTP_PRODUCER_COST + len(id_)
     if key.producer_table is not None:
         return id_ in key.producer_table or space.admits(memory)
@@ -78,5 +81,6 @@ def drop_table(space: Keyspace, key: StreamKey) -> None:
 
 
 def _outgrows_record(space: Keyspace, key: StreamKey, id_: bytes) -> bool:
+    """True if this producer is one more than the stream's record can hold."""
     is_full = len((key.http or OF_XADD).producers) >= limits.STREAM_RECORD_PRODUCERS
     return is_full and space.level >= LASTING_PRODUCERS and last_write(key, id_) is None

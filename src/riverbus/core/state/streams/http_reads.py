@@ -19,7 +19,10 @@ from riverbus.messages.http_streams import NOW, AtEntry, Last, StreamFacts, Stre
 
 
 def read_page(space: Keyspace, query: ReadStream, now_ms: int) -> StreamPage:
-    """It may need the disk."""
+    """Reads a stream from an offset for an HTTP client, or says that it is absent or the offset is gone.
+
+    It may need the disk.
+    """
     key = space.see(query.key, now_ms)
     if type(key) is not StreamKey:
         return StreamPage("absent" if key is None else "other")
@@ -67,7 +70,10 @@ def _before_last(channel: Channel, count: int) -> MessageId:
 
 
 def _is_own(space: Keyspace, key: StreamKey, channel: Channel, offset: MessageId) -> bool:
-    """The offset is between the stream's dropped id and its last one."""
+    """True if this stream can have given the offset, as opposed to an earlier stream of its name.
+
+    The offset is between the stream's dropped id and its last one.
+    """
     is_recent = offset > key.floor and offset >= space.store.restore_gaps.last
     if is_recent and not _may_be_of_other_log(space, key, channel, offset):
         return True

@@ -25,6 +25,7 @@ _Judgement = tuple[Verdict, tuple[int, int]]  # with the epoch and the number of
 
 
 def stream_write(space: Keyspace, command: StreamWrite) -> Reply:
+    """Carries out a write over HTTP, renews a sliding TTL, and returns the packed verdict or an error."""
     found = find(space, command.key)
     if not isinstance(found, Found):
         return _create(space, command) if found is None and command.verb == "create" else _without_stream(found)
@@ -64,6 +65,7 @@ def bus_close(space: Keyspace, command: BusClose) -> Reply:
 
 
 def _written(key: StreamKey, channel: Channel, verdict: Verdict, numbers: tuple[int, int]) -> bytes:
+    """Packs the result of a write: its verdict, the stream's end, and the producer's numbers."""
     reply = pack_written(verdict, (key.http or OF_XADD).is_closed, channel.last_ms, channel.last_seq, *numbers)
     return reply if key.marking is None else reply + pack_mark(key.marking.mark_at(channel.last_id))
 
@@ -80,7 +82,10 @@ def _verdict_alone(verdict: Verdict) -> bytes:
 
 
 def _create(space: Keyspace, command: StreamWrite) -> Reply:
-    """Checks the room for the key and its messages together, so that no stream is left without its first messages."""
+    """Creates a stream for a PUT, with its first messages and its expiry.
+
+    Checks the room for the key and its messages together, so that no stream is left without its first messages.
+    """
     name, size = command.key, sum(map(len, command.bodies))
     if size > command.bytes_max > 0:
         return _verdict_alone(Verdict.TOO_LARGE)
@@ -103,7 +108,10 @@ def _create(space: Keyspace, command: StreamWrite) -> Reply:
 
 
 def _create_admitted(space: Keyspace, command: StreamWrite, state: HttpState) -> Found:
-    """An empty stream begins at an id that no earlier stream of its name had, so its first offset is its own."""
+    """Creates a stream whose room was checked, and appends its first messages.
+
+    An empty stream begins at an id that no earlier stream of its name had, so its first offset is its own.
+    """
     found = create(space, command.key)
     assert isinstance(found, Found)
     key, channel = found
@@ -119,7 +127,10 @@ def _create_admitted(space: Keyspace, command: StreamWrite, state: HttpState) ->
 
 
 def _is_configured_as(key: StreamKey, state: HttpState, command: StreamWrite) -> bool:
-    """An app's default TTL counts as none: it may have changed since, and XADD does not apply it."""
+    """True if a PUT asks for the content type, expiry and closed state that the stream has.
+
+    An app's default TTL counts as none: it may have changed since, and XADD does not apply it.
+    """
     same_type = media_type(state.content_type) == media_type(command.content_type)
     same_ttl = (None if state.is_default_ttl else state.ttl_s) == (None if command.is_default_ttl else command.ttl_s)
     expire_ms = None if state.ttl_s is not None or key.expire_ms == NO_EXPIRY else key.expire_ms
@@ -131,6 +142,7 @@ def _is_configured_as(key: StreamKey, state: HttpState, command: StreamWrite) ->
 
 
 def _judge(key: StreamKey, state: HttpState, channel: Channel, command: StreamWrite) -> _Judgement:
+    """Checks an append in the protocol's order, and returns its verdict with the producer's numbers."""
     bodies, producer, numbers = command.bodies, command.producer, _NO_PRODUCER
     if state.is_closed:
         if producer is not None and producer in state.producers:
@@ -154,7 +166,10 @@ def _judge(key: StreamKey, state: HttpState, channel: Channel, command: StreamWr
 
 
 def _judge_producer(key: StreamKey, producer: StreamProducer) -> _Judgement:
-    """Section 5.2.1. An unknown producer may have any epoch, and begins at 0."""
+    """Checks a producer's epoch and number against its last append (section 5.2.1).
+
+    An unknown producer may have any epoch, and begins at 0.
+    """
     id_, epoch, seq = producer
     last_epoch, last_seq = http_producers.last_write(key, id_) or (epoch, -1)
     if epoch < last_epoch:
@@ -183,7 +198,10 @@ def _append(space: Keyspace, key: StreamKey, state: HttpState, command: StreamWr
 
 
 def _close(space: Keyspace, key: StreamKey, state: HttpState, closer: StreamProducer | None) -> None:
-    """It needs no room: the readers of a stream that a full shard has cut short must still learn of its end."""
+    """Closes a stream, and forgets all its producers but the closer.
+
+    It needs no room: the readers of a stream that a full shard has cut short must still learn of its end.
+    """
     space.set_http(key, replace(state, is_closed=True, seq=None, producers=() if closer is None else (closer,)))
     http_producers.drop_table(space, key)
     space.event("t", "xclose", key.name)

@@ -59,7 +59,7 @@ class _Room:
 
 
 def log_to_read(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | None:
-    """The channel that has the messages of this name; an error if the key has another type."""
+    """Returns the channel that has the messages of this name; an error if the key has another type."""
     if (key := space.see(name, now_ms)) is not None:
         return space.store.get(key.log_name) if type(key) is StreamKey else replies.WRONG_TYPE
     channel = space.store.log_of(name)
@@ -67,6 +67,7 @@ def log_to_read(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorRep
 
 
 def _pages(space: Keyspace, channel: Channel, wanted: XRange) -> Iterator[list[Message]]:
+    """Yields the messages of a range in short lists."""
     _, first, last, limit, is_reverse = wanted
     left, cut_ms = SEQ_MAX if limit is None else limit, space.store.cut_ms(channel, space.time_ms)
     step = _PAGE_OF_RANGE * (4 if channel.retained_bytes <= OUTBOX_REPLIES_BYTES_MAX else 1)
@@ -80,7 +81,7 @@ def _pages(space: Keyspace, channel: Channel, wanted: XRange) -> Iterator[list[M
 
 
 def _entries(messages: Iterator[Message], room: _Room) -> list[Reply]:
-    """Raises _TooLarge."""
+    """Returns messages as the entries of a reply. Raises _TooLarge if they exceed the room."""
     found: list[Reply] = []
     for message in messages:
         room.take(len(message.body) + ENTRY_BYTES)
@@ -135,14 +136,14 @@ def xlen(space: Keyspace, command: XLen, now_ms: int) -> Reply:
 
 
 def _range_after(name: bytes, after: MessageId | str, limit: int | None) -> XRange:
-    """What XREAD reads of one stream, after an id or with `+`."""
+    """Returns what XREAD reads of one stream, after an id or with `+`."""
     if isinstance(after, str):
         return XRange(name, ID_MIN, ID_MAX, 1, True)
     return XRange(name, after.next(), ID_MAX, limit or None, False)
 
 
 def xread(space: Keyspace, command: XRead, now_ms: int) -> Reply:
-    """Does not wait for messages. `$` stands for the last message of now, so it gives nothing."""
+    """Answers XREAD without waiting for messages. `$` stands for the last message of now, so it gives nothing."""
     channels = [log_to_read(space, name, now_ms) for name in command.channels]
     for channel in channels:
         if isinstance(channel, ErrorReply):
@@ -228,7 +229,10 @@ def _groups(key: StreamKey) -> list[Group]:
 
 
 def _lag(level: int, key: StreamKey, channel: Channel, group: Group) -> int | None:
-    """It depends on the level, because the replies of a transaction are in the running hash."""
+    """Returns how many entries a group has still to read, or None if that is unknown.
+
+    It depends on the level, because the replies of a transaction are in the running hash.
+    """
     if not channel.added:
         return 0
     if level >= STREAMS_OF_8_8 and (not channel.length or max(group.last_id, key.max_deleted) < channel.first_id):
@@ -248,7 +252,7 @@ def _group_head(level: int, key: StreamKey, channel: Channel, group: Group) -> M
 
 
 def _described(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply:
-    """The channel that XINFO describes: a stream, or another channel that has messages."""
+    """Returns the channel that XINFO describes: a stream, or another channel that has messages."""
     channel = log_to_read(space, name, now_ms)
     if not isinstance(channel, Channel):
         return channel or replies.NO_SUCH_KEY
@@ -299,7 +303,10 @@ def _consumer_rows(consumers: list[_ConsumerThen], now_ms: int) -> Steps:
 
 
 def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | Steps:
-    """It is no generator, so that it can be repeated until the head is cached (loop/cold_reads.py)."""
+    """Answers XINFO STREAM.
+
+    It is no generator, so that it can be repeated until the head is cached (loop/cold_reads.py).
+    """
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
@@ -314,6 +321,7 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
 
 
 def _stream_head(space: Keyspace, channel: Channel) -> Map:
+    """Returns the fields with which both forms of XINFO STREAM begin."""
     key = channel.stream
     first = next(iter(next(_pages(space, channel, XRange(channel.name, ID_MIN, ID_MAX, 1, False)))), None)
     length = space.length_of(channel)
@@ -342,6 +350,7 @@ def _stream_head(space: Keyspace, channel: Channel) -> Map:
 
 
 def _stream_summary(reply: Map, ends: list[list[Message]]) -> Steps:
+    """Completes the reply of XINFO STREAM with the first and the last entry."""
     room = _Room()
     try:
         for name, messages in zip((b"first-entry", b"last-entry"), ends, strict=True):
@@ -355,6 +364,7 @@ def _stream_summary(reply: Map, ends: list[list[Message]]) -> Steps:
 def _stream_full(
     reply: Map, pages: Iterator[list[Message] | int], groups: list[_GroupThen], limit: int | None
 ) -> Steps:
+    """Completes the reply of XINFO STREAM FULL with entries and groups, in steps."""
     room = _Room()
     entries: list[Reply] = []
     described: list[Reply] = []
@@ -385,6 +395,7 @@ class _GroupThen:
         self.consumers = _consumers(group)
 
     def described(self, limit: int | None, room: _Room) -> Steps:
+        """Makes the group's part of XINFO STREAM FULL, in steps."""
         names = {NOBODY: b""} | {number: name for name, number, *_ in self.consumers}
         pending: list[Reply] = []
         for entry in islice(self._pending.entries(ID_MIN, ID_MAX), limit):

@@ -41,7 +41,7 @@ class Found(NamedTuple):
 
 
 def find(space: Keyspace, name: bytes) -> Found | ErrorReply | None:
-    """The stream of this name; an error if the key has another type."""
+    """Returns the stream of this name; an error if the key has another type."""
     key = space.take(name)
     if not isinstance(key, StreamKey):
         return None if key is None else replies.WRONG_TYPE
@@ -51,7 +51,7 @@ def find(space: Keyspace, name: bytes) -> Found | ErrorReply | None:
 
 
 def lack_of_room(space: Keyspace, name: bytes, channel: Channel | None, memory: int) -> ErrorReply | None:
-    """The refusal of a write that makes a stream, or adds to one."""
+    """Returns the error if memory or disk has no room for a write to this stream, or else None."""
     store = space.store
     on_disk = channel is not None and channel.is_on_disk
     if not on_disk and (channel is None or not channel.is_explicit):
@@ -89,7 +89,10 @@ def create(space: Keyspace, name: bytes, is_for_group: bool = False, is_shared: 
 
 
 def renew(space: Keyspace, key: StreamKey, ttl_s: int) -> None:
-    """Keeps a sliding TTL. The expiry is set an eighth further than needed, so that few reads and appends move it."""
+    """Postpones a stream's expiry by its sliding TTL.
+
+    The expiry is set an eighth further than needed, so that few reads and appends move it.
+    """
     if key.expire_ms < space.time_ms + 1000 * ttl_s:
         space.set_expiry(key, space.time_ms + 1125 * ttl_s)
         space.expiry_event("expire", key)
@@ -145,7 +148,7 @@ def xcfgset(space: Keyspace, command: XCfgSet) -> Reply:
 
 
 def is_of_xadd(key: StreamKey, channel: Channel) -> bool:
-    """False for a channel that is a stream only because it has consumer groups."""
+    """True if XADD has made the stream, and False if it is a channel that has got consumer groups."""
     if key.is_channel is not None:
         return not key.is_channel
     oldest = next(pieces_from(channel, 0, 0), None)
@@ -181,7 +184,10 @@ def separate(space: Keyspace, key: StreamKey, channel: Channel) -> None:
 
 
 def _separate_on_disk(space: Keyspace, key: StreamKey, channel: Channel, log: Channel) -> None:
-    """Two channels can't share rows. So the stream takes them, and the channel gets copies of the newest messages."""
+    """Moves a disk stream out of its channel into a log of its own.
+
+    Two channels can't share rows. So the stream takes them, and the channel gets copies of the newest messages.
+    """
     store = space.store
     move(store, channel, log)
     store.set_key(log, key)
@@ -195,7 +201,10 @@ def _separate_on_disk(space: Keyspace, key: StreamKey, channel: Channel, log: Ch
 
 
 def note_mixed(space: Keyspace, key: StreamKey) -> None:
-    """The stream's log has got both XADD and PUBLISH. If its rule has `streams`, the operator has decided."""
+    """Notes for a warning that the stream's log has got both XADD and PUBLISH.
+
+    If its rule has `streams`, the operator has decided.
+    """
     store = space.store
     if store.mixed == (key.name, space.time_ms):
         return
@@ -204,7 +213,10 @@ def note_mixed(space: Keyspace, key: StreamKey) -> None:
 
 
 def mixed_warnings(spaces: Iterable[tuple[Keyspace, int]]) -> dict[str, str]:
-    """Each keyspace comes with its present time."""
+    """Returns a warning, by subject, if XADD and PUBLISH have recently written to one log.
+
+    Each keyspace comes with its present time.
+    """
     for space, now_ms in spaces:
         if space.store.mixed is None:
             continue

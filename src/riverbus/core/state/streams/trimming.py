@@ -25,7 +25,10 @@ from riverbus.messages import ID_MIN, MessageId, Reply
 
 
 def trim(space: Keyspace, key: StreamKey, channel: Channel, how: Trim, count: int) -> int:
-    """`count` is from `Channel.count_to_trim`, and above 0. Returns how many entries it removed."""
+    """Removes a stream's oldest entries, and treats their groups as `how.references` says.
+
+    `count` is from `Channel.count_to_trim`, and above 0. Returns how many entries it removed.
+    """
     if how.references == "keepref" or not key.groups:
         drop(space, channel, count)
         return count
@@ -47,7 +50,10 @@ def _first_ids(channel: Channel, count: int) -> list[MessageId]:
 
 
 def _trim_acknowledged(space: Keyspace, key: StreamKey, channel: Channel, how: Trim, count: int) -> int:
-    """For each entry that a group keeps, MAXLEN removes a later one. Only holes count as deleted, for the lag."""
+    """Trims up to `count` entries that no group needs, and returns how many.
+
+    For each entry that a group keeps, MAXLEN removes a later one. Only holes count as deleted, for the lag.
+    """
     ids = _first_ids(channel, count)
     free = unreferenced(key, ids)
     if len(free) < count < (how.limit or 0) and how.maxlen is not None:
@@ -82,12 +88,15 @@ def delete(space: Keyspace, found: Found, ids: Sequence[tuple[int, int]]) -> lis
 
 
 def is_referenced(key: StreamKey, id_: tuple[int, int]) -> bool:
-    """Is there a group that has not read the entry, or a consumer that has not acknowledged it?"""
+    """True if a group has not read the entry, or has not acknowledged it."""
     return any(id_ > group.last_id or group.pending.find(id_) is not None for group in key.groups.values())
 
 
 def unreferenced(key: StreamKey, ids: list[MessageId]) -> list[MessageId]:
-    """Those of the rising ids that are not referenced. A group with few entries among them is not asked about each."""
+    """Returns those of the rising ids that every group has read and acknowledged.
+
+    A group with few entries among them is not asked about each.
+    """
     read_by_all = min(group.last_id for group in key.groups.values())
     ids = [id_ for id_ in ids if id_ <= read_by_all]
     for group in key.groups.values():
@@ -221,4 +230,5 @@ def asked_ids_max(key: Key | None) -> int:
 
 
 def ack_chunks_max(command: BusAck) -> int:
+    """Returns how many chunks a BUS.ACK may drop."""
     return len(command.ids) + limits.ACK_MORE_CHUNKS if command.ids else limits.ACK_CHUNKS_WITHOUT_IDS
