@@ -22,9 +22,7 @@ from riverbus._native import Ids, check_trim, check_xadd, most_fields
 from riverbus.commands import FACTS, LongTransaction, Order, Transaction, level_of
 from riverbus.commands.bounds import Count, Name
 from riverbus.core.model import levels, membership
-from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
 from riverbus.core.model.rules import Rules, commanded_from_bytes, rules_from_bytes, rules_to_bytes
-from riverbus.core.model.sizes import NO_LARGE_VALUES_YET, has_large_value
 from riverbus.messages import XADD, BusError, NotAccepted
 
 AnyCommand = Any  # a NamedTuple of the table below
@@ -74,10 +72,6 @@ _decode_parts = msgspec.msgpack.Decoder(_TransactionParts).decode
 
 def refusal_at(level: int, command: AnyCommand) -> BusError | None:
     """Returns the refusal of a command that needs a higher level than this one. None if it may be in the log."""
-    if level < levels.LONG_NAMES and has_long_name(command):
-        return BusError(NO_LONG_NAMES_YET)
-    if level < levels.LARGE_WRITES and has_large_value(command):
-        return BusError(NO_LARGE_VALUES_YET)
     parts = command.commands if type(command) is Transaction else (command,)
     return NotAccepted(levels.UPGRADE_IS_UNDER_WAY) if any(level_of(each) > level for each in parts) else None
 
