@@ -10,7 +10,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.core.consensus.group_commit import Intake
+from riverbus.core.consensus.intake import Intake
 from riverbus.core.feeds.cursor import FeedCursor, Watches
 from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.feeds import Liveness

@@ -111,7 +111,8 @@ class MemoryAcks:
         if self._said != (replica.leader, last):
             self._said = (replica.leader, last)
             self._links.send(replica.leader, Received(replica.shard, replica.term, last))
-        return last if self.held >= self._on_since and self._partners().get(replica.leader) else min(self.held, last)
+        counts_for_itself = self.held >= self._on_since and self._partners().get(replica.leader)
+        return last if counts_for_itself else min(self.held, last)
 
     def _partners(self) -> dict[int, bool]:
         """The other replicas, and whether each is a majority together with this one."""

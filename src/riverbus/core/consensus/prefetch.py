@@ -123,10 +123,14 @@ class Prefetcher:
             return
         if not self.catalog.has_cold or not self._finish():
             return
-        applied, uses, self._again = self._machine.applied_index, self._again, []
+        applied = self._machine.applied_index
+        uses, self._again = self._again, []
         if uses and applied + 1 < self._step.stop:
             self._fetch_ahead(uses)
-        if self._attempts.fetch is None and applied + 1 >= self._step.start and (uses := self._read_step(applied)):
+        has_reached_group = applied + 1 >= self._step.start
+        if self._attempts.fetch is not None or not has_reached_group:
+            return
+        if uses := self._read_step(applied):
             fetch = self._fetch_ahead(uses)
             self._again = uses if fetch is not None and fetch.unknown else []
 

@@ -1,9 +1,12 @@
 """A node's replicas. `Replicas` drives their Raft groups together; each `Replica` applies what its group commits.
 
+This is the order of durable steps:
+
 1. After each input (a tick, a message, a proposal, a read barrier, a batch on disk), `advance` takes what Raft has
    ready. It queues entries and hard state for the log, sends what a leader may say before its own disk has the entries
    (Raft thesis, section 10.2.1), and applies committed entries. A turn applies what it has room for.
-2. At the end of the turn the engine flushes the log, once for all shards.
+2. At the end of the turn the engine flushes the log, once for all shards. That gives all that is queued a batch
+   number, and hands it to the log's thread, which makes batches durable in order.
 3. When the log has a batch on disk, `Groups.persisted` lets go what had to wait for it: all messages of a follower. It
    also counts a replica's own vote for its entries. So a committed entry is on the disks of a majority. Only entries of
    durability `memory` are applied before that (memory_acks.py).
@@ -223,7 +226,10 @@ class Replica:
         submitted, self.submitted = self.submitted[:count], self.submitted[count:]
         if not submitted:
             self._wants_clock_entry = False
-        while len(submitted) > 1 and not is_one_entry and (fitting := count_for_entry(submitted)) < len(submitted):
+        while len(submitted) > 1 and not is_one_entry:
+            fitting = count_for_entry(submitted)
+            if fitting == len(submitted):
+                break
             self._propose_entry(time_ms, submitted[:fitting])
             submitted = submitted[fitting:]
         self._propose_entry(time_ms, submitted)
@@ -359,26 +365,35 @@ class Replica:
         self._host.on_leader(self)
 
     def _apply(self, newly_committed: list[tuple[int, int, int, bytes]]) -> None:
-        """Apply entries, first those for which an earlier turn had no room."""
-        committed, host = self._committed, self._host
+        """Queues committed entries, and applies as many from the queue as this turn has room for."""
+        committed = self._committed
+        host = self._host
         meter = host.meter
-        started, index_before = meter.clock(), self.applied_index
+        started = meter.clock()
+        index_before = self.applied_index
         committed += newly_committed
-        for entry in newly_committed:
-            self._committed_bytes += len(entry[3])
-        # A replica that is far behind applies all at once. So its acknowledgements are late, and the leader slows.
-        while committed and (host.may_apply(self.shard) or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX):
+        for _, _, _, data in newly_committed:
+            self._committed_bytes += len(data)
+        while committed:
+            # A replica that is far behind applies all at once. So its acknowledgements are late, and the leader slows.
+            is_far_behind = self._committed_bytes > limits.UNAPPLIED_BYTES_MAX
+            has_room = host.may_apply(self.shard) or is_far_behind
+            if not has_room or self.is_stalled or self in host.replicas.resting:
+                break
+
+            # An ordinary entry stays in the queue until its last step.
             index, term, kind, data = committed[0]
-            has_paused = self.machine.paused is not None
-            is_new = not self.early and kind != ENTRY_CONF_CHANGE
-            if self.is_stalled or self in host.replicas.resting:
-                break
-            may_read = self.prefetcher.catalog.has_cold and is_new and not has_paused
-            if may_read and not self.prefetcher.is_ready(index, data):
-                break
-            applied = self._step(index, data) if is_new else None
-            if is_new and applied is None:
-                break
+            was_paused = self.machine.paused is not None
+            is_conf_change = kind == ENTRY_CONF_CHANGE  # not by its data: the end of a joint configuration has none
+            applied = None
+            if not self.early and not is_conf_change:
+                may_need_disk = self.prefetcher.catalog.has_cold and not was_paused
+                if may_need_disk and not self.prefetcher.is_ready(index, data):
+                    break
+                applied = self._step(index, data)
+                if applied is None:
+                    break
+
             committed.popleft()
             self._committed_bytes -= len(data)
             assert index == self.applied_index + 1, f"shard {self.shard}: {index} follows {self.applied_index}"
@@ -386,33 +401,20 @@ class Replica:
             self.logged_bytes += len(data) + _ENTRY_FRAMING_BYTES
             if term == self.term:
                 self.has_committed_in_term = True
-            # Check the kind and not the data: the conf change that leaves a joint configuration has none.
-            if kind == ENTRY_CONF_CHANGE:
-                self._former, self._changed_in = self.relied_on, host.flushed_batch + 1
-                self.raft.apply_conf(index, kind, data)
+            if is_conf_change:
+                self._change_members(index, kind, data)
                 self.electorate = self._read_electorate()
-                data = b""
-            if self.early and self.early[0].term != term:
-                self._rewind(index - 1)
-            if self.early:
+                data = b""  # the state machine takes it as an empty entry
+
+            if applied is not None:
+                host.on_applied(self, index, applied)
+            elif self.early and self.early[0].term == term:  # the state has this very entry already
                 self.machine.early_count -= 1
                 host.on_committed(self, index, self.early.popleft().applied)
-            elif applied is not None:
-                host.on_applied(self, index, applied)
-            else:
-                try:
-                    applied = self.prefetcher.apply(index, data, host.wants_events())
-                except BrokenState:
-                    committed.appendleft((index, term, kind, data))
-                    self._committed_bytes += len(data)
-                    self.applied_index -= 1
-                    self._rewind(self.applied_index)
-                    continue
-                host.on_applied(self, index, applied)
-            if has_paused:
-                host.replicas.resting.append(self)
-                self.machine.store.gate.open()
-                host.mark(self.shard)
+            elif not self._apply_at_once(index, term, kind, data):
+                continue
+            if was_paused:
+                self._begin_rest()
             if not index % limits.HASH_EVERY:
                 self.hashes.append((index, self.running_hash))
         fixed_s = ENTRY_FIXED_S * (self.applied_index - index_before)
@@ -420,6 +422,36 @@ class Replica:
         self.raft.applied(self.applied_index)
         if committed or self._is_paused:
             self._pause_or_go_on()
+
+    def _apply_at_once(self, index: int, term: int, kind: int, data: bytes) -> bool:
+        """Applies a change of members, or an entry that has displaced the early ones, to the state in one step.
+
+        Returns False if it has met damage. Then the state is rebuilt, and the entry is back in the queue.
+        """
+        if self.early:
+            self._rewind(index - 1)
+        try:
+            applied = self.prefetcher.apply(index, data, self._host.wants_events())
+        except BrokenState:
+            self._committed.appendleft((index, term, kind, data))
+            self._committed_bytes += len(data)
+            self.applied_index -= 1
+            self._rewind(self.applied_index)
+            return False
+        self._host.on_applied(self, index, applied)
+        return True
+
+    def _change_members(self, index: int, kind: int, data: bytes) -> None:
+        """Gives Raft a committed change of members, and remembers the former ones until it is on disk."""
+        self._former = self.relied_on
+        self._changed_in = self._host.flushed_batch + 1
+        self.raft.apply_conf(index, kind, data)
+
+    def _begin_rest(self) -> None:
+        """Opens the gate after a long entry, and holds back the next entry until those who waited have run."""
+        self._host.replicas.resting.append(self)
+        self.machine.store.gate.open()
+        self._host.mark(self.shard)
 
     def _step(self, index: int, data: bytes) -> AppliedEntry | None:
         """Begins an entry, or goes on with it. Returns None unless this was its last step."""
@@ -468,7 +500,9 @@ class Replica:
 
     def replace_machine(self, machine: StateMachine) -> StateMachine:
         """Returns the old one."""
-        old, self.machine, self.prefetcher = self.machine, machine, self._new_prefetcher(machine)
+        old = self.machine
+        self.machine = machine
+        self.prefetcher = self._new_prefetcher(machine)
         old.keyspace.install_draft = None  # it is a reference cycle
         return old
 
@@ -483,8 +517,7 @@ class Replica:
     def take_copy(self, machine: StateMachine, changes: list[tuple[int, int, bytes]]) -> None:
         """Takes a peer's state at a committed entry, and the changes of members up to there that are not applied."""
         for change in changes:
-            self._former, self._changed_in = self.relied_on, self._host.flushed_batch + 1
-            self.raft.apply_conf(*change)
+            self._change_members(*change)
         self._install(machine.applied_index, machine)
         self.apply_rest()
 
@@ -524,7 +557,8 @@ class Replica:
 
 def count_for_entry(submitted: Sequence[tuple[int | None, int, bytes]]) -> int:
     """Returns how many of the first batches go into one entry. It must be able to pause where it may be heavy."""
-    size, rows, may_pause = 0, 0, True
+    size = rows = 0
+    may_pause = True
     for at, (_, _, batch) in enumerate(submitted):
         size += len(batch)
         if size > limits.ENTRY_BYTES_TARGET:
@@ -535,7 +569,8 @@ def count_for_entry(submitted: Sequence[tuple[int | None, int, bytes]]) -> int:
             rows += sum([ROWS_OF[type(op)](op) for op in operations if type(op) in ROWS_OF])
             if rows > limits.MEMBER_CHANGES_MAX:
                 return at or 1
-        if LongTransaction in kinds or not (may_pause or MAY_BE_HEAVY.isdisjoint(kinds)):
+        could_hold_up_turn = not may_pause and not MAY_BE_HEAVY.isdisjoint(kinds)
+        if LongTransaction in kinds or could_hold_up_turn:
             return at or 1
         may_pause = may_pause and kinds <= BEHIND_GATE
     return len(submitted)

@@ -21,7 +21,7 @@ from typing import Protocol
 import msgspec
 
 from riverbus import limits
-from riverbus._native import Run, size_of
+from riverbus._native import size_of
 from riverbus.commands import (
     Command,
     LongTransaction,
@@ -43,8 +43,8 @@ from riverbus.core.model.levels import LEVEL, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import MEMORY
 from riverbus.core.ports.results import BatchResult
-from riverbus.core.ports.writes import Client, Write, hand_out, payloads_of, split
-from riverbus.core.state.entries import CODEC, IN_MEMORY, UnknownEntry, check_batch, encode_batch
+from riverbus.core.ports.writes import Write, hand_out, payloads_of, split
+from riverbus.core.state.entries import CODEC, IN_MEMORY, encode_batch
 from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.pausing import BEHIND_GATE, MAY_BE_HEAVY, ROWS_OF
 from riverbus.core.state.replies import Deferred
@@ -115,7 +115,7 @@ class BaseRoute(ABC):
     _last_seq = 0  # of the batch that was made last, without IN_MEMORY. Numbers have no holes
 
     def __post_init__(self) -> None:
-        self.why = FOR_ROUND  # what has not left yet waits; see `WAITS`
+        self.why = FOR_ROUND  # what the queued writes wait for; see `WAITS`
         self._pending_bytes_max = limits.NODE_INFLIGHT_BYTES_MAX // self._shards
         self._queue: deque[Write] = deque()
         self._target: Target = (0, 0)  # all that is flying was sent to this one
@@ -137,21 +137,23 @@ class BaseRoute(ABC):
     # --- towards the leader ---------------------------------------------------------------------------------------
 
     def submit(self, write: Write, now: float) -> bool:
-        """False if there is no room for it. It has failed then."""
+        """Queues a write for the leader. If there is no room, fails it and returns False."""
         if self.pending_bytes >= self._pending_bytes_max:
             self._fail_write(write, Overloaded("too many writes of this node wait to be committed"))
             return False
         self._charged(write, now)
-        fits = write.charge_bytes <= limits.ENTRY_BYTES_TARGET
-        if fits or write.plain_count or write.tickets is None or len(write.commands) == 1:
-            self._queue.append(write)
-        else:  # the blocking writes of several clients, which are too much for one entry
+        exceeds_entry = write.charge_bytes > limits.ENTRY_BYTES_TARGET
+        has_blocking_writes = not write.plain_count and write.tickets is not None  # of several clients
+        if exceeds_entry and has_blocking_writes and len(write.commands) > 1:
             for part in self._uncharged_parts(write):
                 self.submit(part, now)
+        else:
+            self._queue.append(write)
         return True
 
     def _charged(self, write: Write, submitted_at: float) -> Write:
-        first, work = write.commands[0], write.plain_count
+        first = write.commands[0]
+        work = write.plain_count
         if type(first) is Transaction and len(first.commands) + len(first.stamps) > limits.STEPPED_FROM_WORK:
             self._make_long(write)
         if not work and write.long is None:
@@ -159,7 +161,8 @@ class BaseRoute(ABC):
             work = max(sum(map(count_of, write.commands)), argument_work(write.commands))
             if work > limits.STEPPED_FROM_WORK:
                 self._make_long(write)
-        write.submitted_at, write.charge_bytes = submitted_at, write.size + limits.WRITE_BYTES * work
+        write.submitted_at = submitted_at
+        write.charge_bytes = write.size + limits.WRITE_BYTES * work
         if write.long is not None:  # its client is charged for its memory. Here it leaves room for those behind it
             write.charge_bytes = limits.ENTRY_BYTES_TARGET
         self.pending_bytes += write.charge_bytes
@@ -192,7 +195,8 @@ class BaseRoute(ABC):
 
     def users_index(self, seq: int) -> int:
         """See `RightsCheck`. Every copy of a batch has the index with which it was first sent."""
-        if (batch := self._flying[seq & SEQ_MASK]).users_index is None:
+        batch = self._flying[seq & SEQ_MASK]
+        if batch.users_index is None:
             batch.users_index = self._rights.index_for(batch.submitted_at)
         return batch.users_index
 
@@ -223,15 +227,20 @@ class BaseRoute(ABC):
         while self._queue:
             batch = _Batch(self._last_seq + 1, SentBatch(self._journal.moment, *target, self.why))
             self._fill(batch)
-            if not (writes := batch.writes):
+            writes = batch.writes
+            if not writes:
                 break
-            if writes[0].ack == MEMORY and all(each.ack == MEMORY for each in writes):
+            first = writes[0]
+            if first.ack == MEMORY and all(each.ack == MEMORY for each in writes):
                 batch.seq |= IN_MEMORY
-            logged = [long] if type(long := writes[0].long) is LongTransaction else batch.commands
-            if isinstance(encoded := self._encode(batch.seq, logged), BusError):
+            long = first.long
+            logged = [long] if type(long) is LongTransaction else batch.commands
+            encoded = self._encode(batch.seq, logged)
+            if isinstance(encoded, BusError):
                 self._refuse_invalid(writes)
                 continue
-            batch.data, batch.submitted_at = encoded, writes[0].submitted_at
+            batch.data = encoded
+            batch.submitted_at = first.submitted_at
             self._flying[batch.seq & SEQ_MASK] = batch
             self._last_seq += 1
             self.flying_bytes += batch.charge_bytes
@@ -240,66 +249,98 @@ class BaseRoute(ABC):
         return None
 
     def _fill(self, batch: _Batch) -> None:
+        """Moves writes from the head of the queue into an empty batch, until the next one may not share it.
+
+        It runs for every write, so only the rare cases are calls.
+        """
+        queue = self._queue
+        taken = batch.writes
         # A leader with a full disk refuses a batch unless all of it frees space, so such writes get their own.
-        queue, separates = self._queue, self.is_disk_tight or self._is_leader_full
+        separates_removals = self.is_disk_tight or self._is_leader_full
         checked_before = self._rights.checked_before
-        may_pause = True
-        rows = 0
+        may_pause = True  # an entry can pause after all that is taken so far
+        table_rows = 0
         while queue:
             write = queue[0]
-            if write.long is not None and (batch.writes or not self._is_cut(write)):
-                break
-            if (client := write.client) is None and write.tickets is not None and not write.is_held:
-                if write.tickets.has_changed_since(write.submitted_at):
-                    queue.extendleft(reversed(self._singles(queue.popleft())))
-                    continue
-            elif client is not None and not write.is_held:
-                if client.is_closed:
-                    self.pending_bytes -= queue.popleft().charge_bytes
-                    write.fail(NotAccepted("the connection was closed before the command was proposed"))
-                    continue
-                if write.submitted_at <= client.rights_changed_at and self._is_replaced(client):
-                    continue
-            if batch.writes and batch.writes[0].submitted_at < checked_before <= write.submitted_at:
-                break
-            has_scripts = type(write.commands[0]) is ScriptCalls
-            if batch.writes and has_scripts != (type(batch.commands[0]) is ScriptCalls):
-                break  # the leader rewrites a batch of scripts, and leaves all others encoded
-            if separates and _is_mixed(write.commands):
-                queue.extendleft(reversed(self._singles(queue.popleft())))
-                continue
-            if separates and batch.writes and _is_mixed((write.commands[0], batch.commands[0])):
-                break
-            if batch.charge_bytes + write.charge_bytes > limits.ENTRY_BYTES_TARGET and batch.writes:
-                break
-            if not write.plain_count:
-                if not (may_pause or MAY_BE_HEAVY.isdisjoint(map(type, write.commands))):
-                    break
-                may_pause = may_pause and BEHIND_GATE.issuperset(map(type, write.commands))
-                if type(first := write.commands[0]) in ROWS_OF:  # such a write has one command
-                    rows += ROWS_OF[type(first)](first)
-                    if rows > limits.MEMBER_CHANGES_MAX and batch.writes:
-                        break
-            batch.writes.append(queue.popleft())
-            batch.commands += write.commands
-            batch.charge_bytes += write.charge_bytes
-            if write.long is not None:
+            is_long = write.long is not None  # then it travels alone, once all its parts are encoded
+            if is_long and (taken or not self._encode_next_part(write)):
                 break
 
-    def _is_cut(self, write: Write) -> bool:
+            # While the write waited, its client may have left, or lost a right.
+            client = write.client
+            if write.is_held:
+                needs_review = False  # it is acknowledged already
+            elif client is not None:
+                needs_review = client.is_closed or write.submitted_at <= client.rights_changed_at
+            else:
+                needs_review = write.tickets is not None and write.tickets.has_changed_since(write.submitted_at)
+            if needs_review and not self._review_head():
+                continue
+
+            command = write.commands[0]
+            if taken:
+                needs_other_users_index = taken[0].submitted_at < checked_before <= write.submitted_at
+                # The leader rewrites a batch of scripts, and leaves all others encoded.
+                would_mix_scripts = (type(command) is ScriptCalls) != (type(batch.commands[0]) is ScriptCalls)
+                if needs_other_users_index or would_mix_scripts:
+                    break
+            if separates_removals and _is_mixed(write.commands):
+                self._split_head()
+                continue
+            if taken:
+                would_mix_removals = separates_removals and _is_mixed((command, batch.commands[0]))
+                would_be_too_large = batch.charge_bytes + write.charge_bytes > limits.ENTRY_BYTES_TARGET
+                if would_mix_removals or would_be_too_large:
+                    break
+
+            # Applying the entry must not hold up a turn for long (state/pausing.py).
+            if not write.plain_count:
+                kinds = map(type, write.commands)
+                if may_pause:
+                    may_pause = BEHIND_GATE.issuperset(kinds)
+                elif not MAY_BE_HEAVY.isdisjoint(kinds):
+                    break
+                if type(command) in ROWS_OF:  # such a write has one command
+                    table_rows += ROWS_OF[type(command)](command)
+                    if taken and table_rows > limits.MEMBER_CHANGES_MAX:
+                        break
+
+            taken.append(queue.popleft())
+            batch.commands += write.commands
+            batch.charge_bytes += write.charge_bytes
+            if is_long:
+                break
+
+    def _encode_next_part(self, write: Write) -> bool:
         """Encodes the next part of the first write in the queue, a long transaction. True if all were encoded."""
         if (error := cutting.encode_next_part(write)) is not None:
             self._fail_write(self._queue.popleft(), error)
         return not cutting.has_parts_left(write)
 
-    def _is_replaced(self, client: Client) -> bool:
-        """Judges the first write in the queue again. True if that is refused, or is split to be judged in parts."""
-        if len(commands := self._queue[0].commands) > 1:
-            self._queue.extendleft(reversed(self._singles(self._queue.popleft())))
-            return True
-        if (refusal := client.refusal_of(commands[0])) is not None:
+    def _review_head(self) -> bool:
+        """Checks that the first queued write still has its client and its rights. True if it may go as it is.
+
+        Otherwise it has failed, or is split so that each command is checked alone.
+        """
+        write = self._queue[0]
+        client = write.client
+        if client is not None and client.is_closed:
+            self._queue.popleft()
+            self.pending_bytes -= write.charge_bytes
+            write.fail(NotAccepted("the connection was closed before the command was proposed"))
+            return False
+        if client is None or len(write.commands) > 1:
+            self._split_head()
+            return False
+        refusal = client.refusal_of(write.commands[0])
+        if refusal is not None:
             self._fail_write(self._queue.popleft(), refusal)
-        return refusal is not None
+        return refusal is None
+
+    def _split_head(self) -> None:
+        """Replaces the first queued write by one write for each of its commands."""
+        singles = self._singles(self._queue.popleft())
+        self._queue.extendleft(reversed(singles))
 
     def _encode(self, seq: int, commands: Sequence[Command]) -> bytes | BusError:
         """The log must have nothing that a replica can't read, not even one of the release before."""
@@ -315,9 +356,11 @@ class BaseRoute(ABC):
     def _refuse_invalid(self, writes: list[Write]) -> None:
         """Fails the commands that can't be encoded, and puts the others back."""
         valid = []
-        for write in [single for each in writes for single in self._singles(each)]:
-            if isinstance(error := self._encode(0, write.commands), BusError):
-                self._fail_write(write, error)
+        singles = [single for each in writes for single in self._singles(each)]
+        for write in singles:
+            encoded = self._encode(0, write.commands)
+            if isinstance(encoded, BusError):
+                self._fail_write(write, encoded)
             else:
                 valid.append(write)
         self._queue.extendleft(reversed(valid))
@@ -334,7 +377,8 @@ class BaseRoute(ABC):
 
     def on_proposed(self, seq: int, index: int) -> None:
         """The leader put the batch at `index`."""
-        batch = self._flying.get(seq := seq & SEQ_MASK)
+        seq &= SEQ_MASK
+        batch = self._flying.get(seq)
         if batch is None:
             return
         if index <= self._blind_until:
@@ -373,10 +417,12 @@ class BaseRoute(ABC):
     def _finish(self, batch: _Batch, results: Sequence[Reply], messages: list[int]) -> None:
         """The batch has landed, and is applied."""
         self._applied_seq = batch.seq & ~IN_MEMORY
-        while self._flying and (first := next(iter(self._flying.values()))).is_hidden:
-            if first.seq & ~IN_MEMORY > self._applied_seq:
+        while self._flying:
+            oldest = next(iter(self._flying.values()))
+            was_skipped = oldest.is_hidden and oldest.seq & ~IN_MEMORY <= self._applied_seq
+            if not was_skipped:
                 break
-            self._fail(first.seq, OutcomeUnknown(_TOO_FAR_BEHIND))  # it came before this one, so no outcome will come
+            self._fail(oldest.seq, OutcomeUnknown(_TOO_FAR_BEHIND))  # no outcome will come for it
         self.pending_bytes -= batch.charge_bytes
         self._pace.done_bytes += batch.charge_bytes
         if self._is_leader_full and self._is_last(batch) and not frees_space(batch.commands[0]):
@@ -398,8 +444,10 @@ class BaseRoute(ABC):
         """Entry `index` is applied, and its batches' waiters know. True if others wait to be sent."""
         if self._at_index:
             self._at_index.pop(index, None)
-        if self._flying and term > self._target[1]:
-            for seq in [seq for seq, batch in self._flying.items() if batch.is_hidden and not batch.is_refused]:
+        _, sent_in_term = self._target
+        if self._flying and term > sent_in_term:
+            maybe_applied = [seq for seq, batch in self._flying.items() if batch.is_hidden and not batch.is_refused]
+            for seq in maybe_applied:
                 self._fail(seq, OutcomeUnknown(_TOO_FAR_BEHIND))
             self._at_index.clear()
             self._take_back()
@@ -410,12 +458,14 @@ class BaseRoute(ABC):
 
         A later batch may have overtaken one whose refusal was lost. That one fails, or it would be out of order.
         """
-        for seq in [seq for seq, it in self._flying.items() if first_seq <= it.seq & ~IN_MEMORY < self._applied_seq]:
+        overtaken = [seq for seq, it in self._flying.items() if first_seq <= it.seq & ~IN_MEMORY < self._applied_seq]
+        for seq in overtaken:
             self._fail(seq, NotAccepted(_OVERTAKEN))
         lost = [batch for batch in self._flying.values() if batch.seq & ~IN_MEMORY >= first_seq]
         for batch in lost:
             self._land(batch.seq)
-        self._queue.extendleft(reversed([write for batch in lost for write in batch.unanswered()]))
+        writes = [write for batch in lost for write in batch.unanswered()]
+        self._queue.extendleft(reversed(writes))
 
     def on_snapshot(self, index: int) -> None:
         """A snapshot has replaced the log up to `index`. It doesn't say which batches were in these entries."""
@@ -459,7 +509,8 @@ class BaseRoute(ABC):
     def _time_out(self, batch: _Batch, now: float, too_old: float, error: BusError) -> None:
         """The batch stays in flight while a write has time left. Placeholders take the results of the others."""
         late = [write for write in batch.unanswered() if write.submitted_at <= min(too_old, now - write.grace_s)]
-        self.unknown_outcomes += bool(late) and not batch.is_refused
+        if late and not batch.is_refused:
+            self.unknown_outcomes += 1
         if len(late) == len(batch.unanswered()):
             self._fail(batch.seq, error)
             return
@@ -485,7 +536,9 @@ class BaseRoute(ABC):
 
     def _note_refusals(self, write: Write) -> None:
         for by, command, result in zip(write.senders(), write.commands, write.results, strict=True):
-            if isinstance(result, BusError) and (payloads := payloads_of(command)):
+            if not isinstance(result, BusError):
+                continue
+            if payloads := payloads_of(command):
                 self._journal.refuse(by, "publish", command[:1], str(result), len(payloads))
 
     def invariants(self) -> None:
@@ -526,7 +579,8 @@ class Route(BaseRoute):
 
     def on_held(self, term: int, index: int) -> None:
         """A majority has the entries up to `index` in memory, as the leader of `term` has them."""
-        for seq in [seq for named, seqs in self._at_index.items() if named <= index for seq in seqs]:
+        held = [seq for logged_at, seqs in self._at_index.items() if logged_at <= index for seq in seqs]
+        for seq in held:
             batch = self._flying.get(seq)
             if batch is not None and batch.sent.term == term and not batch.is_held:
                 self._answer_early(batch)
@@ -540,7 +594,8 @@ class Route(BaseRoute):
                 self._journal.add_sent(batch.seq, batch.sent, batch.writes, messages)
 
     def _answer_early(self, batch: _Batch) -> None:
-        batch.is_held, receivers = True, self._audience.receivers
+        batch.is_held = True
+        receivers = self._audience.receivers
         for write in batch.writes:
             if write.ack == MEMORY and not write.is_held:
                 write.hold([Repeated(receivers(name, kind), len(some)) for name, kind, some, _ in write.commands])
@@ -548,9 +603,11 @@ class Route(BaseRoute):
     def on_applied(self, applied: BatchResult) -> None:
         """The batch is in the state machine."""
         if (batch := self._land(applied.seq)) is not None:
-            if (marks := applied.work_marks) and marks[-1] - marks[0] > limits.MEASURED_WORK_MIN:
+            marks = applied.work_marks
+            if marks and marks[-1] - marks[0] > limits.MEASURED_WORK_MIN:
                 _note_work(batch.writes, marks)
-            self._finish(batch, *results_of(applied, batch.commands, self._audience))
+            results, messages = results_of(applied, batch.commands, self._audience)
+            self._finish(batch, results, messages)
 
 
 def results_of(batch: BatchResult, commands: Sequence[Command], audience: Audience) -> tuple[list[Reply], list[int]]:
@@ -571,14 +628,6 @@ def results_of(batch: BatchResult, commands: Sequence[Command], audience: Audien
 def refusal_of(error: ErrorReply) -> BusError:
     code, _, reason = error.text.partition(" ")
     return _REFUSALS[code](reason)
-
-
-def writes_in(batch: bytes) -> int | BusError:
-    """How many messages and commands a peer's batch has, or why this version can't propose it. Raises DamagedEntry."""
-    try:
-        return sum([op.count if type(op) is Run else 1 for op in check_batch(batch).ops])
-    except UnknownEntry as unknown:
-        return BusError(f"the shard's leader is of an older version: {unknown}")
 
 
 def _note_work(writes: Sequence[Write], marks: Sequence[int]) -> None:

@@ -163,7 +163,9 @@ class SnapshotInstall:
         return False
 
     def _maybe_take(self, copy: StateMachine) -> None:
-        replica, status, changes = self._replica, self._replica.raft.status(), []
+        replica = self._replica
+        status = replica.raft.status()
+        changes = []
         skipped = range(replica.applied_index + 1, copy.applied_index + 1)
         if skipped and min(cast("int", status["commit"]), cast("int", status["persisted"])) < copy.applied_index:
             return
@@ -172,7 +174,8 @@ class SnapshotInstall:
             return
         for index in skipped:
             _, kind, data = self._log.entry(replica.shard, index)
-            changes += [(index, kind, data)] * (kind == ENTRY_CONF_CHANGE)
+            if kind == ENTRY_CONF_CHANGE:
+                changes.append((index, kind, data))
         self._restored = self._copied_from = self.last_failure = None
         self.installed += 1
         self._on_new_trees()

@@ -209,7 +209,9 @@ class SnapshotKeeper:
         is_old = grown > 0 and now - self._last_at >= self._trailing_s
         self._is_due = is_large or is_old
         wanted = replica.raft.snapshot_wanted()
-        if (may_begin and (self._is_due or self._awaited)) or (wanted is not None and wanted > self.last_index):
+        is_needed_by_peer = wanted is not None and wanted > self.last_index
+        is_needed_here = self._is_due or self._awaited
+        if is_needed_by_peer or (may_begin and is_needed_here):
             self.begin(now)
 
     def _is_outdated(self) -> bool:
@@ -335,10 +337,14 @@ class SnapshotKeeper:
         peers = read_group(replica.raft).progress.items() if replica.is_leader else ()
         matched = [each.matched for peer, each in peers if peer != replica.node and self._is_up(peer)]
         cut = 0
-        while self._marks and self._marks[0][0] <= keep_from and self._marks[0][1] <= taken.index:
-            if self._marks[0][0] > peers_from and self._marks[0][1] > min(matched, default=taken.index):
+        while self._marks:
+            logged_bytes, index = self._marks[0]
+            is_in_tail = logged_bytes > keep_from or index > taken.index
+            is_needed_by_peer = logged_bytes > peers_from and index > min(matched, default=taken.index)
+            if is_in_tail or is_needed_by_peer:
                 break
-            cut = self._marks.popleft()[1]
+            self._marks.popleft()
+            cut = index
         if cut:
             self._replica.raft.compact(cut)
             self.log.purge()

@@ -217,7 +217,8 @@ class FeedCursor:
         if erased:
             runs = [run if erased.get(run[0], -1) < self.number else (*run[:2], [b""], ID_MAX) for run in runs]
         expiries = [each for each in item.expiries if each[0] in watched] if item.expiries else []
-        if (states := [state for state in item.states if state[0] in watched]) or runs or expiries:
+        states = [state for state in item.states if state[0] in watched]
+        if states or runs or expiries:
             self._frame.add(feed.TailsFed(runs, states, expiries))
 
     def _withhold_erased(self, shard: int, runs: list[feed.FedRun]) -> list[feed.FedRun]:
@@ -304,7 +305,8 @@ def _outcome(shard: int, batch: BatchResult, receivers: Callable[[bytes, int], i
         else (outcome if type(outcome) in _AS_THEY_ARE else _plain(outcome))
         for op, outcome in zip(ops, batch.outcomes, strict=True)
     ]
-    for at in [at for at, op in enumerate(ops) if type(op) is Run and results[at] is None] if Run in kinds else ():
+    published = [at for at, op in enumerate(ops) if type(op) is Run and results[at] is None] if Run in kinds else []
+    for at in published:
         [(name, kind, first, _)] = appended.between(at, at + 1).select()
         results[at] = first, receivers(name, kind)
     if level < MARKED_OFFSETS:
@@ -313,7 +315,8 @@ def _outcome(shard: int, batch: BatchResult, receivers: Callable[[bytes, int], i
             for op, result in zip(ops, results, strict=True)
         ]
     once = [at for at, op in enumerate(ops) if type(op) is XAdd and op.producer is not None]
-    return feed.Outcome(shard, batch.seq, results, [at for at in once if not appended.between(at, at + 1)])
+    duplicates = [at for at in once if not appended.between(at, at + 1)]
+    return feed.Outcome(shard, batch.seq, results, duplicates)
 
 
 def _plain(reply: object) -> object:

@@ -165,7 +165,10 @@ class Feed:
             self._host.submit(self, record)
         elif type(record) is records.Commands:
             run = partial(self.proxies.run, self.proxies.of(record.client), record)
-            self._asked.append(run) if record.subscriptions else run()
+            if record.subscriptions:
+                self._asked.append(run)
+            else:
+                run()
             self._wake()
         else:
             self._wake()
@@ -293,12 +296,18 @@ class Feed:
             self._read(request, partial(answer_to, self._registry, request), request.names)
 
         def on_read_index(error: BusError | None) -> None:
-            self._when_live(read) if error is None else self._answer(request, None, error.reason)
+            if error is None:
+                self._when_live(read)
+            else:
+                self._answer(request, None, error.reason)
 
         if max(request.shards, default=0) >= len(self._backend.view.shards):
             raise BadMessage("a read index of no shard")
         self._check_tails()
-        self._backend.await_read_index(request.shards, on_read_index) if request.shards else on_read_index(None)
+        if request.shards:
+            self._backend.await_read_index(request.shards, on_read_index)
+        else:
+            on_read_index(None)
 
     def _check_tails(self) -> None:
         if len(self.watches.tails) > limits.FEED_TAILS_MAX:

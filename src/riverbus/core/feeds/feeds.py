@@ -18,8 +18,7 @@ from riverbus._native import BadMessage, Runs
 from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.consensus.batch_numbers import FEED_NUMBERS, SEQ_MASK, batch_number_of, feed_of
-from riverbus.core.consensus.group_commit import Intake, header_of
-from riverbus.core.consensus.route import writes_in
+from riverbus.core.consensus.intake import Intake, header_of, writes_in
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.cluster_query import Answered, OpenQuestions, Questions
 from riverbus.core.feeds.apps import APPS_IN_FORCE, report_in_force
@@ -37,11 +36,11 @@ from riverbus.messages.peer import CheckedForward
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
-    from riverbus.core.consensus.group_commit import ShardTurns
     from riverbus.core.consensus.members import Members
     from riverbus.core.consensus.replica import Replica
     from riverbus.core.consensus.reservations import Reservations
     from riverbus.core.consensus.shard import Shard
+    from riverbus.core.consensus.shard_turns import ShardTurns
     from riverbus.core.delivery.reports import Given
     from riverbus.core.feeds.cursor import FeedCursor
     from riverbus.core.model.presence import MemberChange
@@ -169,13 +168,11 @@ class Feeds:
         if replica.is_leader:
             if (refusal := self._node.intake.take(None, forward)) is not None:
                 self.on_rejected(submit.shard, forward.seq, refusal.code, refusal.reason)
-        elif (
-            submit.term == self._led_term(replica)
-            and links.backlog_bytes(replica.leader) < limits.ASK_BACKLOG_BYTES_MAX
-        ):
-            if len(submit.batch) > limits.OPERATION_BYTES_MAX + limits.MIB or isinstance(
-                writes_in(submit.batch), BusError
-            ):
+            return
+        is_leader_in_reach = submit.term == self._led_term(replica)
+        if is_leader_in_reach and links.backlog_bytes(replica.leader) < limits.ASK_BACKLOG_BYTES_MAX:
+            is_too_large = len(submit.batch) > limits.OPERATION_BYTES_MAX + limits.MIB
+            if is_too_large or isinstance(writes_in(submit.batch), BusError):
                 raise BadMessage("a batch that no node can take")
             links.send(replica.leader, forward)
 
@@ -259,11 +256,13 @@ class Feeds:
         position = records.Position(replica.shard, index, applied.time_ms, replica.applied_term)
         self.has_news |= position.term != self.ring.ends[replica.shard].term
         batches = [batch for batch in applied.results if batch.seq & OF_GATEWAY]
-        for _, change, name in applied.changes if replica.machine.keyspace.erased == index else ():
-            if change == ERASED:
-                self.ring.on_erased(name)
+        if replica.machine.keyspace.erased == index:
+            for _, change, name in applied.changes:
+                if change == ERASED:
+                    self.ring.on_erased(name)
         size = applied.size_bytes + self._items_bytes
-        if self.tails.names and (record := self.tails.record_of(replica.shard, replica.machine, applied)) is not None:
+        record = self.tails.record_of(replica.shard, replica.machine, applied) if self.tails.names else None
+        if record is not None:
             items.append(record)
             size += size_of_record(record)
         self.ring.add(position, batches, items, size, applied.work, self._backend.time())
@@ -296,10 +295,12 @@ class Feeds:
         if has_entries or self.has_news or view is not self._view:
             self.awake.update(dict.fromkeys(self._open))
         pulse = self._pulse() if self.has_news and self.linked else None
-        self._view, self.has_news = view, False
+        self._view = view
+        self.has_news = False
         started = self._meter.clock()
         for number in list(self.awake):
-            if (feed := self._open.get(number)) is not None and feed.origin and view is not None:
+            feed = self._open.get(number)
+            if feed is not None and feed.origin and view is not None:
                 self._end_turn_of(feed, view, pulse)
                 unread = unread if feed.cursor is None else min(unread, feed.cursor.number)
         if self.awake:
@@ -369,7 +370,8 @@ class Feeds:
         started = self._meter.clock()
         fixed_s = FEED_FIXED_S * len(self.awake)
         for number in list(self.awake):
-            if (feed := self._open.get(number)) is not None and feed.flush():
+            feed = self._open.get(number)
+            if feed is not None and feed.flush():
                 self._touch()
             if feed is None or not feed.origin or (feed.is_idle and feed.view is self._view):
                 del self.awake[number]

@@ -152,14 +152,18 @@ class _ShardSweeper:
 
     def _carry_out(self, sweep: Sweep) -> Task[None]:
         """Returns when it has been applied. A leader may drop a proposal, if too much is waiting."""
-        node, store, again_at = self._node, self._store, 0.0
+        node, store = self._node, self._store
+        again_at = 0.0
         while not node.flushes_keep_up:
             yield _WAITED
         before = store.last_sweep
         while store.last_sweep is before or store.last_sweep != sweep:
-            if is_due := node.timers.now >= again_at and not self._shard.replica.is_transferring:
-                if again_at and not (sweep := self._readable(sweep)).names:
-                    return
+            is_due = node.timers.now >= again_at and not self._shard.replica.is_transferring
+            if is_due:
+                if again_at:  # it was proposed before, and may have been refused
+                    sweep = self._readable(sweep)
+                    if not sweep.names:
+                        return
                 again_at = node.timers.now + _PROPOSE_AGAIN_S
                 self._shard.propose(sweep)
             yield _WORKED if is_due else _WAITED
@@ -265,7 +269,9 @@ class _ShardSweeper:
     def _move(self) -> Task[None]:
         """Channels stay in memory if they would fill over 3/4 of the disk's budget: a move must cut nothing."""
         node, store = self._node, self._store
-        partitions, waiting, began = iter(store.partitions), deque[Channel](), node.timers.now
+        partitions = iter(store.partitions)
+        waiting = deque[Channel]()
+        began = node.timers.now
         while not self._needs_room:
             while len(waiting) < limits.SWEEP_NAMES_MAX and (partition := next(partitions, None)) is not None:
                 waiting.extend(partition.values())
@@ -277,9 +283,13 @@ class _ShardSweeper:
             for _ in range(min(len(waiting), limits.SWEEP_NAMES_MAX)):
                 node.scanned += 1
                 channel = waiting.popleft()
-                if belongs_on_disk(store, channel) and size + (cost := channel.disk_cost()) <= room:
+                if not belongs_on_disk(store, channel):
+                    continue
+                cost = channel.disk_cost()
+                if size + cost <= room:
                     names.append(channel.name)
-                    if (size := size + cost) >= limits.SWEEP_BYTES_MAX:
+                    size += cost
+                    if size >= limits.SWEEP_BYTES_MAX:
                         break
             if names:
                 self._is_urgent, self._due_ms = True, 0

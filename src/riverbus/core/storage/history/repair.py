@@ -44,7 +44,10 @@ class Scrub:
         damaged = [each for each, tree in trees.items() if tree.damage]
         self._confirmed.intersection_update(damaged)
         self._due_at = due_at = due_at | {each: now for each in damaged if each not in self._confirmed}
-        if trees and self._worker.is_free and due_at[first := min(due_at, key=due_at.__getitem__)] <= now:
+        if not trees or not self._worker.is_free:
+            return
+        first = min(due_at, key=due_at.__getitem__)
+        if due_at[first] <= now:
             self._verify(trees[first])
 
     def _verify(self, tree: Tree) -> None:

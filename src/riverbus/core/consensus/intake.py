@@ -1,0 +1,91 @@
+"""Takes the batches of other nodes and of gateways into the log of a shard that this node leads.
+
+A sender numbers its batches for each shard, and sends them again when a link may have lost some. The leader takes
+each number once in its term, and none before its predecessor. That needs no replicated state: a sender moves a
+batch to another term only when the log shows that it was lost (route.py).
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Sequence
+
+from riverbus import limits
+from riverbus._native import Run
+from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.consensus.batch_numbers import (
+    IS_FIRST,
+    UNCHECKED,
+    StaleRights,
+    feed_of,
+)
+from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.consensus.shard_turns import ShardTurns
+from riverbus.core.state.entries import BATCH, IN_MEMORY, DamagedEntry, UnknownEntry, check_batch
+from riverbus.messages import BusError
+from riverbus.messages.peer import CheckedForward, Forward
+
+
+class Intake:
+    """Checks forwarded batches, and submits each to its shard's replica once and in order."""
+
+    def __init__(self, shards: Sequence[Shard], turns: ShardTurns, disk: DiskWatch) -> None:
+        self._shards = shards
+        self._turns = turns
+        self._disk = disk
+        self._taken = OrderedDict[tuple[int, int], tuple[int, int]]()  # by shard and origin: the last term and number
+        self.users_changed = shards[USERS_SHARD].replica.applied_index  # no later entry has changed a user
+
+    def take(self, peer: int | None, forward: Forward | CheckedForward) -> BusError | None:
+        """Returns a refusal that the sender can rely on: the batch is in no log. Raises DamagedEntry."""
+        replica = self._shards[forward.shard].replica
+        if not replica.is_leader or replica.term != forward.term:
+            return None  # no refusal: another copy may be in the log
+        origin, seq = header_of(forward.batch)
+        key = forward.shard, origin
+        number = forward.term, seq & ~IN_MEMORY
+        if not self._is_next(key, number, bool(forward.seq & IS_FIRST)):
+            return None
+        # A node of release 0.3 sends a `Forward` until its cluster is at a served level (cluster/level_gate.py).
+        users_index = forward.users_index if type(forward) is CheckedForward else UNCHECKED
+        if users_index != UNCHECKED and users_index < self.users_changed:
+            return StaleRights("users have changed")  # its number stays free, so the next batches are not taken
+        self._taken[key] = number
+        self._taken.move_to_end(key)
+        if len(self._taken) > limits.SENDERS_MAX:
+            self._taken.popitem(last=False)
+        count = writes_in(forward.batch)
+        if isinstance(count, BusError):
+            return count
+        if (refusal := self._disk.refusal(forward.batch)) is not None:
+            return refusal
+        replica.submit(peer, forward.seq, forward.batch)
+        charge_bytes = len(forward.batch) + count * limits.WRITE_BYTES
+        if feed_of(forward.seq):
+            self._turns.group_commit.on_batch(count, charge_bytes)
+        else:
+            self._turns.group_commit.on_arrival(count, charge_bytes)
+        self._turns.mark(forward.shard)
+        return None
+
+    def _is_next(self, key: tuple[int, int], number: tuple[int, int], is_first: bool) -> bool:
+        term, seq = number
+        last_term, last = self._taken.get(key, (0, 0))
+        last = last if last_term == term else 0
+        return seq == last + 1 or (seq > last and is_first)
+
+
+def header_of(batch: bytes) -> tuple[int, int]:
+    """Its origin and number. Raises DamagedEntry."""
+    if len(batch) < BATCH.size:
+        raise DamagedEntry(f"a batch of {len(batch)} bytes")
+    return BATCH.unpack_from(batch)[:2]
+
+
+def writes_in(batch: bytes) -> int | BusError:
+    """How many messages and commands a peer's batch has, or why this version can't propose it. Raises DamagedEntry."""
+    try:
+        return sum([op.count if type(op) is Run else 1 for op in check_batch(batch).ops])
+    except UnknownEntry as unknown:
+        return BusError(f"the shard's leader is of an older version: {unknown}")
