@@ -14,9 +14,8 @@ from typing import NamedTuple
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import Hook, HooksSeen, Publish, QueueHooks
+from riverbus.commands import Hook, HooksSeen, Publish
 from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE, HOOK_REFUSED, Counters
-from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import Result, submit_one
@@ -40,9 +39,7 @@ def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said:
         return
     channel = session.app.prefix + said.channel.encode()
     member = session.member_of.get(channel)  # the client's user, if this is a presence channel
-    user_id: int | str | None = member.decode() if member else None
-    if member and session.backend.view.level >= DATABASES_AND_SCRIPTS:  # nodes of the release before read only text
-        user_id = presence.signed_id(channel, member)
+    user_id = presence.signed_id(channel, member) if member else None
     payload = msgspec.json.encode(Event(said.event, said.data, session.socket_id, user_id))
     if session.pusher.debug.watches:
         session.pusher.debug.note(session, EVENT, "client_event", said.channel, payload, bytes=len(payload))
@@ -187,16 +184,13 @@ class Sightings:
     def _write(self, shard: int) -> None:
         sequence, some = self._writing[shard]
         hooks = tuple([each.hook for each in some])
-        is_known = self._backend.view.levels[shard] >= DATABASES_AND_SCRIPTS
-        command = HooksSeen(self._origin, sequence, hooks) if is_known else QueueHooks(hooks)
+        command = HooksSeen(self._origin, sequence, hooks)
         write(self._backend, shard, command, partial(self._on_written, shard))
 
     def _on_written(self, shard: int, error: BusError | None) -> None:
         """A write has ended. The next step waits for a later turn, because an entry may be applied just now."""
         now, oldest = self._backend.time(), self._writing[shard][1][0].at
-        counts_once = self._backend.view.levels[shard] >= DATABASES_AND_SCRIPTS
-        can_repeat = isinstance(error, NotAccepted) or (error is not None and counts_once)
-        if can_repeat and now - oldest < limits.WEB_JOIN_S:
+        if error is not None and now - oldest < limits.WEB_JOIN_S:
             self._backend.schedule(now + _RETRY_S, partial(self._write, shard))
         else:
             self._backend.schedule(now, partial(self._settle, shard, error is None))

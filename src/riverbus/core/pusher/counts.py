@@ -15,7 +15,6 @@ from itertools import islice
 from riverbus import limits
 from riverbus.commands import COUNTS, CountSubscribers
 from riverbus.core.delivery import cluster_query
-from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.ports.queries import CountedChannels, LoggedCounts
 from riverbus.core.pusher.hooks import hooks_wanted
 from riverbus.core.pusher.ports import write
@@ -139,7 +138,7 @@ class SubscriberCounts:
         for shard, some in new.items():
             for at in range(0, len(some), limits.TABLE_ROWS_PER_STEP):
                 command = CountSubscribers(tuple(some[at : at + limits.TABLE_ROWS_PER_STEP]))
-                write(self._backend, shard, command, level=DATABASES_AND_SCRIPTS)
+                write(self._backend, shard, command)
 
 
 def _frame(session: WebSession, channel: bytes, count: int) -> bytes:

@@ -31,7 +31,6 @@ from riverbus.commands import COUNTS, OCCUPANCY, PresenceMember, PresenceUpdate
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import PRESENCE_FULL
-from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.model.presence import UNFETCHED, MemberChange, Pair, Present, notified_count
 from riverbus.core.ports.queries import IsPresenceFull, PresenceMembers
 from riverbus.core.pusher import subscribing
@@ -143,8 +142,7 @@ class Presence:
 
     def occupy(self, session: WebSession, channel: bytes) -> None:
         """The client has subscribed to a channel without members. Its app may want to know which ones are occupied."""
-        can_count = self._backend.view.levels[self._backend.shard_of(channel)] >= DATABASES_AND_SCRIPTS
-        if hooks := hooks_wanted(session.app) & (OCCUPANCY | COUNTS if can_count else OCCUPANCY):
+        if hooks := hooks_wanted(session.app) & (OCCUPANCY | COUNTS):
             self.hold(session, channel, b"", hooks=hooks)
 
     def web_clients_of(self, pair: Pair) -> list[WebSession]:

@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 from msgspec import Struct
 
-from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY, WEB_STATE
 from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.ports.writes import submit_one
-from riverbus.messages import BusError, NotAccepted
+from riverbus.messages import BusError
 from riverbus.messages.pusher import Failure, Notice, Said
 
 if TYPE_CHECKING:
@@ -95,14 +94,6 @@ class WebSessions(Protocol):
     def on_cache_miss(self, session: WebSession, channel: bytes) -> None: ...
 
 
-def write(
-    backend: Backend, shard: int, command: Command, done: Done = lambda error: None, level: int = WEB_STATE
-) -> None:
-    """Like `submit_one`, but refuses the command until every node can read `level` (core/model/levels.py).
-
-    `done` is called once: with None if the command is applied.
-    """
-    if backend.view.levels[shard] < level:
-        done(NotAccepted(UPGRADE_IS_UNDER_WAY))
-    else:
-        submit_one(backend, shard, command, lambda result: done(result if isinstance(result, BusError) else None))
+def write(backend: Backend, shard: int, command: Command, done: Done = lambda error: None) -> None:
+    """Submits a command, and calls `done` once: with None if it was applied, or else with the error of the bus."""
+    submit_one(backend, shard, command, lambda result: done(result if isinstance(result, BusError) else None))

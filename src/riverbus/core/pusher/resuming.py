@@ -22,7 +22,6 @@ from zlib import crc32
 from riverbus import limits
 from riverbus.commands import Command, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
 from riverbus.core.delivery.checkpoints import Checkpoints
-from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.model.presence import Mark, WebOffset
 from riverbus.core.ports.queries import AppliedTime, ResumePosition
 from riverbus.core.pusher.ports import write
@@ -178,25 +177,8 @@ class Returns(Checkpoints[NamedSession]):
         if not session.web_client:  # another connection has taken the name: this client is like any other
             greet()
             return
-        if not self._is_at_level(session.web_client):  # or this node has just started, and does not know yet
-            self._backend.await_read_index((session.shard,), partial(self._on_read_index, session, greet))
-            return
         command = WebClientOpen(session.web_client, session.socket_id.encode(), self._origin, self.mark)
-        write(self._backend, session.shard, command, partial(self._on_opened, session, greet), DATABASES_AND_SCRIPTS)
-
-    def _is_at_level(self, web_client: bytes) -> bool:
-        return self._backend.view.levels[self._backend.shard_of(web_client)] >= DATABASES_AND_SCRIPTS
-
-    def _on_read_index(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
-        if not session.web_client:
-            greet()
-        elif error is not None:
-            self._try_again(session, greet)
-        elif self._is_at_level(session.web_client):
-            self._open(session, greet)
-        else:  # an upgrade is under way: this client is like any other
-            self.on_end(session)
-            greet()
+        write(self._backend, session.shard, command, partial(self._on_opened, session, greet))
 
     def _try_again(self, session: NamedSession, greet: Callable[[], None]) -> None:
         if not self.retry_open(partial(self._open, session, greet), session.began_at + limits.WEB_JOIN_S):
@@ -235,8 +217,6 @@ class Returns(Checkpoints[NamedSession]):
             return
         del self._web_clients[web_client]
         self._lagging.pop(session, None)
-        if not self._is_at_level(web_client):
-            return
         command = WebClientLeft(web_client, session.socket_id.encode())
         if session.number:
             command = command._replace(mark=session.mark, digests=session.digests_now())
@@ -329,4 +309,4 @@ class Returns(Checkpoints[NamedSession]):
             command = WebClientsAt(self._origin, number, oldest)
             if shard not in self._unsure.values() and command != self._logged.get(shard):
                 self._logged[shard] = command
-                write(self._backend, shard, command, level=DATABASES_AND_SCRIPTS)
+                write(self._backend, shard, command)

@@ -20,7 +20,6 @@ from riverbus.core.delivery.durable.connection import DurableConnection, Durable
 from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.model.counters import CURSORS_UNSAVED
-from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.ports.queries import CursorCount
 from riverbus.limits import (
     DURABLE_CURSORS_MAX,
@@ -105,9 +104,8 @@ class DurableNames(Checkpoints[DurableProgress]):
         """
         self.save_soon()
         backend = self._backend
-        level = backend.view.levels[progress.shard]
         cursors = backend.query(progress.shard, CursorCount(progress.owner))
-        if level < DATABASES_AND_SCRIPTS or cursors > DURABLE_LEAVE_CURSORS_MAX or len(self._left) >= DURABLE_LEFT_MAX:
+        if cursors > DURABLE_LEAVE_CURSORS_MAX or len(self._left) >= DURABLE_LEFT_MAX:
             progress.is_given_up = True
             return
         left = (progress.owner, progress.token, progress.target, progress.shard)
