@@ -345,34 +345,22 @@ class Hooks:
     def _on_answer(
         self, receiver: _Receiver, queue: _Queue, jobs: Sequence[_Job], posted_at: float, answer: HookAnswer
     ) -> None:
-        """`Poster.post` has ended."""
-        now, is_taken = self._backend.time(), answer.is_taken
+        """Handles the end of a request: finishes its hooks or schedules their retry, and posts the next ones."""
+        now = self._backend.time()
         if self._debug.is_watched(receiver.app):
             self._note(receiver, jobs, now - posted_at, answer)
         if receiver.is_removed:
             return
         queue.active -= 1
-        if is_taken:
+        has_hung = len(jobs) == 1 and now - posted_at >= limits.HOOK_HUNG_S
+        if answer.is_taken:
             receiver.refusals = 0
             queue = receiver.ready
-        elif len(jobs) == 1 and now - posted_at >= limits.HOOK_HUNG_S:
+        elif has_hung:
             queue = receiver.hung
         else:
             receiver.refusals += 1
-        waiting: dict[bytes, int] = {}  # channels whose first hook must be tried again, with its tries so far
-        for job in jobs:
-            job.is_in_flight = False
-            job.tries += 1
-            is_late = now - job.began_at >= receiver.webhook.retry_s
-            if job.channel in waiting or not (is_taken or is_late or not self._is_ours(job)):
-                waiting.setdefault(job.channel, job.tries)
-                continue
-            receiver.backlogs[job.channel].popleft()
-            if self._is_ours(job):
-                del self._open[job.shard][job.number][receiver]
-                self._maybe_settle(job.shard, job.number)
-                if not is_taken:
-                    self._counters.drop(HOOK_REFUSED, redacted_url(receiver.webhook.url))
+        waiting = self._finish_jobs(receiver, jobs, answer.is_taken, now)
         for channel in dict.fromkeys([job.channel for job in jobs]):
             if not receiver.backlogs[channel]:
                 del receiver.backlogs[channel]
@@ -382,6 +370,30 @@ class Hooks:
                 pause_s = min(1 << (tries - 1), limits.HOOK_RETRY_S_MAX)  # a float would overflow within a day
                 self._backend.schedule(now + pause_s, partial(self._retry, receiver, queue, channel))
         self._pump(receiver)
+
+    def _finish_jobs(self, receiver: _Receiver, jobs: Sequence[_Job], is_taken: bool, now: float) -> dict[bytes, int]:
+        """Removes the jobs of a request that need no retry.
+
+        Returns the channels whose first hook must be tried again, each with its tries so far.
+        """
+        waiting: dict[bytes, int] = {}
+        for job in jobs:
+            job.is_in_flight = False
+            job.tries += 1
+            if job.channel in waiting:  # it stays behind the channel's first hook
+                continue
+            is_ours = self._is_ours(job)
+            may_retry = is_ours and now - job.began_at < receiver.webhook.retry_s
+            if not is_taken and may_retry:
+                waiting[job.channel] = job.tries
+                continue
+            receiver.backlogs[job.channel].popleft()
+            if is_ours:
+                del self._open[job.shard][job.number][receiver]
+                self._maybe_settle(job.shard, job.number)
+                if not is_taken:
+                    self._counters.drop(HOOK_REFUSED, redacted_url(receiver.webhook.url))
+        return waiting
 
     def _note(self, receiver: _Receiver, jobs: Sequence[_Job], took_s: float, answer: HookAnswer) -> None:
         """Gives the request to the debug log."""

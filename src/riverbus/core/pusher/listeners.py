@@ -58,16 +58,19 @@ def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, no
     if len(names) > 1:
         _check_list(app, names)
     private = [name for name in names if subscribing.is_private(name)]
-    signatures = dict(zip(private, [auth for auth in given.auths if ":" in auth][-len(private) :], strict=False))
+    signed = [auth for auth in given.auths if ":" in auth]
+    signatures = dict(zip(private, signed[-len(private) :], strict=False))
     allowed: dict[str, Grant | None] = {}
     for name in names:
-        found = access(name, {**given.query, "auth": signatures.get(name, "")} if signatures else given.query)
-        if not isinstance(found, tuple):
+        query = {**given.query, "auth": signatures.get(name, "")} if signatures else given.query
+        found = access(name, query)
+        if not isinstance(found, tuple):  # a tuple is a refusal
             allowed[name] = found
         elif not allowed and not isinstance(of_whole, tuple):  # the backend has meant one channel
             return Admitted({whole: of_whole})
         else:
-            raise BadRequest(found[1], found[0] if len(names) == 1 else f"{name}: {found[0]}")
+            reason, status = found
+            raise BadRequest(status, reason if len(names) == 1 else f"{name}: {reason}")
     if len(names) == 1 or isinstance(of_whole, tuple):
         return Admitted(allowed)
     return Admitted({**allowed, whole: of_whole}, whole)
@@ -84,7 +87,9 @@ def _check_list(app: App, names: Sequence[str]) -> None:
             raise BadRequest(400, f"channel {number} of the list has no name: {_COMMA}")
         if CHANNEL_NAME.fullmatch(name) is None:
             raise BadRequest(400, f"{name[:_SHOWN_LENGTH]!r}: {subscribing.NO_NAME}")
-        if (earlier := seen.get(digest := digest_of(app.prefix + name.encode()))) == name:
+        digest = digest_of(app.prefix + name.encode())
+        earlier = seen.get(digest)
+        if earlier == name:
             raise BadRequest(400, f"{name} is in the list twice: {_COMMA}")
         if earlier is not None:
             raise BadRequest(400, f"{earlier} and {name} can't share a stream: its ids would not tell them apart")
@@ -217,7 +222,8 @@ class WebListener(WebSession):
         super().deliver(data)
 
     def own_part(self, frames: bytes) -> bytes:
-        position, take = self.position, self.taken_bytes
+        position = self.position
+        take = self.taken_bytes
         assert position is not None
         if not isinstance(frames, Events):
             assert isinstance(frames, _Mark)
@@ -229,11 +235,15 @@ class WebListener(WebSession):
             self._locate(events)
         if not self._has_ids and events.ids[-1] <= position.after(events.channel, events.shard):
             return bytes(events)  # the gap before a history that was asked for
-        room = self._room[1] if self._room[0] == take else limits.SSE_IDS_BYTES_MAX
-        if not self._has_ids or self._cut_at == take or room <= 0:
+        counted_take, room = self._room
+        if counted_take != take:
+            room = limits.SSE_IDS_BYTES_MAX
+        can_write_ids = self._has_ids and self._cut_at != take and room > 0
+        if not can_write_ids:
             self._cut(position, events)
             return b""
-        if events.time_ms > position.times[events.shard] and self._late_at != take:
+        is_in_log_order = self._late_at != take
+        if is_in_log_order and events.time_ms > position.times[events.shard]:
             position.advance(events.shard, events.time_ms)
         data, count, id_bytes = position.take(events, room)
         self._room = take, room - id_bytes

@@ -229,17 +229,19 @@ class Presence:
         pairs = self._unsure[shard]
         queue = self._registry.queue
         for pair in list(islice(pairs, limits.MEMBER_CHANGES_MAX)):
+            channel, member = pair
             local = self._local.get(pair)
             is_here = local is not None and (bool(local.web_clients) or now < local.until)
-            members = self._members(pair[0])
+            members = self._members(channel)
             if members is UNFETCHED:
                 del pairs[pair]
-                self._unfetched.setdefault(pair[0], {})[pair] = None
+                self._unfetched.setdefault(channel, {})[pair] = None
                 queue.spend(_FETCH_US)
                 continue
-            present = members.get(pair[1])
+            present = members.get(member)
             is_old = local is not None and present is not None and self._is_old(present, local)
-            if is_here == self._is_held(present) and not is_old:
+            is_log_right = is_here == self._is_held(present) and not is_old
+            if is_log_right:
                 if queue.left <= 0:
                     break
                 self._settle(shard, pair, local if is_here else None, members)
@@ -250,11 +252,11 @@ class Presence:
             if is_old or not is_here:
                 gone.append(pair)
             # After a leader has taken this node for dead, it has more subscribers than the log has members.
-            subscribers = len(self._audience.get(pair[0], ())) if present is None else 0
-            notified += max(subscribers, notified_count(members, pair[1], self._origin)) * (1 + is_old)
-            if size > limits.ENTRY_BYTES_TARGET or notified > limits.PRESENCE_NOTIFIED_MAX:
-                break
-            if len(come) + len(gone) >= limits.MEMBER_CHANGES_MAX:
+            subscribers = len(self._audience.get(channel, ())) if present is None else 0
+            changes = 2 if is_old else 1  # a member with an old info is removed, and then added
+            notified += changes * max(subscribers, notified_count(members, member, self._origin))
+            is_write_full = size > limits.ENTRY_BYTES_TARGET or len(come) + len(gone) >= limits.MEMBER_CHANGES_MAX
+            if is_write_full or notified > limits.PRESENCE_NOTIFIED_MAX:
                 break
         if come or gone:
             self._write(shard, PresenceUpdate(self._origin, tuple(come), tuple(gone)))

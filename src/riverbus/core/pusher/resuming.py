@@ -271,24 +271,42 @@ class Returns(Checkpoints[NamedSession]):
             return
         self._advance_mark()
         self._flush()
+        self._confirm_new_clients()
+        self._confirm_due_clients(now)
+        if now >= self._log_at:
+            self._log_at = now + limits.WEB_MARK_S
+            self._save_lagging(now)
+            self._log_slowest()
+
+    def _confirm_new_clients(self) -> None:
+        """Asks the new clients to confirm a mark. Those that still catch up are asked again at the next poll."""
         early, self._early = self._early, []
         for session in early:
-            if session.web_client:
-                (self._queue if session.confirm() else self._early).append(session)
+            if not session.web_client:
+                continue
+            if session.confirm():
+                self._queue.append(session)
+            else:
+                self._early.append(session)
+
+    def _confirm_due_clients(self, now: float) -> None:
+        """Asks one second's share of the clients to confirm a mark, so that each is asked every WEB_MARK_S."""
         for _ in range(len(self._queue) // limits.WEB_MARK_S + 1):
-            if not self._queue or self._queue[0].asked_at + limits.WEB_MARK_S > now:
+            is_due = self._queue and self._queue[0].asked_at + limits.WEB_MARK_S <= now
+            if not is_due:
                 break
             session = self._queue.popleft()
             if session.web_client:
                 session.confirm()
                 self._queue.append(session)
-        if now >= self._log_at:
-            self._log_at = now + limits.WEB_MARK_S
-            behind = [session for session in (*self._early, *self._queue) if self._is_behind(session, now)]
-            for session in sorted(behind, key=lambda session: session.marked_at)[: limits.WEB_BEHIND_PER_MARK]:
-                self._lagging.setdefault(session, False)
-                self.save_now(session)  # also if it was lagging before, or its checkpoint would expire
-            self._log_slowest()
+
+    def _save_lagging(self, now: float) -> None:
+        """Saves the clients that are furthest behind as if they had left, so that they hold back no others."""
+        behind = [session for session in (*self._early, *self._queue) if self._is_behind(session, now)]
+        behind.sort(key=lambda session: session.marked_at)
+        for session in behind[: limits.WEB_BEHIND_PER_MARK]:
+            self._lagging.setdefault(session, False)
+            self.save_now(session)  # also if it was lagging before, or its checkpoint would expire
 
     def _is_behind(self, session: NamedSession, now: float) -> bool:
         return session.number > 0 and session.web_client != b"" and session.marked_at + limits.WEB_BEHIND_S < now

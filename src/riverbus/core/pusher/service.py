@@ -131,12 +131,15 @@ class PusherService:
 
     def _follow_apps(self) -> None:
         """Disconnects the clients of apps that are removed, disabled, or have another prefix now."""
-        old, served = self.apps, self.added.served(self.registry.backend.view.apps)
+        old = self.apps
+        served = self.added.served(self.registry.backend.view.apps)
         changed = {app.key: app for app in served if old.get(app.key) != app}
         apps = {app.key: changed.get(app.key) or old[app.key] for app in served}
         if not changed and len(apps) == len(old):
             return
-        self.apps, self.by_id, self._by_prefix = apps, {app.id: app for app in apps.values()}, None
+        self.apps = apps
+        self.by_id = {app.id: app for app in apps.values()}
+        self._by_prefix = None
         self.built_in = next((app for app in apps.values() if app.is_local), None)
         keys = [*changed, *(key for key in old if key not in apps)]
         sessions = [session for key in keys for session in self._sessions_of.get(key, ())]
@@ -150,7 +153,9 @@ class PusherService:
         before = session.app
         if (refusal := self.refusal(before.key)) is not None:
             session.fail(refusal)
-        elif (before.id, before.prefix) != ((app := self.apps[before.key]).id, app.prefix):
+            return
+        app = self.apps[before.key]
+        if (before.id, before.prefix) != (app.id, app.prefix):
             session.fail(Failure(4200, "this app has other channels now"))
         else:
             session.app = app
@@ -253,7 +258,8 @@ class PusherService:
         if self.debug.watches:
             self.debug.on_closed(session)
         del self.sessions[session.socket_id]
-        del (of_app := self._sessions_of[session.app.key])[session]
+        of_app = self._sessions_of[session.app.key]
+        del of_app[session]
         if not of_app:
             del self._sessions_of[session.app.key]
         self._count(session, -1)

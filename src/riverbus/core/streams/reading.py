@@ -164,7 +164,8 @@ class LiveReader(PageReader, BlockedRead):
             super().ask()
 
     def on_fetched(self, page: StreamPage) -> None:
-        was_woken, self._is_fetching, self._was_woken = self._was_woken, False, False
+        was_woken = self._was_woken
+        self._is_fetching = self._was_woken = False
         if self.queue_position:
             if page.facts is not None:
                 self.query.incarnation = page.facts.incarnation
@@ -180,7 +181,8 @@ class LiveReader(PageReader, BlockedRead):
             return
         query = self.query
         asked = query.after, query.incarnation, query.bytes_max
-        if shared is None or (page := shared.get(asked)) is None:
+        page = None if shared is None else shared.get(asked)
+        if page is None:
             page = self.service.source.peek(query)
             if page is None or page.status != "found":
                 self.fetch()
@@ -199,9 +201,12 @@ class LiveReader(PageReader, BlockedRead):
 
     def on_timeout(self) -> None:
         """Every WEB_POLL_S, and more often for a short TTL: a stream does not expire under a live reader."""
-        pusher, read, facts = self.service.pusher, self.read, self.facts
+        pusher = self.service.pusher
+        read = self.read
+        facts = self.facts
         app = pusher.apps.get(read.app.key)
-        if read.grant is not None and (lapse := pusher.tokens.lapse(app, read.grant, self.backend.wall_ms() / 1000)):
+        lapse = None if read.grant is None else pusher.tokens.lapse(app, read.grant, self.backend.wall_ms() / 1000)
+        if lapse:
             self.fail(BadRequest(401, lapse))
         elif app is None or not app.is_enabled or app.stream_prefix != read.app.stream_prefix:
             self.fail(BadRequest(503, "this app's settings have changed"))
@@ -239,7 +244,9 @@ class LongPoll(LiveReader):
         if facts is None or page.status != "found" or page.runs or page.cursor != facts.tail or facts.is_closed:
             self._answer(page, shared)
             return
-        is_first, self.facts, self.query.after = self.facts is None, facts, page.cursor
+        is_first = self.facts is None
+        self.facts = facts
+        self.query.after = page.cursor
         if is_first and facts.ttl_s:
             self.wait_on()
 
@@ -291,13 +298,16 @@ class EventReader(LiveReader):
             LiveReader.wake(self, shared)
 
     def take(self, page: StreamPage, shared: Shared) -> None:
-        session, facts, query = self.session, page.facts, self.query
+        session = self.session
+        facts = page.facts
+        query = self.query
         if facts is None or page.status != "found":
             self._refuse(page)
             return
         self.facts = facts
         if session is None:
-            if (session := self._open(page)) is None:
+            session = self._open(page)
+            if session is None:
                 return
         elif page.cursor == query.after and not facts.is_closed:
             return
@@ -305,7 +315,8 @@ class EventReader(LiveReader):
             self.leave()
             return
         cursor = self.read.cursor
-        if shared is None or (data := shared.get((id(page), cursor))) is None:
+        data = None if shared is None else shared.get((id(page), cursor))
+        if data is None:
             data = session.encoder.page(page, cursor)
             session.registry.queue.left -= len(data) // limits.BYTES_PER_US
             if shared is not None and len(shared) < _SHARED_MAX:
