@@ -64,16 +64,19 @@ class CatchUp:
         return len(self._cursors)
 
     def oldest(self) -> tuple[Key, MessageId] | None:
-        """The cursor that is furthest behind, among those that are served next."""
+        """Returns the cursor that is furthest behind, among those that are served next."""
         return min(islice(self._cursors.items(), limits.BEHIND_VISITS_MAX), key=lambda each: each[1], default=None)
 
     @property
     def is_overfull(self) -> bool:
-        """Does the session lag in more channels than it may?"""
+        """True if the session's patterns lag in more channels than they may."""
         return self._pattern_cursors > limits.BEHIND_CURSORS_MAX
 
     def on_hit(self, key: Key, first: MessageId, last: MessageId, data: bytes) -> bool:
-        """Settle one delivery, of the messages from `first` to `last`. True if it was delivered."""
+        """Delivers the live messages from `first` to `last`, or leaves them to a cursor.
+
+        True if they were delivered.
+        """
         session = self._session
         if session.is_closed or key in self._cursors:
             return False
@@ -93,7 +96,7 @@ class CatchUp:
         return True
 
     def fall_behind(self, key: Key, after: MessageId) -> None:
-        """Read the channel from the window, from just after `after`; unless a cursor does so already."""
+        """Adds a cursor that reads the channel's history from just after `after`, unless it has one already."""
         if key in self._sleeping:  # the state was replaced by a newer one: the cursor may not be ahead of it any more
             self._cursors[key] = self._sleeping.pop(key)
         elif key not in self._cursors:
@@ -104,13 +107,13 @@ class CatchUp:
                     self._session.want_resume()  # `resume` disconnects it; here it may have half of a delivery
 
     def restart(self, key: Key, after: MessageId) -> None:
-        """Like `fall_behind`, but replaces a cursor that exists (a second BUS.SUBSCRIBE to the channel)."""
+        """Sets the channel's cursor to `after`, even if it has one (a second BUS.SUBSCRIBE to the channel)."""
         assert key[2] is None, "a pattern has no offset to start from"
         self._sleeping.pop(key, None)
         self._cursors[key] = after
 
     def forget(self, space: str, names: set[bytes]) -> None:
-        """Subscriptions have ended: their cursors go, and what they had not read is given up."""
+        """Drops the cursors of subscriptions that have ended, and gives up what they had not read."""
         gone: list[Key]
         for cursors in (self._cursors, self._sleeping):
             if space == "pattern":
@@ -135,7 +138,7 @@ class CatchUp:
         self._pattern_cursors = 0
 
     def pause(self) -> None:
-        """The socket is full. Drops the pass under way, whose messages may be stale by the time there is room."""
+        """Drops the reads under way when the socket is full: their messages may be stale by the time there is room."""
         self._task = None
 
     def serve(self) -> bool:
@@ -147,7 +150,10 @@ class CatchUp:
         return not queue.park(self._session.want_turn)
 
     def _round(self) -> Task[None]:
-        """BEHIND_READ_BYTES at most. A cursor stays until its read succeeds, so live messages can't pass it."""
+        """Reads and delivers history for the next cursors, up to BEHIND_READ_BYTES.
+
+        A cursor stays until its read succeeds, so live messages can't pass it.
+        """
         budget, volume = limits.BEHIND_READ_BYTES, self._session.registry.reads.volume
         for key in list(islice(self._cursors, limits.BEHIND_VISITS_MAX)):
             result = yield from fetching(volume, partial(self._read, key, budget), is_patient=True)
@@ -157,12 +163,16 @@ class CatchUp:
                 break
 
     def _read(self, key: Key, bytes_max: int) -> ReadResult | None:
+        """Reads the history after a cursor. Returns None if the cursor is gone."""
         if (after := self._cursors.get(key)) is None:  # it has unsubscribed meanwhile
             return None
         return self._session.backend.history.read_after(key[1], after, bytes_max, KINDS[key[0]])
 
     def _serve_one(self, key: Key, result: ReadResult) -> int:
-        """Returns the bytes read. A cursor with more to read goes to the end of the queue."""
+        """Delivers what was read for a cursor, and returns its size in bytes.
+
+        A cursor with more to read is served again after the others.
+        """
         session = self._session
         space, channel, pattern = key
         after = self._cursors.pop(key)
@@ -187,7 +197,7 @@ class CatchUp:
         return size
 
     def _note_read(self, key: Key, after: MessageId, result: ReadResult) -> None:
-        """Notes a read. Reads that follow each other share one note."""
+        """Records a read of history in the journal. Reads that follow each other share one note."""
         journal = self._session.registry.journal
         if not journal.is_on or result.cursor <= after:
             return
@@ -209,7 +219,7 @@ class CatchUp:
         return [*self._cursors.items(), *self._sleeping.items()]
 
     def offset_in(self, key: Key) -> MessageId | None:
-        """The id after which the session still has to read. None: new messages are delivered at once."""
+        """Returns the id after which the session still has to read. None: new messages are delivered at once."""
         return self._cursors.get(key)
 
     def _note_gap(self, channel: bytes, after: MessageId) -> None:
@@ -228,7 +238,7 @@ class CatchUp:
         self._write_gap(("pattern", pattern, pattern), after, until)
 
     def _on_served(self, key: Key, after: MessageId, result: ReadResult) -> None:
-        """Everything up to `result.cursor` was written, or reported as a gap."""
+        """Lets a subclass note that everything up to `result.cursor` was written, or reported as a gap."""
 
     def invariants(self) -> None:
         assert not self._cursors.keys() & self._sleeping.keys()

@@ -32,6 +32,8 @@ Each = TypeVar("Each", bound=Checkpoint)
 
 
 class Checkpoints(ABC, Generic[Each]):
+    """The base of services that collect changed checkpoints, and save them in the log in batches."""
+
     def __init__(self, registry: Delivery, save_ms: int) -> None:
         self.save_ms = save_ms  # a failed save is retried after this time
         self.saves = 0
@@ -44,18 +46,18 @@ class Checkpoints(ABC, Generic[Each]):
 
     @abstractmethod
     def _encode(self, checkpoints: Iterable[Each]) -> Sequence[tuple[Command, Sequence[Each]]]:
-        """Commands for as many checkpoints of one shard as a flush may hold, each with those that it saves."""
+        """Returns commands for as many checkpoints of one shard as a flush may hold, each with those that it saves."""
 
     @abstractmethod
     def _on_saved(self, checkpoint: Each, command: Command) -> None: ...
 
     @abstractmethod
     def _on_unsaved(self, checkpoint: Each, command: Command) -> None:
-        """The write has failed. Call `want_saved` to have it retried."""
+        """Handles a checkpoint whose write has failed. Call `want_saved` to have it retried."""
 
     @property
     def is_settled(self) -> bool:
-        """Nothing is left to be saved."""
+        """True if nothing is left to be saved."""
         return not self._in_flight and not any(self._unsaved.values())
 
     def retry_open(self, attempt: Callable[[], None], deadline: float) -> bool:
@@ -77,6 +79,7 @@ class Checkpoints(ABC, Generic[Each]):
         self._plan(self._flush, max(0.0, self._flushed_at + SPACING_S - self._backend.time()))
 
     def _flush(self) -> None:
+        """Submits a batch of unsaved checkpoints for each shard, and schedules another flush for the rest."""
         for shard, waiting in self._unsaved.items():
             if count := len(waiting):
                 self._flushed_at = self._backend.time()
@@ -103,7 +106,7 @@ class Checkpoints(ABC, Generic[Each]):
                 self._on_saved(checkpoint, command)
 
     def _retry(self) -> None:
-        """A task of its own, so that its timer does not delay `save_soon`."""
+        """Flushes again after a failed save. It is a task of its own, so that its timer does not delay `save_soon`."""
         self._flush()
 
     def _plan(self, task: Callable[[], None], within_s: float) -> None:

@@ -18,6 +18,8 @@ from riverbus.limits import POP_PRECEDENCE_S
 
 
 class Claim(msgspec.Struct, eq=False):
+    """A pop under way, and the number of elements that it is about to take."""
+
     keys: tuple[bytes, ...]  # the source, and the destination of a move
     elements: int
     on_end: list[Callable[[], None]] = []
@@ -36,6 +38,7 @@ class Claims:
         return claim
 
     def remove(self, claim: Claim) -> None:
+        """Ends a claim, and resumes the reads that have waited for it."""
         claim.has_ended = True
         if rest := self.elements.pop(claim.keys[0]) - claim.elements:
             self.elements[claim.keys[0]] = rest
@@ -67,6 +70,7 @@ class DeferredRead:
             claim.on_end.append(self._resume)
 
     def must_wait(self) -> bool:
+        """True if pops ahead of the read are still under way, and its deadline has not passed."""
         if all(claim.has_ended for claim in self._claims):
             fed = [key for claim in self._claims for key in claim.keys[1:] if key in self._newest]
             self._await([self._newest[key] for key in fed if self._newest[key].keys[0] == key])

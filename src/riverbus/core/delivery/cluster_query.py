@@ -32,24 +32,30 @@ Answered = Callable[[Mapping[int, bytes]], None]  # takes the answers by process
 
 
 class Channels(msgspec.Struct, tag=True, frozen=True):
-    """Channels (or shard channels) with a subscriber whose name matches; all of them if `pattern` is None."""
+    """Asks for the channels (or shard channels) with a subscriber whose name matches.
+
+    All names match if `pattern` is None.
+    """
 
     pattern: bytes | None
     shard: bool
 
 
 class Patterns(msgspec.Struct, tag=True, frozen=True):
-    """Patterns with a subscriber."""
+    """Asks for the patterns with a subscriber."""
 
 
 class Subscribed(msgspec.Struct, tag=True, frozen=True):
-    """Channels with subscribers whose name matches, and how many each has; all of them if `pattern` is None."""
+    """Asks for the channels with subscribers whose name matches, and how many each has.
+
+    All names match if `pattern` is None.
+    """
 
     pattern: bytes | None
 
 
 class Numsub(msgspec.Struct, tag=True, frozen=True):
-    """How many subscribers each channel has."""
+    """Asks how many subscribers each channel has."""
 
     channels: list[bytes]
     shard: bool
@@ -200,12 +206,13 @@ def _matching(names: Iterable[bytes], pattern: bytes | None) -> Task[Names]:
 
 
 def subscribed(registry: Delivery, pattern: bytes | None) -> Task[NameCounts]:
-    """This node's answer to `Subscribed`."""
+    """Returns this node's channels that have subscribers and match the pattern, with their counts."""
     names = yield from _matching(registry.fanout.names(shard=False), pattern)
     return NameCounts(names.names, (yield from _counts(registry, names.names, shard=False)), names.is_complete)
 
 
 def _holds(registry: Delivery, applied: list[int]) -> bool:
+    """True if this node has applied each shard's log up to the given index."""
     here = [registry.backend.query(shard, AppliedIndex()) for shard in registry.backend.view.shards]
     return len(applied) == len(here) and all(a <= b for a, b in zip(applied, here, strict=True))
 
@@ -215,13 +222,14 @@ def _encoded_size(names: list[bytes]) -> int:
 
 
 def _bounded(names: list[bytes]) -> Names:
+    """Returns the names as an answer, or an empty and incomplete one if they are too large."""
     if _encoded_size(names) <= ANSWER_BYTES_MAX:
         return Names(names)
     return Names([], is_complete=False)
 
 
 def joined(answers: Sequence[Names]) -> Task[list[bytes] | None]:
-    """All names, sorted, each once; None if some are missing."""
+    """Returns all names, sorted, each once; None if some are missing."""
     if not all(answer.is_complete for answer in answers):
         return None
     runs: list[list[bytes]] = []
@@ -237,6 +245,7 @@ def joined(answers: Sequence[Names]) -> Task[list[bytes] | None]:
 
 
 def decode_answers(answers: Iterable[bytes], kind: type[AnswerT]) -> list[AnswerT]:
+    """Decodes the answers, and leaves out those that are not of this kind."""
     decoded = []
     for data in answers:
         try:
@@ -262,14 +271,20 @@ class OpenQuestions:
         self._asked: dict[int, _Asked] = {}
 
     def add(self, number: int, processes: Iterable[int], done: Answered) -> None:
-        """The caller sends the question, and calls `finish` at its deadline."""
+        """Begins to wait for the processes' answers to a question.
+
+        The caller sends the question, and calls `finish` at its deadline.
+        """
         self._asked[number] = _Asked(set(processes), {}, done)
 
     def awaits(self, number: int, process: int) -> bool:
         return number in self._asked and process in self._asked[number].waiting
 
     def on_answer(self, number: int, process: int, answer: bytes | None) -> None:
-        """None: the process will not answer."""
+        """Records a process's answer, and finishes the question if it was the last.
+
+        None means that the process will not answer.
+        """
         if self.awaits(number, process):
             waiting, answers, _ = self._asked[number]
             waiting.remove(process)
@@ -283,6 +298,7 @@ class OpenQuestions:
             self.on_answer(number, process, None)
 
     def finish(self, number: int) -> None:
+        """Hands the answers so far to the asker, unless that was done already."""
         if (asked := self._asked.pop(number, None)) is not None:
             asked.done(asked.answers)
 
@@ -301,6 +317,7 @@ class Questions(OpenQuestions):
         self._numbers = count(1)
 
     def ask(self, peers: Iterable[int], question: bytes, deadline: float, done: Callable[[list[bytes]], None]) -> None:
+        """Sends a question to the peers in reach, and calls `done` with the answers that come by the deadline."""
         reachable = [peer for peer in peers if self._links.is_up(peer) and self._has_room(peer)]
         if not reachable:
             done([])

@@ -80,7 +80,7 @@ class Fanout(FanoutBase):
         self._note_change(space, name, subscribers)
 
     def count_fed(self, space: str, name: bytes, more: int) -> None:
-        """A gateway has so many more subscribers, or fewer."""
+        """Adds `more`, which may be negative, to the number of a name's subscribers at this node's gateways."""
         subscribers = self._subscribers(space, name)
         subscribers.fed += more
         self._fed += more
@@ -95,6 +95,7 @@ class Fanout(FanoutBase):
         return subscribers
 
     def _note_change(self, space: str, name: bytes, subscribers: Subscribers) -> None:
+        """Drops a name that has no subscribers left, and marks its count to be sent to other nodes."""
         if not subscribers.count and not subscribers.fed:
             del self._tables[space][name]
             if space == "pattern":
@@ -104,7 +105,7 @@ class Fanout(FanoutBase):
         self._on_receivers_changed()
 
     def on_counts_changed(self) -> None:
-        """Call it after a change of `remote`.
+        """Updates what a publish counts as its receivers. Call it after a change of `remote`.
 
         While some subscribers are unknown, a publish has at least 1 receiver: publishers take 0 as a reason to repeat.
         """
@@ -123,13 +124,13 @@ class Fanout(FanoutBase):
     # --- delivery ---------------------------------------------------------------------------------------------------
 
     def take_pattern_work(self) -> int:
-        """The time that patterns took since the last call. The unit is a publish that matches no pattern."""
+        """Returns the time that patterns took since the last call. The unit is a publish that matches no pattern."""
         asked = self._globs.take_tried() + self.remote.patterns.index.take_tried()
         matched, self.matched = self.matched, 0
         return asked // ASKED_PER_PUBLISH + matched // MATCHED_PER_PUBLISH
 
     def _count_by_patterns(self, channel: bytes) -> int:
-        """How many subscriptions to patterns match, here and at the watched nodes."""
+        """Returns how many subscriptions to patterns match, here and at the watched nodes."""
         remote = self.remote
         count = sum([each.count + each.fed for each in self.matching(channel)]) if self._patterns else 0
         for pattern in remote.patterns.matching(channel) if remote.patterns.holders else ():
@@ -139,7 +140,7 @@ class Fanout(FanoutBase):
         return count
 
     def on_runs(self, runs: Runs) -> None:
-        """A batch has appended these messages."""
+        """Hands the messages that a batch has appended to gateways, blocked readers and subscribers."""
         self.traffic.tally.add_runs(runs)
         if self.tap is not None:
             self.tap.on_runs(runs)
@@ -160,7 +161,10 @@ class Fanout(FanoutBase):
         self.deliver_ephemeral(channel, kind, payloads, unread, is_event)
 
     def skip(self, subscribers: Subscribers, key: Key, first: MessageId, count: int, unread: str | None) -> None:
-        """The turn has no room for another copy. The subscribers read the messages from history, if it has them."""
+        """Has the subscribers read these messages from history, because the turn has no room for another copy.
+
+        Ephemeral messages are counted as dropped.
+        """
         if unread is not None:
             self.counters.dropped[unread] += subscribers.count * count
             return
@@ -178,7 +182,10 @@ class Fanout(FanoutBase):
         count: int,
         unread: str | None,
     ) -> None:
-        """Decides about `count` messages for sessions that lag. Each comes with the bytes that it would have got."""
+        """Offers `count` messages to sessions that lag, and corrects the counters for those that don't take them.
+
+        Each session comes with the bytes that it would have got.
+        """
         for session, data in lagging:
             catch_up = session.catch_up
             assert catch_up is not None
@@ -213,19 +220,19 @@ class Fanout(FanoutBase):
         return sum(table[channel].count + table[channel].fed for table in tables if channel in table)
 
     def receiving(self, channels: Iterable[bytes]) -> Iterator[tuple[Key, list[Subscriber]]]:
-        """All subscriptions to these channels: the key of each, as a cursor has it, and its sessions."""
+        """Yields all subscriptions to these channels: the key of each, as a cursor has it, and its sessions."""
         for channel in channels:
             named = [self._tables[space][channel] for space in _BY_NAME if channel in self._tables[space]]
             for subscribers in (*named, *(self.matching(channel) if self._patterns else ())):
                 yield (subscribers.space, channel, subscribers.pattern), subscribers.members()
 
     def receiving_patterns(self) -> Iterator[tuple[bytes, list[Subscriber]]]:
-        """All patterns that have subscribers, each with its sessions."""
+        """Yields all patterns that have subscribers, each with its sessions."""
         for pattern, subscribers in self._patterns.items():
             yield pattern, subscribers.members()
 
     def sizes(self) -> dict[str, int]:
-        """Names with a subscriber, by space."""
+        """Returns the number of names with a subscriber, by space."""
         return {space: len(table) for space, table in self._tables.items()}
 
     def invariants(self) -> None:
@@ -245,5 +252,5 @@ class Fanout(FanoutBase):
 
 
 def _cost(space: str, name: bytes) -> int:
-    """About how many bytes a subscription takes."""
+    """Returns about how many bytes a subscription takes."""
     return SUBSCRIPTION_COST + len(name) + (specials_cost(name) if space == "pattern" else 0)

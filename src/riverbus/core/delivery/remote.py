@@ -24,7 +24,7 @@ Count: TypeAlias = tuple[str, bytes, int]  # space, name, subscribers
 
 
 def cost_of(space: str, name: bytes) -> int:
-    """About how many bytes the copy of a count takes."""
+    """Returns about how many bytes the copy of a count takes."""
     return PATTERN_COST + 2 * len(name) + specials_cost(name) if space == "pattern" else NAME_COST + len(name)
 
 
@@ -59,7 +59,7 @@ class CountTable:
         return sum(map(len, self.tables.values()))
 
     def put(self, space: str, name: bytes, count: int) -> int:
-        """Returns by how much the count has grown."""
+        """Sets the number of a name's subscribers, and returns by how much it has grown."""
         table = self.tables[space]
         before = table.get(name, 0)
         if count and not before:

@@ -21,7 +21,10 @@ class Owner(Protocol):
 
 
 class PendingReply(msgspec.Struct, eq=False):
-    """A struct, as a node makes one for each read: in a sixth of the time of a class with __init__."""
+    """A placeholder for the reply to a command that is still under way.
+
+    A node makes one for each read, and a struct takes a sixth of the time of a class with __init__.
+    """
 
     owner: Owner | None
     order: Order

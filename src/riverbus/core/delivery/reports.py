@@ -42,9 +42,10 @@ class NodeReport(msgspec.Struct, frozen=True):
 
 
 class Inquiry(int):
-    """A task yields it, as a cost, to ask this node's gateways. core/sessions/gateways.py resumes the task then.
+    """A request for a report from this node's gateways, which a task yields as its cost.
 
-    Any other driver goes on at once, as if there were no gateways.
+    core/sessions/gateways.py resumes the task with the answers. Any other driver goes on at once, as if there were no
+    gateways.
     """
 
     report_name: str
@@ -61,7 +62,7 @@ def ask_gateways(
     origins: Collection[int] | None = None,
     wait_s: float = GATEWAY_ANSWER_S,
 ) -> Task[list[tuple[int, str, Found]]]:
-    """The origin, name and answer of each gateway that has one in time."""
+    """Asks this node's gateways for a report. Returns the origin, name and answer of each that has one in time."""
     inquiry = Inquiry()
     inquiry.report_name, inquiry.given = report_name, given
     inquiry.origins, inquiry.wait_s, inquiry.answers = origins, wait_s, []
@@ -87,6 +88,7 @@ class Reports:
         self._makers[report_name] = maker
 
     def make(self, node: int, report_name: str, given: Given) -> Task[NodeReport]:
+        """Makes the named report, and returns it as JSON. Any error becomes a refusal."""
         maker = self._makers.get(report_name)
         if maker is None:
             return NodeReport(node, refusal=f"{UNKNOWN_REPORT} {report_name}")
@@ -111,6 +113,7 @@ class Reports:
 
 
 def _noting(task: Iterator[Any], inquiries: list[Inquiry]) -> Task[object]:
+    """Runs a task, and adds each `Inquiry` that it yields to `inquiries`."""
     while True:
         try:
             cost = next(task)
@@ -122,7 +125,7 @@ def _noting(task: Iterator[Any], inquiries: list[Inquiry]) -> Task[object]:
 
 
 def joined(reports: Sequence[NodeReport], nodes: Sequence[int]) -> dict[str, object]:
-    """The answers by node, and the nodes that have none, with the reason. Raises ValueError: this node refused.
+    """Returns the answers by node, and the nodes that have none, with the reason. Raises ValueError: this node refused.
 
     `nodes` are the peer numbers of all members, with this node first. A gateway without an answer is among the
     silent ones, as in `1/worker-2`.
@@ -146,7 +149,7 @@ def as_given(asked: msgspec.Struct) -> Given:
 
 
 def from_given(given: Given, kind: type[Found]) -> Found:
-    """Raises ValueError."""
+    """Decodes the structured arguments that `as_given` has encoded. Raises ValueError."""
     try:
         return msgspec.json.decode(given.get("asked", ""), type=kind)
     except msgspec.DecodeError as error:
@@ -154,7 +157,7 @@ def from_given(given: Given, kind: type[Found]) -> Found:
 
 
 def limit_of(given: Given) -> int:
-    """How many rows are asked for by `limit`. Raises ValueError."""
+    """Returns how many rows are asked for by `limit`. Raises ValueError."""
     limit = given.get("limit", str(ROWS_DEFAULT))
     if not limit.isdecimal() or not 0 < int(limit) <= ROWS_MAX:
         raise ValueError(f"limit is a number from 1 to {ROWS_MAX}")
@@ -172,5 +175,5 @@ def shown(text: str) -> str:
 
 
 def name_of_text(text: str) -> bytes:
-    """The name that this text stands for."""
+    """Turns escaped text back into the name's bytes: the inverse of `text_of`."""
     return _ESCAPE.sub(lambda found: bytes.fromhex(found[1].decode()) if found[1] else b"\\", text.encode())

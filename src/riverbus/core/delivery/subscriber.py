@@ -40,10 +40,10 @@ class Watcher(Protocol):
     def on_batch(self, batch: BatchResult) -> None: ...
 
     def on_entry(self, entry: AppliedEntry) -> None:
-        """Follows `on_batch` of each batch."""
+        """Records what an applied entry has done. It is called after `on_batch` for each of its batches."""
 
     def on_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes]) -> None:
-        """Messages of durability none, from this node or its gateways."""
+        """Records messages of durability none, from this node or its gateways."""
 
 
 class Delivery:
@@ -141,7 +141,7 @@ class Subscriber(Connection):
     # --- called by the socket's owner ---------------------------------------------------------------------------------
 
     def take_output(self) -> bytes:
-        """The bytes to write now, perhaps none. For most connections, `Registry.flush` needs only `take`."""
+        """Returns the bytes to write now, perhaps none. For most connections, `Registry.flush` needs only `take`."""
         data = self.take()
         if self.durable is not None:
             self.durable.on_taken()
@@ -156,22 +156,25 @@ class Subscriber(Connection):
 
     @property
     def close_after_flush(self) -> bool:
-        """True: close the socket once what was taken is written (QUIT, a protocol error)."""
+        """True if the socket must be closed once the taken output is written (QUIT, a protocol error)."""
         return self.is_closing and self.is_settled
 
     def on_blocked(self) -> None:
-        """The socket's buffer is above OUTBOX_HIGH_BYTES: from here on deliveries become cursors."""
+        """Stops live delivery when the socket's buffer is above OUTBOX_HIGH_BYTES. Cursors keep the positions."""
         self.is_blocked = True
         self.need_catch_up()
 
     def on_writable(self) -> None:
-        """The socket's buffer is below OUTBOX_LOW_BYTES. Its turn must be followed by `Registry.end_turn`."""
+        """Resumes delivery when the socket's buffer is below OUTBOX_LOW_BYTES.
+
+        Its turn must be followed by `Registry.end_turn`.
+        """
         self.is_blocked = False
         self.unread_bytes = 0
         self.want_turn()
 
     def on_closed(self) -> None:
-        """The connection is gone, and from now on nothing is delivered to it.
+        """Ends the subscriber when its connection is gone: drops its output, and delivers nothing more.
 
         It leaves its channels at once, too, unless they are so many that this takes several turns.
         """
@@ -217,7 +220,7 @@ class Subscriber(Connection):
             journal.note(WasSubscribed(party, space, name, since, until))
 
     def write_with(self, encoder: ReplyEncoder) -> None:
-        """Subscriptions move over to another encoder."""
+        """Switches the subscriber and all its subscriptions to another encoder."""
         fanout = self.registry.fanout
         fanout.spill()
         if self.is_closed:
@@ -286,12 +289,18 @@ class Subscriber(Connection):
         self.backend.schedule(self.backend.time() + LAST_WORDS_S, self.output.abort)
 
     def on_unreadable(self, error: ErrorReply) -> None:
-        """To go on would leave a silent gap. The client can resume at another node."""
+        """Disconnects the client with this error, because history that it needs can't be read.
+
+        To go on would leave a silent gap. The client can resume at another node.
+        """
         if not self.is_closed:
             self.refuse(HISTORY_UNREADABLE, error)
 
     def refusal_of(self, command: Command) -> ErrorReply | None:
-        """Only a session has rights that can change."""
+        """Returns the error if the client has lost its right to the command.
+
+        That is None here: only a session has rights that can change.
+        """
         return None
 
     def count_drop(self, reason: str) -> None:
@@ -309,7 +318,10 @@ class Subscriber(Connection):
             self.registry.queue.add(self._run())
 
     def _run(self) -> Task[None]:
-        """A connection has one task at most, however much it has to do."""
+        """Calls `resume` for as long as the subscriber has work that can go on.
+
+        A connection has one task at most, however much it has to do.
+        """
         while self.is_resumable and not self.is_closed:
             self.is_resumable = False
             try:
@@ -321,7 +333,7 @@ class Subscriber(Connection):
         self._has_task = False
 
     def want_turn(self) -> None:
-        """Like `want_resume`, and makes sure that a turn follows."""
+        """Asks the run queue to call `resume`, and makes sure that a turn follows."""
         if not self.is_closed:
             self.want_resume()
             self.registry.ask_for_turn()
@@ -349,7 +361,7 @@ class Subscriber(Connection):
             self.is_lagging = False
 
     def need_catch_up(self) -> CatchUp:
-        """From here on deliveries go by cursors, where there are some."""
+        """Marks the subscriber as lagging, and returns its `CatchUp`, which gets its deliveries from now on."""
         if self.catch_up is None:
             self.catch_up = CatchUp(self)
         self.is_lagging = True
@@ -359,7 +371,10 @@ class Subscriber(Connection):
 
     @property
     def subscription_count(self) -> int:
-        """Channels, patterns and BUS.SUBSCRIBE's: what confirmations count. Shard channels are counted apart."""
+        """The number of subscriptions that confirmations report: channels, patterns and BUS.SUBSCRIBE's.
+
+        Shard channels are counted apart.
+        """
         return len(self.subscribed["channel"]) + len(self.subscribed["pattern"]) + len(self.subscribed["bus"])
 
     @property
@@ -403,7 +418,7 @@ class Subscriber(Connection):
 
     @property
     def is_done(self) -> bool:
-        """All that the client has sent is carried out."""
+        """True if all that the client has sent is carried out."""
         return True
 
     @property
@@ -417,10 +432,13 @@ class Subscriber(Connection):
         """Continues the work that had to wait."""
 
     def on_taken(self) -> None:
-        """The output was taken to be written. It is called for a subscriber that `wants_room`."""
+        """Lets a subscriber that `wants_room` go on, after its output was taken to be written."""
 
     def finish(self) -> None:
-        """The client sends nothing more, and `is_done`: close the connection once it has its answers."""
+        """Closes the connection once the client has its answers.
+
+        Call it when the client sends nothing more, and `is_done`.
+        """
 
     def on_end(self) -> None:
-        """The connection is gone: frees everything else that the subscriber holds."""
+        """Frees what the protocol holds for a subscriber whose connection is gone."""

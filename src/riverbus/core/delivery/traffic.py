@@ -28,7 +28,7 @@ class Traffic:
         self._last: tuple[float, Tally] | None = None  # a period: its seconds, and its sums
 
     def poll(self, now: float) -> None:
-        """Call it once a second."""
+        """Starts a new period of measurement if the present one is over. Call it once a second."""
         if self._since is None:
             self._since = now
         elif now - self._since >= PERIOD_S:
@@ -39,7 +39,7 @@ class Traffic:
         return max(1.0, now - (self._since or now)), self.tally
 
     def busiest(self, now: float, count: int) -> tuple[ChannelTraffic, list[tuple[bytes, ChannelTraffic]]]:
-        """The traffic per second of all channels together, and of the busiest ones."""
+        """Returns the traffic per second of all channels together, and of the busiest ones."""
         seconds, tally = self._last or self._present(now)
 
         def per_second(messages: int, size: int) -> ChannelTraffic:

@@ -30,7 +30,7 @@ class Waiting(Protocol):
     """The read of a blocked session, as the session sees it."""
 
     def give_up(self) -> None:
-        """The connection is gone."""
+        """Abandons the read, because its connection is gone."""
 
     def unblock(self, reply: Reply) -> None:
         """Ends the read with this reply, unless a better one is on its way (CLIENT UNBLOCK)."""
@@ -61,15 +61,18 @@ class BlockedRead(ABC):
         """Answers and leaves the queue, or goes on waiting. `shared` caches replies, if others are woken with it."""
 
     def on_timeout(self) -> None:  # noqa: B027 - only those with a deadline need it
-        """Its deadline has come."""
+        """Handles the read's deadline, which has come while it waited."""
 
     def supply(self, key: bytes, arrived: int) -> int:
-        """How many waiters of its group may get something from the key, to which so many messages have come."""
+        """Returns how many waiters of its group may get something from the key, to which so many messages have come."""
         return arrived
 
 
 class BlockedReads:
-    """The crate has the queues and the deadlines (native/src/connections/waiting.rs)."""
+    """Keeps the reads that wait for keys, and wakes them at a change or at their deadline.
+
+    The crate has the queues and the deadlines (native/src/connections/waiting.rs).
+    """
 
     def __init__(self, queue: RunQueue, backend: Backend) -> None:
         self._queue = queue
@@ -109,12 +112,18 @@ class BlockedReads:
             self._begin_waking()
 
     def on_run(self, channel: bytes, count: int = 1) -> None:
-        """`count` messages came to the channel, or the reads that they woke did not take them."""
+        """Schedules waking a channel's waiters for `count` messages.
+
+        The messages are new, or the reads that they woke did not take them.
+        """
         if self.waiting.mark(channel, count) and not self.is_waking:
             self._begin_waking()
 
     def serve(self, key: bytes) -> None:
-        """The key has elements. If the turn has time, its waiters pop them now: before the pusher's next command."""
+        """Wakes the waiters of a key that has elements.
+
+        If the turn has time they pop now, before the pusher's next command.
+        """
         if self.waiting.is_marked(key) or self._is_serving or self._queue.left <= 0:
             self.on_run(key, 0)
             return
@@ -124,7 +133,7 @@ class BlockedReads:
         self._is_serving = False
 
     def on_events(self, events: Sequence[Event]) -> None:
-        """The changes of a whole entry."""
+        """Wakes the waiters of the keys that a log entry has changed."""
         for _, name, key in events:
             if name == CREATED and key in self.waiting:
                 self.serve(key)
@@ -133,7 +142,7 @@ class BlockedReads:
                 self.on_run(key, 0 if name in _HARMLESS else _EVERYONE)
 
     def wake_all(self) -> None:
-        """The state was replaced: whatever they wait for may have come with it."""
+        """Wakes all waiters after the state was replaced: whatever they wait for may have come with it."""
         for key in self._keys_of(self.waiting.waiters()):
             self.on_run(key, _EVERYONE)
 
@@ -146,6 +155,7 @@ class BlockedReads:
         self.is_waking = False
 
     def _wake(self, marked: Iterable[tuple[int, bytes, list[BlockedRead]]]) -> Task[None]:
+        """Wakes the waiters of each key in order, but of a competing group only as many as can get something."""
         queue = self._queue
         for count, key, reads in marked:
             shared: dict[Hashable, Reply] | None = {} if len(reads) > 1 else None
@@ -163,11 +173,11 @@ class BlockedReads:
                     yield 0
 
     def keys(self) -> int:
-        """Keys for which a blocked client waits."""
+        """Returns the number of keys for which a blocked client waits."""
         return len(self._keys_of([read for read in self.waiting.waiters() if read.is_blocked]))
 
     def group_keys(self) -> int:
-        """Keys for which some group's consumer waits."""
+        """Returns the number of keys for which some group's consumer waits."""
         return len(self._keys_of([read for read in self.waiting.waiters() if type(read.group) is bytes]))
 
     @staticmethod

@@ -34,13 +34,13 @@ class ReplyEncoder(Protocol):
     def deliver(
         self, space: str, channel: bytes, pattern: bytes | None, first: MessageId, payloads: Sequence[bytes]
     ) -> bytes:
-        """Bytes of consecutive messages (ids first, first+1, ...) for a subscription of `space`.
+        """Returns the bytes of consecutive messages (ids first, first+1, ...) for a subscription of `space`.
 
         "channel", "pattern" and "shard" are Redis' message, pmessage and smessage; "bus" is BUS.SUBSCRIBE's, with ids.
         """
 
     def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
-        """The notice to a subscriber that some messages in (after, until] are gone for ever."""
+        """Returns the notice to a subscriber that some messages in (after, until] are gone for ever."""
 
 
 class Output(Protocol):
@@ -49,18 +49,21 @@ class Output(Protocol):
     def write(self, data: bytes) -> None: ...
 
     def close(self) -> None:
-        """Flush what was written, then close."""
+        """Flushes what was written, and then closes the connection."""
 
     def abort(self) -> None: ...
 
     def held_bytes(self) -> int:
-        """Received and not a command yet, or written here and not taken by the network."""
+        """Returns the size of the buffers.
+
+        They hold input that is not a command yet, and output that the network has not taken.
+        """
 
     def unsent_bytes(self) -> int:
-        """The bytes that were written here and that the client has not read."""
+        """Returns the number of bytes that were written here and that the client has not read."""
 
     def acknowledged_bytes(self) -> int:
-        """How many of all bytes written here the client's machine has confirmed, at least.
+        """Returns how many of all bytes written here the client's machine has confirmed, at least.
 
         What was written and never sent is not among them, however the connection ended.
         """
@@ -81,10 +84,10 @@ class Links(Protocol):
     def is_up(self, peer: int) -> bool: ...
 
     def flush(self) -> None:
-        """Write what has gathered now: the others need not wait for what else this turn has to do."""
+        """Writes the gathered messages now, so that the peers need not wait for the rest of this turn."""
 
     def backlog_bytes(self, peer: int) -> int:
-        """The bytes that were sent, but that the network has not taken yet. 0 if there is no link."""
+        """Returns how many sent bytes the network has not taken yet. 0 if there is no link."""
 
 
 class FeedLink(Protocol):
@@ -93,10 +96,10 @@ class FeedLink(Protocol):
     def send(self, frame: bytes) -> None: ...
 
     def backlog_bytes(self) -> int:
-        """The bytes that were sent, but that the network has not taken yet."""
+        """Returns how many sent bytes the network has not taken yet."""
 
     def close(self, reason: str) -> None:
-        """The core has given the link up."""
+        """Closes the link, which the core has given up for this reason."""
 
 
 class SnapshotFile(Protocol):
@@ -104,12 +107,15 @@ class SnapshotFile(Protocol):
 
     @property
     def backlog_bytes(self) -> int:
-        """Queued and not yet written: the writer of slices waits while this is large."""
+        """The bytes that are queued and not yet written: the writer of slices waits while this is large."""
 
     def write(self, framed_slice: bytes) -> None: ...
 
     def commit(self, done: Callable[[str | None], None]) -> None:
-        """Make it durable under its final name; then, on the loop, `done(None)` or `done(reason)`."""
+        """Makes the file durable under its final name.
+
+        Then calls `done` on the loop, with None or with why it failed.
+        """
 
     def abort(self) -> None: ...
 
@@ -120,17 +126,18 @@ class Snapshots(Protocol):
     def create(self, shard: int, index: int) -> SnapshotFile: ...
 
     def indexes(self, shard: int) -> list[int]:
-        """The indexes of the shard's committed snapshots, in rising order."""
+        """Returns the indexes of the shard's committed snapshots, in rising order."""
 
     def read(self, shard: int, index: int) -> Iterator[bytes]:
-        """The framed slices of a committed snapshot, in order. Raises OSError."""
+        """Returns the framed slices of a committed snapshot, in order. Raises OSError."""
 
     def delete(self, shard: int, index: int) -> None: ...
 
     def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> Iterator[bytes] | None:
-        """Copy a peer's snapshot with the trees that it names, resumed where a try ended; then `done` on the loop.
+        """Copies a peer's snapshot with the trees that it names, and then calls `done` on the loop.
 
-        It may return the slices as they arrive: b"" while the next one is not there. They end only after `done`.
+        It resumes where an earlier attempt ended. It may return the slices as they arrive: b"" while the next one is
+        not there. They end only after `done`.
         """
 
 
@@ -166,7 +173,7 @@ class Topology(NamedTuple):
 
     @property
     def is_led(self) -> bool:
-        """Each shard has a leader in reach."""
+        """True if each shard has a leader in reach."""
         return {self.node, *(each.node for each in self.nodes)}.issuperset(self.leaders)
 
 
@@ -178,17 +185,20 @@ class Cancellable(Protocol):
 
 class Clock(Protocol):
     def time(self) -> float:
-        """Monotonic seconds, the same for the whole turn."""
+        """Returns the time in monotonic seconds, the same for the whole turn."""
 
     def wall_ms(self) -> int:
-        """This machine's clock, which may be wrong. Use it for display, or for values that must differ, and no more."""
+        """Returns this machine's clock, which may be wrong.
+
+        Use it for display, or for values that must differ, and no more.
+        """
 
     @property
     def time_ms(self) -> Callable[[int], int]:
-        """The time by which the shard's ages and expiries are measured."""
+        """A function that returns the time by which the shard's ages and expiries are measured."""
 
     def schedule(self, at: float, callback: Callable[[], None]) -> Cancellable:
-        """Run `callback` in the first turn at or after `at`; when that is now, in the next turn."""
+        """Runs `callback` in the first turn at or after `at`; when that is now, in the next turn."""
 
 
 class Backend(Clock, Protocol):
@@ -198,7 +208,10 @@ class Backend(Clock, Protocol):
     """
 
     def submit(self, write: Write) -> None:
-        """The one way into the log, and to the subscribers of a channel of durability none."""
+        """Submits a write to the log, or straight to the subscribers if its channel has durability none.
+
+        There is no other way to either.
+        """
 
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
         """Waits for a read index: after `done(None)`, reads see all that any node acknowledged before this call."""
@@ -237,7 +250,10 @@ class Backend(Clock, Protocol):
 
 
 class ReadResult(NamedTuple):
-    """Messages after the asked id up to `gap_until` were dropped. If there are `more`, read on after `cursor`."""
+    """The messages that one read of a channel's history has found.
+
+    Messages after the asked id up to `gap_until` were dropped. If there are `more`, read on after `cursor`.
+    """
 
     gap_until: MessageId | None
     runs: list[tuple[int, MessageId, list[bytes]]]
@@ -246,7 +262,10 @@ class ReadResult(NamedTuple):
 
     @property
     def is_at_restore(self) -> bool:
-        """The gap is that of a restore. Only there does a read stop at the end of a gap, though more follows."""
+        """True if the gap is that of a restore.
+
+        Only there does a read stop at the end of a gap, though more follows.
+        """
         return self.more and self.cursor == self.gap_until
 
 
@@ -257,18 +276,21 @@ class History(Protocol):
     """
 
     def read_after(self, channel: bytes, after: MessageId, bytes_max: int, kinds: int) -> ReadResult:
-        """At least one message, if there is one. `kinds` is a mask of 1 << kind."""
+        """Reads about `bytes_max` of the messages after an id: at least one, if there is one.
+
+        `kinds` is a mask of 1 << kind.
+        """
 
     def newest(self, channel: bytes, count: int) -> list[Message]:
-        """The last `count` messages, newest first."""
+        """Returns the last `count` messages, newest first."""
 
     def last_id(self, channel: bytes) -> MessageId: ...
 
     def end(self, channel: bytes) -> MessageId:
-        """A reader that starts after this id gets all messages from now on, and no gap."""
+        """Returns the id after which a reader gets all messages from now on, and no gap."""
 
     def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
-        """Is the channel a key too? With `of_xadd`, one that only has consumer groups does not count."""
+        """True if the channel is a key too. With `of_xadd`, one that only has consumer groups does not count."""
 
 
 class Script(msgspec.Struct, gc=False):
@@ -299,7 +321,10 @@ class Caller(Protocol):
     def draft(self) -> Meter: ...
 
     def call(self, command: Command) -> Reply | Steps:
-        """Returns the reply, or a task that does. An exception ends the script, and passes through its task."""
+        """Executes a script's command, and returns the reply or a task that does.
+
+        An exception ends the script, and passes through its task.
+        """
 
     def is_allowed(self, command: Command) -> bool:
         """True if the script's user may run this command. It is not run."""

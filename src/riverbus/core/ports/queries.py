@@ -23,7 +23,7 @@ Answer = TypeVar("Answer")
 
 
 class Query(Struct, Generic[Answer]):
-    """The parameter is the type of the answer."""
+    """A question about the state of a shard. The parameter is the type of the answer."""
 
 
 class AppliedIndex(Query[int]):
@@ -47,7 +47,7 @@ class LookUp(Query[None]):
 
 
 class KeyVersion(Query[int]):
-    """What WATCH notes of a key."""
+    """Asks for a key's version, which WATCH notes to detect a change."""
 
     key: bytes
 
@@ -66,7 +66,10 @@ class StoredKey(NamedTuple):
 
 
 class KeySummary(Query[StoredKey | None]):
-    """A key at the time of the last entry. The node's clock may be ahead, and hide a key that a write still finds."""
+    """Asks for a key's type, length and expiry at the time of the last entry.
+
+    The node's clock may be ahead, and hide a key that a write still finds.
+    """
 
     key: bytes
     skips_disk: bool = False  # only streams can be on disk
@@ -97,7 +100,10 @@ class KeyCount(Query[int]):
 
 
 class LatestRules(Query[Rules]):
-    """These may still wait until all channels have moved to the rules in force."""
+    """Asks for the channel rules that were set last.
+
+    These may still wait until all channels have moved to the rules in force.
+    """
 
 
 class CursorCount(Query[int]):

@@ -14,7 +14,7 @@ ERASED = "erased"  # likewise: BUS.ERASE has named this channel or stream
 
 
 class BatchResult(msgspec.Struct):
-    """Each operation has an outcome. That of a run is None, or its refusal."""
+    """What applying one batch has done. Each operation has an outcome. That of a run is None, or its refusal."""
 
     origin: int
     seq: int

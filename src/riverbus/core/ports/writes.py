@@ -51,13 +51,14 @@ class Client(Protocol):
     def is_closed(self) -> bool: ...
 
     def refusal_of(self, command: Command) -> ErrorReply | None:
-        """Judges a command that was submitted before its user's rights changed."""
+        """Returns the error if the user has lost the right to a command since it was submitted, or else None."""
 
 
 class Write(msgspec.Struct, eq=False):
-    """Commands of one shard keep their order. `done` is called when each has its result, perhaps within `submit`.
+    """A batch of commands on its way through the log, and then their results.
 
-    With the `ack` MEMORY, `done` may be called once before that, while `is_final` is false: a majority holds it then.
+    Commands of one shard keep their order. `done` is called when each has its result, perhaps within `submit`. With the
+    `ack` MEMORY, `done` may be called once before that, while `is_final` is false: a majority holds it then.
     """
 
     commands: Sequence[Command]
@@ -85,12 +86,13 @@ class Write(msgspec.Struct, eq=False):
     long: Task[LongTransaction] | LongTransaction | None = None  # what the log gets in place of its one transaction
 
     def senders(self) -> list[int]:
-        """The id of each command's client, or 0."""
+        """Returns the id of each command's client, or 0."""
         if self.tickets is not None:
             return self.tickets.ids()
         return [0 if self.client is None else self.client.id] * len(self.commands)
 
     def hold(self, results: Sequence[Result]) -> None:
+        """Reports early results, once a majority holds the write in memory."""
         self.results, self.is_held = results, True
         self.done(self)
 
@@ -145,7 +147,10 @@ def _pass_result(write: Write) -> None:
 
 
 def first_error(results: Sequence[Result]) -> BusError | ErrorReply | None:
-    """An error of the bus comes before that of a command, as it may mean that the outcome is unknown."""
+    """Returns the error that stands for these results, or None.
+
+    An error of the bus comes before that of a command, as it may mean that the outcome is unknown.
+    """
     errors = [result for result in results if isinstance(result, BusError | ErrorReply)]
     return min(errors, key=lambda error: isinstance(error, ErrorReply), default=None)
 
@@ -154,7 +159,7 @@ def first_error(results: Sequence[Result]) -> BusError | ErrorReply | None:
 
 
 def payloads_of(command: Command) -> Sequence[bytes]:
-    """The messages that a command appends to the name in its first field."""
+    """Returns the messages that a command appends to the name in its first field."""
     if isinstance(command, (Publish, PublishRun)):
         return command.payloads
     if isinstance(command, XAdd):
@@ -169,7 +174,7 @@ def messages_in(commands: Iterable[Command]) -> int:
 
 
 def ack_of(command: Command, rule_of: Callable[[bytes], ChannelRule]) -> str | ErrorReply:
-    """What a write waits for under the rule of its channel, or why that rule refuses it.
+    """Returns what a write waits for under the rule of its channel, or why that rule refuses it.
 
     An id is returned only after the commit, and a stream is always logged.
     """
@@ -199,7 +204,7 @@ def split_by_shard(write: Write, shard_of: ShardOf) -> dict[int, Write]:
 
 
 def split(write: Write, labels: Sequence[Label]) -> dict[Label, Write]:
-    """A write for each label, with the commands that have it.
+    """Splits a write into a write for each label, with the commands that have it.
 
     `write` is done when all of them are. But parts with tickets are answered each on its own.
     """
@@ -220,6 +225,7 @@ def split(write: Write, labels: Sequence[Label]) -> dict[Label, Write]:
 
 
 def _picked(write: Write, positions: list[int], tickets: Tickets) -> Write:
+    """Returns a write of only the commands at these positions, which is answered on its own."""
     commands, client = list(map(write.commands.__getitem__, positions)), tickets.only_connection
     part = Write(commands, write.done, client, write.slot, write.ack, write.plain_count and tickets.count, tickets.size)
     part.tickets, part.is_held, part.grace_s = tickets, write.is_held, write.grace_s
@@ -236,6 +242,7 @@ class _Parts(msgspec.Struct):
     unfinished: int
 
     def on_part(self, part: Write) -> None:
+        """Copies a part's results into the whole write, and answers that once all parts have results."""
         whole = self.whole
         for at, result in zip(part.slot, part.results, strict=True):
             self.results[at] = result

@@ -31,6 +31,7 @@ class AddedApps:
         self._known: dict[bytes, App | str] = {}  # by settings: the app, or why they can't be read
 
     def served(self, table: AppTable) -> list[App]:
+        """Returns the configured and added apps that this node serves, and sets `warnings` about the others."""
         self.version = table.version
         if not table.version:
             self.warnings = {}
@@ -70,7 +71,7 @@ def _is_displaced(built_in: App, table: AppTable) -> bool:
 
 
 def collision_of(configured: App, table: AppTable) -> str | None:
-    """Why a configured app can't be served beside the added ones, or None."""
+    """Returns why a configured app can't be served beside the added ones, or None."""
     names = AppNames.of(configured)
     if configured.is_local or table.has_same(names) or (other := table.collision(names)) is None:
         return None

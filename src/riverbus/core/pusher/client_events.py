@@ -34,6 +34,7 @@ _RETRY_S = 0.2
 
 
 def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said: ClientEvent) -> None:
+    """Publishes a client event to the others in its channel, or refuses it. Its hook, if wanted, is logged first."""
     if (reason := _refusal(session, said)) is not None:
         _refuse(session, said, reason)
         return
@@ -75,6 +76,7 @@ def _refuse(session: WebSession, said: ClientEvent, reason: str) -> None:
 
 
 def _refusal(session: WebSession, said: ClientEvent) -> str | None:
+    """Returns why the client may not send this event, or None. An allowed event counts against its rate."""
     name = said.channel
     if not session.app.has_client_events:
         return "this app has no client events"
@@ -112,7 +114,7 @@ class Sightings:
     """
 
     def __init__(self, backend: Backend, counters: Counters, origin: int) -> None:
-        """`origin` is this process's boot id, which names it in the log."""
+        """Starts with no hooks to log. `origin` is this process's boot id, which names it in the log."""
         self._backend = backend
         self._counters = counters
         self._origin = origin
@@ -141,7 +143,10 @@ class Sightings:
         return True
 
     def on_cache_miss(self, session: WebSession, channel: bytes) -> None:
-        """The client has subscribed to an empty cache channel. If many do so at once, they share one hook."""
+        """Notifies a client that its cache channel is empty, after logging a hook if the app wants one.
+
+        Clients that subscribe at the same time share one hook.
+        """
         now, name = self._backend.time(), channel[len(session.app.prefix) :].decode()
         if now < self._missed.get(channel, 0.0) or not wants(session.app, "cache_miss", channel):
             session.notify(CACHE_MISS, {}, name)
@@ -171,6 +176,7 @@ class Sightings:
     # --- to the log ---------------------------------------------------------------------------------------------------
 
     def _begin(self, shard: int) -> None:
+        """Starts a write of as many of the shard's gathered hooks as fit."""
         gathered, size = self._gathered[shard], 0
         some: list[_Sighting] = []
         while gathered and len(some) < limits.TABLE_ROWS_PER_STEP and size < limits.ENTRY_BYTES_TARGET // 2:
@@ -188,7 +194,10 @@ class Sightings:
         write(self._backend, shard, command, partial(self._on_written, shard))
 
     def _on_written(self, shard: int, error: BusError | None) -> None:
-        """A write has ended. The next step waits for a later turn, because an entry may be applied just now."""
+        """Repeats a failed write of hooks while there is time, or else reports its outcome.
+
+        Both wait for a later turn, because an entry may be applied just now.
+        """
         now, oldest = self._backend.time(), self._writing[shard][1][0].at
         if error is not None and now - oldest < limits.WEB_JOIN_S:
             self._backend.schedule(now + _RETRY_S, partial(self._write, shard))
@@ -196,6 +205,7 @@ class Sightings:
             self._backend.schedule(now, partial(self._settle, shard, error is None))
 
     def _settle(self, shard: int, is_known: bool) -> None:
+        """Reports to each hook's caller whether the log has it, and starts the shard's next write."""
         _, some = self._writing.pop(shard)
         for each in some:
             each.on_logged(is_known)

@@ -42,6 +42,7 @@ class SubscriberCounts:
             self._poll_for_hooks()
 
     def on_subscribed(self, session: WebSession, channel: bytes) -> None:
+        """Has the channel's count sent at a coming poll, if the app wants counts."""
         if session.app.has_counts:
             self._sent[channel] = 0, self._sent.get(channel, (0, 0.0))[1]  # a new client has not seen the count
             if len(self._sent) > limits.COUNTED_CHANNELS_MAX:  # clients may leave channels faster than `poll` finds out
@@ -63,7 +64,10 @@ class SubscriberCounts:
     # --- clients ------------------------------------------------------------------------------------------------------
 
     def poll(self) -> None:
-        """Call it once a second."""
+        """Asks the cluster for the counts of the next channels, and sends clients those that have changed.
+
+        Call it once a second.
+        """
         channels = list(islice(self._sent, limits.COUNTED_CHANNELS_MAX))
         for channel in channels:  # if there are more, they have their turn
             self._sent[channel] = self._sent.pop(channel)
@@ -106,6 +110,7 @@ class SubscriberCounts:
     # --- webhooks -----------------------------------------------------------------------------------------------------
 
     def _poll_for_hooks(self) -> None:
+        """Once a second, counts the subscribers of some channels in shards that this node leads, and logs changes."""
         self._is_polling = self._has_hooks
         if not self._is_polling:
             return

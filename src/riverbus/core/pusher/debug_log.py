@@ -44,7 +44,7 @@ _NAME_BYTES = limits.WEB_CHANNEL_LENGTH_MAX + 100  # of a channel, an origin or 
 
 class DebugLog:
     def __init__(self, registry: Registry, origin: int, app_of: Callable[[str], App | None]) -> None:
-        """`origin` is this process's boot id. `app_of` takes an app's id."""
+        """Starts with no watches. `origin` is this process's boot id. `app_of` takes an app's id."""
         self.watches: dict[tuple[str, Filter], AppWatch] = {}
         self._registry = registry
         self._backend = registry.backend
@@ -56,7 +56,7 @@ class DebugLog:
     # --- watchers -----------------------------------------------------------------------------------------------------
 
     def report(self, given: Given) -> Task[list[Part]]:
-        """The parts of this process and of its gateways. Raises ValueError."""
+        """Answers a poll of an app's debug log with the records of this process and its gateways. Raises ValueError."""
         asked, linked = from_given(given, LogQuery), self._registry.gateways.linked
         asked.bytes_max //= 1 + len(linked)
         parts = [self._read(asked)]
@@ -67,6 +67,7 @@ class DebugLog:
         return parts
 
     def _read(self, asked: LogQuery) -> Part:
+        """Returns this process's records since the watcher's position. A new watcher gets the last refusals."""
         watch = self._renew(asked)
         process = f"{self._origin:x}"
         after = asked.after.get(process)
@@ -95,6 +96,7 @@ class DebugLog:
         return records[::-1], left_out
 
     def _renew(self, asked: LogQuery) -> AppWatch:
+        """Returns the query's watch, which it begins if need be, and extends its lease. Raises ValueError."""
         if (app := self._app_of(asked.app)) is None:
             raise ValueError("it does not have this app")
         key, until = (app.id, asked.filter), self._backend.time() + limits.DEBUG_LEASE_S
@@ -162,7 +164,10 @@ class DebugLog:
         self.offer(session.app.id, watches.CONNECTION, "opened", [subject_of(session)], about)
 
     def on_closed(self, session: WebSession) -> None:
-        """The session still has its channels."""
+        """Records the end of a connection and of its subscriptions.
+
+        Call it while the session still has its channels.
+        """
         if not self.is_watched(session.app):
             return
         who = subject_of(session)
@@ -222,7 +227,10 @@ class DebugLog:
             self._on_runs(batch.appended.select([channels], DELIVERED), gateway)
 
     def on_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes]) -> None:
-        """A client event is recorded by the process that has its sender."""
+        """Records messages of durability none, except for client events.
+
+        A client event is recorded by the process that has its sender.
+        """
         if payloads and not (payloads[0].startswith(_CLIENT_EVENT) and _SENDER in payloads[0]):
             self._on_runs([(channel, kind, ID_MIN, payloads)], "")
 
@@ -242,7 +250,7 @@ class DebugLog:
             watch.count = end
 
     def _add_events(self, watch: AppWatch, runs: Sequence[Run], gateway: str) -> None:
-        """Adds as many as there is room for."""
+        """Records the runs' messages in the watch, as many as it has room for."""
         for channel, kind, first, payloads in runs:
             for at, payload in enumerate(payloads):
                 if not watch.has_room(watches.EVENT, self._backend.time()):
@@ -257,7 +265,10 @@ class DebugLog:
 
 
 def subject_of(session: WebSession, channel: str = "") -> Subject:
-    """Outside of a presence channel, the member is the one that the client is in another."""
+    """Returns who the client is, as the subject of a record.
+
+    Outside of a presence channel, the member is the one that the client is in another.
+    """
     members = session.member_of
     member = members.get(session.app.prefix + channel.encode()) or next(filter(None, members.values()), b"")
     return Subject(channel, session.socket_id, session.app_user, member.decode(), session.stream)
@@ -277,7 +288,10 @@ def _details_of(refusal: WebRefusal) -> dict[str, Any]:
 
 
 def _kept(text: str, size: int, app: App | None) -> str:
-    """The first cut bounds the work, and leaves room for a secret that the second one would split."""
+    """Returns the text without secrets, cut to `size` bytes.
+
+    The first cut bounds the work, and leaves room for a secret that the second one would split.
+    """
     return _cut(redacted(text[: size + limits.KIB], app), size)
 
 

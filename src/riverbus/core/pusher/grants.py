@@ -26,19 +26,20 @@ _REFUSED, _LAPSED = 4009, 4200
 
 
 def grant_of(session: WebSession, token: str) -> Grant | str:
-    """The grant, or why the token is refused."""
+    """Checks a token, and returns its grant or why it is refused."""
     return session.pusher.tokens.check(session.app, token, session.backend.wall_ms() / 1000)
 
 
 def url_token(query: Mapping[str, str]) -> str | None:
-    """The token in the URL of an event stream, or None."""
+    """Returns the token in the URL of an event stream, or None."""
     return query.get("token") or (auth if is_token(auth := query.get("auth", "")) else None)
 
 
 def keep(session: WebSession, name: str, grant: Grant) -> None:
-    """Call it before the client gets the channel. What it has by a signature, or as another user, stays as it is.
+    """Records the grant by which the client gets a channel.
 
-    A request that still waits for history is replaced by a later one, and so is its grant.
+    Call it before the client gets the channel. What it has by a signature, or as another user, stays as it is. A
+    request that still waits for history is replaced by a later one, and so is its grant.
     """
     held = session.grants.get(name)
     if not _has(session, name) or (held is not None and held.user == grant.user):
@@ -46,7 +47,10 @@ def keep(session: WebSession, name: str, grant: Grant) -> None:
 
 
 def release(session: WebSession, name: str) -> None:
-    """The client has left the channel, or was refused. A refusal does not end a subscription that it has already."""
+    """Forgets the grant of a channel that the client has left, or was refused.
+
+    A refusal does not end a subscription that it has already.
+    """
     if name in session.grants and not _has(session, name) and session.app.prefix + name.encode() not in session.joining:
         del session.grants[name]
 
@@ -59,7 +63,10 @@ def _has(session: WebSession, name: str) -> bool:
 
 
 def renew(session: WebSession, said: Renew) -> None:
-    """The token replaces those of its user, for all that it covers. Subscriptions and members don't notice."""
+    """Replaces the grants of the new token's user, for all that the token covers.
+
+    Subscriptions and members don't notice.
+    """
     grant = grant_of(session, said.token)
     if isinstance(grant, Grant):
         user = grant.user
@@ -72,13 +79,13 @@ def renew(session: WebSession, said: Renew) -> None:
 
 
 def refuse(session: WebSession, reason: str, what: str = "signin") -> None:
-    """The client goes on with what it has."""
+    """Sends the client an error for a refused sign-in or token, and counts it. The client goes on with what it has."""
     session.counters.drop(WEB_UNSIGNED, session.label)
     session.fail(Failure(_REFUSED, reason, stays=True), what)
 
 
 def has_lapsed(session: WebSession) -> bool:
-    """Ends the connection if one of its grants no longer holds."""
+    """Ends the connection and returns True if one of its grants no longer holds."""
     now_s = session.backend.wall_ms() / 1000
     for grant in dict.fromkeys(session.grants.values()):
         if reason := session.pusher.tokens.lapse(session.app, grant, now_s):

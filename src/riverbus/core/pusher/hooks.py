@@ -58,7 +58,7 @@ _SENT_BACKLOG_S = 0.025  # the same if the first had no room for all
 
 
 def redacted_url(url: str) -> str:
-    """A webhook's URL as a log may show it: without a password and parameters, which may be secret."""
+    """Returns a webhook's URL as a log may show it: without a password and parameters, which may be secret."""
     scheme, _, rest = url.partition("?")[0].partition("://")
     host, slash, path = rest.partition("/")
     return f"{scheme}://{host.rpartition('@')[2]}{slash}{path}"
@@ -118,10 +118,13 @@ class _Receiver:
 
 
 class Hooks:
-    """The world provides `poster`. If it is None, or if there are no webhooks, nothing is posted."""
+    """Posts the hooks of the shards that this node leads to the apps' webhooks.
+
+    The world provides `poster`. If it is None, or if there are no webhooks, nothing is posted.
+    """
 
     def __init__(self, registry: Registry, catch_up: Callable[[Done], None], debug: DebugLog) -> None:
-        """See `PusherService.catch_up`."""
+        """Starts with no webhooks. `catch_up` waits until this process knows all apps (`PusherService.catch_up`)."""
         self._catch_up = catch_up
         self.poster: Poster | None = None
         self._debug = debug
@@ -143,7 +146,10 @@ class Hooks:
         self._is_polling = self._is_flush_due = self._is_step_due = False
 
     def configure(self, apps: Sequence[App]) -> None:
-        """Unchanged webhooks keep their queues. New ones get the hooks that the others have not finished."""
+        """Replaces the webhooks by those of these apps.
+
+        Unchanged webhooks keep their queues. New ones get the hooks that the others have not finished.
+        """
         known = {(each.app.prefix, each.webhook): each for each in self._receivers}
         self._receivers, new = [], []
         by_prefix: dict[bytes, list[_Receiver]] = {}
@@ -240,11 +246,16 @@ class Hooks:
                     receiver.backlogs[job.channel].remove(job)
 
     def _may_lack_app(self, shard: int, number: int, hook: Hook) -> bool:
-        """A hook without a webhook is dropped. But this node may lead its shard, and be behind in the one with apps."""
+        """True if the hook may belong to an app that this node does not know yet.
+
+        A hook without a webhook is dropped. But this node may lead its shard, and be behind in the one with apps.
+        """
         is_unchecked = shard != USERS_SHARD and number > self._checked.get(shard, 0)
         return is_unchecked and not self._by_prefix.matching(hook.channel)
 
     def _check(self, shard: int, number: int) -> None:
+        """Catches up with the table of apps, and then goes on with the shard's hooks up to `number`."""
+
         def on_caught_up(error: BusError | None) -> None:
             self._checking.remove(shard)
             if error is None:
@@ -289,6 +300,7 @@ class Hooks:
     # --- posting ------------------------------------------------------------------------------------------------------
 
     def _pump(self, receiver: _Receiver) -> None:
+        """Posts a webhook's waiting hooks for as long as it has free request slots."""
         if receiver.is_removed:
             return
         for queue in (receiver.ready, receiver.hung):
@@ -328,6 +340,7 @@ class Hooks:
         return jobs
 
     def _post(self, receiver: _Receiver, queue: _Queue, jobs: Sequence[_Job]) -> None:
+        """Signs and sends one request with these hooks."""
         events = b",".join([job.event for job in jobs])
         body = b'{"time_ms":%d,"events":[%b]}' % (self._backend.wall_ms(), events)
         secrets = receiver.app.secrets  # while the secret changes, some backends know only one: each has its turn
@@ -434,6 +447,7 @@ class Hooks:
             self._backend.schedule(self._backend.time() + pause_s, self._flush_sent)
 
     def _flush_sent(self) -> None:
+        """Submits the removal of some finished hooks from each shard's queue."""
         self._is_flush_due = False
         for shard, numbers in self._sent.items():
             if some := tuple(numbers[: limits.TABLE_ROWS_PER_STEP]):
@@ -460,7 +474,7 @@ def _free(table: dict[Any, Any]) -> Task[None]:
 
 @lru_cache(2 * limits.APPS_MAX)
 def hooks_wanted(app: App) -> int:
-    """The flags of the hooks that the app wants, for `PresenceMember.hooks`."""
+    """Returns the flags of the hooks that the app wants, for `PresenceMember.hooks`."""
     occupancy = OCCUPANCY if webhooks_of(app, "channel_occupied") or webhooks_of(app, "channel_vacated") else 0
     members = MEMBERS if webhooks_of(app, "member_added") or webhooks_of(app, "member_removed") else 0
     return occupancy | members | (COUNTS if app.has_counts and webhooks_of(app, "subscription_count") else 0)
@@ -468,11 +482,12 @@ def hooks_wanted(app: App) -> int:
 
 @lru_cache(2 * limits.APPS_MAX * len(EVENTS))
 def webhooks_of(app: App, name: str) -> tuple[Webhook, ...]:
-    """The webhooks that want events of this name, in some channels or in all."""
+    """Returns the webhooks that want events of this name, in some channels or in all."""
     return tuple([webhook for webhook in app.webhooks if _matches(webhook.events, name)])
 
 
 def wants(app: App, name: str, channel: bytes) -> bool:
+    """True if one of the app's webhooks wants events of this name in this channel."""
     return any(is_for(app, webhook, channel) for webhook in webhooks_of(app, name))
 
 
@@ -487,7 +502,7 @@ def _glob(pattern: str) -> Glob:
 
 
 def is_event(pattern: str) -> bool:
-    """Is there an event that it matches?"""
+    """True if the pattern matches the name of some webhook event."""
     return any(_matches([pattern], event) for event in EVENTS)
 
 

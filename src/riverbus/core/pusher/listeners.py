@@ -51,7 +51,10 @@ class Admitted(NamedTuple):
 
 
 def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, now_s: float) -> Admitted:
-    """All channels or none. Raises BadRequest."""
+    """Authorizes an event stream's channels, and returns them with their grants.
+
+    Raises BadRequest if any is refused.
+    """
     access = partial(subscribing.stream_access, tokens, app, bearer=given.bearer, now_s=now_s)
     whole = ",".join(names)
     of_whole = access(whole, given.query)
@@ -77,6 +80,7 @@ def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, no
 
 
 def _check_list(app: App, names: Sequence[str]) -> None:
+    """Raises BadRequest if the channels are too many, or if their names are invalid or clash."""
     if len(names) > app.channels_max:
         raise BadRequest(400, subscribing.TOO_MANY.format(app.channels_max))
     if len(names) > limits.SSE_CHANNELS_MAX:
@@ -103,7 +107,10 @@ class _Mark(bytes):
 
 
 class WebListener(WebSession):
-    """Call `listen` first. Takes of the output are told apart by `taken_bytes`, which changes after each."""
+    """The session of a client that reads channels as server-sent events.
+
+    Call `listen` first. Takes of the output are told apart by `taken_bytes`, which changes after each.
+    """
 
     __slots__ = ("_began", "_cut_at", "_has_ids", "_late_at", "_room", "_waiting", "_whole", "position")
 
@@ -121,6 +128,7 @@ class WebListener(WebSession):
     # --- the channels begin -------------------------------------------------------------------------------------------
 
     def listen(self, channels: Admitted, start: Start) -> None:
+        """Begins to subscribe to the channels, one after the other, from `start`."""
         for name, grant in reversed(channels.grants.items()):
             channel = self.app.prefix + name.encode()
             since = start.after(channel, self.backend.shard_of(channel)) if isinstance(start, Position) else start
@@ -154,19 +162,28 @@ class WebListener(WebSession):
         self.want_turn()
 
     def missed_since(self, channel: bytes) -> MessageId | None:
-        """The response has begun, so a channel that had to wait for the others gets what was published meanwhile."""
+        """Returns an id for the time of the request, after which a channel of a list starts, or None.
+
+        The response has begun, so a channel that had to wait for the others gets what was published meanwhile.
+        """
         shard = self.backend.shard_of(channel)
         if not self._began or self.backend.history.last_id(channel).ms > self.backend.time_ms(shard) + _AHEAD_MS:
             return None
         return MessageId(self._began[shard], SEQ_MAX)
 
     def on_cache_miss(self, channel: bytes) -> None:
-        """Most likely the backend knows no channel of the whole list's name."""
+        """Reports an empty cache channel, unless its name is the whole list.
+
+        Most likely the backend knows no channel of the whole list's name.
+        """
         if channel != self._whole:
             super().on_cache_miss(channel)
 
     def resume(self) -> None:
-        """Cursors are served only when all channels have begun."""
+        """Subscribes to the channels that still wait, and then continues the subscriber's other work.
+
+        Cursors are served only when all channels have begun.
+        """
         queue = self.registry.queue
         while self._waiting and not self.is_joining and not self.is_closed and not self.is_closing:
             since = self._waiting[-1].since
@@ -179,7 +196,10 @@ class WebListener(WebSession):
             self._drop_passed_cursors()
 
     def _drop_passed_cursors(self) -> None:
-        """The cursor of a quiet channel is ahead of it, and would sleep until its next event. That keeps up the lag."""
+        """Drops the sleeping cursors that their shard's time has passed.
+
+        The cursor of a quiet channel is ahead of it, and would sleep until its next event. That keeps up the lag.
+        """
         catch_up, backend = self.catch_up, self.backend
         if self.position is None or catch_up is None or catch_up.is_empty:
             return
@@ -196,7 +216,10 @@ class WebListener(WebSession):
     # --- ids ----------------------------------------------------------------------------------------------------------
 
     def poll(self, now: float) -> None:
-        """A quiet stream gets a newer id. An old one would bring gaps for channels that their shard has forgotten."""
+        """Keeps the stream alive, and sends a quiet one a newer id.
+
+        An old one would bring gaps for channels that their shard has forgotten.
+        """
         super().poll(now)
         if self.position is None or self._waiting:
             return
@@ -217,11 +240,18 @@ class WebListener(WebSession):
         return super().need_catch_up()
 
     def deliver(self, data: bytes) -> None:
-        """Only cursors call this, and the fan-out for a session that lags. Other deliveries never leave the crate."""
+        """Adds events to the output, and notes that they may be out of the log's order.
+
+        Only cursors call this, and the fan-out for a session that lags. Other deliveries never leave the crate.
+        """
         self._late_at = self.taken_bytes
         super().deliver(data)
 
     def own_part(self, frames: bytes) -> bytes:
+        """Returns shared output with this reader's ids, and advances its position.
+
+        Events whose ids can't be written now are read from history later.
+        """
         position = self.position
         take = self.taken_bytes
         assert position is not None
@@ -259,20 +289,26 @@ class WebListener(WebSession):
         return position.without_event()
 
     def _locate(self, events: Events) -> None:
-        """An id has the log's time, unless XADD has given the channel an id in the future."""
+        """Sets the events' shard, and their time in its log.
+
+        An id has the log's time, unless XADD has given the channel an id in the future.
+        """
         events.shard = self.backend.shard_of(events.channel)
         if events.first.ms <= self.backend.query(events.shard, AppliedTime()):
             events.time_ms = events.first.ms
 
     def _cut(self, position: Position, events: Events) -> None:
-        """What the reader lacks of this channel is read from history later."""
+        """Stops writing events in this take, and has a cursor read the rest of this channel from history later."""
         self._cut_at = self.taken_bytes
         self.need_catch_up().restart(("bus", events.channel, None), position.after(events.channel, events.shard))
         self.want_turn()
 
 
 class _CatchUp(CatchUp):
-    """The ids count as read too. Otherwise a pass would read far more than a take has room for."""
+    """A `CatchUp` that counts the bytes of event ids as read too.
+
+    Otherwise it would read far more than a take has room for.
+    """
 
     __slots__ = ()
     _session: WebListener

@@ -24,7 +24,10 @@ class MemberList:
     __slots__ = ("_answer", "_ids", "_infos", "generation")
 
     def __init__(self, generation: int) -> None:
-        """`generation` says how often the shard's state had been replaced. The list is void after the next time."""
+        """Makes an empty list.
+
+        `generation` says how often the shard's state had been replaced. The list is void after the next time.
+        """
         self.generation = generation
         self._ids: dict[bytes, bytes] = {}  # by member
         self._infos: dict[bytes, bytes] = {}  # by member: `"id":info`

@@ -71,8 +71,10 @@ class _Local:
 
 
 class Presence:
+    """Keeps the log's presence members in step with this process's clients, and sends those the changes."""
+
     def __init__(self, registry: Registry, origin: int) -> None:
-        """`origin` is this process's boot id, which names it in the log."""
+        """Starts with no members. `origin` is this process's boot id, which names it in the log."""
         self._registry = registry
         self._backend = registry.backend
         self._origin = origin
@@ -141,17 +143,17 @@ class Presence:
         return channel in self._channels
 
     def occupy(self, session: WebSession, channel: bytes) -> None:
-        """The client has subscribed to a channel without members. Its app may want to know which ones are occupied."""
+        """Marks a channel without members as occupied by this client, if webhooks want occupancy or counts."""
         if hooks := hooks_wanted(session.app) & (OCCUPANCY | COUNTS):
             self.hold(session, channel, b"", hooks=hooks)
 
     def web_clients_of(self, pair: Pair) -> list[WebSession]:
-        """The clients of this member on this node."""
+        """Returns the clients of this member on this node."""
         local = self._local.get(pair)
         return [] if local is None else list(local.web_clients)
 
     def signed_id(self, channel: bytes, member: bytes) -> int | str:
-        """The id of a member of one of this node's clients, as the app's backend has signed it."""
+        """Returns the id of a member of one of this node's clients, as the app's backend has signed it."""
         return _ids.decode(parts_of(self._local[channel, member].info)[0])
 
     def quit(self, session: WebSession, channel: bytes, grace_s: float = 0.0) -> None:
@@ -189,6 +191,7 @@ class Presence:
     # --- reconciling the log ------------------------------------------------------------------------------------------
 
     def _recheck(self, pair: Pair) -> None:
+        """Schedules a comparison of this member with the log."""
         self._unsure[self._backend.shard_of(pair[0])][pair] = None
         if not self._is_turn_asked:
             self._is_turn_asked = True
@@ -290,10 +293,11 @@ class Presence:
         return self._backend.query(self._backend.shard_of(channel), PresenceMembers(channel))
 
     def _is_held(self, present: Present | None) -> bool:
+        """True if the log has the member as one of this process's."""
         return present is not None and self._origin in present.origins
 
     def _is_old(self, present: Present, local: _Local) -> bool:
-        """Does the log have the user's info from before the user left, while only this node has clients of the user?"""
+        """True if the log has the user's info from before the user left, and only this node has clients of the user."""
         return present.origins == (self._origin,) and bool(local.web_clients) and present.info != local.info
 
     def _write(self, shard: int, command: PresenceUpdate) -> None:
@@ -301,7 +305,10 @@ class Presence:
         write(self._backend, shard, command, partial(self._on_written, shard, command))
 
     def _on_written(self, shard: int, command: PresenceUpdate, error: BusError | None) -> None:
-        """A write has ended, and may or may not be in the log. The shard is compared again."""
+        """Schedules the shard's next comparison when a write has ended, whether or not it is in the log.
+
+        After an error, clients that have waited too long are disconnected.
+        """
         now = self._backend.time()
         if error is None:
             self._unknown.discard(shard)
@@ -392,7 +399,7 @@ class Presence:
     # --- notifying clients --------------------------------------------------------------------------------------------
 
     def _subscribe(self, pair: Pair, local: _Local) -> int:
-        """Returns how many clients have waited for it."""
+        """Subscribes the clients that wait for this member to be in the log, and returns how many have waited."""
         channel, member = pair
         count = len(self._members(channel))
         waiting = self._waiting(pair)
@@ -408,6 +415,7 @@ class Presence:
         return len(waiting)
 
     def _confirm(self, session: WebSession, pair: Pair, local: _Local, wait: _Wait, recent: list[Message]) -> None:
+        """Subscribes a client and sends it the member list, unless it has stopped waiting."""
         channel, member = pair
         if local.web_clients.get(session) is wait:
             local.web_clients[session] = local.info if wait.info == local.info else wait.info  # one copy for all
@@ -440,6 +448,8 @@ class Presence:
             self._start(self._sending_list(session, channel))
 
     def _sending_list(self, session: WebSession, channel: bytes) -> Task[None]:
+        """Completes the channel's member list in steps, and sends it if the client can still take it."""
+
         def read() -> tuple[Mapping[bytes, Present], MessageId]:
             return self._members(channel), self._backend.history.last_id(channel)
 
@@ -496,7 +506,7 @@ class Presence:
                 session.send(joined[key])
 
     def on_state_replaced(self, shard: int) -> None:
-        """A snapshot has replaced the shard's state, and its changes are unknown: sends every list again."""
+        """Sends every member list of the shard again after a snapshot, whose changes are unknown."""
         self._generations[shard] += 1
         self._outdated[shard] = dict.fromkeys(self._audience)  # those of other shards are left out in steps
         self._start(self._start_over(shard, self._generations[shard]))
@@ -561,7 +571,7 @@ _ids: msgspec.json.Decoder[int | str] = msgspec.json.Decoder(int | str)
 
 
 def read_member(channel_data: str, bytes_max: int = limits.WEB_USER_BYTES_MAX) -> tuple[bytes, bytes]:
-    """The member's id and info. Raises ValueError, which says what is wrong."""
+    """Returns the member's id and info. Raises ValueError, which says what is wrong."""
     try:
         signed = decode_json(_signed, channel_data)
     except RecursionError:
@@ -570,7 +580,10 @@ def read_member(channel_data: str, bytes_max: int = limits.WEB_USER_BYTES_MAX) -
 
 
 def member_of(user_id: int | str, user_info: msgspec.Raw, bytes_max: int) -> tuple[bytes, bytes]:
-    """Like `read_member`, for values that are decoded already."""
+    """Returns a member's id and info as the log stores them.
+
+    Raises ValueError if the id is empty, or either is too long.
+    """
     member = str(user_id)
     if not 0 < len(member) <= limits.WEB_USER_LENGTH_MAX:
         raise ValueError(f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")

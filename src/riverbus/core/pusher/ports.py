@@ -29,15 +29,18 @@ Handlers: TypeAlias = Mapping[type[Said], Callable[["WebSession", Any], None]]
 
 
 class WebEncoder(ReplyEncoder, Protocol):
-    """wire/pusher/encoder.py has the one for WebSocket."""
+    """Encodes events, notices and errors for one transport of web clients.
+
+    wire/pusher/encoder.py has the one for WebSocket.
+    """
 
     def notice(self, notice: Notice) -> bytes: ...
 
     def keepalive(self) -> bytes:
-        """The transport's own keepalive: a WebSocket ping frame, or a comment in an event stream."""
+        """Returns the transport's own keepalive: a WebSocket ping frame, or a comment in an event stream."""
 
     def fail(self, failure: Failure) -> bytes:
-        """The error, and the end of the connection if the code asks for it."""
+        """Encodes the error, and the end of the connection if the code asks for it."""
 
 
 class HookAnswer(NamedTuple):
@@ -56,7 +59,7 @@ class Poster(Protocol):
     """Sends requests to webhooks."""
 
     def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]) -> None:
-        """`done` is called once, in a turn and within HOOK_ANSWER_S."""
+        """Sends a POST request to a webhook. `done` is called once, in a turn and within HOOK_ANSWER_S."""
 
 
 class AppTraffic(Struct):
@@ -77,7 +80,7 @@ class AppTraffic(Struct):
 
 
 class WebSessions(Protocol):
-    """core/pusher/service.py implements this."""
+    """What a web client's session needs from the Pusher service. core/pusher/service.py implements this."""
 
     registry: Registry
     debug: DebugLog

@@ -56,7 +56,7 @@ class NewEvent(msgspec.Struct):
     traceparent: str | None = None  # an invalid one is left out, as its standard says
 
     def targets(self) -> list[str]:
-        """Raises BadRequest."""
+        """Returns the event's channels, each once. Raises BadRequest for an invalid name or number of them."""
         names = [self.channel, *(self.channels or ())] if self.channel else self.channels or []
         if not 0 < len(names) <= limits.EVENT_CHANNELS_MAX:
             raise BadRequest(400, f"an event goes to 1 to {limits.EVENT_CHANNELS_MAX} channels")
@@ -66,7 +66,7 @@ class NewEvent(msgspec.Struct):
         return list(dict.fromkeys(names)) if self.channels else names
 
     def payload(self, data_max: int) -> bytes:
-        """Raises BadRequest."""
+        """Validates the event, and encodes it as a channel's message. Raises BadRequest."""
         if not 0 < len(self.name) <= limits.WEB_EVENT_LENGTH_MAX or self.name.startswith(RESERVED_EVENTS):
             raise BadRequest(400, f"{_shown(self.name)} is no name for an event")
         if self.socket_id and SOCKET_ID.fullmatch(self.socket_id) is None:
@@ -95,13 +95,16 @@ class Publications(Generic[Asker]):
     """Collects the messages of requests. The caller must `submit` them within the turn."""
 
     def __init__(self, registry: Delivery, notify: Callable[[Sequence[Asker], Sequence[Outcome]], None]) -> None:
-        """`notify` gets the outcomes of all requests of a write at once."""
+        """Starts with no requests. `notify` gets the outcomes of all requests of a write at once."""
         self._registry = registry
         self._notify = notify
         self._batches = defaultdict[int, _Requests[Asker]](_Requests)  # by shard
 
     def add(self, app: App, events: Sequence[NewEvent], asker: Asker) -> None:
-        """Raises BadRequest before anything is published."""
+        """Adds a request's events, as one message for each of their channels.
+
+        Raises BadRequest before anything is published.
+        """
         commands: list[_Message] = []
         for event in events:
             payload, key = event.payload(app.data_max), event.idempotency_key
@@ -113,7 +116,10 @@ class Publications(Generic[Asker]):
         self.add_commands(commands, app.prefix, asker)
 
     def add_commands(self, commands: list[_Message], prefix: bytes, asker: Asker) -> None:
-        """The caller knows the channels without `prefix`. Raises BadRequest."""
+        """Adds a request's messages to their shard's batch, or submits them at once if they can't share one.
+
+        The caller knows the channels without `prefix`. Raises BadRequest.
+        """
         backend = self._registry.backend
         view, count, size = backend.view, len(commands), sum(map(size_of, commands))
         acks = [_ack(command, view.rule_of, prefix) for command in commands] if view.has_special_rules else ()
@@ -135,7 +141,10 @@ class Publications(Generic[Asker]):
             self._submit(self._batches.popitem()[1])
 
     def _submit(self, batch: _Requests[Asker], acks: Sequence[str] = ()) -> None:
-        """Without `acks`, all commands wait for a quorum."""
+        """Submits a batch, as one write for each kind of acknowledgement.
+
+        Without `acks`, all commands wait for a quorum.
+        """
         backend = self._registry.backend
         done = partial(self._on_written, backend.time())
         whole = Write(batch.commands, done, None, batch, QUORUM, len(batch.commands), batch.size)
@@ -144,6 +153,7 @@ class Publications(Generic[Asker]):
             backend.submit(part)
 
     def _on_written(self, began: float, write: Write) -> None:
+        """Reports the ids or the error of each request in a finished write, and counts its publishes."""
         registry, batch, results = self._registry, write.slot, write.results
         seconds, succeeded, end = registry.backend.time() - began, len(results), 0
         ids = [result if type(result) is bytes else _id_of(result) for result in results]
@@ -162,14 +172,14 @@ class Publications(Generic[Asker]):
 
 
 def publish(registry: Delivery, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
-    """One request, at once. Raises BadRequest before anything is published."""
+    """Publishes the events of one request, at once. Raises BadRequest before anything is published."""
     publications = Publications(registry, notify_each)
     publications.add(app, events, on_published)
     publications.submit()
 
 
 def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, on_published: OnPublished) -> None:
-    """A message that belongs to no app. The caller has checked the channel's name. Raises BadRequest."""
+    """Publishes a message that belongs to no app. The caller has checked the channel's name. Raises BadRequest."""
     publications = Publications(registry, notify_each)
     command = _once(channel, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
     publications.add_commands([command], b"", on_published)
@@ -177,14 +187,17 @@ def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, 
 
 
 def _once(channel: bytes, payload: bytes, key: bytes) -> PublishOnce:
-    """Raises BadRequest."""
+    """Returns the command that publishes with an idempotency key. Raises BadRequest if the key is too long."""
     if len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
         raise BadRequest(400, f"an idempotency key has at most {limits.IDEMPOTENCY_KEY_BYTES_MAX} bytes")
     return PublishOnce(channel, PUBLISH, payload, key)
 
 
 def _ack(command: _Message, rule_of: Callable[[bytes], ChannelRule], prefix: bytes) -> str:
-    """NONE or QUORUM, since an id is given only after the commit. Raises BadRequest."""
+    """Returns what the message waits for: NONE or QUORUM, since an id is given only after the commit.
+
+    Raises BadRequest if its channel's rule refuses it.
+    """
     if not isinstance(ack := ack_of(command, rule_of), ErrorReply):
         return ack
     name = command.channel.removeprefix(prefix).decode(errors="replace")
@@ -199,7 +212,10 @@ def notify_each(callbacks: Sequence[OnPublished], outcomes: Sequence[Outcome]) -
 
 
 def _error_of(results: Sequence[Result]) -> BusError | None:
-    """A request has failed for certain only if all of its messages have."""
+    """Returns the error of a request with these results, or None.
+
+    A request has failed for certain only if all of its messages have.
+    """
     if (error := first_error(results)) is None:
         return None
     if all(isinstance(each, BusError | ErrorReply) and not isinstance(each, OutcomeUnknown) for each in results):

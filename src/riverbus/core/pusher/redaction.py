@@ -20,7 +20,7 @@ _SIGNATURE = re.compile("[0-9a-fA-F]{64,}")
 
 
 def redacted(text: str, app: App | None) -> str:
-    """Without the app's secrets, tokens, and the keys of encrypted channels."""
+    """Returns the text without the app's secrets, tokens, and the keys of encrypted channels."""
     for secret in () if app is None else app.secrets:
         if len(secret) >= _SECRET_LENGTH_MIN:
             text = text.replace(secret, "*" * len(secret))
@@ -28,7 +28,10 @@ def redacted(text: str, app: App | None) -> str:
 
 
 def redacted_path(path: str, secrets: Iterable[str]) -> str:
-    """A client of no app may have sent some app's secret in place of its key."""
+    """Returns a request's path with stars for these secrets.
+
+    A client of no app may have sent some app's secret in place of its key.
+    """
     for secret in secrets:
         if secret in path and (len(secret) >= _SECRET_LENGTH_MIN or f"/{secret}/" in f"{path}/"):
             path = path.replace(secret, "*" * len(secret))
@@ -36,7 +39,10 @@ def redacted_path(path: str, secrets: Iterable[str]) -> str:
 
 
 def redacted_answer(text: str, app: App, url: str) -> str:
-    """What a webhook has answered. A report of an error may quote the request, and the signature that it expected."""
+    """Returns a webhook's answer with stars for secrets and signatures.
+
+    A report of an error may quote the request, and the signature that it expected.
+    """
     for secret in sorted(filter(None, _secrets_in(url)), key=len, reverse=True):
         pattern = re.escape(secret) if len(secret) >= _SECRET_LENGTH_MIN else rf"(?<!\w){re.escape(secret)}(?!\w)"
         text = re.sub(pattern, _stars, text)

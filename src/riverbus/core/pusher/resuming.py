@@ -37,6 +37,8 @@ _NO_ROOM = Failure(4302, "this client won't resume: too many clients resume by n
 
 
 class NamedSession(WebSession):
+    """The session of a WebSocket client that resumes by name."""
+
     __slots__ = (
         "asked",
         "asked_at",
@@ -77,12 +79,15 @@ class NamedSession(WebSession):
 
     @property
     def is_returning(self) -> bool:
-        """Some of its channels may still be missing."""
+        """True while a client that has reconnected may still resume some of its former channels."""
         is_whole = self.digests is not None and not self.digests
         return bool(self.mark) and not is_whole and self.backend.time() < self.began_at + _AWAY_S
 
     def digests_now(self) -> tuple[int, ...] | None:
-        """The digests of the client's channels, and of those that it may still come back to. None: all may resume."""
+        """Returns the digests of the client's channels, and of those that it may still come back to.
+
+        None: all may resume.
+        """
         digests = {crc32(channel) for channel in self.subscribed["bus"]}
         if len(digests) < len(self.subscribed["bus"]):  # two channels share one
             return None
@@ -103,6 +108,7 @@ class NamedSession(WebSession):
         return MessageId(max(self.mark[self.backend.shard_of(channel)] - 1, 0), SEQ_MAX)
 
     def ping(self) -> None:
+        """Pings the client, and notes which mark its pong will confirm."""
         if len(self.asked) >= _OPEN_PINGS_MAX:
             self.send(self.encoder.keepalive())
             return
@@ -142,7 +148,7 @@ class Returns(Checkpoints[NamedSession]):
     """This node's web clients that resume by name."""
 
     def __init__(self, registry: Registry, origin: int) -> None:
-        """`origin` is this process's boot id, which names it in the log."""
+        """Starts with no clients. `origin` is this process's boot id, which names it in the log."""
         super().__init__(registry, _RETRY_MS)
         self.mark: Mark = ()  # the mark of all that was sent by now to clients that keep up
         self._origin = origin
@@ -167,6 +173,7 @@ class Returns(Checkpoints[NamedSession]):
     # --- clients come and go ------------------------------------------------------------------------------------------
 
     def open(self, session: NamedSession, greet: Callable[[], None]) -> None:
+        """Gives the session its name, opens its offset in the log, and then calls `greet`."""
         if (former := self._web_clients.get(session.web_client)) is not None:  # its end was not noticed yet
             self.on_end(former)
         self._web_clients[session.web_client] = session
@@ -185,6 +192,7 @@ class Returns(Checkpoints[NamedSession]):
             session.fail(Failure(4100, "this client's resume position is unavailable now"))
 
     def _on_opened(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
+        """Greets a client once the log has opened its offset, or tries again."""
         if not session.web_client:
             greet()
             return
@@ -204,7 +212,10 @@ class Returns(Checkpoints[NamedSession]):
             session.fail(_NO_ROOM)
 
     def _offset_of(self, session: NamedSession) -> WebOffset | None:
-        """The client's offset in the log. None if the log had no room, or the client has connected elsewhere since."""
+        """Returns the client's offset in the log.
+
+        None if the log had no room, or the client has connected elsewhere since.
+        """
         offset = self._backend.query(session.shard, ResumePosition(session.web_client))
         if offset is None or offset.sockets[-1] != session.socket_id.encode():
             return None
@@ -212,6 +223,7 @@ class Returns(Checkpoints[NamedSession]):
         return offset
 
     def on_end(self, session: NamedSession) -> None:
+        """Takes the name from a session, and saves its last checkpoint."""
         web_client, session.web_client = session.web_client, b""
         if not web_client:
             return
@@ -226,7 +238,10 @@ class Returns(Checkpoints[NamedSession]):
         self.save_now(session)  # ahead of the WebClientOpen of the client's next connection
 
     def on_lost(self, command: WebClientsLost) -> None:
-        """This node was only cut off: its clients are still here, and the next flush says so."""
+        """Saves again the clients that the log has taken for lost and that are still here.
+
+        This node was only cut off.
+        """
         for web_client in command.web_clients if command.origin == self._origin else ():
             if (session := self._web_clients.get(web_client)) is not None:
                 self._lagging.pop(session, None)
@@ -266,7 +281,10 @@ class Returns(Checkpoints[NamedSession]):
     # --- confirming marks ---------------------------------------------------------------------------------------------
 
     def poll(self, now: float) -> None:
-        """Call it once a second, while there is something to do."""
+        """Has clients confirm their marks, and saves how far the slowest have come.
+
+        Call it once a second, while there is something to do.
+        """
         if not self.is_busy:
             return
         self._advance_mark()
@@ -312,7 +330,7 @@ class Returns(Checkpoints[NamedSession]):
         return session.number > 0 and session.web_client != b"" and session.marked_at + limits.WEB_BEHIND_S < now
 
     def take_back(self, session: NamedSession) -> None:
-        """The client keeps up again. If it was saved as absent, the next flush records that it is here."""
+        """Stops treating a client as lagging. If it was saved as absent, the next flush records that it is here."""
         if self._lagging.pop(session, None) is not None:
             self.want_saved(session)
 

@@ -37,7 +37,10 @@ class Connections(msgspec.Struct):
 
 
 def report(sessions: Mapping[str, WebSession], given: Given) -> Task[Connections]:
-    """`app`, and perhaps `match`, `channel` and `limit`. Raises ValueError."""
+    """Finds an app's connections at this process and its gateways.
+
+    `given` has `app`, and perhaps `match`, `channel` and `limit`. Raises ValueError.
+    """
     limit, match, channel = limit_of(given), given.get("match", ""), given.get("channel", "")
     found = Connections(0, [])
     for session in reversed(list(sessions.values())):

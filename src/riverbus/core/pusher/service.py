@@ -58,7 +58,10 @@ _MALFORMED = 4302  # the client may go on
 
 class PusherService:
     def __init__(self, registry: Registry, origin: int) -> None:
-        """`origin` is this process's boot id, a random number of 64 bits."""
+        """Puts the service together, and attaches it to the registry.
+
+        `origin` is this process's boot id, a random number of 64 bits.
+        """
         self.registry = registry
         self.tokens = Tokens(lambda: registry.backend.view.revocations)
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
@@ -106,14 +109,14 @@ class PusherService:
 
     @property
     def is_alone(self) -> bool:
-        """This node cannot reach a majority of its cluster, so its web clients should move on.
+        """True if this node cannot reach a majority of its cluster, so its web clients should move on.
 
         It asks shard 0 for a read index once a second. That needs the answers of a majority, but no entry in the log.
         """
         return self._failed_reads >= limits.WEB_ALONE_S
 
     def configure(self, apps: Sequence[App]) -> None:
-        """The apps of a node's configuration, or those of a gateway's home."""
+        """Sets the apps of a node's configuration, or those of a gateway's home."""
         self.added.configured = apps
         self._follow_apps()
 
@@ -130,7 +133,7 @@ class PusherService:
         backend.await_read_index((USERS_SHARD,), on_read_index)
 
     def _follow_apps(self) -> None:
-        """Disconnects the clients of apps that are removed, disabled, or have another prefix now."""
+        """Updates the served apps, and disconnects the clients of those removed, disabled or with a new prefix."""
         old = self.apps
         served = self.added.served(self.registry.backend.view.apps)
         changed = {app.key: app for app in served if old.get(app.key) != app}
@@ -162,7 +165,7 @@ class PusherService:
             self._start_wanted(session, before)
 
     def app_of(self, channel: bytes) -> App | None:
-        """The app whose prefix the channel has. The built-in app's is empty, so any other goes first."""
+        """Returns the app whose prefix the channel has. The built-in app's is empty, so any other goes first."""
         if self._by_prefix is None:
             self._by_prefix = GlobIndex((literal(app.prefix) + b"*", app) for app in self.apps.values())
         return max(self._by_prefix.matching(channel), key=lambda app: len(app.prefix), default=None)
@@ -183,12 +186,12 @@ class PusherService:
                 self.presence.occupy(session, channel)
 
     def status(self, only: str | None = None) -> dict[str, dict[str, int]]:
-        """The traffic of each app by id, or only of the app with this id."""
+        """Returns the traffic of each app by id, or only of the app with this id."""
         ids = self.by_id if only is None else self.by_id.keys() & {only}
         return {app_id: asdict(self.traffic.get(app_id, _NO_TRAFFIC)) for app_id in ids}
 
     def refusal(self, key: str) -> Failure | None:
-        """Why nobody can connect by this key, or None."""
+        """Returns why nobody can connect by this key, or None."""
         if (app := self.apps.get(key)) is None:
             return Failure(4001, "there is no app with this key")
         if not app.is_enabled:
@@ -201,7 +204,7 @@ class PusherService:
         return len(self.sessions) + self._readers + self.tally.of_others(WEB_CLIENTS)
 
     def crowd(self, app: App, address: str, web_clients_max: int, is_new: bool = True) -> Failure | None:
-        """Why a limit refuses one more client now, or None. pusher-js then reconnects, perhaps to another node.
+        """Returns why a limit refuses one more client now, or None. pusher-js then reconnects, perhaps to another node.
 
         A long poll is not `is_new`: its client sends one for every message.
         """
@@ -234,9 +237,10 @@ class PusherService:
         is_mute: bool = False,
         kind: Callable[..., WebSession] = WebSession,
     ) -> WebSession:
-        """A client has connected. See `WebSession` for the arguments. One that has a name resumes by it.
+        """Makes and registers the session of a client that has connected.
 
-        `origin` is a browser's header Origin.
+        See `WebSession` for the arguments. A client that has a name resumes by it. `origin` is a browser's header
+        Origin.
         """
         self._opened += 1
         socket_id = f"{self._origin}.{self._opened}"
@@ -254,7 +258,7 @@ class PusherService:
         return session
 
     def forget(self, session: WebSession) -> None:
-        """WebSession.on_end calls this."""
+        """Removes a session that has ended from the service, its presence channels and the watchlists."""
         if self.debug.watches:
             self.debug.on_closed(session)
         del self.sessions[session.socket_id]
@@ -272,14 +276,14 @@ class PusherService:
         self.tally.note(APP_WEB_CLIENTS, session.app.id, more)
 
     def count_readers(self, app: App, more: int) -> None:
-        """A live reader of a stream counts as a connection, also while it has no session."""
+        """Adds `more` to the connection counts, for live readers of streams that have no session."""
         self._readers += more
         self.traffic[app.id].connected += more
         self.tally.note(WEB_CLIENTS, "", more)
         self.tally.note(APP_WEB_CLIENTS, app.id, more)
 
     def on_writable(self, session: WebSession) -> None:
-        """WebSession.on_writable calls this."""
+        """Sends a client the member lists, watchlist and counts that it missed while its socket was full."""
         if session.missed_members:
             self.users.on_writable(session)
             self.presence.on_writable(session)
@@ -287,17 +291,18 @@ class PusherService:
             self.counts.on_writable(session)
 
     def on_subscribed(self, session: WebSession, channel: bytes) -> None:
-        """A client has subscribed to a channel without members."""
+        """Updates occupancy and subscriber counts when a client has subscribed to a channel without members."""
         self.presence.occupy(session, channel)
         self.counts.on_subscribed(session, channel)
 
     def on_cache_miss(self, session: WebSession, channel: bytes) -> None:
-        """A client has subscribed to a cache channel that has no event. Its app may want to send one."""
+        """Notifies the client, and the webhooks that want it, that a cache channel has no event."""
         self.sightings.on_cache_miss(session, channel)
 
     # --- applied writes (`WebClients`) --------------------------------------------------------------------------------
 
     def on_write(self, command: Command, outcome: object) -> None:
+        """Passes an applied command to the part of the service that follows it, and picks up new hooks."""
         if isinstance(command, PresenceUpdate):
             changes = cast("list[MemberChange]", outcome)
             self.presence.on_presence_update(command, changes)

@@ -25,7 +25,10 @@ _BAD_FRAMES = (1002, 1007, 1009)  # RFC 6455, section 7.4.1
 
 
 class WebSession(Subscriber):
-    """Made by `PusherService.open`. The socket's owner calls `handle`, and the methods of any subscriber."""
+    """The session of one web client, made by `PusherService.open`.
+
+    The socket's owner calls `handle`, and the methods of any subscriber.
+    """
 
     encoder: WebEncoder
     traffic: AppTraffic
@@ -64,7 +67,10 @@ class WebSession(Subscriber):
         address: str,
         is_mute: bool = False,
     ) -> None:
-        """`encoders`: without events' ids, and with them for a client that resumes. `is_mute`: it only listens."""
+        """Makes a session without subscriptions.
+
+        `encoders`: without events' ids, and with them for a client that resumes. `is_mute`: it only listens.
+        """
         super().__init__(pusher.registry, id_, output, encoders[0], address)
         self.pusher = pusher
         self.encoders = encoders
@@ -123,7 +129,7 @@ class WebSession(Subscriber):
         return limits.WEB_MESSAGE_BYTES_MAX + (self.app.data_max if self.is_let_in else 0)
 
     def greet(self, more: Mapping[str, object]) -> None:
-        """`more` is for clients that know what it means."""
+        """Sends `pusher:connection_established` with the socket id. `more` is for clients that know what it means."""
         about = {"socket_id": self.socket_id, "activity_timeout": limits.WEB_ACTIVITY_S}
         self.notify("pusher:connection_established", {**about, **more})
 
@@ -143,7 +149,7 @@ class WebSession(Subscriber):
             self.pusher.handlers[type(message)](self, message)
 
     def handle_postponed(self) -> None:
-        """Client events follow the subscriptions that were sent before them."""
+        """Handles the client events that have waited for the subscriptions sent before them."""
         events, self.postponed = self.postponed, ()
         for event in events:
             if not self.is_closed and not self.is_closing:
@@ -153,12 +159,12 @@ class WebSession(Subscriber):
         self.pusher.on_cache_miss(self, channel)
 
     def give_ids(self) -> None:
-        """From now on events carry their ids."""
+        """Switches to the encoder whose events carry their ids."""
         if self.encoder is not self.encoders[1]:
             self.write_with(self.encoders[1])
 
     def poll(self, now: float) -> None:
-        """Called every WEB_POLL_S. Pings a silent client, and disconnects it if it does not answer."""
+        """Pings a silent client, and disconnects it if it does not answer. It is called every WEB_POLL_S."""
         silent_s = now - self.heard_at
         if self.is_mute:
             if silent_s >= limits.WEB_POLL_S:
@@ -174,10 +180,10 @@ class WebSession(Subscriber):
     # --- for clients that resume by name (resuming.py) ----------------------------------------------------------------
 
     def on_pong(self) -> None:
-        """The client has answered a ping."""
+        """Handles the client's answer to a ping. Only a client that resumes by name needs this."""
 
     def missed_since(self, channel: bytes) -> MessageId | None:
-        """The id after which a returning client resumes, if it had the channel before."""
+        """Returns the id after which a returning client resumes, if it had the channel before."""
         return None
 
     # --- what the client gets -----------------------------------------------------------------------------------------
@@ -186,7 +192,10 @@ class WebSession(Subscriber):
         self.send(self.encoder.notice(Notice(event, data, channel, id_)))
 
     def ping(self) -> None:
-        """A silent client also gets a ping frame: some libraries, such as Pusher's for iOS, answer nothing else."""
+        """Sends `pusher:ping`.
+
+        A silent client also gets a ping frame: some libraries, such as Pusher's for iOS, answer nothing else.
+        """
         if self.is_pinged:
             self.send(self.encoder.keepalive())
         self.notify("pusher:ping", {})
@@ -205,7 +214,10 @@ class WebSession(Subscriber):
         self.is_closing = self.is_closing or failure.is_final
 
     def on_close_frame(self, code: int, reason: str) -> None:
-        """The WebSocket is closed with this frame: the client's own, or one that refuses what it has sent."""
+        """Records the code and reason of the frame that closes the WebSocket.
+
+        The frame is the client's own, or one that refuses what it has sent.
+        """
         self.ended_by = self.ended_by or (code, reason)
         if code in _BAD_FRAMES:
             self.pusher.debug.refuse_session(self, "message", code, reason)
@@ -220,7 +232,7 @@ class WebSession(Subscriber):
             self.add_reply(frame)
 
     def own_part(self, frames: SparingFrames) -> bytes:
-        """`take` calls it."""
+        """Returns shared frames without the events that exclude this client's sockets. `take` calls it."""
         return frames.without(self.sockets)
 
     def on_writable(self) -> None:

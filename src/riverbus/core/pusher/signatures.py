@@ -18,7 +18,7 @@ sign = hmac_sha256
 
 
 def is_signed(app: App, signature: str, text: str) -> bool:
-    """Is the text signed with the present secret, or with another that the app accepts, such as the old one?"""
+    """True if the text is signed with the present secret, or with another that the app accepts, such as the old one."""
     if not signature.isascii():
         return False
     is_present = hmac.compare_digest(sign(app.secret, text), signature)
@@ -26,13 +26,19 @@ def is_signed(app: App, signature: str, text: str) -> bool:
 
 
 def is_authorized(app: App, auth: str, text: str) -> bool:
-    """`auth` is `KEY:signature`, as an app's backend gives it to a client."""
+    """True if `auth` has the app's key and its signature of the text.
+
+    `auth` is `KEY:signature`, as an app's backend gives it to a client.
+    """
     key, _, signature = auth.partition(":")
     return key == app.key and is_signed(app, signature, text)
 
 
 def auth_refusal(app: App, auth: str, text: str) -> str:
-    """Why `auth` is not authorized. It quotes no part of `auth`: a backend may have mixed up its key and its secret."""
+    """Returns why `auth` is not authorized.
+
+    It quotes no part of `auth`: a backend may have mixed up its key and its secret.
+    """
     if not auth:
         return f"auth is missing: it must be the signature of {text} by this app's secret"
     if auth.partition(":")[0] != app.key:
@@ -41,7 +47,7 @@ def auth_refusal(app: App, auth: str, text: str) -> str:
 
 
 def request_refusal(app: App, method: str, paths: Sequence[str], query: dict[str, str], now_s: float) -> str | None:
-    """Why a backend's request is not authentic, or None. `query` has names in lower case, and unescaped values.
+    """Returns why a backend's request is not authentic, or None. `query` has names in lower case, and unescaped values.
 
     The body's digest is one of the signed values. So a forged request is refused before its body is read.
 
@@ -67,7 +73,7 @@ def request_refusal(app: App, method: str, paths: Sequence[str], query: dict[str
 
 
 def is_signed_body(query: Mapping[str, str], body: bytes) -> bool:
-    """Does the body match the digest of a request whose signature is right? An empty body needs no digest."""
+    """True if the body matches the digest in a request's signed query. An empty body needs no digest."""
     if not body and "body_md5" not in query:
         return True
     return query.get("body_md5", "").lower() == md5(body, usedforsecurity=False).hexdigest()

@@ -46,6 +46,7 @@ _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
 
 
 def join(presence: Presence, session: WebSession, wanted: Join) -> None:
+    """Handles `pusher:subscribe`: checks the client's right to the channel, and subscribes or refuses it."""
     name = wanted.channel
     channel = session.app.prefix + name.encode()
     grant = grants.grant_of(session, wanted.auth) if name.startswith(_PRIVATE) and is_token(wanted.auth) else None
@@ -68,6 +69,7 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
 
 
 def refuse(session: WebSession, name: str, error: str, status: int) -> None:
+    """Sends the client a subscription error, and records it."""
     session.pusher.debug.refuse_session(session, SUBSCRIPTION, status, error, name)
     grants.release(session, name)
     is_unauthorized = status in (401, 403)
@@ -145,7 +147,7 @@ def _join_rest(session: WebSession) -> Task[None]:
 
 
 def _recent_events(session: WebSession, wanted: Join, channel: bytes) -> list[Message]:
-    """The events that decide where a subscription starts, newest first."""
+    """Returns the events that decide where a subscription starts, newest first."""
     session.backend.history.last_id(channel)  # makes the channel resident
     if wanted.channel.startswith(_PRESENCE):  # ... and at a gateway its members
         session.backend.query(session.backend.shard_of(channel), PresenceMembers(channel))
@@ -192,13 +194,16 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
 
 
 def _may_spare(session: WebSession, message: Message) -> bool:
-    """Might the event exclude this client? If not, the client gets it by reading the history."""
+    """True if the event might exclude this client. If not, the client gets it by reading the history."""
     is_event = message.kind in (Kind.PUBLISH, Kind.SPUBLISH)
     return is_event and not session.is_mute and any(socket.encode() in message.body for socket in session.sockets)
 
 
 def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | str | None) -> tuple[str, int] | None:
-    """The reason and its HTTP status. `grant` is what the client's token comes to, if it has sent one."""
+    """Returns why the client may not subscribe, with an HTTP status, or None.
+
+    `grant` is what the client's token comes to, if it has sent one.
+    """
     name, app = wanted.channel, session.app
     if name.startswith(USER_CHANNEL):
         is_own = session.signed_in is not None and name == USER_CHANNEL + session.signed_in[0].decode()
@@ -226,7 +231,10 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | s
 
 
 def _is_one_too_many(session: WebSession, channel: bytes) -> bool:
-    """Channels that still wait for the disk or the log count too. A signed-in user's own channel does not."""
+    """True if this channel would exceed the app's limit of channels for one connection.
+
+    Channels that still wait for the disk or the log count too. A signed-in user's own channel does not.
+    """
     held, joining, member_of = session.subscribed["bus"], session.joining, session.member_of
     if len(held) + len(joining) + len(member_of) < session.app.channels_max:
         return False
@@ -237,7 +245,10 @@ def _is_one_too_many(session: WebSession, channel: bytes) -> bool:
 
 
 def _signed_texts(socket_id: str, wanted: Join) -> list[str]:
-    """What the backend may have signed. Mobile clients send an empty `channel_data` where it has signed none."""
+    """Returns what the backend may have signed.
+
+    Mobile clients send an empty `channel_data` where it has signed none.
+    """
     bare = f"{socket_id}:{wanted.channel}"
     if wanted.channel_data:
         return [f"{bare}:{wanted.channel_data}"]
@@ -245,14 +256,14 @@ def _signed_texts(socket_id: str, wanted: Join) -> list[str]:
 
 
 def is_private(name: str) -> bool:
-    """Presence channels are too."""
+    """True if the channel needs authorization: a private or a presence channel."""
     return name.startswith(_PRIVATE)
 
 
 def stream_access(
     tokens: Tokens, app: App, name: str, query: Mapping[str, str], bearer: str, now_s: float
 ) -> Grant | tuple[str, int] | None:
-    """Why an event stream can't have this channel, and the HTTP status; or else its grant, if it needs one.
+    """Returns why an event stream can't have this channel, and the HTTP status; or else its grant, if it needs one.
 
     A private channel needs a signature or a token in the URL, or else the token `bearer` from a header.
     """
@@ -278,7 +289,7 @@ def stream_access(
 
 
 def _start(recent: list[Message], last: MessageId, since: MessageId | int) -> MessageId:
-    """The id after which the subscription begins.
+    """Returns the id after which the subscription begins.
 
     An id that this node does not know yet is kept: the client got it from a node that is ahead.
     """
@@ -288,6 +299,7 @@ def _start(recent: list[Message], last: MessageId, since: MessageId | int) -> Me
 
 
 def quit_(presence: Presence, session: WebSession, wanted: Quit) -> None:
+    """Handles `pusher:unsubscribe`: ends the subscription, with its member, grant and cursor."""
     channel = session.app.prefix + wanted.channel.encode()
     session.registry.fanout.spill()
     session.joining.pop(channel, None)

@@ -45,6 +45,8 @@ class Amounts(dict[tuple[int, str], int]):
 
 
 class Tally:
+    """One process's unreported use of shared limits, and what it knows of the others' use."""
+
     def __init__(self) -> None:
         self.is_shared = False
         self.news = Amounts()  # what the others don't know yet
@@ -60,6 +62,7 @@ class Tally:
         return self._others.get((what, who), 0)
 
     def learn(self, rows: Iterable[Row], now: float) -> None:
+        """Counts what the other workers have held and spent."""
         for what, who, more in rows:
             if what <= MEMORY:
                 self._others.add(what, who, more)
@@ -81,11 +84,13 @@ class Account:
         self.news = Amounts()  # what it doesn't know yet
 
     def forget_spent(self) -> None:
-        """For a worker that does not listen: old rates are of no use, and would pile up."""
+        """Drops the spent amounts from the news for a worker that does not listen: old rates would only pile up."""
         self.news = Amounts({key: count for key, count in self.news.items() if key[0] <= MEMORY})
 
 
 class Pool:
+    """Passes what each of a node's processes has used on to the others."""
+
     def __init__(self) -> None:
         self._accounts: list[Account] = []
 
@@ -117,7 +122,10 @@ NOTHING: Second = (0.0, 0)
 
 
 def spend(second: Second, per_second: int, now: float, count: int = 1) -> Second | None:
-    """The second with `count` more in it, or None if it had `per_second` already. So a large count passes alone."""
+    """Counts `count` uses against a rate, and returns the updated second, or None if it had `per_second` already.
+
+    So a large count passes alone.
+    """
     began, before = _present(second, now)
     return (began, before + count) if before < per_second else None
 
@@ -130,14 +138,14 @@ class Rates:
     """The present second of each of many senders, such as addresses. The longest quiet one is forgotten first."""
 
     def __init__(self, tally: Tally | None = None, what: int = 0) -> None:
-        """With a tally, what senders do at other workers counts as well."""
+        """Starts with no senders. With a tally, what senders do at other workers counts as well."""
         self._seconds: OrderedDict[str, Second] = OrderedDict()
         self._tally = tally or Tally()
         self._what = what
         self._tally.spenders[what] = self._count_of_others
 
     def is_over(self, who: str, per_second: int, now: float, count: int = 1) -> bool:
-        """Is the sender over its limit? If not, this call is counted. `per_second` 0: no limit."""
+        """True if the sender is over its limit. If not, this call is counted. `per_second` 0: no limit."""
         if not per_second:
             return False
         second = spend(self._seconds.get(who, NOTHING), per_second, now, count)

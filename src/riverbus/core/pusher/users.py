@@ -58,7 +58,10 @@ class SignedIn:
         self._watchers: defaultdict[bytes, dict[WebSession, str]] = defaultdict(dict)  # by the watched user's channel
 
     def sign_in(self, session: WebSession, said: SignIn) -> None:
-        """A refused client goes on without a user."""
+        """Signs a client in as the user of its signature or token, and starts its watchlist.
+
+        A refused client goes on without a user.
+        """
         user_data, grant = said.user_data, None
         if is_token(said.auth):
             found = grants.grant_of(session, said.auth)
@@ -102,7 +105,7 @@ class SignedIn:
         self.notify_all(session)
 
     def on_writable(self, session: WebSession) -> None:
-        """Its socket was full: see `WebSession.missed_members`."""
+        """Sends a client the state of its watchlist, if it missed a change while its socket was full."""
         if _USER in session.missed_members:
             self.notify_all(session)
 
@@ -134,6 +137,7 @@ class SignedIn:
         return channel in self._watchers
 
     def on_changes(self, changes: Iterable[MemberChange]) -> None:
+        """Notifies the watchers of users that have come online or gone offline."""
         changed: dict[WebSession, dict[str, list[str]]] = {}
         for change in changes:
             for session, user in self._watchers.get(change.channel, {}).items():
@@ -146,7 +150,7 @@ class SignedIn:
                 _send_events(session, by_event)
 
     def on_state_replaced(self, shard: int) -> None:
-        """A snapshot's changes are unknown, so all watchers of the shard's users get their whole watchlist again."""
+        """Sends all watchers of the shard's users their whole watchlist after a snapshot, whose changes are unknown."""
         if self._watchers:
             self._registry.spawn(self._notify_watchers(shard))
 
@@ -171,7 +175,7 @@ class SignedIn:
     # --- disconnecting all clients of a user --------------------------------------------------------------------------
 
     def on_dismiss(self, command: Dismiss) -> None:
-        """pusher-js does not come back by itself."""
+        """Disconnects this process's clients of the dismissed user. pusher-js does not come back by itself."""
         for session in self._presence.web_clients_of((command.user, _USER)):
             session.fail(Failure(_REFUSED, "the app has ended all connections of this user"))
 

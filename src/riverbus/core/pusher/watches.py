@@ -53,7 +53,10 @@ class Filter(msgspec.Struct, frozen=True):
 
 
 class Record(msgspec.Struct, omit_defaults=True):
-    """The facts alone. The node that is asked puts them into words (runtime/admin/debug_words.py)."""
+    """One event in an app's debug log, as bare facts.
+
+    The node that is asked puts them into words (runtime/admin/debug_words.py).
+    """
 
     at_ms: int
     kind: str
@@ -80,7 +83,7 @@ class LogQuery(msgspec.Struct):
 
 
 class Part(msgspec.Struct):
-    """One process' answer."""
+    """One process's answer to a poll of the debug log."""
 
     process: str
     position: Position
@@ -103,12 +106,13 @@ class AppWatch:
         self._spent: dict[str, int] = {}  # in that second, by kind: a flood of events hides no refusal
 
     def has_room(self, kind: str, now: float) -> bool:
+        """True if the watch may take another record of this kind in the present second."""
         if int(now) != self._second:
             self._second, self._spent = int(now), {}
         return self._spent.get(kind, 0) < limits.DEBUG_RECORDS_PER_SECOND
 
     def add(self, record: Record) -> None:
-        """Call `has_room` first."""
+        """Stores a record, and drops the oldest ones beyond DEBUG_WATCH_BYTES. Call `has_room` first."""
         json = msgspec.json.encode(record)
         self._spent[record.kind] = self._spent.get(record.kind, 0) + 1 + len(json) // limits.DEBUG_RECORD_BYTES
         self.count += 1
@@ -118,7 +122,7 @@ class AppWatch:
             self._bytes -= len(self._records.popleft()[1])
 
     def read(self, after: int, bytes_max: int) -> tuple[list[msgspec.Raw], int]:
-        """The next records, and the number up to which they reach. The last one may exceed `bytes_max`."""
+        """Returns the next records, and the number up to which they reach. The last one may exceed `bytes_max`."""
         found: list[msgspec.Raw] = []
         for number, json in self._records:
             if number > after:
@@ -129,7 +133,10 @@ class AppWatch:
         return found, self.count
 
     def select(self, runs: Sequence[Run]) -> Sequence[Run]:
-        """The runs whose events match, without a call for each. An event to a user's channel is about that user."""
+        """Returns the runs whose events match, without a call for each.
+
+        An event to a user's channel is about that user.
+        """
         prefix, wanted = self.app.prefix, self.filter.subject
         name = USER_CHANNEL + wanted.user if wanted.user else wanted.channel
         wants_other_subject = wanted.socket_id or wanted.member or wanted.stream

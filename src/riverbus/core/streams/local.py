@@ -22,7 +22,10 @@ class LocalSource:
         self._backend = registry.backend
 
     def read(self, query: ReadStream, is_live: bool, done: OnPage) -> None:
-        """Every applied change wakes its key's waiters, so a live reader needs nothing more."""
+        """Waits for a read index, and then calls `done` with a page from this node's replica.
+
+        Every applied change wakes its key's waiters, so a live reader needs nothing more.
+        """
         shard = self._backend.shard_of(query.key)
         self._backend.await_read_index((shard,), partial(self._on_read_index, shard, query, done))
 

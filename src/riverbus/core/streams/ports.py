@@ -21,10 +21,13 @@ Shared: TypeAlias = dict[Hashable, Any] | None  # a cache for the readers of one
 
 
 class StreamSource(Protocol):
-    """A node has its replicas (local.py). A gateway has the tails that it follows, and its home."""
+    """Where the readers of streams get their pages.
+
+    A node has its replicas (local.py). A gateway has the tails that it follows, and its home.
+    """
 
     def read(self, query: ReadStream, is_live: bool, done: OnPage) -> None:
-        """A page that shows all that was acknowledged before this call. `done` is called once, perhaps at once.
+        """Fetches a page that shows all that was acknowledged before this call. `done` is called once, perhaps at once.
 
         With `is_live`, the key's waiters must be woken after every change that this page does not show.
         After `Unavailable` the reader asks again, for up to `Backend.wait_s`. Any other error ends it.
@@ -32,7 +35,7 @@ class StreamSource(Protocol):
         """
 
     def peek(self, query: ReadStream) -> StreamPage | None:
-        """For a live reader that was woken: the page as this process knows it now, without a read index or any wait.
+        """Returns the page as this process knows it now, without a read index or any wait, for a reader that was woken.
 
         None if it can't say. The reader then calls `read`, as it does to confirm any status but "found".
         So the page may be older than one that `read` gave.
@@ -40,23 +43,29 @@ class StreamSource(Protocol):
 
 
 class EventEncoder(WebEncoder, Protocol):
-    """wire/streams/pages.py has the one for server-sent events."""
+    """Encodes the pages of a stream as events. wire/streams/pages.py has the one for server-sent events."""
 
     def page(self, page: StreamPage, cursor: int) -> bytes:
-        """A data event if the page has entries, and then a control event."""
+        """Encodes a data event if the page has entries, and then a control event."""
 
 
 class ReadClient(Protocol):
-    """A GET or HEAD. It gets one call of `answer` or `fail`, or else of `open_events`."""
+    """The client of a GET or HEAD. It gets one call of `answer` or `fail`, or else of `open_events`."""
 
     def answer(self, page: StreamPage, shared: Shared) -> None:
-        """The page has any status. All readers that get the same `shared` and the same page may share its bytes."""
+        """Responds with a page of any status.
+
+        All readers that get the same `shared` and the same page may share its bytes.
+        """
 
     def fail(self, error: Exception) -> None:
-        """A `BusError`, or a `BadRequest`."""
+        """Responds with an error: a `BusError`, or a `BadRequest`."""
 
     def open_events(self, page: StreamPage) -> tuple[Output, EventEncoder] | None:
         """Begins an event stream, whose first page was found. None if the client has gone."""
 
     def on_session(self, session: WebSession) -> None:
-        """Follows `open_events`. The output's owner calls `on_blocked`, `on_writable` and `on_closed` of this."""
+        """Takes the session that was made after `open_events`.
+
+        The output's owner calls its `on_blocked`, `on_writable` and `on_closed`.
+        """

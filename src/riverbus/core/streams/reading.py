@@ -52,7 +52,7 @@ class StreamRead(msgspec.Struct):
 
 
 class Readers(Protocol):
-    """service.py implements this."""
+    """What readers need from the stream service. service.py implements this."""
 
     pusher: PusherService
     source: StreamSource
@@ -82,6 +82,10 @@ class PageReader:
         self.service.source.read(self.query, self.is_live, self._on_fetched)
 
     def _on_fetched(self, outcome: StreamPage | BusError) -> None:
+        """Passes a fetched page or an error on, and renews the stream's TTL.
+
+        Asks again while the source is unavailable and there is time.
+        """
         now = self.backend.time()
         if isinstance(outcome, Unavailable) and now < self._asked_at + self.backend.wait_s:
             self.backend.schedule(now + limits.STREAM_RETRY_S, self.ask)
@@ -118,7 +122,10 @@ class PageReader:
 
 
 class LiveReader(PageReader, BlockedRead):
-    """It is in the queue of its key from `start` to `leave`. While it has its `client`, no session counts for it."""
+    """A reader that waits for new messages.
+
+    It is in the queue of its key from `start` to `leave`. While it has its `client`, no session counts for it.
+    """
 
     __slots__ = ("_ends_at", "_is_fetching", "_was_woken", "channels", "facts", "queue_position")
     is_live = True
@@ -138,7 +145,10 @@ class LiveReader(PageReader, BlockedRead):
         self.service.pusher.registry.blocked.add(self, min(self._ends_at, now + seconds))
 
     def leave(self) -> None:
-        """Its client has gone, or has all that it gets. Idempotent."""
+        """Releases the client and leaves the wait queue, when the client has gone or has all that it gets.
+
+        Idempotent.
+        """
         self.release_client()
         if self.queue_position:
             self.service.pusher.registry.blocked.waiting.remove(self.queue_position)
@@ -195,12 +205,18 @@ class LiveReader(PageReader, BlockedRead):
 
     @abstractmethod
     def take(self, page: StreamPage, shared: Shared) -> None:
-        """The page follows the reader's offset. It may have nothing new, and only a fetched one is not "found"."""
+        """Handles the page that follows the reader's offset.
+
+        It may have nothing new, and only a fetched one is not "found".
+        """
 
     # --- time ---------------------------------------------------------------------------------------------------------
 
     def on_timeout(self) -> None:
-        """Every WEB_POLL_S, and more often for a short TTL: a stream does not expire under a live reader."""
+        """Ends the reader if its token, app or time has lapsed, or else renews the stream's TTL and waits on.
+
+        It runs every WEB_POLL_S, and more often for a short TTL: a stream does not expire under a live reader.
+        """
         pusher = self.service.pusher
         read = self.read
         facts = self.facts
@@ -224,13 +240,13 @@ class LiveReader(PageReader, BlockedRead):
         self.service.pusher.registry.blocked.waiting.remove(before)
 
     def hurry(self) -> None:
-        """It ends as soon as it has a page: its client has stopped, or the process drains."""
+        """Ends the reader as soon as it has a page: its client has stopped, or the process drains."""
         self._ends_at = self.backend.time()
         if self.facts is not None:
             self.end()
 
     def end(self) -> None:
-        """Its time is over."""
+        """Ends a reader whose time is over. A client that has no response yet gets 503."""
         self.fail(BadRequest(503, "the stream could not be read in time"))
 
 
@@ -240,6 +256,7 @@ class LongPoll(LiveReader):
     lasts_s = limits.STREAM_LONG_POLL_S
 
     def take(self, page: StreamPage, shared: Shared) -> None:
+        """Answers with the page, unless the stream is open and has nothing new."""
         facts = page.facts
         if facts is None or page.status != "found" or page.runs or page.cursor != facts.tail or facts.is_closed:
             self._answer(page, shared)
@@ -279,7 +296,10 @@ class EventReader(LiveReader):
         self.session = None  # nobody collects the cycle
 
     def fail(self, error: BusError | BadRequest) -> None:
-        """The client learns the status when it comes back."""
+        """Ends the read with an error.
+
+        If its event stream has begun, the client learns the status when it comes back.
+        """
         self._close(str(error))
         super().fail(error)
 
@@ -298,6 +318,7 @@ class EventReader(LiveReader):
             LiveReader.wake(self, shared)
 
     def take(self, page: StreamPage, shared: Shared) -> None:
+        """Sends the page as events, and advances the offset. The first one opens the event stream."""
         session = self.session
         facts = page.facts
         query = self.query
@@ -381,7 +402,10 @@ class EventSession(WebSession):
         return stream_name(self.reader.read.app, self.reader.read.key)
 
     def on_taken(self) -> None:
-        """The next turn knows whether the socket has taken the output."""
+        """Asks for a turn to read on, if the reader is behind when its output is taken.
+
+        The next turn knows whether the socket has taken the output.
+        """
         self.wants_room = False
         if self.is_behind:
             self.want_turn()

@@ -41,9 +41,10 @@ class StreamService:
         pusher.registry.reports.add(search.REPORT, partial(search.report, pusher.registry.blocked))
 
     def authorize(self, app: App, name: str, writes: bool, bearer: bytes | None, in_url: str | None) -> Grant | None:
-        """None for the app's secret. Raises BadRequest, whether or not the stream exists.
+        """Checks a request's right to read or write a stream, and returns its token's grant.
 
-        `bearer` is from the header Authorization, and goes before the token `in_url`.
+        That is None for the app's secret, or if the app needs none. Raises BadRequest, whether or not the stream
+        exists. `bearer` is from the header Authorization, and goes before the token `in_url`.
         """
         if bearer is None and in_url is None:
             if app.is_local:
@@ -63,30 +64,37 @@ class StreamService:
         return grant
 
     def cursor_after(self, given: int) -> int:
-        """A cursor is above the client's last one, so that no cache can answer its next request."""
+        """Returns a cursor above the client's last one, so that no cache can answer its next request."""
         return max((self._backend.wall_ms() - _CURSOR_EPOCH_MS) // _CURSOR_MS, given + 1)
 
     # --- reads. All raise NotAccepted ---------------------------------------------------------------------------------
 
     def read(self, read: StreamRead, client: ReadClient, renews: bool = True) -> None:
-        """HEAD renews no TTL."""
+        """Answers the client with one page, without waiting for new messages. HEAD renews no TTL."""
         self._admit(read)
         PageReader(self, read, client, renews).fetch()
 
     def follow(self, read: StreamRead, client: ReadClient, as_events: bool) -> LiveReader:
-        """A long poll or an event stream. Call the reader's `hurry` if its client goes before it has a response."""
+        """Starts a long poll or an event stream.
+
+        Call the reader's `hurry` if its client goes before it has a response.
+        """
         self._admit(read)
         reader = (EventReader if as_events else LongPoll)(self, read, client)
         reader.start()
         return reader
 
     def _admit(self, read: StreamRead) -> None:
+        """Counts a read. Raises NotAccepted if its kind of start needs a higher level."""
         if self._backend.view.level < LATE_STARTS and isinstance(read.after, Last | AtEntry):
             raise NotAccepted(UPGRADE_IS_UNDER_WAY)
         self.pusher.traffic[read.app.id].stream_reads += 1
 
     def renew(self, key: bytes, facts: StreamFacts) -> None:
-        """The read does not wait for this. If it fails, the next read tries again."""
+        """Submits a renewal of the stream's TTL, if one is due.
+
+        The read does not wait for this. If it fails, the next read tries again.
+        """
         backend = self._backend
         if facts.ttl_s is None or key in self._renewing:
             return

@@ -48,7 +48,7 @@ class Writes(Generic[Asker]):
     """Collects writes. The caller must `submit` them within the turn."""
 
     def __init__(self, registry: Delivery, notify: Callable[[list[PendingWrite[Asker]], list[Outcome]], None]) -> None:
-        """`notify` gets the outcomes of many requests at once."""
+        """Starts with no writes. `notify` gets the outcomes of many requests at once."""
         self._backend, self._counters = registry.backend, registry.counters
         self._notify = notify
         self._batches = defaultdict[int, _Gathered[Asker]](_Gathered)  # by shard
@@ -101,7 +101,7 @@ class Writes(Generic[Asker]):
     def _settle(
         self, attempts: Sequence[PendingWrite[Asker]], results: Sequence[Result]
     ) -> tuple[list[PendingWrite[Asker]], list[Outcome]]:
-        """Those that have ended, and how. The others are submitted again after a pause."""
+        """Returns the writes that have ended, and their outcomes. The others are submitted again after a pause."""
         backend, ended, again = self._backend, [], []
         outcomes: list[Outcome] = []
         for attempt, result in zip(attempts, results, strict=True):
@@ -138,7 +138,10 @@ def _error_of(result: Result) -> BusError:
 
 
 def _may_repeat(command: Change, error: BusError) -> bool:
-    """A second DELETE could hit a later stream of the name."""
+    """True if the write may be submitted again after this error.
+
+    A second DELETE could hit a later stream of the name.
+    """
     if isinstance(error, OutcomeUnknown):
         return type(command) is StreamWrite and (
             command.verb != "append" or command.producer is not None or not command.bodies

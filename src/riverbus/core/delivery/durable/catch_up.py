@@ -46,10 +46,11 @@ class PatternScan:
     position: Position = (0, b"")
 
     def is_before(self, channel: bytes) -> bool:
-        """Does the scan still have to reach the channel?"""
+        """True if the scan has yet to reach the channel."""
         return (crc32(channel) % PARTITIONS, channel) >= self.position
 
     def after(self, channel: bytes) -> MessageId:
+        """Returns the id after which the subscriber reads on in this channel."""
         return max(self.exact.get(channel, self.whole), self.whole)
 
 
@@ -150,7 +151,7 @@ class DurableCatchUp(CatchUp):
     # --- patterns that come back --------------------------------------------------------------------------------------
 
     def scan(self, pattern: bytes, shard: int, offset: DurableOffset) -> None:
-        """Read on from this offset in all channels of the shard that match."""
+        """Starts a scan that resumes all matching channels of the shard from this offset."""
         self._scans[pattern, shard] = PatternScan(shard, Glob(pattern), pattern, offset.id, dict(offset.exact))
 
     def is_scanning(self, pattern: bytes, shard: int) -> bool:

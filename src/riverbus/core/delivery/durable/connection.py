@@ -72,6 +72,7 @@ class DurableProgress:
     is_set_back: bool = False  # the log's offset is ahead, and wrong
 
     def advance(self, channel: bytes, last: MessageId) -> None:
+        """Notes that the client has received a channel's messages up to `last`."""
         if self.target.space != "pattern":
             self.whole = max(self.whole, last)
             return
@@ -86,7 +87,10 @@ class DurableProgress:
         self.exact = {name: id_ for name, id_ in self.exact.items() if id_ > self.whole}
 
     def cursors(self, keep_ms: int) -> list[DurableCursor]:
-        """The cursors to save. The log moves no cursor back, so a cursor that must go back is given up first."""
+        """Returns the cursors to save.
+
+        The log moves no cursor back, so a cursor that must go back is given up first.
+        """
         here = DurableOffset(self.whole, tuple(list(self.exact.items())[-DURABLE_EXACT_MAX:]))
         offsets = [None] if self.is_given_up else [None, here] if self.is_set_back else [here]
         return [DurableCursor(*self.owner, self.token, keep_ms, self.target, offset) for offset in offsets]
@@ -130,12 +134,12 @@ class DurableConnection:
         flight.spans[where] = (first, last) if before is None else (min(first, before[0]), max(last, before[1]))
 
     def on_taken(self) -> None:
-        """The session's output was taken. It holds all deliveries so far, unless they wait behind a reply."""
+        """Ends the newest flight at the output that was just taken, unless deliveries still wait behind a reply."""
         if self._flights and self._flights[-1].until == inf and not self.session.is_holding:
             self._flights[-1].until = self.session.taken_bytes
 
     def poll(self) -> None:
-        """Ask the socket which bytes have arrived. Progress that has moved is marked for saving."""
+        """Asks the socket which bytes have arrived, and marks the progress that has moved for saving."""
         if not self._flights:
             return
         acknowledged = self.session.output.acknowledged_bytes()
@@ -150,7 +154,10 @@ class DurableConnection:
         self._settle_patterns()
 
     def _settle_patterns(self) -> None:
-        """Moves patterns on. Live messages come in time order, so all before the first missing one have arrived."""
+        """Advances each pattern's progress to just before its first message that has not arrived.
+
+        Live messages come in time order, so all earlier ones have.
+        """
         patterns = [target for target in self._progress if target.space == "pattern"]
         if not patterns:
             return
@@ -177,7 +184,7 @@ class DurableConnection:
     # --- subscriptions begin and end ----------------------------------------------------------------------------------
 
     def begin(self, target: DurableTarget, begins: Mapping[int, Begin]) -> None:
-        """The log has a cursor, and the session is subscribed: go on where the name was.
+        """Resumes a new subscription from the offsets that the log has for its durable name.
 
         A pattern has a cursor in each shard. If only some shards knew the name, the others begin where it began there.
         This happens in a backup that was taken while the name was opened, and after an opening that was broken off.
@@ -203,13 +210,13 @@ class DurableConnection:
         self.session.want_turn()
 
     def forget(self, space: str, name: bytes) -> None:
-        """UNSUBSCRIBE: the cursor is given up, unless the name subscribes again soon."""
+        """Gives up a subscription's cursor after UNSUBSCRIBE, unless the name subscribes again soon."""
         for progress in self._progress.pop(DurableTarget(space, name), {}).values():
             self.names.want_saved(progress)
             self.names.give_up_later(progress)
 
     def on_closed(self) -> None:
-        """The connection is gone, or has lost its name. The known progress is saved for the last time."""
+        """Saves the known progress for the last time, when the connection is gone or has lost its name."""
         if self.is_ended:
             return
         self.is_ended = True
@@ -219,7 +226,7 @@ class DurableConnection:
         self.names.leave(self)
 
     def give_back(self) -> None:
-        """The session goes on without a name. It has no subscriptions."""
+        """Takes the durable name from a session without subscriptions, which goes on without one."""
         self.on_closed()
         session = self.session
         self.release()
@@ -230,7 +237,7 @@ class DurableConnection:
             session.need_catch_up()
 
     def release(self) -> None:
-        """Break the reference cycles, like Subscriber.release. The connection has ended before."""
+        """Breaks the reference cycles of a connection that has ended, like `Subscriber.release`."""
         del self.session, self.catch_up
 
     def invariants(self) -> None:
@@ -260,6 +267,7 @@ class Opening:
         self._is_over = False
 
     def start(self) -> None:
+        """Asks each shard that has some of the targets to open their cursors."""
         by_shard: dict[int, list[DurableTarget]] = {}
         for target in self._begins:
             is_everywhere = target.space == "pattern"
@@ -278,6 +286,7 @@ class Opening:
         submit_one(self._backend, shard, command, partial(self._on_result, shard, targets), self._session)
 
     def _on_result(self, shard: int, targets: tuple[DurableTarget, ...], result: Result) -> None:
+        """Records a shard's offsets, and answers the SUBSCRIBE after the last shard's. Transient errors are retried."""
         if self._is_over or self._session.is_closed:
             return
         if isinstance(result, NotAccepted | OutcomeUnknown):  # these are transient, and a retry does no harm

@@ -43,7 +43,10 @@ Left = tuple[tuple[bytes, bytes], int, DurableTarget, int]  # an offset's owner,
 
 
 class DurableNames(Checkpoints[DurableProgress]):
-    """Each node has one, in its `Registry`. The code that puts the node together sets the configuration."""
+    """Tracks a node's connections with a durable name, and saves their progress.
+
+    Each node has one, in its `Registry`. The code that puts the node together sets the configuration.
+    """
 
     def __init__(self, registry: Delivery) -> None:
         super().__init__(registry, limits.DURABLE_SAVE_MS_DEFAULT)
@@ -82,7 +85,7 @@ class DurableNames(Checkpoints[DurableProgress]):
     def subscribe(
         self, connection: DurableConnection, targets: Sequence[DurableTarget], pending: PendingReply, opened: Opened
     ) -> None:
-        """`opened` is called once the log says where to go on."""
+        """Opens the targets' cursors in the log, and calls `opened` with the offsets from which they resume."""
         self._registry.fanout.spill()
         for other in self._connections:  # one may be the client's old connection, whose end is not known yet
             if other.name == connection.name:
@@ -97,10 +100,11 @@ class DurableNames(Checkpoints[DurableProgress]):
     # --- UNSUBSCRIBE --------------------------------------------------------------------------------------------------
 
     def give_up_later(self, progress: DurableProgress) -> None:
-        """Clients of a cluster move a subscription like this: UNSUBSCRIBE here, then SUBSCRIBE on another connection.
+        """Gives up a cursor after DURABLE_LEAVE_S, or at once if there are too many.
 
-        That may be at another node. But only the connection that opened a cursor last can give it up, so this node need
-        not know. What it must know is whether the same connection subscribes again (`subscribe`).
+        Clients of a cluster move a subscription like this: UNSUBSCRIBE here, then SUBSCRIBE on another connection. That
+        may be at another node. But only the connection that opened a cursor last can give it up, so this node need not
+        know. What it must know is whether the same connection subscribes again (`subscribe`).
         """
         self.save_soon()
         backend = self._backend
@@ -127,11 +131,11 @@ class DurableNames(Checkpoints[DurableProgress]):
     # --- saving -------------------------------------------------------------------------------------------------------
 
     def poll_later(self) -> None:
-        """Something is on its way to a client."""
+        """Schedules a `poll`, because something is on its way to a client."""
         self._plan(self.poll, self.save_ms / 1000)
 
     def poll(self) -> None:
-        """Save what has arrived at the clients since."""
+        """Saves the progress of all clients that have received something since the last poll."""
         self._registry.fanout.spill()
         for connection in self._connections:
             connection.poll()
@@ -142,6 +146,7 @@ class DurableNames(Checkpoints[DurableProgress]):
         return self.keep_ms / 1000 / _REFRESHES
 
     def _refresh(self) -> None:
+        """Saves the cursors of all connections again, so that they don't expire."""
         self._registry.fanout.spill()
         for connection in self._connections:
             connection.save_again()
@@ -173,7 +178,7 @@ class DurableNames(Checkpoints[DurableProgress]):
     # --- what the log did ---------------------------------------------------------------------------------------------
 
     def on_saves_applied(self, command: DurableSave) -> None:
-        """UNSUBSCRIBE gives up a name's cursor: another connection of the name may need it."""
+        """Saves again the cursors that an applied command has given up, if a connection here still needs them."""
         given_up: dict[tuple[bytes, bytes], list[DurableTarget]] = {}
         for cursor in command.cursors:
             if cursor.offset is None:
@@ -186,7 +191,7 @@ class DurableNames(Checkpoints[DurableProgress]):
                 self.save_soon()
 
     def on_state_replaced(self) -> None:
-        """A snapshot has replaced some entries, so this node has not seen what they did."""
+        """Saves all cursors again after a snapshot, since the entries that it replaced may have given some up."""
         for connection in self._connections:
             connection.save_again()
             self.save_soon()
