@@ -31,7 +31,7 @@ def test_an_operation_must_not_take_effect_twice():
 def test_memory_runs_out_and_nothing_is_half_done(seed):
     world = World(Options(seed, nodes=3, chaos_s=8, has_faults=False, changes=SHORT | CALM))
     assert world.run().violations == []
-    assert {audit.result for audit in world.audits if audit.ticket is None} >= {"ok", "fail"}
+    assert {audit.result for audit in world.audits if audit.serial is None} >= {"ok", "fail"}
     assert any(node.engine.machines[0].store.cut.refused for node in world.nodes)
 
 

@@ -77,7 +77,7 @@ class Audit(NamedTuple):
     result: Result
     writes: int
     found: int
-    ticket: int | None = None  # what it got from the counter that all clients increment
+    serial: int | None = None  # what it got from the counter that all clients increment
     times: int = 1  # how often it has taken effect, if it has
 
 

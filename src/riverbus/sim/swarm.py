@@ -103,7 +103,7 @@ class Swarm:
     weather: Weather
     drift: float  # the drift of ticks and wall clocks, as a share
     retries: bool
-    has_plain_subscribers: bool
+    has_non_durable_subscribers: bool
     fault_pace_s: float
     fault_kinds: tuple[str, ...]
     heals_all_at_once: bool  # or a majority first
@@ -189,7 +189,7 @@ def draw(random: Random, may_have_disk: bool = True) -> Swarm:
         weather=weather,
         drift=random.choice((0.0, 0.0, 0.02, 0.1)),
         retries=random.random() < 0.3,
-        has_plain_subscribers=random.random() < 0.5,
+        has_non_durable_subscribers=random.random() < 0.5,
         fault_pace_s=random.uniform(0.5, 4.0),
         fault_kinds=kinds,
         heals_all_at_once=random.random() < 0.5,

@@ -66,7 +66,7 @@ class Transactor(Asking):
         if self._keys:
             self.ask(self._on_counted, (b"GET", self._keys[0]), (b"EXISTS", *self._keys), earlier=self._on_first_key)
             for words in self.random.choices(CONTENDERS, k=self.random.randrange(4)):
-                self.ask(self._on_ticket, words)
+                self.ask(self._on_serial, words)
                 self._rival.maybe_send(*CONTENDERS[-1])
             for _ in range(self.random.choice((0, 0, 0, 3))):
                 self._count_watching()
@@ -121,12 +121,12 @@ class Transactor(Asking):
         replies: list[object] = []
 
         def on_executed(reply: object) -> None:
-            if not isinstance(reply, list) or not isinstance(ticket := reply[0], int):
+            if not isinstance(reply, list) or not isinstance(serial := reply[0], int):
                 return
-            self._on_ticket(ticket)
+            self._on_serial(serial)
             watched, read = replies[:2]
-            if watched == b"OK" and isinstance(read, bytes) and ticket != int(read) + 1:
-                self.world.say("C23", self.name, f"it watched the count {int(read)}, and then counted {ticket}")
+            if watched == b"OK" and isinstance(read, bytes) and serial != int(read) + 1:
+                self.world.say("C23", self.name, f"it watched the count {int(read)}, and then counted {serial}")
 
         increment = _, key = CONTENDERS[-1]
         requests = (b"WATCH", key), (b"GET", key), (b"MULTI",), increment, (b"EXEC",)
@@ -150,9 +150,9 @@ class Transactor(Asking):
         elif result_of(reply) == "fail":
             self._result, self._needs_room = "fail", "OOM" in str(reply)
 
-    def _on_ticket(self, reply: object) -> None:
+    def _on_serial(self, reply: object) -> None:
         if isinstance(reply, int):
-            self.world.audits.append(Audit(self.name, "ok", 1, 1, ticket=reply))
+            self.world.audits.append(Audit(self.name, "ok", 1, 1, serial=reply))
 
     def _on_first_key(self, reply: object) -> None:
         self._times = int(reply) if isinstance(reply, bytes) else 1
@@ -170,12 +170,12 @@ class Transactor(Asking):
 def check_transactions(audits: Iterable[Audit]) -> Iterator[Violation]:
     """C23: a transaction or a script is isolated, takes effect once and whole or not at all, as its reply says."""
     holders: dict[int, str] = {}
-    for name, result, writes, found, ticket, times in audits:
+    for name, result, writes, found, serial, times in audits:
         if times != 1:
             yield Violation("C23", name, f"it took effect {times} times")
-        if ticket is not None:
-            if ticket in holders:
-                yield Violation("C23", name, f"it counted {ticket}, and so did {holders[ticket]}")
-            holders[ticket] = name
+        if serial is not None:
+            if serial in holders:
+                yield Violation("C23", name, f"it counted {serial}, and so did {holders[serial]}")
+            holders[serial] = name
         if found not in {"ok": (writes,), "fail": (0,), "info": (0, writes)}[result]:
             yield Violation("C23", name, f"its result was {result}, and {found} of its {writes} writes are done")

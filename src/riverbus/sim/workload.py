@@ -126,8 +126,8 @@ class Publisher(Reconnecting):
             return command(b"BUS.PUBLISHRUN", channel.encode(), producer, number, payload)
         if self._has_keys:
             return command(b"BUS.PUBLISH", channel.encode(), payload, b"KEY", value.encode())
-        is_plain = self._is_early or (self._count % 2 and not self._wants_all_ids)
-        verb = b"PUBLISH" if is_plain else b"BUS.PUBLISH"
+        needs_no_id = self._is_early or (self._count % 2 and not self._wants_all_ids)
+        verb = b"PUBLISH" if needs_no_id else b"BUS.PUBLISH"
         return command(verb, channel.encode(), payload)
 
     def _eat_acks(self) -> None:

@@ -248,7 +248,7 @@ class World(SimCluster):
             self.clients.append(Publisher(self, f"x{number}", [], rate, stream))
         for number, channel in enumerate(self.channels):
             self.clients.append(Follower(self, f"f{number}", channel, is_lazy=self.random.random() < 0.5))
-            if swarm.has_plain_subscribers:
+            if swarm.has_non_durable_subscribers:
                 self.clients.append(Listener(self, f"l{number}", channel))
         self.clients.append(Reader(self, "r", [*self.channels, *self.streams], 2.0))
         for number in range(swarm.members):
