@@ -25,7 +25,7 @@ from riverbus.commands import (
     XRange,
     XRead,
 )
-from riverbus.core.model.levels import LEVEL, LEVEL_MIN
+from riverbus.core.model.levels import LEVEL, SERVED_MIN
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeNode, words_of
@@ -78,7 +78,7 @@ TURN_LINES_MAX = {
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize(("shards", "level"), [(1, LEVEL), variation(2, LEVEL_MIN)])
+@pytest.mark.parametrize(("shards", "level"), [(1, LEVEL), variation(2, SERVED_MIN)])
 @pytest.mark.parametrize("name", TURNS)
 def test_no_turn_is_long(name, shards, level):
     TURNS[name](lines := Lines(), shards=shards, level=level)

@@ -1,4 +1,4 @@
-"""What earlier levels stored is whole after `upgrade finalize`, when its streams have moved to the disk."""
+"""What earlier levels stored is whole after its level is raised, when its streams have moved to the disk."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 import riverbus
 from riverbus.commands import Keys, Ttl, XInfoStream
-from riverbus.core.model.levels import ON_DISK
+from riverbus.core.model.levels import ON_DISK, SERVED_MIN
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.disk.restore import restore
@@ -43,12 +43,12 @@ def streams_of(machine, now_ms):
 def test_streams_move_to_the_disk_whole(file, monkeypatch):
     before, machine = state_in(file), state_in(file)
     monkeypatch.setattr(SweepingNode, "start_ms", machine.time_ms - 100_000)
-    node = SweepingNode(machine.rules, level=machine.level)
+    node = SweepingNode(machine.rules, level=SERVED_MIN)
     machine.keyspace.membership = None  # that of the story has three nodes
     node.replace_state(0, machine)
-    assert node.after(0.3).on_disk() == []
-    node.finalize()
+    assert node.on_disk() == []
     node.after(1.5).make_cold()
+    assert machine.level == SERVED_MIN
     now_ms = machine.time_ms
     assert node.on_disk() == sorted(streams_of(before, now_ms)) != []
     assert streams_of(machine, now_ms) == streams_of(before, now_ms)
