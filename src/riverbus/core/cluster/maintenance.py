@@ -166,8 +166,6 @@ class Maintenance:
         replica = shard.replica
         rules = self.retention.rules_for(shard)
         if rules is not None and not replica.machine.rules.is_configured_as(rules):
-            if rules.at_level(replica.machine.level) != rules:
-                self._maybe_raise_level(shard)
             shard.propose(rules)
 
     def _maybe_raise_level(self, shard: Shard) -> None:

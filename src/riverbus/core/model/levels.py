@@ -38,7 +38,7 @@ COLLECTIONS = 8  # adds hashes, sets, sorted sets and lists
 STREAMS_OF_8_8 = 8  # from this level on, lag, ENTRIESREAD, trims with ACKED and a repeated XNACK follow Redis 8.8
 LONG_NAMES = 8  # from this level on, the log has names of more than SHORT_NAME_BYTES_MAX
 CLUSTER_COUNTS = 8  # from this level on, nodes exchange their subscriber counts
-STREAMS_APART = 8  # from this level on, a rule can keep a stream and the channel of its name apart
+# From level 8 on, a rule can keep a stream and the channel of its name apart
 ON_DISK = 9  # from this level on, streams and channels can keep their history on disk
 RESENDS = 9  # from this level on, every leader takes a batch only once, however often it is sent
 LOST_EDGES = 10  # from this level on, an edge says that it stops on purpose, and nodes exchange lists of their edges

@@ -17,7 +17,6 @@ from typing import NamedTuple
 import msgspec
 
 from riverbus import limits
-from riverbus.core.model.levels import ON_DISK, STREAMS_APART
 
 UNLIMITED = 2**62
 RULES_SHARD = 0  # where BUS.RULE changes the commanded rules
@@ -29,7 +28,6 @@ COMMANDED, CONFIGURED, DEFAULT = "command", "configuration", "default"  # where 
 CACHE_AGE_MS = 30 * 60 * 1000  # as Pusher keeps the event of a cache channel
 # One rule serves all added apps: each entry examines every rule, and each new rule moves all channels.
 _OF_ADDED_APPS = "?*:"
-_FIELD_LEVELS = {"streams": STREAMS_APART, "storage": ON_DISK}
 _HEADROOM_PARTS = 8  # a budget that stored data holds up is an eighth above it, so that the next write drops nothing
 
 
@@ -114,19 +112,6 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             if (found := next((each for each in rules if each.match == rule.match), None)) is not None:
                 return found, source
         return self.default, DEFAULT
-
-    def fields_above(self, level: int) -> list[str]:
-        """The fields of configured rules that are set, and need a higher level."""
-        unknown = (field for field, since in _FIELD_LEVELS.items() if level < since)
-        return [field for field in unknown if any(getattr(rule, field) for rule in (self.default, *self.channels))]
-
-    def at_level(self, level: int) -> Rules:
-        """Configured rules, without what the nodes of this level can't read."""
-        unknown = dict.fromkeys(self.fields_above(level), msgspec.UNSET)
-        if not unknown:
-            return self
-        default, *rest = (msgspec.structs.replace(it, **unknown) for it in (self.default, *self.channels))
-        return msgspec.structs.replace(self, channels=tuple(rest), default=default)
 
     def is_configured_as(self, other: Rules) -> bool:
         """Are they equal, apart from the commanded rules?"""
