@@ -160,13 +160,19 @@ class Rights:
     def denial(self, command: Command) -> Denial | None:
         """Why the command is refused. As in Redis, the selector that came nearest to allowing it gives the reason."""
         facts = FACTS[type(command)]
-        is_plain, names = facts.is_plain, facts.keys_of(command)
+        names = facts.keys_of(command)
         name = facts.name if isinstance(facts.name, str) else facts.name(command)
-        if len(names) == 1 and (facts.order is _READ or is_plain is True or (is_plain and is_plain(command))):
-            # Only its type, its name and its key or channel matter.
-            key = self, type(command), name, names[0]
-            of_channel, of_stream = self._verdicts.get(key) or self._verdicts.add(key, self._denials(command))
-            return of_stream if of_stream is of_channel or self._is_stream(names[0], True) else of_channel
+        is_plain = facts.is_plain  # a bool, or a function of the command
+        # The verdict on such a command depends only on its type, its name, and its key or channel.
+        is_cacheable = len(names) == 1 and (
+            facts.order is _READ or is_plain is True or (is_plain and is_plain(command))
+        )
+        if is_cacheable:
+            asked = self, type(command), name, names[0]
+            of_channel, of_stream = self._verdicts.get(asked) or self._verdicts.add(asked, self._denials(command))
+            if of_stream is of_channel:
+                return of_channel  # this saves a lookup, which may need the disk
+            return of_stream if self._is_stream(names[0], True) else of_channel
         subjects = facts.subjects_of(command)
         if subjects.channels and facts.order is Order.WRITE:
             subjects = _with_streams(subjects, lambda channel: self._changes_key(command, channel))

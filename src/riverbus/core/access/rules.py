@@ -22,6 +22,7 @@ from riverbus.commands.unsupported import FOREIGN_CATEGORIES, FOREIGN_CONTAINERS
 from riverbus.limits import ACL_NAME_BYTES_MAX, ACL_USER_BYTES_MAX
 
 _ALL_DBS = re.compile(rb"(?:(?<=^\()| )alldbs(?= |\)$)", re.IGNORECASE)  # in a selector
+_ACCESS_BY_LETTERS = {"R": READ, "W": WRITE, "RW": READ | WRITE, "WR": READ | WRITE}
 _HASH_DIGITS = 64
 _HEXADECIMAL = frozenset("0123456789abcdef")
 
@@ -331,9 +332,9 @@ def _apply_key_pattern(selector: Selector, rule: str) -> None:
         )
         raise RuleError(rule, reason)
     flags, tilde, pattern = rule.partition("~")
-    letters = flags[1:].upper()
-    access = READ * ("R" in letters) | WRITE * ("W" in letters) if flags else READ | WRITE
-    if not tilde or not access or (flags and sorted(set(letters)) != sorted(letters)) or set(letters) - {"R", "W"}:
+    letters = flags[1:].upper() if flags else "RW"  # flags begin with `%`
+    access = _ACCESS_BY_LETTERS.get(letters)
+    if not tilde or access is None:
         raise RuleError(rule, "Syntax error")
     new = bytes_of(_without_spaces(rule, pattern))
     selector.keys[new] = selector.keys.get(new, 0) | access

@@ -362,14 +362,18 @@ class Journal:
 
     def disk_moment(self, shard: int, index: int, applied: int) -> int | None:
         """When this node had an entry on disk, which it has applied at that moment. None: it has not yet."""
-        marks, found = self._on_disk, None
-        begin = 3 * bisect_left(marks[::3], applied - _SLOW_MS * _MS)
-        for moment, where, last in zip(*(marks[begin + each :: 3] for each in range(3)), strict=True):
-            if where == shard and last < index:
-                found = None  # what it had at this index was of a leader that has lost it
-            elif where == shard and found is None:
-                found = moment
-            if found is not None and moment >= applied:
+        moments = self._on_disk[::3]
+        first = bisect_left(moments, applied - _SLOW_MS * _MS)
+        marks = self._on_disk[3 * first :]
+        found = None
+        for moment, flushed_shard, last_index in zip(moments[first:], marks[1::3], marks[2::3], strict=True):
+            if flushed_shard == shard:
+                if last_index < index:
+                    found = None  # what it had at this index was of a leader that has lost it
+                elif found is None:
+                    found = moment
+            is_final = found is not None and moment >= applied
+            if is_final:
                 break
         return found
 

@@ -191,22 +191,30 @@ def _subscriber_lag(
     """Assumes that messages keep coming at their past rate. At a limit of the rule, each drops the oldest one."""
     if (view := machine.view(query.channel)) is None:
         return None
-    channel, cut_ms = view.channel, view.cut_ms
-    if (unread := next(pieces_from(channel, *max(query.after.next(), (cut_ms + 1, 0))), None)) is None:
+    channel = view.channel
+    cut_ms = view.cut_ms
+    first_kept = (cut_ms + 1, 0)
+    first_wanted = max(query.after.next(), first_kept)
+    unread = next(pieces_from(channel, *first_wanted), None)
+    if unread is None:
         return None
-    if dropped_until(channel, cut_ms) > query.after:
+    has_lost_messages = dropped_until(channel, cut_ms) > query.after
+    if has_lost_messages:
         return max(0, now_ms - query.after.ms) / 1000, 0.0
     late_s = max(0, now_ms - unread.ms) / 1000
     if channel.is_explicit:  # a stream is trimmed by its clients
         return late_s, None
-    oldest, rule = next(pieces_from(channel, cut_ms + 1, 0)), machine.store.window_for(query.channel).rule
+
+    oldest = next(pieces_from(channel, *first_kept))
+    rule = machine.store.window_for(query.channel).rule
     covered_s = max(1, now_ms - oldest.ms) / 1000
     ahead_s = (unread.ms - oldest.ms) / 1000  # for so long, older messages are dropped first
-    left = [(unread.ms + rule.age_ms - now_ms) / 1000]
-    for size, most in ((channel.length, rule.count), (channel.retained_bytes, rule.bytes)):
+    left_s = (unread.ms + rule.age_ms - now_ms) / 1000
+    for size, limit in ((channel.length, rule.count), (channel.retained_bytes, rule.bytes)):
         if size:
-            left.append(ahead_s + max(0, most - size) / size * covered_s)
-    return late_s, max(0.0, round(min(left), 1))
+            until_full_s = max(0, limit - size) / size * covered_s
+            left_s = min(left_s, ahead_s + until_full_s)
+    return late_s, max(0.0, round(left_s, 1))
 
 
 def _changed_channels(machine: StateMachine, query: queries.ChangedChannels, _: int) -> queries.Changes:

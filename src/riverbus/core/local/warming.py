@@ -50,19 +50,23 @@ class Warmer:
 
     def for_command(self, session: Session, command: Any, behind: Sequence[Command], at: int) -> Task[None] | None:
         if session.rights is not None and self.lacks_for_rights(session, command):
-            end = at if self._reads.is_stuck else at + limits.BATCH_COMMANDS_MAX  # each is refused on its own
-            batch = takewhile(lambda it: type(it) in _PUBLISHES, islice(behind, at, end))
-            return self._task(_names([command, *batch]), session.want_turn)
+            # The publishes right behind it are fetched for too. With a stuck disk, each is refused on its own.
+            end = at if self._reads.is_stuck else at + limits.BATCH_COMMANDS_MAX
+            following = takewhile(lambda it: type(it) in _PUBLISHES, islice(behind, at, end))
+            return self._task(_names([command, *following]), session.want_turn)
         if is_plain(command) or not session.is_authenticated:
             return None
-        is_write = FACTS[type(command)].order is Order.WRITE and session.transaction is None
-        if not is_write and type(command) not in _READ_STATE:
+        writes_now = FACTS[type(command)].order is Order.WRITE and session.transaction is None
+        reads_state = type(command) in _READ_STATE
+        if not writes_now and not reads_state:
             return None
-        uses = _uses_to_warm(session, command) if type(command) in _READ_STATE else []
+        uses = _uses_to_warm(session, command) if reads_state else []
         if uses and self._probe(uses):
             return self._task(uses, session.want_turn)
-        is_gated = (is_write or type(command) is commands.Exec) and any(self._gates())
-        return self._task(uses, session.want_turn) if is_gated else None
+        may_propose = writes_now or type(command) is commands.Exec
+        if may_propose and any(self._gates()):
+            return self._task(uses, session.want_turn)
+        return None
 
     def then(self, uses: list[Use], done: Callable[[], object], refused: Callable[[BusError], object]) -> None:
         def task() -> Task[None]:
