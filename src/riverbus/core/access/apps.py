@@ -45,6 +45,8 @@ def prefix_of(app_id: str) -> str:
 
 
 class AppTable:
+    """The added apps by id and by key, with the rows of removed ones."""
+
     def __init__(self) -> None:
         self.rows = OrderedTable(str, AppRow)  # by id, in order of addition; also those of removed apps
         self.present: dict[str, AppRow] = {}  # without those
@@ -55,7 +57,7 @@ class AppTable:
         self.refused = 0  # new apps for which there was no room; not replicated
 
     def obstacle(self, app_id: str, key: str) -> str | None:
-        """Why no app can be added with this id and key, or None."""
+        """Returns why no app can be added with this id and key, or None."""
         if app_id in self.present:
             return f"there is an app {app_id} already"
         if app_id in self.rows:
@@ -65,7 +67,7 @@ class AppTable:
         return None
 
     def lack_of_room(self, budget: int) -> str | None:
-        """Why no further app can be added, or None."""
+        """Returns why the table has no room for another app, or None."""
         if len(self.present) >= limits.APPS_MAX:
             return f"there are {limits.APPS_MAX} added apps already: remove one"
         if len(self.rows) >= limits.APP_IDS_MIN and self.memory >= budget:
@@ -79,6 +81,7 @@ class AppTable:
         return self.version
 
     def restore(self, rows: Iterable[AppRow]) -> None:
+        """Stores rows with the versions that they have. Each replaces any row of its id."""
         for row in rows:
             if (number := self.rows.order.find(row.id)) is None:
                 number = len(self.rows)
@@ -93,18 +96,19 @@ class AppTable:
                 self.present.pop(row.id, None)
 
     def collision(self, names: AppNames) -> str | None:
-        """The id of a present or removed app that shares a name with a configured one, or None."""
+        """Returns the id of a present or removed app that shares a name with a configured one, or None."""
         if names.id in self.rows:
             return names.id
         found = self._id_of(names.key)
         return found or self._overlapping(names.prefix) or self._overlapping(names.stream_prefix)
 
     def has_same(self, names: AppNames) -> bool:
-        """Is the configured app one of these, by all its names?"""
+        """True if an added app has the id, the key and the prefix of this configured app."""
         prefix = prefix_of(names.id)
         return self._id_of(names.key) == names.id and names.prefix == prefix and names.stream_prefix.startswith(prefix)
 
     def _overlapping(self, prefix: str) -> str | None:
+        """Returns the id of an app whose prefix begins with this one, or is the beginning of it, or None."""
         app_id, colon, _ = prefix.partition(":")
         if colon:
             return app_id if app_id in self.rows else None

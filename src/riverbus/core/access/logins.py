@@ -28,7 +28,7 @@ _CHECK_WAIT_S = 5.0  # a login that would wait longer for its check is refused
 
 
 def host_of(address: str) -> str:
-    """The host of `host:port` or `[host]:port`, which is how CLIENT LIST shows an address."""
+    """Returns the host of `host:port` or `[host]:port`. Of an IPv6 host, it returns the first 64 bits."""
     host = address.rpartition(":")[0].strip("[]")
     if ":" not in host or "." in host:
         return host
@@ -51,6 +51,7 @@ _Table: TypeAlias = OrderedDict[tuple[str, str], _Failures]  # by address and us
 
 
 def _recent(table: _Table, key: tuple[str, str], now: float) -> _Failures:
+    """Returns the failures of a key, or an empty count if they began FAILED_LOGINS_S ago or earlier."""
     row = table.get(key)
     return row if row is not None and now - row.since < FAILED_LOGINS_S else _Failures(now)
 
@@ -71,17 +72,24 @@ class FailedLogins:
         self._polls: OrderedDict[str, float] = OrderedDict()  # when each address gets its next check
 
     def held_s(self, address: str, user: str, now: float) -> int:
-        """For so many seconds this user may log in from this address only if `was_right`. 0: it is not held back."""
+        """Returns for how many more seconds this user is held back at this address, or 0.
+
+        Until then it may log in only if `was_right`.
+        """
         host = host_of(address)
         held = self._over(self._of_user, (host, user), 1, now) or self._over(self._of_host, (host, ""), _USERS, now)
         return 0 if held is None else int(held.since + FAILED_LOGINS_S - now) + 1
 
     def _over(self, table: _Table, key: tuple[str, str], times: int, now: float) -> _Failures | None:
+        """Returns the recent failures of a key if they have reached `times` times the limit, or None."""
         row = _recent(table, key, now)
         return row if self.failures_max and row.times >= times * self.failures_max else None
 
     def check(self, address: str, now: float) -> float | None:
-        """When `was_right` may be asked for a client that is held back. None: too many clients wait for that."""
+        """Reserves the next check of `was_right` for an address that is held back, and returns its time.
+
+        Returns None if too many clients wait for one.
+        """
         host = host_of(address)
         at = max(now - _CHECK_BURST_S, self._polls.get(host, 0.0))
         if at > now + _CHECK_WAIT_S:
@@ -93,6 +101,7 @@ class FailedLogins:
         return login in self._right
 
     def on_failure(self, address: str, user: str, login: bytes, now: float) -> None:
+        """Counts a failed login for its user and its address, unless the address has tried it before."""
         host = host_of(address)
         self._right.pop(login, None)  # the password was changed
         if (host, login) not in self._wrong:
@@ -106,6 +115,7 @@ class FailedLogins:
 
 
 def _keep(table: OrderedDict[K, V], key: K, value: V) -> None:
+    """Stores a value as the newest of a table, and drops the oldest if the table is full."""
     table[key] = value
     table.move_to_end(key)
     if len(table) > ADDRESSES_MAX:

@@ -31,6 +31,8 @@ class _Stored(NamedTuple):
 
 
 class AclState:
+    """The replicated users, and the changes that the last entry made to them."""
+
     def __init__(self) -> None:
         self.users: dict[str, User] = {}  # in order of creation; `default` is missing until it is changed
         self.changes = 0
@@ -40,18 +42,22 @@ class AclState:
         self.changed_index = 0  # of the last entry with an operation on users, which `_recent` is about
 
     def apply(self, command: AclSetUser | AclDelUser, index: int, has_versions: bool) -> Reply:
+        """Applies an ACL SETUSER or ACL DELUSER of the entry at `index`, and returns its reply."""
         if index != self.changed_index:
             self.changed_index = index
             self._recent.clear()
         return self.set_user(command, has_versions) if isinstance(command, AclSetUser) else self.delete_users(command)
 
     def take_changes(self, command: AclSetUser | AclDelUser) -> Iterator[tuple[str, User | None]]:
-        """The users as this operation of the last entry left them; None if it deleted one. Ask in the entry's order."""
+        """Yields and forgets each user that this command changed, by name, with None for a deleted one.
+
+        Call it for the commands of the last entry, in their order.
+        """
         while self._recent and self._recent[0][0] is command:
             yield self._recent.popleft()[1:]
 
     def set_user(self, command: AclSetUser, has_versions: bool = False) -> Reply:
-        """Make or change a user; whole, or not at all."""
+        """Creates or changes a user, and returns OK. If it returns an error, nothing has changed."""
         name = text_of(command.name)
         base = self.users.get(name)
         if base is None:
@@ -84,7 +90,7 @@ class AclState:
         return gone
 
     def restore(self, data: bytes) -> None:
-        """Users of a snapshot, as `encode_users` wrote them. Raises ValueError."""
+        """Loads the users of a snapshot, as `encode_users` wrote them. Raises ValueError."""
         try:
             for name, rules, created, version in _decode_users(data):
                 user = User(name, created=created, version=version)

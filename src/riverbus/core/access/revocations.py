@@ -22,6 +22,8 @@ ROW_COST = 350  # the memory of a row without its names
 
 
 class Revocations:
+    """For each app and user, the second up to which the user's tokens are revoked."""
+
     def __init__(self) -> None:
         self._seconds: SortedKeys[_Key] = SortedKeys(tuple[str, str])
         self._order: SortedKeys[_Key] = SortedKeys(tuple[str, str])  # by `changes` after the row's last change
@@ -33,6 +35,7 @@ class Revocations:
         return len(self._seconds)
 
     def refuses(self, app_id: str, user: str, issued_s: float) -> bool:
+        """True if a token that this user got at `issued_s` is revoked."""
         until_s = self._seconds.find((app_id, user))
         return until_s is not None and int(issued_s) <= until_s
 
@@ -40,6 +43,7 @@ class Revocations:
         return len(self) < limits.REVOCATIONS_MIN or self.memory < budget or (app_id, user) in self._seconds
 
     def merge(self, rows: Iterable[Row]) -> None:
+        """Adds rows. Of two for the same user, the one with the later second stays."""
         for app_id, user, until_s in rows:
             key = app_id, user
             known_s = self._seconds.find(key)
@@ -80,7 +84,10 @@ class Revocations:
     # --- copies -------------------------------------------------------------------------------------------------------
 
     def follow(self, rows: Sequence[Row], now_s: int) -> None:
-        """At a gateway: adds what its home has sent. A home that lags can't take a revocation back."""
+        """Adds the rows that a gateway's home has sent, and drops some expired ones.
+
+        A home that lags can't take a revocation back.
+        """
         newest_s = max((until_s for _, _, until_s in rows), default=0)
         self.expire(min(now_s, newest_s), len(rows) + limits.EXPIRED_PER_WRITE)
         self.merge(rows)

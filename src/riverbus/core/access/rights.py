@@ -44,6 +44,8 @@ IsStream = Callable[[bytes, bool], bool]  # `History.is_stream`
 
 
 class Denial(NamedTuple):
+    """The command, key or channel that a user has no right to."""
+
     reason: str  # COMMAND, KEY or CHANNEL
     object: bytes  # the command's name, the key or the channel
 
@@ -65,7 +67,7 @@ class Denial(NamedTuple):
         )
 
     def describe(self, user: str) -> str:
-        """The text that ACL DRYRUN answers."""
+        """Returns the text that ACL DRYRUN answers."""
         what = "run" if self.reason == COMMAND else "access"
         name = self.object.decode("utf-8", "replace")
         return f"User {user} has no permissions to {what} the '{name}' {self.reason}"
@@ -96,6 +98,7 @@ class _Grants:
         self._literals = frozenset(selector.channels)
 
     def denial(self, name: str, command: Command, subjects: Subjects) -> Denial | None:
+        """Returns the first thing that this selector forbids in a command: its name, a key or a channel. Or None."""
         if name not in self._commands and name not in ALWAYS and not self._has_first_argument(name, command):
             return Denial(COMMAND, name.encode())
         if not self._all_keys:
@@ -112,6 +115,7 @@ class _Grants:
         return None
 
     def _has_first_argument(self, name: str, command: Command) -> bool:
+        """True if a rule such as `+select|0` allows the command by its first argument."""
         first = _first_argument(command, name in self._key_first)
         return first is not None and first.lower() in self._first_arguments.get(name, ())
 
@@ -129,7 +133,7 @@ _Denials = tuple[Denial | None, Denial | None]  # if no stream has the name of i
 
 
 class Verdicts(dict[_Asked, _Denials]):
-    """The answers for plain writes and for reads of one name. All users share it. When it is full it begins anew."""
+    """A cache of the verdicts on plain writes and reads of one name. All users share it. It is emptied when full."""
 
     _bytes = 0
 
@@ -158,7 +162,10 @@ class Rights:
         self.may_transact = self.denial(commands.Multi()) is None and self.denial(commands.Exec()) is None
 
     def denial(self, command: Command) -> Denial | None:
-        """Why the command is refused. As in Redis, the selector that came nearest to allowing it gives the reason."""
+        """Returns why the user may not run the command, or None if it may.
+
+        As in Redis, the selector that came nearest to allowing it gives the reason.
+        """
         facts = FACTS[type(command)]
         names = facts.keys_of(command)
         name = facts.name if isinstance(facts.name, str) else facts.name(command)
@@ -179,12 +186,13 @@ class Rights:
         return self._judge(name, command, subjects)
 
     def _changes_key(self, command: Command, channel: bytes) -> bool:
+        """True if this write to a channel also changes a stream of that name."""
         if type(command) is commands.Erase:  # in any database, because a queued SELECT may come first
             return any(self._is_stream(stored_name(channel, database), False) for database in range(DATABASES))
         return self._is_stream(channel, True)
 
     def depends_on_state(self, command: Command) -> bool:
-        """For a publish of any kind: may `denial` ask whether its channel is a stream?"""
+        """True if `denial` may have to look up whether the channel of this publish is a stream."""
         if type(command) is not Publish:
             return True
         key = self, Publish, PUBLISH_NAMES[command.kind, command.style], command.channel
@@ -192,6 +200,7 @@ class Rights:
         return of_channel is not of_stream
 
     def _denials(self, command: Command) -> _Denials:
+        """Returns two verdicts on a command: if its channel is no stream, and if it is one."""
         facts, name = FACTS[type(command)], name_of(command)
         subjects = facts.subjects_of(command)
         of_channel = self._judge(name, command, subjects)
@@ -200,10 +209,11 @@ class Rights:
         return of_channel, self._judge(name, command, _with_streams(subjects, lambda _: True))
 
     def may_hear(self, space: str, name: bytes) -> bool:
-        """May a subscription of `space` ("channel", "pattern", "shard", "bus") to `name` go on?"""
+        """True if the user may stay subscribed to `name`. `space` is "channel", "pattern", "shard" or "bus"."""
         return any(each.may_hear(space, name) for each in self._grants)
 
     def _judge(self, name: str, command: Command, subjects: Subjects) -> Denial | None:
+        """Returns None if a selector allows the command, or else the denial of the one that came nearest."""
         nearest: Denial | None = None
         for grants in self._grants:
             denial = grants.denial(name, command, subjects)
@@ -215,6 +225,7 @@ class Rights:
 
 
 def _with_streams(subjects: Subjects, is_key: Callable[[bytes], bool]) -> Subjects:
+    """Returns the subjects with each channel that `is_key` added as a written key."""
     written = [(channel, WRITE) for channel in subjects.channels if is_key(channel)]
     return subjects._replace(keys=(*subjects.keys, *written)) if written else subjects
 
@@ -222,7 +233,7 @@ def _with_streams(subjects: Subjects, is_key: Callable[[bytes], bool]) -> Subjec
 def rights_of(
     user: User, categories: Categories, is_stream: IsStream, verdicts: Verdicts | None = None
 ) -> Rights | None:
-    """The user's compiled rights. None: the user may do everything."""
+    """Compiles a user's rights. Returns None if the user may do everything."""
     root = user.root
     if root.is_allkeys and root.is_allchannels and root.is_allcommands and not root.commands:
         return None
@@ -230,7 +241,7 @@ def rights_of(
 
 
 def allowed_commands(selector: Selector, categories: Categories) -> frozenset[str]:
-    """The commands that exist here and that the selector's rules allow, in the order in which they were given."""
+    """Returns the names of the commands that a selector allows. A later rule overrides an earlier one."""
     allowed = set(categories) if selector.is_allcommands else set()
     for rule in selector.commands:
         meant = _meant(rule[1:], categories)
@@ -242,7 +253,10 @@ def allowed_commands(selector: Selector, categories: Categories) -> frozenset[st
 
 
 def _first_arguments(selector: Selector, categories: Categories) -> dict[str, set[bytes]]:
-    """What rules such as `+select|0` allow, by command. Any later rule that covers the command undoes them."""
+    """Returns the first arguments that rules such as `+select|0` allow, by command.
+
+    Any later rule that covers the command undoes them.
+    """
     allowed: dict[str, set[bytes]] = {}
     for rule in selector.commands:
         name, _, argument = rule[1:].partition("|")
@@ -255,7 +269,10 @@ def _first_arguments(selector: Selector, categories: Categories) -> dict[str, se
 
 
 def _first_argument(command: Command, is_key_first: bool) -> bytes | None:
-    """None if the parsed command does not keep it, as with an option. No first-argument rule allows such a command."""
+    """Returns a command's first argument, or None if parsing did not keep it, as with an option.
+
+    No first-argument rule allows such a command.
+    """
     match command:
         case commands.Select(number):
             return b"%d" % number
@@ -274,7 +291,7 @@ def _first_argument(command: Command, is_key_first: bool) -> bytes | None:
 
 
 def _meant(name: str, categories: Categories) -> set[str]:
-    """The commands that a name in a rule stands for. A name that this version doesn't know stands for none."""
+    """Returns the commands that a name in a rule stands for. A name that this version doesn't know stands for none."""
     if name.startswith("@"):
         category = name[1:]
         return {each for each, held in categories.items() if category in held}

@@ -36,7 +36,7 @@ class RuleError(Exception):
         self.reason = reason
 
     def describe(self) -> str:
-        """The text of ACL SETUSER's error: on one line, and cut."""
+        """Returns the text of ACL SETUSER's error: on one line, and cut."""
         about = f"Error in ACL SETUSER modifier '{one_line(self.rule)}': " if self.rule else ""
         return f"ERR {about}{one_line(self.reason, 512)}"
 
@@ -92,7 +92,7 @@ class User:
         return ["on" if self.is_on else "off"] + ["nopass"] * self.is_nopass
 
     def describe(self) -> str:
-        """Its line of ACL LIST."""
+        """Returns the user's line of ACL LIST."""
         return " ".join(["user", self.name, *rules_of(self)])
 
     def copy(self) -> User:
@@ -106,11 +106,12 @@ def _describe_key(pattern: bytes, access: int) -> str:
 
 
 def text_of(pattern: bytes) -> str:
-    """A pattern as text. Any bytes can be got back from the text."""
+    """Decodes any bytes to a text from which `bytes_of` gets them back."""
     return pattern.decode("utf-8", "surrogateescape")
 
 
 def one_line(text: str, characters_max: int = 128) -> str:
+    """Cuts a text to a length, and replaces its line breaks and null characters by spaces."""
     return text[:characters_max].translate({13: " ", 10: " ", 0: " "})
 
 
@@ -119,12 +120,12 @@ def bytes_of(pattern: str) -> bytes:
 
 
 def default_user() -> User:
-    """The only user of a bus on which nobody has made any. It may do everything, without a password."""
+    """Returns the user `default` of a new bus, who may do everything without a password."""
     return read_user("default", ["on", "nopass", "~*", "&*", "+@all"])
 
 
 def rules_of(user: User) -> list[str]:
-    """The canonical rules that turn a new user into this one."""
+    """Returns the canonical rules that turn a new user into this one."""
     root = user.root.describe().split(" ")
     return [*user.flags(), *("#" + each for each in user.hashes), *root, *(f"({s.describe()})" for s in user.selectors)]
 
@@ -138,20 +139,20 @@ def read_user(name: str, rules: Iterable[str]) -> User:
 
 
 def changed(user: User, rules: Iterable[str]) -> User:
-    """The user with these rules added: all of them, or none. Raises RuleError."""
+    """Returns a copy of the user with these rules applied. Raises RuleError."""
     new = read_user(user.name, [*rules_of(user), *rules])
     check_size(len(new.describe()))
     return new
 
 
 def check_size(size: int) -> None:
-    """Checks the size of a user, or of the rules of one command. Raises RuleError."""
+    """Raises RuleError if the rules of a user, or of one command, take too many bytes."""
     if size > ACL_USER_BYTES_MAX:
         raise RuleError("", f"the user's rules would take more than {ACL_USER_BYTES_MAX} bytes")
 
 
 def checked_name(name: bytes) -> str:
-    """A user's name as text. Raises RuleError: it stands in the lines of ACL LIST and CLIENT LIST."""
+    """Decodes a user's name. Raises RuleError unless it can stand in a line of ACL LIST or CLIENT LIST."""
     try:
         text = name.decode()
     except UnicodeDecodeError:
@@ -190,7 +191,7 @@ def merged(rules: Iterable[bytes]) -> list[bytes]:
 
 
 def hashed(rule: bytes) -> str:
-    """The rule as text; a password that it adds or removes is replaced by its digest."""
+    """Returns the rule as text; a password that it adds or removes is replaced by its digest."""
     return text_of(without_password(rule))
 
 
@@ -207,7 +208,7 @@ def check_names(rules: Iterable[str], names: CommandNames) -> None:
 
 
 def check_names_in_turn(user: User, rules: Iterable[str], names: CommandNames) -> None:
-    """Like `check_names`, but if an earlier rule is wrong for this user, RuleError is about that rule.
+    """Raises RuleError about the first wrong rule, if any rule names an unknown command or category.
 
     Redis stops at the first wrong rule. If all names are right, other faults are found when the rules are applied.
     """
@@ -239,6 +240,7 @@ def _selector_of(rule: str, names: CommandNames | None = None) -> Selector:
 
 
 def _check_name(rule: str, names: CommandNames) -> None:
+    """Raises RuleError unless a `+` or `-` rule names a known command, a category or a valid first argument."""
     name = rule[1:].lower()
     if name.startswith("@"):
         if name[1:] not in (*ACL_CATEGORIES, *FOREIGN_CATEGORIES, "all"):
@@ -258,6 +260,7 @@ def _check_name(rule: str, names: CommandNames) -> None:
 
 
 def _inner(selector_rule: str) -> list[str]:
+    """Returns the rules between a selector's parentheses."""
     return [each for each in selector_rule[1:-1].split(" ") if each]
 
 
@@ -290,6 +293,7 @@ def apply_rule(user: User, rule: str) -> None:
 
 
 def _apply_hash(user: User, rule: str) -> None:
+    """Adds (`#`) or removes (`!`) the digest of a password. Raises RuleError."""
     digits = rule[1:]
     if len(digits) != _HASH_DIGITS or not _HEXADECIMAL.issuperset(digits):
         reason = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
@@ -304,6 +308,7 @@ def _apply_hash(user: User, rule: str) -> None:
 
 
 def _apply_grant(selector: Selector, rule: str) -> None:
+    """Applies a rule about keys, channels or commands to a selector. Raises RuleError."""
     match word := rule.lower():
         case "allkeys" | "~*" | "resetkeys":
             selector.is_allkeys = word != "resetkeys"
@@ -351,13 +356,14 @@ def _apply_channel_pattern(selector: Selector, rule: str) -> None:
 
 
 def _without_spaces(rule: str, pattern: str) -> str:
+    """Returns the pattern unchanged. Raises RuleError if it has white space or a null character."""
     if any(each in " \t\n\v\f\r\0" for each in pattern):
         raise RuleError(rule, "Syntax error")
     return pattern
 
 
 def _apply_command(selector: Selector, rule: str) -> None:
-    """The later rule holds: what an earlier one said of the same command or its subcommands is forgotten."""
+    """Appends a `+` or `-` rule to a selector, and drops earlier ones about that name or its subcommands."""
     if _without_spaces(rule, rule).count("|") > 1:
         raise RuleError(rule, "Allowing first-arg of a subcommand is not supported")
     if rule.endswith("|"):

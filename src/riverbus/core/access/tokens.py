@@ -53,7 +53,7 @@ class Grant(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     @property
     def can_write(self) -> bool:
-        """May it write any stream? Such a token must not be in a URL."""
+        """True if the token may write any stream. Such a token must not be in a URL."""
         return bool(self.claims.rights.write)
 
     def may_read(self, name: str) -> bool:
@@ -67,7 +67,10 @@ class Grant(msgspec.Struct, frozen=True, eq=False, gc=False):
 
 
 class Tokens:
-    """One for each process: `PusherService.tokens`. `now_s` is the time since 1970."""
+    """Checks tokens, and caches what the signed ones say.
+
+    Each process has one: `PusherService.tokens`. `now_s` is the time since 1970.
+    """
 
     def __init__(self, revocations: Callable[[], Revocations]) -> None:
         self._revocations = revocations
@@ -75,7 +78,10 @@ class Tokens:
         self.held_bytes = 0
 
     def check(self, app: App, token: str, now_s: float, is_in_url: bool = False) -> Grant | str:
-        """The grant, or why the token is refused. Proxies log URLs, so a token in one may only read."""
+        """Verifies a token, and returns its grant or why it is refused.
+
+        Proxies log URLs, so a token in one may only read.
+        """
         if len(token) > limits.TOKEN_BYTES_MAX:
             return f"a token may have {limits.TOKEN_BYTES_MAX} bytes"
         if _SHAPE.fullmatch(token) is None:
@@ -95,7 +101,7 @@ class Tokens:
         return self.lapse(app, found, now_s) or (_EXPOSED if is_exposed else found)
 
     def lapse(self, app: App | None, grant: Grant, now_s: float) -> str | None:
-        """Why a grant no longer holds, or None. `app` is as it is configured now, or None if it is gone."""
+        """Returns why a grant no longer holds, or None. `app` is as it is configured now, or None if it is gone."""
         if app is None or app.id != grant.app_id or grant.secret not in app.secrets:
             return "the token's secret is no longer one of this app's"
         if now_s >= grant.claims.exp:
@@ -105,6 +111,7 @@ class Tokens:
         return None
 
     def _keep(self, key: tuple[str, str, str], found: Grant | str) -> None:
+        """Caches what a token says, and evicts the oldest tokens if the cache is full."""
         self._known[key] = found
         self.held_bytes += _weight(key[2], found)
         while self.held_bytes > limits.TOKEN_CACHE_BYTES:
@@ -113,17 +120,20 @@ class Tokens:
 
 
 def is_token(auth: str) -> bool:
-    """Is this `auth` meant as a token? A signature is `KEY:HEX`."""
+    """True if `auth` has the form of a token, and not that of a signature, `KEY:HEX`."""
     return "." in auth and ":" not in auth
 
 
 def bearer_of(authorization: bytes) -> bytes | None:
-    """The credential in the value of the header Authorization. None if it has another scheme."""
+    """Returns the credential of an Authorization header, or None if its scheme is not Bearer."""
     return authorization[7:].strip() if authorization[:7].lower() == b"bearer " else None
 
 
 def _signer(app: App, token: str) -> str | None:
-    """The secret that signed the token. PyJWT parses a token before it verifies it, which costs far more than this."""
+    """Returns the app's secret that signed the token, or None.
+
+    PyJWT parses a token before it verifies it, which costs far more than this.
+    """
     signed, _, signature = token.encode().rpartition(b".")
     for secret in app.secrets:
         if hmac.compare_digest(signature_of(secret, signed), signature):
@@ -132,7 +142,10 @@ def _signer(app: App, token: str) -> str | None:
 
 
 def _read(app_id: str, secret: str, token: str) -> Grant | str:
-    """PyJWT verifies the header and the signature. Its check of claims would read the clock, so that is done here."""
+    """Parses a signed token, and returns its grant or why it is invalid.
+
+    PyJWT verifies the header and the signature. Its check of claims would read the clock, so that is done here.
+    """
     import jwt  # it loads `cryptography`, which only servers need. They import it at their start
 
     # HMAC pads a key with zeros itself. So this changes no signature, and PyJWT does not warn of the built-in secret.
@@ -157,9 +170,11 @@ def _read(app_id: str, secret: str, token: str) -> Grant | str:
 
 
 def _covers(rights: Sequence[str], name: str) -> bool:
+    """True if one of the rights is the name itself, or a prefix of it followed by `*`."""
     return name in rights or any(right[-1] == "*" and name.startswith(right[:-1]) for right in rights)
 
 
 def _weight(token: str, found: Grant | str) -> int:
+    """Estimates the bytes that a token takes in the cache."""
     rights = () if isinstance(found, str) else msgspec.structs.astuple(found.claims.rights)
     return _GRANT_BYTES + 3 * len(token) + _RIGHT_BYTES * sum(map(len, rights))

@@ -30,35 +30,32 @@ _OPEN, _SHUT = default_user(), User(DEFAULT)
 
 
 class Access(Protocol):
-    """The world provides this: the users of its configuration, and the settings that CONFIG GET shows."""
+    """The port through which the core gets configured users, password checks, and the settings of CONFIG GET."""
 
     def users(self) -> Mapping[str, User]:
-        """The users by name; empty if none are configured.
-
-        It is the same mapping each time, until something changes.
-        """
+        """Returns the configured users by name. It is the same mapping each time, until something changes."""
 
     def categories(self) -> Mapping[str, frozenset[str]]:
-        """The ACL categories of each command that there is, by its full lower-case name (`client|list`)."""
+        """Returns the ACL categories of each command that there is, by its full lower-case name (`client|list`)."""
 
     def check_password(
         self, user: str, password: bytes, hashes: Sequence[str], done: Callable[[bool | None], None]
     ) -> None:
-        """Does the password match one of these SHA-256 digests, or the user's configured one?
+        """Checks whether a password matches one of these SHA-256 digests, or the user's configured one.
 
         The check takes constant time, and the same work for every name. `done` is called once, now or later. It gets
         None if the password was not checked, because too many checks wait.
         """
 
     def random_bytes(self, count: int) -> bytes:
-        """Random bytes that are good for secrets."""
+        """Returns random bytes that are good for secrets."""
 
     def config(self) -> Mapping[str, str]:
-        """The settings for CONFIG GET. INFO shows `port`, `process-id` and `riverbus-version`, too."""
+        """Returns the settings for CONFIG GET. INFO shows `port`, `process-id` and `riverbus-version`, too."""
 
 
 class Users:
-    """See the header of this file. Each node has one."""
+    """A node's view of all users, configured and replicated, with their rights and their failed logins."""
 
     def __init__(self, access: Access, replicated: Callable[[], AclState], is_stream: IsStream) -> None:
         self._is_stream = is_stream
@@ -75,6 +72,7 @@ class Users:
     # --- who there is -----------------------------------------------------------------------------------------------
 
     def get(self, name: str) -> User | None:
+        """Returns the user of this name, or None. A configured user hides a replicated one."""
         configured = self._access.users()
         found = configured.get(name)
         if found is None and not (configured and name == DEFAULT):
@@ -87,7 +85,7 @@ class Users:
         return sorted({DEFAULT, *self._access.users(), *self._replicated().users})
 
     def lines(self) -> list[str]:
-        """The lines of ACL LIST."""
+        """Returns the lines of ACL LIST."""
         return [user.describe() for name in self.names() if (user := self.get(name)) is not None]
 
     def has_command(self, name: str) -> bool:
@@ -97,12 +95,12 @@ class Users:
         return any(each.startswith(name + "|") for each in self._access.categories())
 
     def is_configured(self, name: str) -> bool:
-        """True: only the configuration can change this user."""
+        """True if only the configuration can change this user."""
         configured = self._access.users()
         return name in configured or (bool(configured) and name == DEFAULT)
 
     def is_open(self) -> bool:
-        """True: a new connection is logged in as `default` without a password."""
+        """True if a new connection is logged in as `default` without a password."""
         default = self.get(DEFAULT)
         return default is not None and default.is_on and default.is_nopass
 
@@ -114,7 +112,7 @@ class Users:
         return self.rights_of(self.get(name) or User(name))
 
     def rights_of(self, user: User) -> Rights | None:
-        """They are compiled once for each change of the user. None: the user may do everything."""
+        """Returns a user's rights, or None if it may do everything. They are compiled once for each change."""
         compiled = self._compiled.get(user.name)
         if compiled is None or (compiled[0] is not user and compiled[0] != user):
             rights = rights_of(user, self._access.categories(), self._is_stream, self._verdicts)
@@ -124,11 +122,14 @@ class Users:
     # --- logging in -------------------------------------------------------------------------------------------------
 
     def login_of(self, name: str, password: bytes) -> bytes:
-        """The keyed digest by which `failures` knows a pair of name and password."""
+        """Returns the keyed digest by which `failures` knows a pair of name and password."""
         return hmac.digest(self._login_key, bytes_of(name) + b"\0" + password, "sha256")[:16]
 
     def check_password(self, name: str, password: bytes, done: Callable[[bool | None], None]) -> None:
-        """Calls `done` once, now or later. The work is the same whether there is such a user or not."""
+        """Checks whether a user may log in with this password, and calls `done` with the answer, now or later.
+
+        The answer is None if too many checks wait. The work is the same whether there is such a user or not.
+        """
         user = self.get(name)
         hashes = () if user is None else tuple(user.hashes)
 
@@ -142,7 +143,7 @@ class Users:
         self._access.check_password(name, password, hashes, checked)
 
     def renew(self) -> None:
-        """Call it after `is_stale` was set. It forgets the compiled rights of users that no longer exist."""
+        """Forgets all cached verdicts, and the rights of users that no longer exist. Call it if `is_stale`."""
         self.is_stale = False
         self._verdicts.clear()
         self._compiled = {name: held for name, held in self._compiled.items() if self.get(name) is not None}
@@ -156,6 +157,8 @@ GROUPED_S = 60.0
 
 @dataclass(slots=True)
 class Refused:
+    """An entry of ACL LOG."""
+
     number: int
     count: int
     reason: str  # auth | command | key | channel
@@ -184,7 +187,10 @@ class DenialLog:
         return len(self._entries)
 
     def add(self, reason: str, context: str, object_: bytes, user: str, client: str, now: float, wall_ms: int) -> None:
-        """Times are the turn's: monotonic seconds, and Unix milliseconds."""
+        """Records a refusal, or counts it in a recent entry of the same kind.
+
+        Times are the turn's: monotonic seconds, and Unix milliseconds.
+        """
         self.total += 1
         object_, user = object_[:ACL_LOG_TEXT_BYTES_MAX], user[:ACL_LOG_TEXT_BYTES_MAX]
         for at, entry in enumerate(self._entries):
@@ -201,14 +207,14 @@ class DenialLog:
         )
 
     def __iter__(self) -> Iterator[Refused]:
-        """The entries, with the latest refusal last."""
+        """Returns the entries, with the latest refusal last."""
         return reversed(self._entries)
 
     def clear(self) -> None:
         self._entries.clear()
 
     def reply(self, limit: int, now: float) -> Reply:
-        """The reply of ACL LOG."""
+        """Returns the reply of ACL LOG."""
         return [_reply(entry, now) for _, entry in zip(range(limit), self._entries, strict=False)]
 
 

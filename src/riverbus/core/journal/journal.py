@@ -72,6 +72,8 @@ class RunOf(NamedTuple):
 
 
 class EntryOf(NamedTuple):
+    """What the journal knows of one log entry."""
+
     number: int  # its index in the log
     moment: int
     term: int
@@ -114,7 +116,7 @@ class EntryPage:
         return 8 * (len(self.entries) + len(self.sent)) + len(self.parts) + len(self.runs)
 
     def runs_of(self, channel: int) -> Iterator[RunOf]:
-        """The runs of the channel with this hash, the oldest first."""
+        """Yields the runs of the channel with this hash, the oldest first."""
         runs, wanted = self.runs, _HASH.pack(channel)
         at = runs.find(wanted)
         while at >= 0:
@@ -128,14 +130,15 @@ class EntryPage:
         return RunOf(number, MessageId(ms, seq), count, size, kind)
 
     def entry_of(self, run: int) -> EntryOf:
+        """Returns the log entry that appended the run with this number."""
         position = bisect_right(self.entries[ENTRY - 1 :: ENTRY], run) - 1
         moment, term, time_ms, _ = self.entries[position * ENTRY : (position + 1) * ENTRY]
         return EntryOf(self.first + position, moment, abs(term), time_ms, term < 0)
 
     def sent_of(self, run: RunOf, id_: MessageId) -> tuple[SentBatch, int, int] | None:
-        """The batch with this message, who asked for it, and how many milliseconds it waited until it was sent.
+        """Returns the batch that carried a message, its sender, and the milliseconds until it was sent.
 
-        None: it came from another node.
+        Returns None if the message came from another node.
         """
         position = bisect_right(self.sent[::SENT], run.at) - 1
         if position < 0:
@@ -168,12 +171,15 @@ class Party(msgspec.Struct, eq=False):
 
     @property
     def shown_id(self) -> str:
-        """The id that operators use: that of CLIENT LIST, or a web client's socket id."""
+        """Returns the id that operators use: that of CLIENT LIST, or a web client's socket id."""
         return self.name if self.is_web_client else str(self.id)
 
 
 class CaughtUp(msgspec.Struct, eq=False):
-    """It read the messages above `after`, up to `until`, from the history. Those up to `gap_until` were gone."""
+    """A note that a subscriber lagged, and read the messages above `after`, up to `until`, from the history.
+
+    Those up to `gap_until` were gone.
+    """
 
     party: Party
     key: Key
@@ -185,7 +191,7 @@ class CaughtUp(msgspec.Struct, eq=False):
 
 
 class GaveUp(msgspec.Struct, eq=False):
-    """The subscriber had read only up to these offsets when it ended or unsubscribed."""
+    """A note that a subscriber had read only up to these offsets when it ended or unsubscribed."""
 
     party: Party
     cursors: dict[Key, MessageId]
@@ -193,7 +199,10 @@ class GaveUp(msgspec.Struct, eq=False):
 
 
 class WasSubscribed(msgspec.Struct, eq=False):
-    """To a channel or a pattern. It was handed what was applied after the moment `since`, up to `until`."""
+    """A note on an ended subscription to a channel or a pattern.
+
+    It was handed what was applied after the moment `since`, up to `until`.
+    """
 
     party: Party
     space: str
@@ -203,7 +212,7 @@ class WasSubscribed(msgspec.Struct, eq=False):
 
 
 class WasRefused(msgspec.Struct, eq=False):
-    """A publish or a subscription, or several of the same in a row. `by` is the session's id, 0 if it is none."""
+    """A refused publish or subscription, or several equal ones in a row. `by` is the session's id, or 0."""
 
     by: int
     command: str
@@ -218,12 +227,12 @@ Note: TypeAlias = Party | CaughtUp | GaveUp | WasSubscribed
 
 
 def ms_of(moment: int) -> int:
-    """A moment as milliseconds of the node's monotonic clock."""
+    """Converts a moment to milliseconds of the node's monotonic clock."""
     return moment // _MS
 
 
 def published_in(shard: int) -> int:
-    """The key in `Journal.pages` of a gateway's own writes to this shard."""
+    """Returns the key in `Journal.pages` of a gateway's own writes to this shard."""
     return -1 - shard
 
 
@@ -232,7 +241,10 @@ def moment_at(ms: int) -> int:
 
 
 class Journal:
-    """The engine gives it each turn's time, each entry, and each flush of the log. With a size of 0 it is off."""
+    """A bounded record of a node's recent entries, subscribers and refusals.
+
+    The engine gives it each turn's time, each entry, and each flush of the log. With a size of 0 it is off.
+    """
 
     def __init__(self) -> None:
         self.is_on = False
@@ -263,7 +275,7 @@ class Journal:
 
     @property
     def moment(self) -> int:
-        """The present moment. Entries that are applied from now on get later ones."""
+        """Returns the present moment. Entries that are applied from now on get later ones."""
         moment = int(self.time * 1000) * _MS
         if moment > self._moment:
             self._moment = moment
@@ -279,7 +291,10 @@ class Journal:
     def add(
         self, shard: int, index: int, term: int, applied: AppliedEntry, origin: int, is_early: bool = False
     ) -> None:
-        """An entry is applied now; if `is_early`, before its commit. `origin` is this node's."""
+        """Records an entry that is applied now, with the messages that it has appended.
+
+        If `is_early`, it is not committed yet. `origin` is this node's.
+        """
         moment = int(self.time * 1000) * _MS
         if moment <= self._moment:
             moment = self._moment + 1
@@ -300,18 +315,19 @@ class Journal:
         page.run_count = count
 
     def add_fed(self, shard: int, runs: Sequence[FedRun]) -> None:
-        """A gateway is fed these runs now. It sees no entries, so its journal numbers them by itself."""
+        """Records the runs that a gateway is fed now. It sees no entries, so its journal numbers them by itself."""
         records = [
             RUN.pack(hash(name), *first, len(some), sum(map(len, some)), kind) for name, kind, first, some in runs
         ]
         self._add_records(shard, records)
 
     def add_published(self, shard: int, seq: int, records: list[bytes]) -> None:
-        """A gateway's batch has appended these runs, which it may not be fed. `add_sent` follows."""
+        """Records the runs that a gateway's own batch has appended, which it may not be fed. `add_sent` follows."""
         self._add_records(published_in(shard), records)
         self._own_runs = {seq: (self._page.run_count - len(records), self._page.run_count)}
 
     def _add_records(self, shard: int, records: list[bytes]) -> None:
+        """Records packed runs as one entry of a gateway's journal."""
         moment = self._moment = max(int(self.time * 1000) * _MS, self._moment + 1)
         page = self._newest.get(shard)
         if page is None or not page.next or len(page.runs) > JOURNAL_PAGE_BYTES:
@@ -322,7 +338,10 @@ class Journal:
         page.run_count += len(records)
 
     def add_sent(self, seq: int, sent: SentBatch, writes: Sequence[Write], messages: list[int]) -> None:
-        """This node has sent a batch of the present entry. Its commands have appended so many `messages` each."""
+        """Records who sent the messages of one of this node's batches in the present entry, and how long they waited.
+
+        `messages` says how many each of its commands has appended.
+        """
         first, end = self._own_runs.pop(seq, (0, 0))  # none if another entry was applied in between
         if first == end:
             return  # nothing was published
@@ -339,6 +358,7 @@ class Journal:
             page.next = 0  # the next entry begins another page
 
     def _turn_page(self, shard: int, index: int) -> EntryPage:
+        """Begins and returns a shard's next page, and drops the oldest records if the journal is full."""
         pages = self.pages.setdefault(shard, deque())
         if pages:
             self._full_bytes += pages[-1].size
@@ -356,12 +376,15 @@ class Journal:
         return page
 
     def on_disk(self, shard: int, index: int) -> None:
-        """The shard's log is on disk up to this entry."""
+        """Records that a shard's log is now on disk up to this entry."""
         if self.is_on:
             self._on_disk.frombytes(_pack_mark(self.moment, shard, index))
 
     def disk_moment(self, shard: int, index: int, applied: int) -> int | None:
-        """When this node had an entry on disk, which it has applied at that moment. None: it has not yet."""
+        """Returns the moment at which an entry reached this node's disk, or None if it has not yet.
+
+        `applied` is the moment at which the entry was applied.
+        """
         moments = self._on_disk[::3]
         first = bisect_left(moments, applied - _SLOW_MS * _MS)
         marks = self._on_disk[3 * first :]
@@ -378,7 +401,7 @@ class Journal:
         return found
 
     def runs(self, shard: int, channel: bytes, since: int = 0) -> Iterator[tuple[RunOf, EntryOf]]:
-        """The runs of a channel from a moment on, the oldest first."""
+        """Yields a channel's runs of messages from a moment on, each with its entry, the oldest first."""
         name = hash(channel)
         for page in list(self.pages.get(shard, ())):
             if page.entries[-ENTRY] >= since:
@@ -407,7 +430,7 @@ class Journal:
             self.noted_since = max(self.noted_since, _moment_of(oldest))
 
     def refuse(self, by: int, command: str, names: Collection[bytes], error: str, count: int = 1) -> None:
-        """A client was refused something about these channels or patterns."""
+        """Records that a client's command about these channels or patterns was refused."""
         if not self.is_on or not names:
             return
         now, last = self.moment, self.refusals[-1] if self.refusals else None

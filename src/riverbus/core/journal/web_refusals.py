@@ -18,7 +18,10 @@ NO_APP = ""  # the app of a client whose key or id is unknown
 
 
 class WebRefusal(msgspec.Struct, eq=False, gc=False):
-    """`what` is: connection, subscription, signin, presence, token, client_event, message, request or stream."""
+    """One refusal of a web client or a backend, or several equal ones in a row.
+
+    `what` is: connection, subscription, signin, presence, token, client_event, message, request or stream.
+    """
 
     app: str  # its id
     what: str
@@ -42,11 +45,11 @@ class WebRefusal(msgspec.Struct, eq=False, gc=False):
 
     @property
     def channels(self) -> list[str]:
-        """An event stream may ask for several, with commas between them."""
+        """Returns the channels that the refusal may be about. An event stream may name several, with commas."""
         return [self.channel, *self.channel.split(",")] if self.request else [self.channel]
 
     def keeps_out_of(self, channel: bytes) -> bool:
-        """`channel` is the name on the bus."""
+        """True if this refusal kept its client from subscribing to `channel`, which includes the app's prefix."""
         is_wanted = self.channel != "" and self.app != NO_APP and self.what in ("connection", "subscription")
         return is_wanted and any(self.prefix + name.encode() == channel for name in self.channels)
 
@@ -61,6 +64,7 @@ class WebRefusals:
         return (refusal for queue in self._queues.values() for refusal in queue)
 
     def add(self, refusal: WebRefusal) -> None:
+        """Records a refusal, or merges it with its app's last one if they are alike. A full queue drops its oldest."""
         queue = self._queues.setdefault(refusal.app, deque())
         self._queues.move_to_end(refusal.app)
         self.number = refusal.number = self.number + 1
@@ -82,11 +86,11 @@ class WebRefusals:
             del self._queues[app]
 
     def of_app(self, app: str, after: int) -> list[WebRefusal]:
-        """Those of this app and those of no app that are newer than the number `after`, the oldest first."""
+        """Returns the refusals of this app and of no app that are newer than the number `after`, the oldest first."""
         found = [each for name in (app, NO_APP) for each in self._queues.get(name, ()) if each.number > after]
         return sorted(found, key=lambda each: each.number)
 
 
 def _gist(it: WebRefusal) -> tuple[object, ...]:
-    """A client that tries again has another port."""
+    """Returns the fields by which a repeated refusal is recognised. A retry has another port, so that is left out."""
     return it.what, it.reason, it.channel, it.socket_id, it.user, it.origin, it.request, host_of(it.address)

@@ -26,7 +26,7 @@ EXAMINED_PER_S = 20_000
 
 
 class GroupReport(msgspec.Struct, frozen=True):
-    """Ages are in seconds; None where there is nothing."""
+    """The backlog of one consumer group. Ages are in seconds, and None where there is nothing."""
 
     stream: str
     group: str
@@ -45,6 +45,8 @@ class GroupReport(msgspec.Struct, frozen=True):
 
 
 class Groups:
+    """Reports on the consumer groups in the shards that this node leads."""
+
     def __init__(self, backend: Backend, local: LocalState) -> None:
         self._local = local
         self._backend = backend
@@ -52,7 +54,7 @@ class Groups:
         self._poll_at = float("-inf")
 
     def report(self, given: Given) -> Task[list[GroupReport]]:
-        """The report `groups`: a list of `GroupReport`, the most entries first. `limit`: at most so many."""
+        """Returns the report `groups`: up to `limit` consumer groups, those with the largest backlog first."""
         limit = limit_of(given)
         if self._backend.time() >= self._poll_at:
             yield from self._poll()
@@ -67,6 +69,7 @@ class Groups:
         return nlargest(limit, found, key=lambda group: group.weight)
 
     def _poll(self) -> Task[None]:
+        """Scans the keys in memory for streams that have groups, and sets the time of the next scan."""
         streams: list[tuple[int, bytes]] = []
         examined = 0
         for shard in self._local.view.shards:
@@ -79,10 +82,12 @@ class Groups:
         self._poll_at = self._backend.time() + examined / EXAMINED_PER_S
 
     def _heads(self, shard: int, name: bytes) -> list[dict[bytes, Any]]:
+        """Returns the reply of XINFO GROUPS for a stream, or an empty list if that is an error."""
         heads = self._local.query(shard, XInfoGroups(name))
         return heads if isinstance(heads, list) else []
 
     def _group(self, shard: int, name: bytes, head: dict[bytes, Any]) -> GroupReport | None:
+        """Builds a group's report from its row of XINFO GROUPS. Returns None if the group is gone."""
         channel, now_ms = self._local.machines[shard].keyspace.store.log_of(name), self._backend.time_ms(shard)
         if channel is None or (stream := channel.stream) is None or head[b"name"] not in stream.groups:
             return None  # removed between two steps

@@ -31,7 +31,7 @@ from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
 
 
 class LocalState:
-    """Implements `History`."""
+    """Answers queries and reads of history from this node's state machines. It implements `History`."""
 
     time_ms: Callable[[int], int]  # of a shard. The engine sets it, once it has its clocks
 
@@ -41,13 +41,16 @@ class LocalState:
         self.view = ClusterView(shards, shard_of)
 
     def attach(self, machines: list[StateMachine]) -> None:
-        """Call it at the start, and when a shard has another state machine."""
+        """Sets the state machines, and updates the view. Call it at the start, and when one is replaced."""
         self.machines = machines
         for shard in self.view.shards:
             self.push_view(shard)
 
     def push_view(self, shard: int) -> None:
-        """Call it after an entry that changes the view, before any session hears of that entry."""
+        """Copies a shard's level, rules and cluster-wide tables to the view that sessions read.
+
+        Call it after an entry that changes the view, before any session hears of that entry.
+        """
         view, keyspace = self.view, self.machines[shard].keyspace
         view.levels[shard] = keyspace.store.level
         view.level = min(view.levels)
@@ -91,20 +94,20 @@ class LocalState:
 
 
 def machine_of(registry: Registry, name: bytes) -> StateMachine:
-    """Direct access to the state, for estimates, rehearsals and scans. It needs a process that has replicas."""
+    """Returns the state machine of a name's shard, for rehearsals and scans. The process must have replicas."""
     assert isinstance(registry.replicas, LocalState)
     return registry.replicas.machines[registry.replicas.shard_of(name)]
 
 
 def keyspaces_by_name(registry: Registry) -> Callable[[bytes], Keyspace]:
-    """Like `machine_of`, for many lookups."""
+    """Returns a function from a name to the keyspace of its shard. The process must have replicas."""
     state = registry.replicas
     assert isinstance(state, LocalState)
     return lambda name: state.machines[state.shard_of(name)].keyspace
 
 
 def machines_of(registry: Registry) -> list[StateMachine]:
-    """Like `machine_of`, for all shards."""
+    """Returns the state machines of all shards. The process must have replicas."""
     assert isinstance(registry.replicas, LocalState)
     return registry.replicas.machines
 
@@ -127,7 +130,7 @@ def keyspace_of(registry: Registry, shard: int) -> Keyspace:
 
 
 def read_time_ms(registry: Registry, shard: int) -> int:
-    """The time that decides which keys have expired for a read."""
+    """Returns the time that decides which keys have expired for a read."""
     return max(registry.backend.time_ms(shard), machines_of(registry)[shard].time_ms)
 
 
@@ -152,13 +155,14 @@ def report_replacement(registry: Registry, shard: int, old: StateMachine, new: S
 
 
 def _is_received(registry: Registry, name: bytes) -> bool:
+    """True if the name is a channel whose messages a subscriber of this node gets."""
     return not name.startswith(OTHERS) and any(registry.fanout.receiving((name,)))  # logs of streams are no channels
 
 
 def _subscribed(
     registry: Registry, shard: int, old: StateMachine, new: StateMachine
 ) -> Iterator[tuple[bytes, MessageId]]:
-    """The channels that have state and a subscriber, with their last ids. Only patterns need a scan."""
+    """Yields the channels that have state and a subscriber, with their last ids. Only patterns need a scan."""
     fanout, is_received = registry.fanout, partial(_is_received, registry)
     if not fanout.patterns():
         for name in filter(is_received, [*fanout.names(shard=False), *fanout.names(shard=True)]):
@@ -188,7 +192,10 @@ _PARTITION_COST = 4  # an empty one costs as much as examining this many channel
 def _subscriber_lag(
     machine: StateMachine, query: queries.SubscriberLag, now_ms: int
 ) -> tuple[float, float | None] | None:
-    """Assumes that messages keep coming at their past rate. At a limit of the rule, each drops the oldest one."""
+    """Returns how many seconds a subscriber is behind, and in how many it loses messages. None if it keeps up.
+
+    It assumes that messages keep coming at their past rate. At a limit of the rule, each drops the oldest one.
+    """
     if (view := machine.view(query.channel)) is None:
         return None
     channel = view.channel
@@ -218,6 +225,7 @@ def _subscriber_lag(
 
 
 def _changed_channels(machine: StateMachine, query: queries.ChangedChannels, _: int) -> queries.Changes:
+    """Scans one page of a shard for channels that got messages after an id, also forgotten ones."""
     page = Page(machine.keyspace, query.start, query.count)
     channels = page.channels(Glob(query.pattern).matches)
     last_ids = [(channel.name, channel.last_id) for channel in channels if channel.last_ms > query.after.ms]
@@ -230,11 +238,13 @@ def _changed_channels(machine: StateMachine, query: queries.ChangedChannels, _: 
 
 
 def _look_up(machine: StateMachine, query: queries.LookUp, _: int) -> None:
+    """Brings all records that a name may stand for into memory."""
     machine.store.get(query.key)
     machine.stream_view(query.key)
 
 
 def _long_read(machine: StateMachine, query: queries.LongRead, now_ms: int) -> object:
+    """Starts a read that may take several turns. Returns its reply, or a task that makes it."""
     command: Any = query.command
     reply = machine.query_in_steps(command, now_ms)
     if type(reply) is GeneratorType and (machine.store.absent or machine.store.is_midway):
@@ -244,7 +254,10 @@ def _long_read(machine: StateMachine, query: queries.LongRead, now_ms: int) -> o
 
 
 def _key_summary(machine: StateMachine, query: queries.KeySummary, _: int) -> queries.StoredKey | None:
-    """Blocked pops that can't wait get a hint from a half-applied entry. The log decides what they take."""
+    """Returns a key's type, length and expiry, or None if there is no such key.
+
+    Blocked pops that can't wait get a hint from a half-applied entry. The log decides what they take.
+    """
     key = machine.keyspace.partitions[crc32(query.key) % PARTITIONS].get(query.key)
     is_hint = machine.store.is_midway and machine.store.volume.may_block
     if not is_hint and (key is not None or not query.skips_disk):

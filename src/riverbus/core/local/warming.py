@@ -37,18 +37,23 @@ _READ_STATE = frozenset((*_NEED_THEIR_KEY, *_REDELIVERIES, commands.Erase, comma
 
 
 class Warmer:
-    """Implements `Warming` of sessions/writing.py."""
+    """Fetches from disk what commands need before they start. It implements `Warming` of sessions/writing.py."""
 
     def __init__(self, state: LocalState, reads: ColdReads) -> None:
         self._state = state
         self._reads = reads
 
     def lacks_for_rights(self, session: Session, command: Any) -> bool:
+        """True if the rights to a publish can't be checked until its channel is fetched."""
         if type(command) not in _PUBLISHES or session.rights is None or not session.rights.depends_on_state(command):
             return False
         return bool(self._probe(_names([command])))
 
     def for_command(self, session: Session, command: Any, behind: Sequence[Command], at: int) -> Task[None] | None:
+        """Returns a task that the command has to wait for, or None if it may start now.
+
+        The task fetches what the command reads, and waits for shards that are halfway through an entry.
+        """
         if session.rights is not None and self.lacks_for_rights(session, command):
             # The publishes right behind it are fetched for too. With a stuck disk, each is refused on its own.
             end = at if self._reads.is_stuck else at + limits.BATCH_COMMANDS_MAX
@@ -69,6 +74,8 @@ class Warmer:
         return None
 
     def then(self, uses: list[Use], done: Callable[[], object], refused: Callable[[BusError], object]) -> None:
+        """Calls `done` once these names are in memory, perhaps at once, or `refused` if the disk is stuck."""
+
         def task() -> Task[None]:
             try:
                 yield from self.fetching(uses)
@@ -83,7 +90,7 @@ class Warmer:
             done()
 
     def _probe(self, uses: list[Use], tries: int = 0) -> dict[int, Missing]:
-        """What is missing, by shard."""
+        """Returns what has to be fetched for these uses, by shard."""
         shards: dict[int, list[Use]] = {}
         for use in uses:
             shards.setdefault(self._state.shard_of(use[0]), []).append(use)
@@ -91,16 +98,21 @@ class Warmer:
         return {shard: missing for shard, missing in found.items() if missing is not None}
 
     def _missing(self, shard: int, uses: list[Use], tries: int) -> Missing | None:
+        """Returns what a shard has to fetch for these uses, or None. Halfway through an entry, that is its gate."""
         machine = self._state.machines[shard]
         if machine.store.is_midway:
             return Missing(machine.catalog, cast("Job", machine.store.gate), [], {})
         return probe(machine.keyspace, uses, None, tries, self._state.time_ms(shard))
 
     def _gates(self) -> list[Gate]:
+        """Returns the gates of the shards that are halfway through an entry."""
         return [machine.store.gate for machine in self._state.machines if machine.store.is_midway]
 
     def fetching(self, uses: list[Use]) -> Task[None]:
-        """The results of an attempt take effect together, after its last wait, so that none is evicted meanwhile."""
+        """Fetches what these uses read from disk, in a bounded number of attempts. Raises DiskStuck.
+
+        The results of an attempt take effect together, after its last wait, so that none is evicted meanwhile.
+        """
         attempts = FetchAttempts()
         while not attempts.are_over and (missing := self._probe(uses, attempts.count)):
             attempts.count += 1
@@ -110,7 +122,10 @@ class Warmer:
                 attempts.take(each, self._state.machines[shard].catalog)
 
     def _task(self, uses: list[Use], wake: Wake) -> Task[None]:
-        """`fetching` for a pipeline: it yields only to wait for `wake`. A handler may read any shard."""
+        """Fetches what these uses read, and waits until no shard is halfway through an entry.
+
+        A handler may read any shard. The task is for a pipeline: it yields only to wait for `wake`.
+        """
 
         def steps() -> Task[None]:
             yield from self.fetching(uses)
@@ -130,10 +145,12 @@ def warm(registry: Registry, uses: list[Use]) -> Task[None]:
 
 
 def _names(some: Sequence[Command]) -> list[Use]:
+    """Returns the uses that fetch only the keys and channels of these commands, without their messages."""
     return [(name, None) for name, _ in uses_of(some)]
 
 
 def _uses_to_warm(session: Session, command: Any) -> list[Use]:
+    """Returns what a command reads before it is proposed. For EXEC, that is what its queued commands read."""
     if type(command) is commands.Erase:
         return [(stored_name(command.channels[0], database), None) for database in range(limits.DATABASES)]
     if (queued := session.transaction) is not None:

@@ -39,7 +39,7 @@ class Midway(OSError):
 
 
 class Gate:
-    """Stands for the job of a fetch. No thread runs it: tasks wait until somebody opens it."""
+    """Makes tasks wait until somebody opens it. It stands in for the job of a fetch, and no thread runs it."""
 
     bytes_done = 0
 
@@ -67,7 +67,10 @@ class Gate:
 
 
 class Fetch(int):
-    """The cost of a step that missed the cache. A driver that ignores it, as `whole` does, makes the read block."""
+    """What a task yields to wait for a disk job or a gate. As a number, it is the cost of the step that missed.
+
+    A driver that ignores it, as `whole` does, makes the read block.
+    """
 
     job: Job | Gate
     wake: Wake | None = None
@@ -83,7 +86,7 @@ class Fetch(int):
 
 
 def without_blocking(volume: Volume, read: Callable[[], Made]) -> Made:
-    """One try. Raises NotYet."""
+    """Returns `read()`, or raises NotYet if that would have to wait for the disk."""
     before, volume.may_block = volume.may_block, False
     try:
         return read()
@@ -98,7 +101,9 @@ def fetching(
     *,
     is_patient: bool = False,
 ) -> Task[Made]:
-    """Returns `read()`, in the same step that called it. Raises OSError, such as HistoryDamaged or DiskStuck.
+    """Repeats a read until all that it needs is fetched from disk, and returns its result.
+
+    It returns in the same step that last called `read`. Raises OSError, such as HistoryDamaged or DiskStuck.
 
     A read of many names would begin again for each of them. So after a miss, `parts` look them up one by one.
     """
@@ -113,6 +118,7 @@ def fetching(
 
 
 def _tries(volume: Volume, read: Callable[[], Made], pages: list[object], is_patient: bool) -> Task[Made]:
+    """Returns `read()`, and fetches into `pages` after each miss. After too many misses, the read may block."""
     tries = 0
     while tries < limits.COLD_READ_TRIES_MAX:
         try:
@@ -189,6 +195,7 @@ class ColdReads:
         fetch.end()
 
     def _watch(self, oldest: Job) -> None:
+        """Counts the ticks in which the oldest job read nothing. At the limit, abandons all but the patient fetches."""
         before, self._bytes_done = self._bytes_done, oldest.bytes_done
         self._stalled_ticks = self._stalled_ticks + 1 if self._bytes_done == before else 0
         if self._stalled_ticks == limits.COLD_STALL_TICKS:
@@ -207,7 +214,10 @@ class ColdReads:
         *,
         is_patient: bool = False,
     ) -> None:
-        """`fetching` with callbacks. On a hit, `done` is called before this returns."""
+        """Runs a read that may wait for the disk, and passes its result to `done`, or its error to `failed`.
+
+        On a hit, `done` is called before this returns.
+        """
 
         def task() -> Task[None]:
             try:

@@ -50,6 +50,8 @@ class Worker:
     def run(
         self, job: Job, done: Callable[[Any], None] = lambda _: None, failed: Callable[[OSError], None] = lambda _: None
     ) -> None:
+        """Starts a job, and passes its result to `done`, or its error to `failed`. Each failure doubles the pause."""
+
         def finish() -> None:
             self.job = None
             try:

@@ -7,7 +7,7 @@ from riverbus.core.loop.steps import Task
 
 
 class Permit:
-    """One task's claim. All tasks that compete share the list `claims`, whose first one is granted."""
+    """One task's claim to a lock. All tasks that compete share the list `claims`, whose first one is granted."""
 
     def __init__(self, claims: list[Permit]) -> None:
         self._claims = claims

@@ -20,7 +20,10 @@ from riverbus.core.loop.steps import Task
 
 
 class RunQueue:
-    """`left` is what remains of the running task's quantum. Outside of tasks, it is the budget for the turn's input."""
+    """Runs long tasks in turns, each for a quantum, within the budget of a turn.
+
+    `left` is what remains of the running task's quantum. Outside of tasks, it is the budget for the turn's input.
+    """
 
     def __init__(self, reads: ColdReads | None = None) -> None:
         self.reads = reads or Storage().reads
@@ -54,7 +57,7 @@ class RunQueue:
         return has_ended
 
     def park(self, wake: Wake) -> bool:
-        """Call it after `advance`. True if that task waits for the disk: then `wake` is called when it can go on."""
+        """Has `wake` called when the task that `advance` ran last can go on. False if it waits for no fetch."""
         fetch, self.awaited = self.awaited, None
         return fetch is not None and self.reads.parks(fetch, wake)
 

@@ -42,13 +42,16 @@ def holding(cost_us: int, size: int) -> Holding:
 
 
 def streamed(reply: Reply) -> Steps:
-    """A task that only returns the reply, which therefore goes straight to the streaming encoder."""
+    """Wraps a reply in a task that only returns it, so that it goes straight to the streaming encoder."""
     yield from ()
     return reply
 
 
 def costing(reply: Reply, cost_us: int) -> Reply:
-    """For a reply that took more work than its size shows. A task has that work charged to the turn."""
+    """Wraps a reply in a task that charges `cost_us` to the turn, unless that cost is negligible.
+
+    It is for a reply that took more work than its size shows.
+    """
 
     def task() -> Steps:
         yield cost_us
@@ -58,14 +61,14 @@ def costing(reply: Reply, cost_us: int) -> Reply:
 
 
 def slices(items: Iterable[Made]) -> Iterator[list[Made]]:
-    """Lists that fill a quantum if each item costs a microsecond."""
+    """Yields the items in lists that fill a quantum if each item costs a microsecond."""
     rest = iter(items)
     while some := list(islice(rest, QUANTUM_US)):
         yield some
 
 
 def drained(items: list[Made]) -> Iterator[list[Made]]:
-    """Takes `slices` out of a list, so that its items are freed in steps."""
+    """Empties a list, and yields its items in order, a quantum's worth at a time, so that they are freed in steps."""
     items.reverse()
     while some := items[-QUANTUM_US:]:
         del items[-QUANTUM_US:]
@@ -73,7 +76,7 @@ def drained(items: list[Made]) -> Iterator[list[Made]]:
 
 
 def entries_per_quantum(size: int) -> int:
-    """How many stream entries of this size are read in a quantum."""
+    """Returns how many stream entries of this size are read in a quantum."""
     return max(1, QUANTUM_US // (2 + size // BYTES_PER_US))
 
 

@@ -46,7 +46,7 @@ class Timers:
         return timer
 
     def fire(self) -> None:
-        """Run all that is due. What a callback schedules for now runs at the next call."""
+        """Runs all callbacks that are due. What one of them schedules for now runs at the next call."""
         heap, now = self._heap, self.now
         if not heap or (heap[0].at > now and heap[0].callback is not None):
             return  # most turns end here
@@ -59,6 +59,7 @@ class Timers:
                 callback()
 
     def next_at(self) -> float | None:
+        """Returns when the next timer is due, or None if there is none."""
         while self._heap and self._heap[0].callback is None:
             heapq.heappop(self._heap)
         return self._heap[0].at if self._heap else None

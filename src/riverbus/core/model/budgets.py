@@ -24,6 +24,8 @@ class Fill(Struct, frozen=True):
 
 
 class Budget(NamedTuple):
+    """Describes something that fills up: its names, what happens at its limit, and the remedy."""
+
     name: str
     title: str
     effect: str  # of a full budget

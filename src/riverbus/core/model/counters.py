@@ -100,7 +100,7 @@ REASONS: dict[str, str | None] = {
 
 
 class LostHistory(msgspec.Struct, frozen=True):
-    """A subscriber came too late for what it had not read yet: it was notified of a gap."""
+    """A record that a subscriber came too late for its unread messages, and was notified of a gap."""
 
     at: float  # monotonic seconds
     channel: bytes
@@ -126,6 +126,7 @@ class Latency(msgspec.Struct, eq=False):
         self.counts = [one + more for one, more in zip(self.counts, other.counts, strict=True)]
 
     def table(self) -> dict[str, int]:
+        """Returns the sum and the buckets that are not empty, in the form that `add_table` takes."""
         return {"usec": round(self.usec), **{str(bits): count for bits, count in enumerate(self.counts) if count}}
 
     def add_table(self, table: Mapping[str, int]) -> None:
@@ -133,7 +134,7 @@ class Latency(msgspec.Struct, eq=False):
         self.counts = [count + table.get(str(bits), 0) for bits, count in enumerate(self.counts)]
 
     def percentile(self, percent: float) -> int:
-        """About how many microseconds were enough for this percentage of the commands."""
+        """Returns about how many microseconds were enough for this percentage of the commands."""
         wanted = sum(self.counts) * percent / 100
         bits = next((bits for bits, count in enumerate(accumulate(self.counts)) if count >= wanted), 0)
         return (1 << bits) - 1
@@ -201,7 +202,10 @@ class Counters(msgspec.Struct, eq=False):
         self.last_dropped[reason] = client
 
     def count_publishes(self, count: int, seconds: float, has_failed: bool) -> None:
-        """For messages that are not answered as commands of PUBLISHES: events, and those of transactions or scripts."""
+        """Counts the latency and failures of messages that no command of PUBLISHES answers.
+
+        Those are events, and the messages of transactions or scripts.
+        """
         self.other_publishes.observe(seconds * 1e6, count)
         self.other_publish_failures += count if has_failed else 0
 
@@ -216,7 +220,7 @@ class Counters(msgspec.Struct, eq=False):
         return sum(self.errors.values())
 
     def reset(self) -> None:
-        """CONFIG RESETSTAT: for INFO alone, since totals that monitoring reads never go back."""
+        """Resets the counts that INFO shows, for CONFIG RESETSTAT. Totals that monitoring reads never go back."""
         self.before_reset = (self.connections_opened, self.expired_keys, dict(self.errors), dict(self.commands))
         for name in self.latencies.keys() & PUBLISHES:
             self._publishes_before_reset.add(self.latencies[name])
@@ -237,7 +241,7 @@ class Counters(msgspec.Struct, eq=False):
         }
 
     def add(self, more: Totals) -> None:
-        """Ignores what it does not know: an edge may be of a newer release."""
+        """Adds the counts of a gateway to these. It ignores unknown ones: an edge may be of a newer release."""
         for name, table in more.items():
             if name in _TABLES:
                 counts = getattr(self, name)
@@ -252,7 +256,7 @@ class Counters(msgspec.Struct, eq=False):
                     setattr(self, key, getattr(self, key) + table[key])
 
     def since_reset(self, now: float, other: Counters | None = None) -> Counters:
-        """A copy for INFO, in which all counts begin at the last reset. Those of `other` are added."""
+        """Returns a copy for INFO, in which all counts begin at the last reset. Those of `other` are added."""
         total = Counters()
         for each in (self,) if other is None else (self, other):
             opened, expired, errors, commands = each.before_reset
@@ -267,7 +271,7 @@ class Counters(msgspec.Struct, eq=False):
 
     @property
     def acknowledgements(self) -> Latency:
-        """The latency of all publishes since the start: from their arrival at this node until they were answered."""
+        """Returns the latency of all publishes since the start, from their arrival at this node to their answer."""
         found = Latency()
         for latency in (self._publishes_before_reset, self.other_publishes, *map(self.latencies.get, PUBLISHES)):
             if latency is not None:
@@ -276,6 +280,7 @@ class Counters(msgspec.Struct, eq=False):
 
 
 def growth(now: Totals, before: Totals) -> Totals:
+    """Returns by how much each count has risen, and leaves out those that have not."""
     return {name: more for name, table in now.items() if (more := _more(table, before.get(name, {})))}
 
 

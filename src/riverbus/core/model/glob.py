@@ -17,18 +17,18 @@ _SPECIAL_COSTS = {b"*": 128, b"[": 512, b"?": 16}
 
 
 def literal(text: bytes) -> bytes:
-    """A pattern that matches this text alone."""
+    """Returns a pattern that matches this text alone."""
     return _SPECIAL.sub(rb"\\\g<0>", text)
 
 
 def specials_cost(pattern: bytes) -> int:
-    """The bytes that a budget counts for the special characters of a pattern, once it is compiled."""
+    """Returns the bytes that a budget counts for the special characters of a pattern, once it is compiled."""
     return sum([pattern.count(special) * each for special, each in _SPECIAL_COSTS.items()])
 
 
 class Glob(GlobBase):
     def select(self, names: Iterable[bytes]) -> Task[list[bytes]]:
-        """The names that match. A step takes about a quantum, or one name."""
+        """Returns the names that match. A step takes about a quantum, or one name."""
         found: list[bytes] = []
         for some in slices(names):
             count = max(1, QUANTUM_US // self.cost_us(max(map(len, some))))

@@ -59,7 +59,10 @@ class ScriptTable:
 
 
 class KnownScripts:
-    """`loaded` returns the table of this node's replica, which a snapshot may replace."""
+    """All scripts that a node knows by digest: loaded, held and cached.
+
+    `loaded` returns the table of this node's replica, which a snapshot may replace.
+    """
 
     def __init__(self, loaded: Callable[[], ScriptTable]) -> None:
         self.loaded = loaded
@@ -112,7 +115,10 @@ class KnownScripts:
             self.learn(script)  # a node of the release before has accepted it, which knows no limit
 
     def on_flush(self, flushes: int | None) -> None:
-        """Acts on the flush with this number, once. Below the level LOADED_SCRIPTS a flush has no number."""
+        """Drops the held and cached scripts, unless the SCRIPT FLUSH with this number is known already.
+
+        Below the level LOADED_SCRIPTS a flush has no number.
+        """
         if flushes is None:
             self._forget(self._held.flushes)
         elif flushes > self._held.flushes:

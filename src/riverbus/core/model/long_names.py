@@ -14,7 +14,7 @@ Value = TypeVar("Value")
 
 
 def weight_of(name: bytes) -> int:
-    """For how many names it counts. That is 1 for all that a log below level 8 can have."""
+    """Returns how many times a name counts in a bounded table. It is 1 for all names of a log below level 8."""
     return 1 + len(name) // (SHORT_NAME_BYTES_MAX + STORED_PREFIX_BYTES + 1)
 
 

@@ -42,7 +42,7 @@ class SortedKeys(Mapping[_Key, int]):
         return number
 
     def find(self, key: _Key) -> int | None:
-        """Like `get`, but quick for a missing key too."""
+        """Returns a key's number or None. Unlike `get`, it is quick for a missing key too."""
         number = self._numbers.get(_name_of(key))
         return None if number is None else int(number)
 
@@ -89,7 +89,7 @@ class OrderedTable(Mapping[_Key, _Value]):
         return value
 
     def find(self, key: _Key) -> _Value | None:
-        """Like `get`, but quick for a missing key too."""
+        """Returns a key's value or None. Unlike `get`, it is quick for a missing key too."""
         return self._values.find(_name_of(key))
 
     def put(self, key: _Key, value: _Value, number: int) -> None:

@@ -51,10 +51,11 @@ class MemberChange(NamedTuple):
 
 
 class WebOffset(msgspec.Struct, frozen=True, array_like=True):
-    """`sockets` are the ids of the client's connections, the newest last. `digests` stand for the channels that it had.
+    """The position from which a web client resumes.
 
-    `digests` is None if nobody knows the channels. `number` says in which order clients have connected, and `left_ms`
-    since when one is away.
+    `sockets` are the ids of its connections, the newest last. `digests` stand for the channels that it had, and are
+    None if nobody knows those. `number` says in which order clients have connected, and `left_ms` since when one is
+    away.
     """
 
     mark: Mark
@@ -66,6 +67,6 @@ class WebOffset(msgspec.Struct, frozen=True, array_like=True):
 
 
 def notified_count(members: Mapping[bytes, Present], member: bytes, origin: int) -> int:
-    """How many members are notified if this one joins at an origin, or leaves it."""
+    """Returns how many members are notified if this one joins at an origin, or leaves it."""
     present = members.get(member)
     return len(members) if present is None or present.origins == (origin,) else 0

@@ -115,7 +115,10 @@ ANSWER_TOO_LARGE = ErrorReply("ERR a node has too many names to list: ask with a
 
 
 def subscriber_refusal(name: str) -> ErrorReply:
-    """The error for a RESP2 connection with subscriptions. `name` is the command's full name, in lower case."""
+    """Returns the error for a command that a subscribed RESP2 connection may not run.
+
+    `name` is the command's full name, in lower case.
+    """
     return ErrorReply(
         f"ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this "
         "context"

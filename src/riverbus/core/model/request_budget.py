@@ -18,7 +18,10 @@ from riverbus.messages import LOW_MEMORY, ErrorReply
 
 
 class RequestBudget:
-    """A process has one. `own_bytes` is what its own memory allows, and `size` is in force."""
+    """A process's limits on the size of requests and replies.
+
+    `own_bytes` is what its own memory allows, and `size` is in force.
+    """
 
     def __init__(self) -> None:
         self.own_bytes = self._others_bytes = limits.REQUEST_BYTES_MAX
@@ -29,11 +32,12 @@ class RequestBudget:
         self._derive()
 
     def follow(self, size: int) -> None:
-        """Takes the smallest size that another node, or the home, has stated."""
+        """Adjusts the limits to the smallest size that another node, or the home, has stated."""
         self._others_bytes = max(size, limits.REQUEST_BYTES_MIN)
         self._derive()
 
     def _derive(self) -> None:
+        """Computes all limits from the smaller of this process's size and that of the others."""
         self.size = min(self.own_bytes, self._others_bytes)  # of a transaction, or of a script's commands
         self.command_bytes = min(self.size, limits.COMMAND_BYTES_MAX)
         self.unlogged_bytes = 2 * self.size  # of a reply, or of the memory of Lua
@@ -43,11 +47,14 @@ class RequestBudget:
 
     @property
     def reply_bytes(self) -> int:
-        """The limit of a read's reply. That of a write is part of its entry's result, so it can't follow the memory."""
+        """Returns the most bytes that a read's reply may have.
+
+        The limit for a write is part of its entry's result, so it can't follow the memory.
+        """
         return min(self.unlogged_bytes, limits.OUTBOX_REPLIES_BYTES_MAX)
 
     def buffer_bytes(self, full_bytes: int) -> int:
-        """Lowers the limit of one of this process's buffers to two requests, or one reply."""
+        """Returns the limit for a buffer of this process: `full_bytes`, but at most two requests or one reply."""
         return min(full_bytes, 2 * self.own_bytes)
 
     def explained(self, error: ErrorReply) -> ErrorReply:

@@ -32,11 +32,13 @@ _HEADROOM_PARTS = 8  # a budget that stored data holds up is an eighth above it,
 
 
 class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Channels that match the glob keep their newest `count` messages, up to an age of `age_ms`, and up to `bytes`.
+    """The retention, durability and limits of the channels that match a pattern.
+
+    Channels that match the glob keep their newest `count` messages, up to an age of `age_ms`, and up to `bytes`.
 
     The key of a publish is known for `window_ms`. A message may have `payload` bytes. `streams` says whether a stream
-    shares the log of the channel of its name. If unset, the default rule decides, and the field is not stored. The
-    same holds for `storage`. Without any, streams are on disk and other channels in memory.
+    shares the log of the channel of its name. If unset, the default rule decides, and the field is not stored. The same
+    holds for `storage`. Without any, streams are on disk and other channels in memory.
     """
 
     match: str = "*"
@@ -67,13 +69,13 @@ class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def cache_rule(prefix: str, default: ChannelRule) -> ChannelRule:
-    """The rule for an app's cache channels. `prefix` is a pattern."""
+    """Returns the rule for an app's cache channels. `prefix` is a pattern."""
     age_ms = max(default.age_ms, CACHE_AGE_MS)
     return ChannelRule(match=f"{prefix}*cache-*", count=default.count, age_ms=age_ms, bytes=default.bytes)
 
 
 class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The order is `commanded`, `channels`, `default`: the first match holds.
+    """A shard's channel rules and memory limit. The first match in `commanded`, `channels`, `default` holds.
 
     `shard_bytes_max` is memory, including the bookkeeping. `version` rises with each change of `commanded`.
     """
@@ -93,28 +95,31 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def uncommanded(self) -> tuple[ChannelRule, ...]:
-        """The configured rules, and then the one of added apps."""
+        """Returns the configured rules, and then the one of added apps."""
         return (*self.channels, cache_rule(_OF_ADDED_APPS, self.default)) if self.has_apps else self.channels
 
     @property
     def in_order(self) -> tuple[ChannelRule, ...]:
-        """The first match holds. The last rule matches every name."""
+        """Returns all rules, with what they inherit, in the order in which they are tried.
+
+        The last matches any name.
+        """
         return (*map(self.completed, (*self.commanded, *self.uncommanded)), self.default)
 
     def completed(self, rule: ChannelRule) -> ChannelRule:
-        """The rule with what it inherits from the default one."""
+        """Returns the rule with what it inherits from the default one."""
         streams, storage = rule.streams or self.default.streams, rule.storage or self.default.storage
         return msgspec.structs.replace(rule, streams=streams, storage=storage)
 
     def stated(self, rule: ChannelRule) -> tuple[ChannelRule, str]:
-        """A rule that holds for some channel, without what it inherits, and where it comes from."""
+        """Returns the rule of this pattern as it was stated, without what it inherits, and where it comes from."""
         for source, rules in ((COMMANDED, self.commanded), (CONFIGURED, self.uncommanded)):
             if (found := next((each for each in rules if each.match == rule.match), None)) is not None:
                 return found, source
         return self.default, DEFAULT
 
     def is_configured_as(self, other: Rules) -> bool:
-        """Are they equal, apart from the commanded rules?"""
+        """True if both are equal, apart from what commands have set."""
         return self.with_commands_of(other) == other
 
     def with_memory(self, shard_bytes_max: int) -> Rules:
@@ -124,7 +129,7 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.structs.replace(self, commanded=other.commanded, version=other.version, has_apps=other.has_apps)
 
     def spelled_out(self) -> Rules:
-        """The same rules without `has_apps`, which released gateways can't read."""
+        """Returns the rules with that of added apps listed, and without `has_apps`, which released gateways lack."""
         return msgspec.structs.replace(self, channels=self.uncommanded, has_apps=msgspec.UNSET)
 
 
@@ -152,12 +157,13 @@ class DiskCapacity(NamedTuple):
 
 
 def fitted_budget(current: int, stored: int | None, capacities: Sequence[int | None]) -> int:
-    """Without `limits.retained` or `limits.stored`, a budget is what the smallest voter's memory or disk can hold.
+    """Returns the next budget for memory or disk: what the smallest voter can hold, unless more is stored.
 
-    The budget is replicated state, so it outlasts restarts and changes of leader. Nobody chose it, so it never falls
-    below what is stored: after an upgrade, a restore, or a move to smaller machines, it follows the data down.
+    It is used without `limits.retained` or `limits.stored`. The budget is replicated state, so it outlasts restarts and
+    changes of leader. Nobody chose it, so it never falls below what is stored: after an upgrade, a restore, or a move
+    to smaller machines, it follows the data down.
 
-    Returns the next budget. None stands for what is not known yet: the stored bytes, or the capacity of a voter.
+    None stands for what is not known yet: the stored bytes, or the capacity of a voter.
     """
     fitting = min(current if each is None else each for each in capacities)
     if fitting >= current or (stored is not None and stored <= fitting):

@@ -18,9 +18,9 @@ _CACHE_MAX = 50_000  # names whose shard is remembered; a name costs some 250 by
 
 
 def slot_of(channel: bytes) -> int:
-    """The key slot, 0 to 16383; only what stands between the first `{` and the next `}` counts, if it is not empty.
+    """Returns a name's key slot, 0 to 16383, which is the same in every database.
 
-    A key has the same slot in every database.
+    Only what stands between the first `{` and the next `}` counts, if it is not empty.
     """
     channel = name_in_database(channel)
     start = channel.find(b"{")
@@ -32,12 +32,12 @@ def slot_of(channel: bytes) -> int:
 
 
 def slots_of(shard: int, shards: int) -> tuple[int, int]:
-    """The first and the last slot of a shard."""
+    """Returns the first and the last slot of a shard."""
     return -(-shard * SLOTS // shards), -(-(shard + 1) * SLOTS // shards) - 1
 
 
 class ShardMap:
-    """Slots dealt to `shards` ranges of (nearly) equal length, for as long as the cluster exists."""
+    """Maps names to shards. Each shard has a range of slots of nearly equal length, which never changes."""
 
     def __init__(self, shards: int) -> None:
         self.shards = shards

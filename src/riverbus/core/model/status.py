@@ -251,7 +251,7 @@ class Status(BasicStatus):
 
     @property
     def all_sessions(self) -> SessionsStatus:
-        """With those at this node's edges."""
+        """Returns the figures of this node's sessions plus those at its edges."""
         at_edges = self.gateways.at_edges
         return self.sessions if at_edges is None else self.sessions.plus(at_edges)
 

@@ -20,7 +20,7 @@ _encode = Encoder().encode
 
 
 class TypedTable(MutableMapping[bytes, _Value]):
-    """Stores values as msgpack, so a read returns a copy. The order depends on the names only."""
+    """A mapping that stores its values as msgpack, so a read returns a copy. The order depends on the names only."""
 
     def __init__(self, value_type: type[_Value]) -> None:
         self._table: Table[bytes] = Table("hash", "hashtable")
