@@ -57,34 +57,64 @@ def atomic_plan(
     session: Session, queued: Sequence[Command], watched: Mapping[bytes, int], size: int, work_max: int
 ) -> Task[Planned]:
     """The operations of a transaction whose commands take `size` bytes. Each may do `work_max`."""
-    shard_of, kinds = session.backend.shard_of, set(map(type, queued))
-    is_needed = bool(watched) or not _WRITES.isdisjoint(kinds)
-    if not is_needed and not (Publish in kinds and (yield from _has_xadd(queued))):
-        return (yield from _publishes_to_streams(session, queued, size, work_max)) if Publish in kinds else None
-    too_long = TRANSACTION_TOO_LONG if is_needed else None
+    kinds = set(map(type, queued))
+    must_be_atomic = bool(watched) or not _WRITES.isdisjoint(kinds)
+    if not must_be_atomic:
+        if Publish not in kinds:
+            return None
+        if not (yield from _has_xadd(queued)):
+            return (yield from _publishes_to_streams(session, queued, size, work_max))
     if len(queued) > work_max:
-        return too_long or (yield from _refusal_of_publishes(session, queued))
-    if not watched and (operation := (yield from _of_plain_writes(session, queued, work_max))) is not None:
-        return [operation]
-    shards, keyed = dict.fromkeys(map(shard_of, watched)), list[Command]()
+        return (yield from _plan_if_too_long(session, queued, must_be_atomic))
+    if not watched:
+        operation = yield from _of_plain_writes(session, queued, work_max)
+        if operation is not None:
+            return [operation]
+
+    shards, keyed = yield from _shards_of_keys(session, queued, watched)
+    if len(shards) > 1:
+        if watched:
+            return CROSS_SHARD
+        only_flushes = len(keyed) == 1 and isinstance(keyed[0], _FLUSHES)
+        if only_flushes or not must_be_atomic:
+            return (yield from _refusal_of_publishes(session, queued))
+
+    parts, outside = yield from _by_operation(session, queued, shards)
+    watch_work = len(watched) // 4
+    operations = []
+    for shard, (positions, pieces) in parts.items():
+        prepared = yield from _prepared(session, pieces, watch_work, work_max)
+        if prepared is None:
+            return (yield from _plan_if_too_long(session, queued, must_be_atomic))
+        transaction = commands.Transaction(tuple(watched.items()), prepared)
+        operations.append(Operation(shard, transaction, positions))
+
+    refusal = yield from _refusal_of_publishes(session, outside)
+    if refusal is not None:
+        return refusal
+    return (yield from _admitted(session, operations, work_max))
+
+
+def _plan_if_too_long(session: Session, queued: Sequence[Command], must_be_atomic: bool) -> Task[ErrorReply | None]:
+    """Returns the refusal of a transaction that no operation can hold. None if it may run command by command."""
+    if must_be_atomic:
+        return TRANSACTION_TOO_LONG
+    return (yield from _refusal_of_publishes(session, queued))
+
+
+def _shards_of_keys(
+    session: Session, queued: Sequence[Command], watched: Mapping[bytes, int]
+) -> Task[tuple[dict[int, None], list[Command]]]:
+    """Returns the shards whose keys a transaction watches or uses, in that order, and the commands that use keys."""
+    shards = dict.fromkeys(map(session.backend.shard_of, watched))
+    keyed: list[Command] = []
     for some in steps_of(queued):
         for command in some:
             if type(command) in PARTS and not _is_message(command):
                 keyed.append(command)
                 shards.update(dict.fromkeys(_pieces(session, command)))
         yield QUANTUM_US
-    if len(shards) > 1:
-        if watched:
-            return CROSS_SHARD
-        if not is_needed or (len(keyed) == 1 and isinstance(keyed[0], _FLUSHES)):
-            return (yield from _refusal_of_publishes(session, queued))
-    parts, outside = yield from _by_operation(session, queued, shards)
-    operations = []
-    for shard, (positions, pieces) in parts.items():
-        if (prepared := (yield from _prepared(session, pieces, len(watched) // 4, work_max))) is None:
-            return too_long or (yield from _refusal_of_publishes(session, queued))
-        operations.append(Operation(shard, commands.Transaction(tuple(watched.items()), prepared), positions))
-    return (yield from _refusal_of_publishes(session, outside)) or (yield from _admitted(session, operations, work_max))
+    return shards, keyed
 
 
 def _has_xadd(queued: Sequence[Command]) -> Task[bool]:
@@ -103,15 +133,19 @@ def _by_operation(
     outside: list[Command] = []
     for positions in steps_of(range(len(queued))):
         for at in positions:
-            if type(command := queued[at]) not in PARTS:
+            command = queued[at]
+            if type(command) not in PARTS:
                 continue
             pieces = _pieces(session, command)
-            if _is_message(command) and (pieces.keys() - parts.keys() or _is_ephemeral(session, command)):
-                outside.append(command)
-                continue
+            if _is_message(command):
+                is_of_other_shard = not pieces.keys() <= parts.keys()
+                if is_of_other_shard or _is_ephemeral(session, command):
+                    outside.append(command)
+                    continue
             for shard, piece in pieces.items():
-                parts[shard][0].append(at)
-                parts[shard][1].append(piece)
+                shard_positions, shard_pieces = parts[shard]
+                shard_positions.append(at)
+                shard_pieces.append(piece)
         yield QUANTUM_US
     return parts, outside
 
@@ -119,7 +153,8 @@ def _by_operation(
 def _prepared(session: Session, pieces: list[Command], work: int, work_max: int) -> Task[tuple[Command, ...] | None]:
     """The commands of an operation as the log takes them. None if they are too much, with the `work` of its WATCH."""
     among = max(1, sum(map(COUNTED.__contains__, map(type, pieces))))
-    paused_at, prepared = 0, []
+    paused_at = 0
+    prepared = []
     for command in pieces:
         prepared.append(prepared_for_log(session, command, among))
         own_work = argument_work(prepared[-1:])
@@ -135,7 +170,9 @@ def _prepared(session: Session, pieces: list[Command], work: int, work_max: int)
 
 def _of_plain_writes(session: Session, queued: Sequence[Command], work_max: int) -> Task[Operation | None]:
     """Plain writes of one shard are an operation as they are: there is nothing to split, cut down or look up."""
-    backend, shards, logged = session.backend, set[int](), list[Command]()
+    backend = session.backend
+    shards: set[int] = set()
+    logged: list[Command] = []
     has_publishes = Publish in map(type, queued)
     work = 0
     for some in steps_of(queued):
@@ -150,9 +187,10 @@ def _of_plain_writes(session: Session, queued: Sequence[Command], work_max: int)
             return None
         if backend.view.has_special_rules and any(_is_ephemeral(session, command) for command in some):
             return None
-        logged += (
-            [with_node_size(session.registry, each) for each in some] if needs_node_size(session.registry) else some
-        )
+        if needs_node_size(session.registry):
+            logged += [with_node_size(session.registry, each) for each in some]
+        else:
+            logged += some
     return Operation(shards.pop(), commands.Transaction((), tuple(logged)), list(range(len(queued))))
 
 
@@ -166,44 +204,66 @@ def _is_ephemeral(session: Session, command: Command) -> bool:
 
 
 def _admitted(session: Session, operations: list[Operation], work_max: int) -> Task[Planned]:
-    """Admits the operations after the first, which its shard admits. Below level 11 it also measures the first."""
+    """Returns the operations as they are to be submitted, or the reply to EXEC if a shard would refuse one."""
     if not operations:
         return None
-    first, *later = operations
-    refusal = None
-    if session.backend.view.level < MEASURED_WORK:
-        unwatched = first.transaction._replace(watched=())
-        foreseen = yield from foreseen_refusal(session, [(first.shard, unwatched)], work_max)
-        refusal = foreseen if foreseen in (TOO_MUCH_WORK, REPLY_TOO_LARGE) else None
-    if later and refusal is None:
-        refusal = yield from foreseen_refusal(session, [(each.shard, each.transaction) for each in later], work_max)
-    if later and refusal is None:
-        parts = [(each.shard, each.transaction) for each in operations]
-        refusal = REPLY_TOO_LARGE if (yield from are_replies_too_large(session, parts, work_max)) else None
+    refusal = yield from _refusal_of_operations(session, operations, work_max)
     if refusal is TOO_MUCH_WORK:
         return TRANSACTION_TOO_LONG
     if refusal is not None:
         return aborted(refusal.text)
-    return [
-        first,
-        *(each._replace(transaction=each.transaction._replace(ignores_memory=True)) for each in later),
-    ]
+
+    # Once the first operation is done, a lack of memory must not stop the others.
+    admitted = operations[:1]
+    for shard, transaction, positions in operations[1:]:
+        admitted.append(Operation(shard, transaction._replace(ignores_memory=True), positions))
+    return admitted
+
+
+def _refusal_of_operations(session: Session, operations: list[Operation], work_max: int) -> Task[ErrorReply | None]:
+    """Returns why one of the operations would be refused, by this node's replicas.
+
+    The first is left to its shard, which refuses it before anything is done. But at level 10 no shard measures work
+    and replies, so that happens here.
+    """
+    first = operations[0]
+    if session.backend.view.level < MEASURED_WORK:
+        unwatched = first.transaction._replace(watched=())
+        refusal = yield from foreseen_refusal(session, [(first.shard, unwatched)], work_max)
+        if refusal in (TOO_MUCH_WORK, REPLY_TOO_LARGE):
+            return refusal
+    if len(operations) == 1:
+        return None
+    parts = [(each.shard, each.transaction) for each in operations]
+    refusal = yield from foreseen_refusal(session, parts[1:], work_max)
+    if refusal is not None:
+        return refusal
+    are_too_large = yield from are_replies_too_large(session, parts, work_max)
+    return REPLY_TOO_LARGE if are_too_large else None
 
 
 def _publishes_to_streams(session: Session, queued: Sequence[Command], size: int, work_max: int) -> Task[Planned]:
-    """A full shard refuses a PUBLISH to a stream. So such publishes are one operation, if they can be."""
-    for some in steps_of(queued):
-        names = {command.channel for command in some if type(command) is Publish}
-        channels = (machine_of(session.registry, name).store.get(name) for name in names)
-        if any(channel is not None and channel.is_explicit for channel in channels):
-            break
-        yield QUANTUM_US
-    else:
+    """Plans a transaction whose only writes are publishes: as one operation if any goes to a stream, and all fit.
+
+    A full shard refuses a PUBLISH to a stream, and should then refuse the others too.
+    """
+    if not (yield from _has_publish_to_stream(session, queued)):
         return None
-    fits = size <= limits.TRANSACTION_BYTES_MAX
-    if fits and (operation := (yield from _of_plain_writes(session, queued, work_max))):
-        return [operation]
+    if size <= limits.TRANSACTION_BYTES_MAX:
+        operation = yield from _of_plain_writes(session, queued, work_max)
+        if operation is not None:
+            return [operation]
     return (yield from _refusal_of_publishes(session, queued))
+
+
+def _has_publish_to_stream(session: Session, queued: Sequence[Command]) -> Task[bool]:
+    for some in steps_of(queued):
+        for name in {command.channel for command in some if type(command) is Publish}:
+            channel = machine_of(session.registry, name).store.get(name)
+            if channel is not None and channel.is_explicit:
+                return True
+        yield QUANTUM_US
+    return False
 
 
 def _refusal_of_publishes(session: Session, queued: Sequence[Command]) -> Task[ErrorReply | None]:

@@ -50,9 +50,11 @@ class BlockingCommand(Batched, BlockedRead):
         return self
 
     def block(self) -> None:
-        session, timeout_ms = self.session, type(self).timeout_of(self.command)
+        session = self.session
+        timeout_ms = type(self).timeout_of(self.command)
         session.blocked_read = self
-        session.registry.blocked.add(self, self.began + timeout_ms / 1000 if timeout_ms else inf, self.queue_position)
+        deadline = self.began + timeout_ms / 1000 if timeout_ms else inf
+        session.registry.blocked.add(self, deadline, self.queue_position)
         if self.pending is not None and self.pending.refusal is not None:
             self.unblock(self.pending.refusal)
 
@@ -60,11 +62,13 @@ class BlockingCommand(Batched, BlockedRead):
         self.unblock()
 
     def unblock(self, reply: Reply = NULL_ARRAY) -> None:
-        session, size = self.session, 0
+        session = self.session
         registry = session.registry
         if session.blocked_read is self:
             self.give_up()
-        if type(reply) is not ErrorReply and type(reply) is not GeneratorType:
+        size = 0  # of the reply, once it is written
+        needs_pipeline = type(reply) is ErrorReply or type(reply) is GeneratorType
+        if not needs_pipeline:
             most = CHUNK_BYTES if registry.queue.left > 0 else SHORT_REPLY_BYTES
             size = self.answer(reply, most, registry.backend.time(), registry.counters.latencies)
             registry.queue.left -= size // BYTES_PER_US
@@ -75,7 +79,8 @@ class BlockingCommand(Batched, BlockedRead):
         session = self.session
         if session.blocked_read is self:
             session.registry.blocked.waiting.remove(self.queue_position)
-            session.blocked_read, self.queue_position = None, 0
+            session.blocked_read = None
+            self.queue_position = 0
 
 
 class BlockingWrite(BlockingCommand):
@@ -93,7 +98,8 @@ class BlockingWrite(BlockingCommand):
         cls, registry: Registry, some: list[Self], commands: Sequence[Command], grace_s: float = 0.0
     ) -> None:
         """Makes an attempt for each, by a command of one shard."""
-        tickets, by_session = Tickets.of(some), {each.session: each for each in some}
+        tickets = Tickets.of(some)
+        by_session = {each.session: each for each in some}
         registry.batched.update(dict.fromkeys(some))
         client = tickets.only_connection
         registry.backend.submit(Write(commands, _on_attempts, client, by_session, grace_s=grace_s, tickets=tickets))
@@ -123,7 +129,8 @@ class BlockingWrite(BlockingCommand):
 
         self.is_asking = True
         self._claim()
-        timer = self.session.backend.schedule(remote.check_liveness(on_answer) + POP_PRECEDENCE_S, self._step_aside)
+        late_at = remote.check_liveness(on_answer) + POP_PRECEDENCE_S
+        timer = self.session.backend.schedule(late_at, self._step_aside)
 
     def _on_liveness_checked(self) -> None:
         if self._has_left:
@@ -151,7 +158,9 @@ class BlockingWrite(BlockingCommand):
         session = self.session
         if session.blocked_read is not self:
             return session.is_closed
-        return session in session.registry.hung_up.sessions or (session.remote is not None and session.remote.is_gone)
+        if session in session.registry.hung_up.sessions:
+            return True
+        return session.remote is not None and session.remote.is_gone
 
     def unblock(self, reply: Reply = NULL_ARRAY) -> None:
         self._last_reply = reply
@@ -184,7 +193,8 @@ class BlockingWrite(BlockingCommand):
     def _end(self, reply: Reply) -> None:
         was_blocked = self.session.blocked_read is self
         BlockingCommand.unblock(self, reply)
-        if was_blocked and (type(reply) is ErrorReply or self._last_reply is reply):
+        got_nothing = type(reply) is ErrorReply or self._last_reply is reply
+        if was_blocked and got_nothing:
             self._pass_on()
 
     def _pass_on(self) -> None:

@@ -98,7 +98,9 @@ def _report_lines(registry: Registry, given: Given) -> Task[_Lines]:
 
 
 def _lines(sessions: list[Session], listing: _Listing, most_bytes: int | None) -> Task[_Lines]:
-    found, size, (ids, type_) = _Lines(), 0, listing.command
+    ids, type_ = listing.command
+    found = _Lines()
+    size = 0
     if ids is not None:
         wanted = set(ids)
         sessions = [each for each in sessions if each.id in wanted]

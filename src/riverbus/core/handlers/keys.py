@@ -89,7 +89,8 @@ def _parts_by_ids(session: Session, rest: Any) -> Iterator[tuple[int, Any]]:
 
 def xclaim(session: Session, command: commands.XClaim) -> Reply:
     """It can't leave entries for a next call, so it is refused if they are too large. Very many count by average."""
-    channel, count = machine_of(session.registry, command.key).keyspace.store.log_of(command.key), len(command.ids)
+    channel = machine_of(session.registry, command.key).keyspace.store.log_of(command.key)
+    count = len(command.ids)
     if count > 1 and not command.just_id and channel is not None and channel.length:
         session.registry.queue.spend(LOOKUP_US * min(count, WRITE_ITEMS_MAX))
         size = channel.retained_bytes // channel.length * min(count, channel.length)
@@ -152,12 +153,19 @@ class KeyRead(Read):
 
     @classmethod
     def answer_all(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
-        [shard], backend, queue, volume = shards, registry.backend, registry.queue, registry.reads.volume
-        space, now_ms, now = keyspace_of(registry, shard), backend.time_ms(shard), backend.time()
-        is_usual = error is None and not 0 <= registry.settings.slow_usec <= (now - reads[0].began) * 1e6
+        [shard] = shards
+        backend = registry.backend
+        queue = registry.queue
+        volume = registry.reads.volume
+        space = keyspace_of(registry, shard)
+        now_ms = backend.time_ms(shard)
+        now = backend.time()
+        is_for_slowlog = 0 <= registry.settings.slow_usec <= (now - reads[0].began) * 1e6
+        is_usual = error is None and not is_for_slowlog
         latencies = registry.counters.latencies
         for read in reads:
-            command, size = read.command, 0
+            command = read.command
+            size = 0  # of the reply, once it is written
             if is_usual and queue.left > 0:
                 volume.may_block = False
                 try:
@@ -205,8 +213,8 @@ def mset(session: Session, command: commands.MSet) -> Reply:
     if command.command == "msetnx":
         return CROSS_SHARD
     checked = [(shard, commands.Transaction((), (part,))) for shard, part in parts.items()]
-    if (no := whole(foreseen_refusal(session, checked))) is not None:
-        return no
+    if (refusal := whole(foreseen_refusal(session, checked))) is not None:
+        return refusal
     parts = {shard: transaction._replace(ignores_memory=True) for shard, transaction in checked}
     return write_by_plan(session, command, together(parts))
 
@@ -273,7 +281,8 @@ def random_key(session: Session, command: commands.RandomKey) -> Reply:
         number, choice = divmod(new_seed(session.registry), total)
         for shard, size in enumerate(sizes):
             if choice < size:
-                source, chosen = partial(keyspace_of, session.registry, shard), command._replace(choice=number)
+                source = partial(keyspace_of, session.registry, shard)
+                chosen = command._replace(choice=number)
                 return (yield from any_key(source, read_time_ms(session.registry, shard), chosen))
             choice -= size
         return None
@@ -296,7 +305,8 @@ def scan(session: Session, command: commands.Scan) -> Reply:
         inner, room = first_inner, limit
         for shard in range(first, shards):
             size = session.backend.query(shard, KeyCount(command.database))
-            source, part = partial(keyspace_of, session.registry, shard), command._replace(cursor=inner, limit=room)
+            source = partial(keyspace_of, session.registry, shard)
+            part = command._replace(cursor=inner, limit=room)
             next_inner, some = yield from some_keys(source, read_time_ms(session.registry, shard), part)
             found += some
             if next_inner:

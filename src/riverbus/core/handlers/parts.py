@@ -177,7 +177,9 @@ def is_across_shards(backend: Backend, command: Command) -> bool:
 
 def first_refusal(backend: Backend, commands: Iterable[Command]) -> ErrorReply | None:
     """Why one of the commands is refused whatever the keys hold: for its size, by a rule, or for its shards."""
-    for command in commands if backend.view.has_special_rules else (one for one in commands if type(one) in _CHECKED):
+    if not backend.view.has_special_rules:
+        commands = (one for one in commands if type(one) in _CHECKED)
+    for command in commands:
         if isinstance(command, Answered) and command.is_over_limit:
             assert isinstance(command.reply, ErrorReply)
             return command.reply
@@ -195,7 +197,8 @@ def foreseen_refusal(
     machines = partial(machines_of, session.registry)
     for shard, command in parts:
         space = machines()[shard].keyspace
-        if space.level < LEVEL and (too_new := refusal_at(space.level, command)) is not None:
+        too_new = refusal_at(space.level, command) if space.level < LEVEL else None
+        if too_new is not None:
             return error_reply(too_new)
         if len(command.commands) <= limits.STEPPED_FROM_WORK:
             steps = refusal_of(space, command, work_max)

@@ -36,7 +36,8 @@ def pop(session: Session, command: PopFirst | ListMove) -> Reply:
         return CROSS_SHARD
     if len(shards) == 1 and command.timeout_ms is None:
         return write_to(session, shards[0], command)
-    session.pipeline.adopt(waiter := BlockingPop.of(session, command))
+    waiter = BlockingPop.of(session, command)
+    session.pipeline.adopt(waiter)
     BlockingPop.start_all(session.registry, [waiter])
     return NOTHING
 
@@ -47,7 +48,12 @@ class BlockingPop(BlockingWrite):
     timeout_of = attrgetter("timeout_ms")
 
     def __init__(self, session: Session, command: PopFirst | ListMove, name: str, keys: tuple[bytes, ...]) -> None:
-        self.channels, self.group = (keys, command.key_type) if isinstance(command, PopFirst) else (keys[:1], "list")
+        if isinstance(command, PopFirst):
+            self.channels = keys
+            self.group = command.key_type
+        else:
+            self.channels = keys[:1]  # a move waits only for its source
+            self.group = "list"
         self.is_asking = False
         self._last_reply = NULL_ARRAY if command.timeout_ms is None else None
         self._shards = sorted(set(map(session.backend.shard_of, keys)))
@@ -65,12 +71,15 @@ class BlockingPop(BlockingWrite):
     @classmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
         """One that finds an element, and no waiter, only notes its position. A proxy may check liveness first."""
-        waiting, attempts = registry.blocked.waiting, {}
+        waiting = registry.blocked.waiting
+        attempts = {}
         for pop in batch:
             is_simple = pop._last_reply is None and len(pop._shards) == 1 and not pop.session.is_proxy
             is_first = is_simple and not any(map(waiting.__contains__, pop.channels))
-            if is_first and (key := pop._ready_key()) is not None:
-                pop.session.blocked_read, pop.queue_position = pop, waiting.next_position()
+            key = pop._ready_key() if is_first else None
+            if key is not None:
+                pop.session.blocked_read = pop
+                pop.queue_position = waiting.next_position()  # in case the attempt finds nothing
                 attempts[pop] = pop._begin_attempt(key)
         if attempts:
             cls.submit_all(registry, [*attempts], [*attempts.values()], limits.POP_GRACE_S)
@@ -94,11 +103,13 @@ class BlockingPop(BlockingWrite):
         return backend.query(backend.shard_of(key), KeySummary(key, skips_disk))
 
     def supply(self, key: bytes, arrived: int = 0) -> int:
-        if (summary := self._summary(key)) is None or summary.type != self.group:
+        summary = self._summary(key)
+        if summary is None or summary.type != self.group:
             return 0
         # A claim may fail. A last attempt can't wait for that, and leaves it to the log.
         is_last = self._last_reply is not None
-        return summary.length - (0 if is_last else self.session.registry.blocked.claims.elements[key])
+        claimed = 0 if is_last else self.session.registry.blocked.claims.elements[key]
+        return summary.length - claimed
 
     def _await_read_index(self) -> None:
         self.is_asking = True
@@ -125,10 +136,14 @@ class BlockingPop(BlockingWrite):
 
     def _go_on(self, may_try_last: bool) -> None:
         """The cluster has answered, and nothing is popped yet."""
-        self._is_fresh, self._refused_since = True, None
+        self._is_fresh = True
+        self._refused_since = None
         if self._last_reply is None:
             self._pass_on()
-        elif may_try_last and self._last_reply is NULL_ARRAY and (key := self._ready_key()) is not None:
+            return
+        gets_last_attempt = may_try_last and self._last_reply is NULL_ARRAY
+        key = self._ready_key() if gets_last_attempt else None
+        if key is not None:
             self._submit(key)
         else:
             self._end(self._last_reply)
@@ -150,7 +165,10 @@ class BlockingPop(BlockingWrite):
     def ask(self) -> None:
         if self._has_left:
             return
-        if (self._is_fresh or len(self._shards) == 1) and (key := self._ready_key()) is not None:
+        # Within one shard the log chooses the key. Between shards this node does, so its replicas must be fresh.
+        may_choose = self._is_fresh or len(self._shards) == 1
+        key = self._ready_key() if may_choose else None
+        if key is not None:
             self._submit(key)
         elif not self._is_fresh:
             self._await_read_index()
@@ -159,13 +177,18 @@ class BlockingPop(BlockingWrite):
 
     def _claim(self) -> None:
         """It counts as a move into its own key. So reads that wait for it also wait for the pop that follows."""
-        if (key := self._ready_key()) is not None:
-            command = self.command
-            keys, count = ((command.new_key,), 1) if isinstance(command, ListMove) else ((), command.limit or 1)
-            self._liveness_claim = self.session.registry.blocked.claims.add((key, key, *keys), count)
+        key = self._ready_key()
+        if key is None:
+            return
+        claims = self.session.registry.blocked.claims
+        if isinstance(self.command, ListMove):
+            self._liveness_claim = claims.add((key, key, self.command.new_key), 1)
+        else:
+            self._liveness_claim = claims.add((key, key), self.command.limit or 1)
 
     def _unclaim(self) -> None:
-        claim, self._liveness_claim = self._liveness_claim, None
+        claim = self._liveness_claim
+        self._liveness_claim = None
         if claim is not None:
             self.session.registry.blocked.claims.remove(claim)
 
@@ -175,10 +198,12 @@ class BlockingPop(BlockingWrite):
 
     def _begin_attempt(self, key: bytes) -> PopFirst | ListMove:
         """Returns the command for the log. Within one shard, that chooses among the keys."""
-        command, claims = self.command, self.session.registry.blocked.claims
+        command = self.command
+        claims = self.session.registry.blocked.claims
         summary = self._summary(key, skips_disk=False)  # it was just looked up
         assert summary is not None
-        self.is_asking, self._expire_ms = True, summary.expire_ms
+        self.is_asking = True
+        self._expire_ms = summary.expire_ms
         if isinstance(command, ListMove):
             self._write_claim = claims.add((key, command.new_key), 1)
             return command
@@ -196,17 +221,22 @@ class BlockingPop(BlockingWrite):
             self._finish_attempt(result)
 
     def _finish_attempt(self, result: Result) -> None:
-        session, command = self.session, self.command
+        session = self.session
+        command = self.command
         self.is_asking = False
         if self._has_left:
             if isinstance(command, PopFirst) and isinstance(result, list):
                 until = session.backend.time() + limits.POP_GRACE_S
-                _put_back(session, _undoing(command, result, self._write_claim.keys[0], self._expire_ms), until)
+                undoing = _undoing(command, result, self._write_claim.keys[0], self._expire_ms)
+                _put_back(session, undoing, until)
             self._pass_on()
         elif result is None or result is NULL_ARRAY or isinstance(result, BusError):
             if self._last_reply is None:
                 self.block()  # it may only have noted its position
-            self._on_refused(result) if isinstance(result, BusError) else self._go_on(len(self._shards) > 1)
+            if isinstance(result, BusError):
+                self._on_refused(result)
+            else:
+                self._go_on(may_try_last=len(self._shards) > 1)
         else:
             self._end(result)
 
@@ -215,7 +245,8 @@ class BlockingPop(BlockingWrite):
         now = self.session.backend.time()
         if self._refused_since is None:
             self._refused_since = now
-        self._on_error(error, isinstance(error, NotAccepted) and now < self._refused_since + limits.POP_GRACE_S)
+        is_short_outage = now < self._refused_since + limits.POP_GRACE_S
+        self._on_error(error, may_retry=isinstance(error, NotAccepted) and is_short_outage)
 
     # --- the end ------------------------------------------------------------------------------------------------------
 
@@ -244,18 +275,24 @@ class BlockingPop(BlockingWrite):
 
 
 def _undoing(command: PopFirst, reply: list[Any], expected_key: bytes, expire_ms: int | None) -> PutBack:
-    key = stored_name(reply[0], split_name(expected_key)[0])
+    database, _ = split_name(expected_key)
+    key = stored_name(reply[0], database)
+    is_single = command.limit is None
+    scores: tuple[float, ...] = ()
     if command.key_type == "list":
-        values, scores = tuple(reply[1:] if command.limit is None else reply[1]), ()
+        values = tuple(reply[1:] if is_single else reply[1])
     else:
-        values, scores = zip(*([reply[1:]] if command.limit is None else reply[1]), strict=True)
+        pairs = [reply[1:]] if is_single else reply[1]
+        values, scores = zip(*pairs, strict=True)
     return PutBack(key, values, scores, command.end, expire_ms if key == expected_key else None)
 
 
 def _put_back(session: Session, command: PutBack, until: float) -> None:
     """It is sent again only if it is known to be in no log."""
-    backend, half = session.backend, len(command.values) // 2
+    backend = session.backend
+    half = len(command.values) // 2
     if half and sum(map(len, command.values)) > limits.MESSAGE_BYTES_MAX:
+        # What was popped last goes back first, so that a list gets its old order.
         for part in (slice(half, None), slice(half)):
             _put_back(session, command._replace(values=command.values[part], scores=command.scores[part]), until)
         return

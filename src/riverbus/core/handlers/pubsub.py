@@ -35,7 +35,9 @@ def publish(session: Session, command: commands.Publish) -> Reply:
     if reply is NOTHING or len(command.payloads) == 1:
         return reply
     for payload in command.payloads:
-        if isinstance(reply := write_to(session, None, one := command._replace(payloads=[payload])), ErrorReply):
+        one = command._replace(payloads=[payload])
+        reply = write_to(session, None, one)
+        if isinstance(reply, ErrorReply):
             session.note_error(one, reply)
             session.pipeline.answer(reply)
     return NOTHING

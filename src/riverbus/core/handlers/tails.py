@@ -83,15 +83,20 @@ def _read(session: Session, command: XRead, starts: _Starts, times: Mapping[int,
 
     `times` has the time of each shard. A reader that is woken has none: it reads at the time of the entry that woke it.
     """
-    registry, limit = session.registry, command.limit or SEQ_MAX
-    state, volume = registry.replicas, registry.reads.volume
-    before, volume.may_block = volume.may_block, False
+    registry = session.registry
+    limit = command.limit or SEQ_MAX
+    state = registry.replicas
+    volume = registry.reads.volume
+    could_block = volume.may_block
+    volume.may_block = False
     tails: list[tuple[bytes, Channel, int, MessageId]] = []
     copied: list[tuple[bytes, Entries]] = []  # of the first of those, as far as they can be taken at once
-    error, left = None, 0
+    error = None
+    left = 0  # how many bytes may still be copied
     try:
         for name, after in zip(command.channels, starts):  # noqa: B905 - `strict` costs as much as the loop
-            machine = state.machines[shard := state.shard_of(name)]
+            shard = state.shard_of(name)
+            machine = state.machines[shard]
             channel = log_to_read(machine.keyspace, name, machine.time_ms if times is None else times[shard])
             if type(channel) is not Channel:
                 error = error or channel
@@ -106,7 +111,9 @@ def _read(session: Session, command: XRead, starts: _Starts, times: Mapping[int,
             if after[0] <= cut_ms:
                 after = MessageId(cut_ms, SEQ_MAX)
             most = 1 + left // BYTES_PER_US
-            if not (count := len(new := Excerpt(channel, after, limit if limit < most else most, left))):
+            new = Excerpt(channel, after, limit if limit < most else most, left)
+            count = len(new)
+            if not count:
                 continue
             tails.append((name, channel, cut_ms, after))
             if left and (count == limit or new.is_last_in(channel)):
@@ -123,7 +130,7 @@ def _read(session: Session, command: XRead, starts: _Starts, times: Mapping[int,
     except NotYet:
         return NOTHING
     finally:
-        volume.may_block = before
+        volume.may_block = could_block
 
 
 def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool = False) -> Steps:
@@ -217,8 +224,12 @@ class TailReader(BlockingCommand, Read):
             reply = yield from _read_cold(session, command, self._starts, is_woken)
         except OSError as error:
             reply = reads.report(error)
-        if not session.is_closed:
-            self.block() if reply is NULL_ARRAY and not session.is_closing else self.unblock(streamed(reply))
+        if session.is_closed:
+            return
+        if reply is NULL_ARRAY and not session.is_closing:
+            self.block()
+        else:
+            self.unblock(streamed(reply))
 
     def wake(self, shared: dict[Hashable, Reply] | None) -> None:
         session, command = self.session, self.command

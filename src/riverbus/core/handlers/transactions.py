@@ -33,6 +33,7 @@ from riverbus.messages import OK, BusError, ErrorReply, NotAccepted, Reply, Seve
 
 NOT_BEGUN = error_reply(NotAccepted("an earlier part of the transaction, in another shard, has failed"))
 _SCRIPTS = frozenset(SCRIPTS)
+_WATCHED_KEY_BYTES = 128  # the memory of a watched key, beside its name
 
 
 def multi(session: Session, _: commands.Multi) -> Reply:
@@ -73,7 +74,7 @@ def watch(session: Session, command: commands.Watch) -> Reply:
     def note(versions: dict[bytes, int]) -> Reply:
         session.is_watch_refused = was_refused
         watched.update(versions)
-        session.watched_bytes += sum(map(len, versions)) + 128 * len(versions)
+        session.watched_bytes += sum(map(len, versions)) + _WATCHED_KEY_BYTES * len(versions)
         return OK
 
     turns = session.registry.watch_turns
@@ -89,7 +90,8 @@ def unwatch(session: Session, _: commands.Unwatch) -> Reply:
 def exec_(session: Session, command: commands.Exec) -> Reply:
     if command.refusal:
         return exec_refused(session, command.refusal)
-    transaction, watched = session.transaction, session.watched
+    transaction = session.transaction
+    watched = session.watched
     if transaction is None:
         return refusals.EXEC_WITHOUT_MULTI
     is_watch_refused = session.is_watch_refused
@@ -100,27 +102,37 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
         return refusals.EXEC_ABORTED
     if is_watch_refused:
         return refusals.EXEC_UNGUARDED
-    if transaction.command_count > limits.STEP_WORK and _SCRIPTS.isdisjoint(map(type, transaction.commands)):
+    return _execute(session, transaction, watched)
+
+
+def _execute(session: Session, transaction: QueuedTransaction, watched: Mapping[bytes, int]) -> Reply:
+    """Checks, plans and starts a transaction. Returns its refusal, or NOTHING if the reply comes later."""
+    is_long = transaction.command_count > limits.STEP_WORK
+    if is_long and _SCRIPTS.isdisjoint(map(type, transaction.commands)):
         return _begin_long(session, transaction, watched)
     queued = whole(_checked(session, transaction))
     if isinstance(queued, ErrorReply):
         return queued
-    if not _SCRIPTS.isdisjoint(map(type, queued)):
+    has_scripts = not _SCRIPTS.isdisjoint(map(type, queued))
+    if has_scripts:
         return exec_with_scripts(session, queued, watched)
+
     plan = whole(_planned(session, queued, watched, transaction.bytes, limits.SHORT_WORK_MAX))
     if plan is refusals.TRANSACTION_TOO_LONG:
         return _begin_long(session, transaction, watched)  # its few commands are heavy, and so is their weighing
     if isinstance(plan, ErrorReply):
         return plan
-    if plan is not None and len(plan) == 1 and len(plan[0].positions) == len(queued):
+    if plan is None:
+        _begin(session, queued, transaction.bytes).advance()
+        return NOTHING
+
+    is_one_operation = len(plan) == 1 and len(plan[0].positions) == len(queued)
+    if is_one_operation:
         pending = PendingReply(session.pipeline, Order.WRITE, charge_bytes=transaction.bytes, writes=queued)
         session.pipeline.expect(pending)
         follow(session, _as_one(session, plan[0], session.active_at), pending.resolve)
-        return NOTHING
-    execution = _begin(session, queued, transaction.bytes)
-    if plan is None:
-        execution.advance()
     else:
+        execution = _begin(session, queued, transaction.bytes)
         execution.is_ready = False
         _carry_out(session, queued, plan, execution, is_long=False)
     return NOTHING
@@ -149,7 +161,8 @@ def _long_exec(
         queued = yield from _checked(session, transaction)
         if isinstance(queued, ErrorReply):
             return [], queued
-        return queued, (yield from _planned(session, queued, watched, transaction.bytes, limits.TRANSACTION_WORK_MAX))
+        plan = yield from _planned(session, queued, watched, transaction.bytes, limits.TRANSACTION_WORK_MAX)
+        return queued, plan
 
     try:
         while True:
@@ -158,7 +171,8 @@ def _long_exec(
             if session.is_closed or session.rights is rights:
                 break
     except OSError as error:
-        queued, plan = [], session.registry.reads.report(error)
+        queued = []
+        plan = session.registry.reads.report(error)
     if session.is_closed:
         return
     if isinstance(plan, list):
@@ -171,7 +185,8 @@ def _checked(session: Session, transaction: QueuedTransaction) -> Task[list[Comm
     """The commands as the user may run them, each in its database. An error refuses all of them."""
     if transaction.command_count > limits.TRANSACTION_COMMANDS_MAX:
         return refusals.TRANSACTION_TOO_LARGE
-    queued, database = list[Command](), session.database
+    queued: list[Command] = []
+    database = session.database
     for some in steps_of(transaction.commands):
         if queued:
             yield limits.QUANTUM_US
@@ -221,7 +236,8 @@ def _carry_out(
     session: Session, queued: list[Command], operations: list[Operation], execution: Execution, *, is_long: bool
 ) -> None:
     """Submits the operations. Then `execution` goes on with their replies, and with the other commands."""
-    began, results = session.active_at, list[Result]()
+    began = session.active_at
+    results: list[Result] = []
 
     def answering() -> Task[None]:
         rest = yield from _rest(session, queued, operations, results, began)
@@ -229,7 +245,10 @@ def _carry_out(
             execution.go_on(rest)
 
     def on_done(_: Reply) -> None:
-        session.registry.spawn(answering()) if is_long else whole(answering())
+        if is_long:
+            session.registry.spawn(answering())
+        else:
+            whole(answering())
 
     follow(session, _in_turn(session, operations, results), on_done)
 
@@ -261,12 +280,14 @@ def _rest(
             yield limits.QUANTUM_US // 4
         count_publishes(session, count, began, result)
         reply = error_reply(result) if isinstance(result, BusError) else result
-        if not isinstance(result, list) and operation is operations[0]:
+        has_first_failed = operation is operations[0] and not isinstance(result, list)
+        if has_first_failed:
             return aborted(result.text) if isinstance(result, ErrorReply) else reply
         replies = iter(reply) if isinstance(reply, list) else repeat(reply)
         for positions in steps_of(operation.positions):
             for at in positions:
-                parts[at] = (*parts.get(at, ()), *islice(replies, count_of(queued[at])))
+                own_replies = islice(replies, count_of(queued[at]))
+                parts[at] = (*parts.get(at, ()), *own_replies)
             yield limits.QUANTUM_US // 2
     rest: deque[Command] = deque()
     for positions in steps_of(range(len(queued))):
@@ -277,8 +298,11 @@ def _rest(
 
 def _answered(session: Session, command: Command, parts: tuple[Reply, ...]) -> Command:
     """The command itself if it was in no operation."""
-    known = parts if not parts or isinstance(command, commands.Publish) else (put_together(command, [*parts]),)
+    if not parts:
+        return command
+    # Pipelined publishes are one command, with a reply for each.
+    known = parts if isinstance(command, commands.Publish) else (put_together(command, [*parts]),)
     for reply in known:
         if type(reply) is ErrorReply:
             session.counters.count_error(reply)
-    return commands.Answered(known[0] if len(known) == 1 else Several(known)) if known else command
+    return commands.Answered(known[0] if len(known) == 1 else Several(known))

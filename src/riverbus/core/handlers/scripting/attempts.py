@@ -145,7 +145,8 @@ class Attempt(ScriptCaller):
         script = script_of(self._registry.scripts, command)
         if script is not refusals.NO_SCRIPT:
             return script
-        if (error := (yield from awaiting(self._registry, begin))) is not None:
+        error = yield from awaiting(self._registry, begin)
+        if error is not None:
             raise ScriptAborted(self.job.refused(error))
         return script_of(self._registry.scripts, command)
 
@@ -158,7 +159,8 @@ class Attempt(ScriptCaller):
 
     def call(self, command: Any) -> Reply | Steps:
         self._follow_session()
-        if self.rights is not None and self._registry.warming is not None and type(command) is Publish:
+        rights_may_need_disk = self.rights is not None and self._registry.warming is not None
+        if rights_may_need_disk and type(command) is Publish:
             return self._call_when_fetched(command)
         return super().call(command)
 
@@ -186,11 +188,15 @@ class Attempt(ScriptCaller):
     def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:
         shard_by_name = dict(zip(names, map(self._backend.shard_of, names), strict=True))
         shards = set(shard_by_name.values())
-        if len(shards) > 1 and ("keys" not in command._fields or commands.needs_one_shard(command)):
-            return refusals.CROSS_SHARD
+        if len(shards) > 1:
+            can_be_split = "keys" in command._fields and not commands.needs_one_shard(command)
+            if not can_be_split:
+                return refusals.CROSS_SHARD
         fresh = self.job.fresh_shards
-        if not shards <= fresh and (error := (yield from self._connection.await_read_index(shards | fresh))):
-            return error
+        if not shards <= fresh:
+            error = yield from self._connection.await_read_index(shards | fresh)
+            if error is not None:
+                return error
         if self._registry.warming is not None:
             yield from warm(self._registry, [(name, command) for name in names])
         self._follow_session()
@@ -220,11 +226,13 @@ class Attempt(ScriptCaller):
 
     def _pin_down(self, effect: Effect) -> None:
         """Gives an XADD the id that the script has got, unless the script's own messages may take that."""
-        command, outcome = effect.command, effect.outcome
+        command = effect.command
+        outcome = effect.outcome
         self.messages += type(command) is XAdd
         if type(command) is XAdd and type(outcome) is bytes and not self._shares_ids_with_messages(command.key):
             if command.id is None or command.is_seq_auto:
-                effect.command = command._replace(id=MessageId(*map(int, outcome.split(b"-"))), is_seq_auto=False)
+                ms, seq = map(int, outcome.split(b"-"))
+                effect.command = command._replace(id=MessageId(ms, seq), is_seq_auto=False)
         elif self._uses_published:
             effect.is_uncertain = True
 
@@ -260,8 +268,10 @@ class Attempt(ScriptCaller):
         if not self._is_large(work_before):
             return
         excess = self.draft.store.explicit_bytes - self._budget.size
-        if excess > 0 and excess > sum(max(0, machine.store.room) for machine in machines_of(self._registry)):
-            raise ScriptAborted(self.job.refused(OUT_OF_MEMORY))
+        if excess > 0:
+            room = sum(max(0, machine.store.room) for machine in machines_of(self._registry))
+            if excess > room:
+                raise ScriptAborted(self.job.refused(OUT_OF_MEMORY))
         if not (yield from self._permit.acquire()):
             raise ScriptAborted(refusals.SCRIPT_KILLED)
 

@@ -43,7 +43,8 @@ class ScriptCaller(ABC):
         return self.rights is None or self.rights.denial(command) is None
 
     def call(self, command: Any) -> Reply | Steps:
-        if self.rights is not None and (denial := self.rights.denial(command)) is not None:
+        denial = None if self.rights is None else self.rights.denial(command)
+        if denial is not None:
             return self._deny(denial)
         if type(command) is commands.Select:
             self.database = command.number
@@ -54,7 +55,8 @@ class ScriptCaller(ABC):
         """Carries out a command that is allowed, and has the names of its database."""
         kind = type(command)
         may_be_refused = kind is Answered or self._backend.view.has_special_rules
-        if may_be_refused and (refusal := first_refusal(self._backend, [command])) is not None:
+        refusal = first_refusal(self._backend, [command]) if may_be_refused else None
+        if refusal is not None:
             return self.draft.refuse(refusal)
         if kind in MAY_BLOCK and command.block_ms is not None:
             command = command._replace(block_ms=None)  # as in EXEC
@@ -72,7 +74,8 @@ class ScriptCaller(ABC):
             return self._count(command) or (PONG if command.text is None else command.text)
         if kind is commands.Time:
             return self._count(command) or time_reply(self._backend.wall_ms())
-        if FACTS[kind].order in (Order.FREE, Order.READ) or kind in (commands.ScriptExists, commands.ScriptFlush):
+        changes_no_key = FACTS[kind].order in (Order.FREE, Order.READ)
+        if changes_no_key or kind in (commands.ScriptExists, commands.ScriptFlush):
             return self.draft.charge(command) or (yield from self._ask_node(command))
         return self.draft.refuse(NOT_IN_SCRIPT)
 
@@ -82,7 +85,8 @@ class ScriptCaller(ABC):
 
     def _use_keys(self, command: Command) -> Steps:
         names = touched_by(command)
-        if (refusal := (yield from self._open(command, names))) is not None:
+        refusal = yield from self._open(command, names)
+        if refusal is not None:
             return self.draft.refuse(refusal)
         self._counts[name_of(command)] += 1
         reply = self._execute(command, names)

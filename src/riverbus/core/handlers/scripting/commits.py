@@ -63,12 +63,15 @@ class Commit:
         """Commits the effects. An error replaces the job's reply. Raises Conflict, or OSError before it has written."""
         yield from self._sort()
         if self._parts or self._watched:
-            error = (yield from self._commit_first()) or (yield from self._commit_rest())
+            error = yield from self._commit_first()
+            if error is None:
+                error = yield from self._commit_rest()
         elif self._attempt.stamps.are_of_one_state or (yield from self._is_current()):
             error = None
         else:
             error = yield from reserve(self._attempt)
-        if self._ephemeral and error in (None, _DIVERGED):
+        is_committed = error in (None, _DIVERGED)
+        if self._ephemeral and is_committed:
             self._session.backend.submit(Write(self._ephemeral, _ignore, self._session, ack=NONE))
         return error
 
@@ -110,7 +113,8 @@ class Commit:
 
     def _commit_first(self) -> Task[ErrorReply | None]:
         """Chooses the shard that decides for all, and commits its part."""
-        backend, parts = self._session.backend, self._parts
+        backend = self._session.backend
+        parts = self._parts
         keyed = {*self._stamps, *[backend.shard_of(name) for name, _ in self._watched]}
         has_several_shards = len(keyed | parts.keys()) > 1
         if self._watched and has_several_shards:
@@ -134,17 +138,20 @@ class Commit:
         for effect in part.effects:
             must_match = effect.must_match
             part.is_strict |= must_match
-            digests.append(digest_of(effect.outcome) if must_match and not effect.is_uncertain else ANY_RESULT)
+            is_checked = must_match and not effect.is_uncertain
+            digests.append(digest_of(effect.outcome) if is_checked else ANY_RESULT)
             yield _DIGEST_US
         part.digests = tuple(digests) if part.is_strict else ()
 
     def _submit_first(self, shard: int) -> Task[ErrorReply | None]:
-        session, job = self._session, self._job
+        session = self._session
+        job = self._job
         part = self._parts.pop(shard, _Part())
         transaction = self._conditional(shard, part)
         if self._parts:
             foresight = foreseen_refusal(session, self._rest(is_checked=False).items())
-            if (refusal := (yield from between_entries(session.registry, foresight))) is not None:
+            refusal = yield from between_entries(session.registry, foresight)
+            if refusal is not None:
                 return job.refused(refusal)
 
         write = Write((transaction,), _ignore, session, shards=(shard,))
@@ -198,7 +205,8 @@ class Commit:
 
 def reserve(attempt: Attempt) -> Task[ErrorReply]:
     """Reserves the keys of an attempt that would conflict, and raises Conflict. Returns the error if that fails."""
-    session, stamps = attempt.session, attempt.stamps
+    session = attempt.session
+    stamps = attempt.stamps
     attempt.job.reserved = attempt.job.reserved.union(stamps.by_name)
     results = yield from _results_of(session, _stamping(session, stamps.by_name, NEVER, stamps.time_ms))
     if (error := _error_in(results)) is not None:
@@ -251,7 +259,8 @@ def _error_in(results: Sequence[Result]) -> ErrorReply | None:
     for result in results:
         if isinstance(result, BusError):
             return error_reply(result)
-        for reply in result if isinstance(result, list) else (result,):
+        replies = result if isinstance(result, list) else (result,)
+        for reply in replies:
             if type(reply) is ErrorReply and reply is not REPLY_TOO_LARGE:
                 return reply
     return None

@@ -39,7 +39,8 @@ from riverbus.messages import ErrorReply, Reply
 
 # These go into the log as they are, and their facts give all their names.
 _DIRECT = {kind: FACTS[kind] for kind in ON_DRAFTS - {*MAY_BLOCK, *SEEDED, *COUNTED, commands.Erase, commands.Move}}
-_XADD, _PUBLISH = FACTS[XAdd], FACTS[Publish]
+_XADD = FACTS[XAdd]
+_PUBLISH = FACTS[Publish]
 _new = tuple.__new__  # makes a named tuple in half the time
 
 
@@ -141,7 +142,8 @@ class _DraftRun:
 
     def _run_one(self, script: Script, fetches: int = 0) -> Task[bytes]:
         """Runs a script, and returns its encoded reply. Raises _SentBack, after which the draft has nothing of it."""
-        caller, draft = self._caller, self._caller.draft
+        caller = self._caller
+        draft = caller.draft
         caller.database = caller.scripts.database
         kept = len(draft.effects)
         draft.work_max = draft.work + limits.DRAFT_WORK
@@ -150,9 +152,9 @@ class _DraftRun:
         try:
             reply = yield from self._interpreter.run(script, caller)
             data = _encoded(reply) if isinstance(reply, ErrorReply) else reply.data
-            if draft.refusal is not None or draft.work > draft.work_max or len(data) > limits.DRAFT_BYTES:
-                raise _SentBack("slow path")
-            if draft.store.cut.refused or draft.store.disk_refusals:
+            exceeds_draft = draft.work > draft.work_max or len(data) > limits.DRAFT_BYTES
+            lacks_room = draft.store.cut.refused or draft.store.disk_refusals
+            if draft.refusal is not None or exceeds_draft or lacks_room:
                 raise _SentBack("slow path")
             draft.size += len(data)
         except (_SentBack, ScriptAborted, NotYet, OSError) as error:
@@ -228,21 +230,27 @@ class _DraftCaller(ScriptCaller):
             facts = _PUBLISH if command.style == "receivers" and not self._checks_appends else None
         else:
             facts = _DIRECT.get(kind)
-        if facts is None or (self.rights is not None and self.rights.denial(command) is not None):
+        if facts is None:
+            return super().call(command)
+        is_denied = self.rights is not None and self.rights.denial(command) is not None
+        if is_denied:
             return super().call(command)
         if self.database:
             command = in_database(command, self.database)
         names = facts.keys_of(command)
         if self._checks_names and not self._opened.issuperset(names):
             return self._carry_out(command)
-        self._counts[facts.name if isinstance(facts.name, str) else facts.name(command)] += 1
+        command_name = facts.name if isinstance(facts.name, str) else facts.name(command)
+        self._counts[command_name] += 1
         if kind is Publish:
             error = self.draft.charge(command) or self.draft.publish(command)
             return error or self._registry.fanout.receivers(command.channel, command.kind)
         return self.draft.run(command, names)
 
     def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:
-        for name in names if self._checks_names else ():
+        if not self._checks_names:
+            return None
+        for name in names:
             if name in self._opened:
                 continue
             if self._backend.shard_of(name) != self._shard:

@@ -24,7 +24,8 @@ from riverbus.core.sessions.transaction import Execution
 from riverbus.messages import Encoded, ErrorReply, Reply
 
 _JOB_US = 50  # what the run queue is charged for a job of the slow path, beside its scripts
-_JOB_BYTES, _ITEM_BYTES = 256, 32  # the memory of a job beside its strings, and of each of those
+_JOB_BYTES = 256  # the memory of a job, beside its strings
+_ITEM_BYTES = 32  # the memory of a string, beside its bytes
 
 
 class ScriptQueue(Execution):
@@ -71,13 +72,15 @@ class ScriptQueue(Execution):
         """Answers the first job."""
         if not self.jobs:
             return  # the connection is closed
-        session, job = self._session, self.jobs.popleft()
+        session = self._session
+        job = self.jobs.popleft()
         self._command_bytes -= job.size
         if not self.jobs:
             session.pipeline.execution = None
             session.is_alone = False
         is_short = type(reply) is Encoded and len(reply.data) <= limits.SHORT_REPLY_BYTES
-        if not (is_short and job.answer(reply, CHUNK_BYTES, session.backend.time(), session.counters.latencies)):
+        is_written = is_short and job.answer(reply, CHUNK_BYTES, session.backend.time(), session.counters.latencies)
+        if not is_written:
             pending = session.pipeline.adopt(job)
             pending.asked = None  # SLOWLOG leaves out commands that wait by their nature
             pending.resolve(reply)
@@ -97,7 +100,8 @@ class ScriptQueue(Execution):
 
     def await_read_index(self, shards: set[int]) -> Task[ErrorReply | None]:
         """Waits for a read index, which then serves all jobs that were in the queue when it began."""
-        session, jobs = self._session, list(self.jobs)
+        session = self._session
+        jobs = list(self.jobs)
         error = yield from awaiting(session.registry, partial(session.backend.await_read_index, sorted(shards)))
         if error is not None:
             return error_reply(error)
@@ -115,7 +119,8 @@ class ScriptQueue(Execution):
         return (yield from awaiting(self._session.registry, begin))
 
     def answer(self, reply: Reply) -> None:
-        answer, self._answer = self._answer, None
+        answer = self._answer
+        self._answer = None
         if answer is not None:
             answer(reply)
 

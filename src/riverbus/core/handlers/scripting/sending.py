@@ -59,7 +59,10 @@ def send_due(registry: Registry) -> None:
     registry.scripting.due = []
     sender = _Sender(registry)
     for queue in due:
-        if queue.jobs and (reason := sender.add(queue.jobs)) is not None:
+        if not queue.jobs:
+            continue  # the connection is closed
+        reason = sender.add(queue.jobs)
+        if reason is not None:
             queue.jobs[0].take_slow_path(reason)
             queue.start()
     for shard in list(sender.outgoing):
@@ -77,7 +80,8 @@ class _Sender:
 
     def add(self, jobs: deque[Job]) -> SlowReason | None:
         """Adds the first jobs of a connection, as far as one leader can run them. If there are none, returns why."""
-        first, backend = jobs[0], self._registry.backend
+        backend = self._registry.backend
+        first = jobs[0]
         session = first.session
         if session.user not in self._user_stamps:
             self._user_stamps[session.user] = self._registry.scripting.user_stamps.of(session.user)
@@ -101,7 +105,8 @@ class _Sender:
                 reason = script
                 break
             shards = _ONLY_SHARD if len(backend.view.shards) == 1 else set(map(backend.shard_of, command.keys))
-            if len(shards) != 1 or (calls and shard not in shards):
+            needs_other_shard = bool(calls) and shard not in shards
+            if len(shards) != 1 or needs_other_shard:
                 reason = "shards"
                 break
             [shard] = shards
@@ -162,8 +167,9 @@ def _on_written(write: Write) -> None:
         if type(result) is ScriptAnswers:
             for data in result.replies[: len(sent.calls)]:
                 queue.finish(_error_in(data) if data.startswith(b"-") else _new(Encoded, (data,)))
-            if len(result.replies) < len(sent.calls) and queue.jobs:
-                _follow_verdict(queue.jobs[0], sent.calls[len(result.replies)], result)
+            answered = len(result.replies)
+            if answered < len(sent.calls) and queue.jobs:
+                _follow_verdict(queue.jobs[0], sent.calls[answered], result)
             queue.was_passed_over = not result.replies
         else:
             _on_unanswered(queue, len(sent.calls), result)

@@ -30,8 +30,10 @@ def run_here(session: Session, job: Job, connection: JobOwner) -> Steps:
     """Runs a job until it has no conflict, and returns its reply."""
     names = [name for command in job.commands for name in declared_names(command)]
     stale_shards = set(map(session.backend.shard_of, names)) - job.fresh_shards
-    if stale_shards and (error := (yield from connection.await_read_index(stale_shards))) is not None:
-        return error
+    if stale_shards:
+        error = yield from connection.await_read_index(stale_shards)
+        if error is not None:
+            return error
 
     locks = session.registry.scripting.locks
     only_reads = all(isinstance(command, Eval) and command.is_read_only for command in job.commands)
@@ -46,7 +48,8 @@ def run_here(session: Session, job: Job, connection: JobOwner) -> Steps:
             job.conflicts += 1
         finally:
             attempt.end()
-        if job.conflicts == 1 and (only_reads or attempt.used.keys() - names):
+        lacks_locks = only_reads or attempt.used.keys() - names
+        if job.conflicts == 1 and lacks_locks:
             unlock()
             unlock = yield from locks.acquire([*names, *attempt.used])
     if job.reserved:
@@ -57,11 +60,14 @@ def run_here(session: Session, job: Job, connection: JobOwner) -> Steps:
 
 def _try(attempt: Attempt, names: list[bytes]) -> Steps:
     """Runs the job once, commits its effects, and returns its reply. Raises Conflict."""
-    session, job = attempt.session, attempt.job
+    session = attempt.session
+    job = attempt.job
     try:
-        if not (yield from attempt.begin(names)):
+        are_watched_unchanged = yield from attempt.begin(names)
+        if not are_watched_unchanged:
             return NULL_ARRAY
-        if not (yield from _run_and_check(attempt)):
+        has_finished = yield from _run_and_check(attempt)
+        if not has_finished:
             return (yield from reserve(attempt))
         is_exec = job.watched is not None
         if is_exec and sum(map(reply_bytes, attempt.replies)) > limits.OUTBOX_REPLIES_BYTES_MAX:
@@ -87,7 +93,9 @@ def _run_and_check(attempt: Attempt) -> Task[bool]:
     with closing(attempt.run()) as steps:
         for cost in steps:
             meter.scripts_s += meter.clock() - started
-            if now() >= checked_at + limits.SCRIPT_CHECK_S and type(cost) is int:  # it waits for nothing
+            is_check_due = now() >= checked_at + limits.SCRIPT_CHECK_S
+            is_waiting = type(cost) is not int
+            if is_check_due and not is_waiting:
                 checked_at = now()
                 if _is_bound_to_conflict(attempt):
                     return False

@@ -29,15 +29,16 @@ _FLAGS = frozenset({b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b
 
 def script_of(known: KnownScripts, command: Eval | ScriptLoad) -> Script | ErrorReply:
     digest = command.script.lower() if isinstance(command, Eval) and "sha" in command.command else None
-    if (text := command.script if digest is None else known.get(digest)) is None:
+    text = command.script if digest is None else known.get(digest)
+    if text is None:
         return NO_SCRIPT
-    if isinstance(flags := _flags_of(text), ErrorReply):
+    flags = _flags_of(text)
+    if isinstance(flags, ErrorReply):
         return flags
     if isinstance(command, ScriptLoad):
         return Script(text, b"", None)
-    return Script(
-        text, digest or known.learn(text), command, is_read_only=command.is_read_only or b"no-writes" in flags
-    )
+    is_read_only = command.is_read_only or b"no-writes" in flags
+    return Script(text, digest or known.learn(text), command, is_read_only=is_read_only)
 
 
 def fetch(session: Session, digests: list[bytes], done: Callable[[], None], fail: Fail) -> None:
