@@ -10,7 +10,7 @@ from riverbus.commands.sorted_sets import RangeEnd
 
 
 def _name(it: Combine | CombineCount | CombineStore) -> str:
-    """Such as `sinter`."""
+    """Returns the name of the basic Redis command, such as `sinter`."""
     return ("z" if it.is_sorted else "s") + it.operation
 
 
@@ -55,7 +55,10 @@ class CombineStore(NamedTuple):
 
 @storing("zrangestore", subjects=stored, log=243)
 class ZRangeStore(NamedTuple):
-    """`keys` are the destination and the source. The other fields are those of `ZRange`."""
+    """ZRANGESTORE: copies a range of a sorted set into a key.
+
+    `keys` are the destination and the source. The other fields are those of `ZRange`.
+    """
 
     keys: tuple[Name, Name]
     low: RangeEnd

@@ -31,7 +31,7 @@ class AppSet(NamedTuple):
 
 @command("", log=251, level=ADDED_APPS, frees_space=True, is_followed=True)
 class AppRemove(NamedTuple):
-    """In shard 0. Reply: the table's new version, or 0 if there is no such app."""
+    """Removes an app from the table in shard 0. Reply: the table's new version, or 0 if there is no such app."""
 
     app_id: AppName
 

@@ -44,7 +44,7 @@ Accesses = Annotated[tuple[BitAccess, ...], Meta(min_length=1, max_length=BIT_FI
 
 @_write("setrange", keys=WRITE, log=231, is_expanding=True)
 class SetRange(NamedTuple):
-    """Reply: the string's length."""
+    """SETRANGE: overwrites a part of a string. Reply: the string's length."""
 
     key: Name
     offset: Count
@@ -71,7 +71,10 @@ class GetBits(NamedTuple):
 
 @_read("bitcount", log=234)
 class BitCount(NamedTuple):
-    """Both ends are inclusive, in bytes unless `in_bits`; below 0 they count from the string's end."""
+    """BITCOUNT: counts the set bits in a range of a string.
+
+    Both ends are inclusive, in bytes unless `in_bits`; below 0 they count from the string's end.
+    """
 
     key: Name
     start: I64 = 0
@@ -81,7 +84,10 @@ class BitCount(NamedTuple):
 
 @_read("bitpos", log=235)
 class BitPos(NamedTuple):
-    """Its range is like that of `BitCount`. Without an `end`, the string counts as followed by zeros."""
+    """BITPOS: finds the first bit with this value.
+
+    Its range is like that of `BitCount`. Without an `end`, the string counts as followed by zeros.
+    """
 
     key: Name
     bit: bool
@@ -92,7 +98,7 @@ class BitPos(NamedTuple):
 
 @storing("bitop", subjects=stored, log=236)
 class BitOp(NamedTuple):
-    """Reply: the length of the result."""
+    """BITOP: combines strings bit by bit, into the first key. Reply: the length of the result."""
 
     keys: Stored
     operation: BitOperation
@@ -100,7 +106,7 @@ class BitOp(NamedTuple):
 
 @_write("pfadd", keys=WRITE, log=237, is_plain=has_few_elements, work=lambda it: HLL_WORK + len(it.elements) // 32)
 class PfAdd(NamedTuple):
-    """Reply: 1 if the key is new or has changed."""
+    """PFADD: adds elements to a HyperLogLog. Reply: 1 if the key is new or has changed."""
 
     key: Name
     elements: tuple[Value, ...]
@@ -108,7 +114,10 @@ class PfAdd(NamedTuple):
 
 @_read("pfcount", log=238, one_shard=True, work=lambda it: HLL_WORK * len(it.keys))
 class PfCount(NamedTuple):
-    """A read: unlike Redis, it does not keep the count in the value."""
+    """PFCOUNT: estimates the distinct elements of HyperLogLogs.
+
+    Unlike Redis, it does not keep the count in the value.
+    """
 
     keys: Sources
 
@@ -119,6 +128,6 @@ def _merged(it: PfMerge) -> Subjects:
 
 @storing("pfmerge", subjects=_merged, log=239, work=lambda it: HLL_WORK * (1 + len(it.keys)))
 class PfMerge(NamedTuple):
-    """The first key is the destination, and a source too."""
+    """PFMERGE: unites HyperLogLogs. The first key is the destination, and a source too."""
 
     keys: Sources

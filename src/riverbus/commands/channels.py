@@ -13,7 +13,7 @@ CHANNEL_ORDERS = ("name", "messages", "bytes", "rate", "subscribers")
 
 @command("bus.channels", Order.READ, cost_us=500)
 class BusChannels(NamedTuple):
-    """Channels with messages or subscribers: the first by name, or those with the most of something."""
+    """Lists channels with messages or subscribers: the first by name, or those with the most of something."""
 
     pattern: bytes | None
     order: Annotated[str, CHANNEL_ORDERS]
@@ -44,4 +44,4 @@ class BusApp(NamedTuple):
 
 @command("bus.erased", Order.READ)
 class BusErased(NamedTuple):
-    """Reply: the number of nodes whose disks may still have erased messages."""
+    """Asks for the number of nodes whose disks may still have erased messages."""

@@ -15,7 +15,7 @@ from riverbus.messages import Reply
 
 @command(lambda it: it.command or "unknown")
 class Answered(NamedTuple):
-    """The protocol knows the reply already: an unknown command's error, a wrong arity, ECHO.
+    """A command whose reply is known already, such as an unknown one, one with a wrong arity, or ECHO.
 
     `command` is the full name ("echo", "client|list") of a command whose arity is right, and so runs like others (not
     before AUTH, queued in MULTI, refused to a RESP2 subscriber); "" if there is none: answered whatever the state.
@@ -28,7 +28,9 @@ class Answered(NamedTuple):
 
 @command(cost_us=500)
 class Described(NamedTuple):
-    """The protocol's own tables hold the reply: COMMAND, ACL CAT. `make(*arguments)` gives it, once the command is run.
+    """A command that the protocol's own tables answer, such as COMMAND or ACL CAT.
+
+    `make(*arguments)` gives the reply, once the command is run.
 
     So it costs nothing when the command is refused, and takes no room while the command waits.
     """
@@ -40,7 +42,7 @@ class Described(NamedTuple):
 
 @command("malformed", needs_no_auth=True, is_for_subscribers=True, is_immediate=True)
 class Malformed(NamedTuple):
-    """The peer broke the protocol: it gets `reply` (after all earlier ones) and its connection is closed."""
+    """Input that breaks the protocol. The peer gets `reply` after all earlier ones, and its connection is closed."""
 
     reply: Reply
 
@@ -81,7 +83,7 @@ class Reset(NamedTuple): ...
 
 @command("select")
 class Select(NamedTuple):
-    """From now on the connection's keys are those of this database (databases.py)."""
+    """SELECT: from now on the connection's keys are those of this database (databases.py)."""
 
     number: int
 
@@ -117,7 +119,10 @@ class ClientList(NamedTuple):
 
 @command("client|kill", Order.AFTER_WRITES)
 class ClientKill(NamedTuple):
-    """Every filter that is not None must match. `old_form` (an address alone) answers OK or an error, not a count."""
+    """CLIENT KILL: closes connections.
+
+    Every filter that is not None must match. `old_form` (an address alone) answers OK or an error, not a count.
+    """
 
     address: bytes | None = None
     local_address: bytes | None = None
@@ -141,7 +146,7 @@ class ClientNoTouch(NamedTuple):
 
 @command("client|tracking")
 class ClientTracking(NamedTuple):
-    """`mode`: "", "optin" or "optout"."""
+    """CLIENT TRACKING: turns invalidation messages on or off. `mode`: "", "optin" or "optout"."""
 
     on: bool
     mode: str = ""
@@ -149,7 +154,10 @@ class ClientTracking(NamedTuple):
 
 @command("client|caching")
 class ClientCaching(NamedTuple):
-    """`on` is None if the client said neither YES nor NO. Redis reports that only to a client that is tracking."""
+    """CLIENT CACHING: says whether the next command's keys are tracked.
+
+    `on` is None if the client said neither YES nor NO. Redis reports that only to a client that is tracking.
+    """
 
     on: bool | None
 

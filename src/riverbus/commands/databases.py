@@ -29,7 +29,7 @@ CommandT = TypeVar("CommandT", bound=Command)
 
 
 def split_name(name: bytes) -> tuple[int, bytes]:
-    """The database of a stored name, and the key as clients know it."""
+    """Returns the database of a stored name, and the key as clients know it."""
     number = _NUMBERS.get(name[:STORED_PREFIX_BYTES])
     return (0, name) if number is None else (number, name[STORED_PREFIX_BYTES:])
 
@@ -43,21 +43,24 @@ def stored_name(name: bytes, database: int) -> bytes:
 
 
 def touched_by(command: Command) -> tuple[bytes, ...]:
-    """The keys and channels that it reads or changes, as they are stored: for MOVE also the one that it makes."""
+    """Returns the stored names of the keys and channels that a command uses. For MOVE that includes the new one."""
     if type(command) is Move:
         return command.key, stored_name(name_in_database(command.key), command.to)
     return FACTS[type(command)].keys_of(command)
 
 
 def declared_names(command: Command) -> tuple[bytes, ...]:
-    """Like `touched_by`, but also for a script, whose keys keep the names that the client gave them."""
+    """Returns the stored names that a command uses, or that a script declares.
+
+    In the command itself, a script's keys keep the names that the client gave them.
+    """
     if type(command) is Eval and command.database:
         return tuple([stored_name(key, command.database) for key in command.keys])
     return touched_by(command)
 
 
 def in_database(command: CommandT, database: int) -> CommandT:
-    """The command as it is carried out for a session of this database."""
+    """Returns the command with its keys in this database."""
     if not database or (isinstance(command, Publish) and command.kind != XADD):
         return command
     if "database" in command._fields:
@@ -72,7 +75,7 @@ def in_database(command: CommandT, database: int) -> CommandT:
 
 
 def without_database(command: CommandT) -> CommandT:
-    """The command with its keys as the client has named them."""
+    """Returns the command with its keys as the client has named them."""
     fields = list(command)
     for at in _key_fields(command._fields) if FACTS[type(command)].subjects_of(command).keys else ():
         named = fields[at]

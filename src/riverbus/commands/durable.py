@@ -37,7 +37,7 @@ class DurableOffset(NamedTuple):
     exact: tuple[tuple[Name, MessageId], ...] = ()
 
     def of(self, channel: bytes) -> MessageId:
-        """The id after which to go on in a channel that matches the pattern."""
+        """Returns the id after which to go on in a channel that matches the pattern."""
         for name, id_ in self.exact:
             if name == channel:
                 return max(id_, self.id)
@@ -46,7 +46,9 @@ class DurableOffset(NamedTuple):
 
 @command("", log=47)
 class DurableOpen(NamedTuple):
-    """A connection of this name begins. Reply: for each target [its DurableOffset, is it an old cursor?].
+    """Opens a durable name's cursors for a connection.
+
+    Reply: for each target [its DurableOffset, is it an old cursor?].
 
     A target without a cursor gets one at the shard's current offset. If an earlier cursor has lapsed, and the
     subscriber has had no gap yet, the id of that cursor is a third element (core/state/cursors.py).
@@ -78,12 +80,12 @@ class DurableSave(NamedTuple):
 
 
 def whole_ms(ms: int) -> MessageId:
-    """The end of a millisecond."""
+    """Returns the highest id of a millisecond, or ID_MIN for a negative one."""
     return MessageId(ms, SEQ_MAX) if ms >= 0 else ID_MIN
 
 
 def earlier(one: DurableOffset, other: DurableOffset) -> DurableOffset:
-    """The offset that covers only the messages that both offsets have."""
+    """Returns the offset that covers only the messages that both offsets have."""
     id_ = min(one.id, other.id)
     if not one.exact and not other.exact:
         return DurableOffset(id_)
@@ -93,7 +95,10 @@ def earlier(one: DurableOffset, other: DurableOffset) -> DurableOffset:
 
 
 def further(one: DurableOffset, other: DurableOffset) -> DurableOffset:
-    """The offset that covers the messages of both. It keeps the newest DURABLE_EXACT_MAX exact offsets of a pattern."""
+    """Returns the offset that covers the messages of both.
+
+    It keeps the newest DURABLE_EXACT_MAX exact offsets of a pattern.
+    """
     if other.id > one.id:
         one, other = other, one
     exact = dict(one.exact)

@@ -53,6 +53,8 @@ class Subjects(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Facts:
+    """What the node knows of a type of command: its name, keys, order, work and code in the log."""
+
     name: str | Callable[[Any], str]  # in full and lower case, as in `client|list`
     order: Order
     keys_of: Callable[[Any], tuple[bytes, ...]]
@@ -87,7 +89,7 @@ def command(
     work: Callable[[Any], int] | None = None,
     **facts: Any,
 ) -> Callable[[CommandType], CommandType]:
-    """States the facts of the command type below. `facts` are the fields of `Facts` that have a default.
+    """Returns a decorator that enters a type of command in FACTS. `facts` are the fields of `Facts` with a default.
 
     `name` is a function where it depends on the arguments; by default the field `command` has it. `keys` is the
     access to the keys that the command names. Give `subjects` instead if it touches more, or if the access varies.
@@ -111,12 +113,12 @@ def command(
 
 
 def moved(it: Any) -> Subjects:
-    """`subjects` for a command that takes something from `key` and puts it into `new_key`."""
+    """Returns the subjects of a command that takes something from `key` and puts it into `new_key`."""
     return Subjects(((it.key, READ | WRITE), (it.new_key, WRITE)))
 
 
 def stored(it: Any) -> Subjects:
-    """`subjects` for a command that reads all but the first of its `keys`, and stores its result in the first."""
+    """Returns the subjects of a command that writes the first of its `keys`, and reads the others."""
     return Subjects(tuple([(key, READ if at else WRITE) for at, key in enumerate(it.keys)]))
 
 
@@ -134,7 +136,7 @@ def _no_keys(_: Any) -> tuple[bytes, ...]:
 
 
 def _keys_of(kind: Any) -> Callable[[Any], tuple[bytes, ...]]:
-    """The keys and channels that a command names. The fields that hold them always have these names."""
+    """Returns a function that gets the keys and channels from a command of this type, by the names of its fields."""
     fields = kind._fields
     if "new_key" in fields:
         return attrgetter("key", "new_key")
@@ -148,6 +150,7 @@ def _keys_of(kind: Any) -> Callable[[Any], tuple[bytes, ...]]:
 
 
 def _work_by_items(kind: Any) -> Callable[[Any], int] | None:
+    """Returns a function that counts a command's work by its elements, keys or ids. None if the type has none."""
     if any(each in kind._fields for each in ("pairs", "fields", "members", "elements")):
         return work_of_elements
     field = next((each for each in ("keys", "ids") if each in kind._fields), None)
@@ -159,7 +162,7 @@ def names_keys(kind: type) -> bool:
 
 
 def keys_of(command: Command) -> tuple[bytes, ...]:
-    """The keys and channels that a command names."""
+    """Returns the keys and channels that a command names."""
     return FACTS[type(command)].keys_of(command)
 
 
@@ -170,6 +173,7 @@ def is_plain(command: Command) -> bool:
 
 
 def level_of(command: Command) -> int:
+    """Returns the lowest level whose log may hold the command."""
     level = FACTS[type(command)].level
     return level if isinstance(level, int) else level(command)
 
@@ -180,13 +184,16 @@ def needs_one_shard(command: Command) -> bool:
 
 
 def name_of(command: Command) -> str:
-    """The full name, as in `client|list`."""
+    """Returns the command's full name, as in `client|list`."""
     name = FACTS[type(command)].name
     return name if isinstance(name, str) else name(command)
 
 
 def types_taken_by(function: Callable[..., Any]) -> tuple[Any, ...]:
-    """The types that its second parameter is annotated with. Tables of functions by command are made from these."""
+    """Returns the types that a function's second parameter is annotated with.
+
+    Tables of functions by command are made from these.
+    """
     hint = get_type_hints(function)[function.__code__.co_varnames[1]]
     return hint.__args__ if isinstance(hint, UnionType) else (hint,)
 
@@ -198,7 +205,7 @@ collection_read = partial(command, order=Order.READ, level=COLLECTIONS)
 
 
 def has_few_elements(command: Any) -> bool:
-    """`is_plain` for a command whose second field holds its elements."""
+    """True if a command has few enough elements, in its second field, to be a plain write."""
     return len(command[1]) <= 2 * ELEMENTS_PER_WRITE
 
 

@@ -21,7 +21,7 @@ class DamagedFields(ValueError):
 
 
 def encode_fields(fields: Sequence[bytes]) -> bytes:
-    """One body of the alternating names and values (an even count, at least one pair; raises ValueError else)."""
+    """Packs alternating names and values into an entry's body. Raises ValueError unless they are one or more pairs."""
     count = len(fields)
     if count == 0 or count % 2:
         raise ValueError(f"{count} items aren't pairs of a name and a value")
@@ -29,13 +29,13 @@ def encode_fields(fields: Sequence[bytes]) -> bytes:
 
 
 def field_count(body: bytes | memoryview) -> int:
-    """How many names and values a sound body has."""
+    """Returns how many names and values a sound body has."""
     count: int = _COUNT.unpack_from(body)[0]
     return count
 
 
 def decode_fields(body: bytes) -> list[bytes]:
-    """The alternating names and values of a body. Raises DamagedFields, after work bounded by len(body)."""
+    """Returns the alternating names and values of a body. Raises DamagedFields, after work bounded by len(body)."""
     if len(body) < _COUNT.size:
         raise DamagedFields(f"{len(body)} bytes hold no count")
     (count,) = _COUNT.unpack_from(body)

@@ -15,7 +15,7 @@ _REDELIVERY_WORK = 32  # the least that it takes to hand out pending entries
 
 @command("xgroup|create", Order.WRITE, keys=WRITE, log=8, has_limit=True)
 class XGroupCreate(NamedTuple):
-    """`after` None: `$`."""
+    """XGROUP CREATE: adds a consumer group to a stream. `after` is None for `$`."""
 
     key: Name
     group: Name
@@ -58,7 +58,7 @@ class XGroupCreateConsumer(NamedTuple):
 
 @command("xgroup|delconsumer", Order.WRITE, keys=WRITE, log=12, frees_space=True)
 class XGroupDelConsumer(NamedTuple):
-    """Reply: how many entries it had pending."""
+    """XGROUP DELCONSUMER: removes a consumer. Reply: how many entries it had pending."""
 
     key: Name
     group: Name
@@ -66,7 +66,10 @@ class XGroupDelConsumer(NamedTuple):
 
 
 def _order_of_read(it: XReadGroup, shard_of: ShardOf) -> Order:
-    """A read of several shards checks its groups first, so it must see its connection's earlier writes."""
+    """Returns WRITE for an XREADGROUP of one shard, and READ for one of several.
+
+    A read of several shards checks its groups first, so it must see its connection's earlier writes.
+    """
     return Order.WRITE if len(it.keys) == 1 or len(set(map(shard_of, it.keys))) == 1 else Order.READ
 
 
@@ -84,7 +87,9 @@ def _work_of_claim(it: XAutoClaim) -> int:
 
 @command("xreadgroup", Order.WRITE, order_of=_order_of_read, keys=READ, log=13, work=_work_of_read, has_limit=True)
 class XReadGroup(NamedTuple):
-    """`after[i]` None: `>`. Reply: `Pairs` of (key, entries), or NULL_ARRAY.
+    """XREADGROUP: hands entries to a consumer of a group.
+
+    `after[i]` None: `>`. Reply: `Pairs` of (key, entries), or NULL_ARRAY.
 
     `block_ms` (None: don't block, 0: for ever) is the session's business and changes nothing here. `limit` None: all.
     `claim_ms` (Redis 8.4): pending entries idle at least so long come first, as [id, fields, idle ms, deliveries].
@@ -111,7 +116,7 @@ class XAck(NamedTuple):
 
 @command("bus.ack", Order.WRITE, keys=WRITE, log=131, level=DATABASES_AND_SCRIPTS, frees_space=True, work=_work_of_ack)
 class BusAck(NamedTuple):
-    """Like XACK. Then it drops old messages that all groups are done with, and that the rule no longer keeps."""
+    """BUS.ACK: acknowledges entries, and drops those that all groups are done with and the rule no longer keeps."""
 
     key: Name
     group: Name
@@ -120,7 +125,10 @@ class BusAck(NamedTuple):
 
 @command("xackdel", Order.WRITE, keys=WRITE, log=5, frees_space=True)
 class XAckDel(NamedTuple):
-    """Redis 8.2. The reply is like XDELEX's, with -1 for an id that is not pending in this group."""
+    """XACKDEL of Redis 8.2: acknowledges and deletes entries.
+
+    The reply is like XDELEX's, with -1 for an id that is not pending in this group.
+    """
 
     key: Name
     group: Name
@@ -130,7 +138,10 @@ class XAckDel(NamedTuple):
 
 @command("xnack", Order.WRITE, keys=WRITE, log=17)
 class XNack(NamedTuple):
-    """Redis 8.8. `deliveries` None: as `mode` has it. Reply: how many entries have no consumer now that had one."""
+    """XNACK of Redis 8.8: gives pending entries back to their group.
+
+    `deliveries` None: as `mode` has it. Reply: how many entries have no consumer now that had one.
+    """
 
     key: Name
     group: Name
@@ -157,7 +168,10 @@ class XClaim(NamedTuple):
 
 @command("xautoclaim", Order.WRITE, keys=WRITE, log=16, work=_work_of_claim, has_limit=True)
 class XAutoClaim(NamedTuple):
-    """Reply: [where to go on, entries or ids, ids that were deleted]."""
+    """XAUTOCLAIM: moves idle pending entries to a consumer.
+
+    Reply: [where to go on, entries or ids, ids that were deleted].
+    """
 
     key: Name
     group: Name
@@ -170,7 +184,10 @@ class XAutoClaim(NamedTuple):
 
 @command("xpending", Order.READ, keys=READ, log=64)
 class XPending(NamedTuple):
-    """A read. If `limit` is None, the reply is the summary, and the other options are ignored. Ends are inclusive."""
+    """XPENDING: lists a group's pending entries.
+
+    If `limit` is None, the reply is the summary, and the other options are ignored. Ends are inclusive.
+    """
 
     key: Name
     group: Name

@@ -10,7 +10,10 @@ from riverbus.commands.facts import EXISTS, READ, WRITE, collection_read, collec
 
 @collection_write(keys=WRITE, log=140, is_plain=has_few_elements)
 class HSet(NamedTuple):
-    """HSET answers how many fields are new, and HMSET (`command`) OK. Fields and values alternate in `pairs`."""
+    """Sets fields of a hash.
+
+    HSET answers how many fields are new, and HMSET (`command`) OK. Fields and values alternate in `pairs`.
+    """
 
     key: Name
     pairs: Elements
@@ -39,7 +42,7 @@ class HIncrBy(NamedTuple):
 
 @collection_write("hincrbyfloat", keys=READ | WRITE, log=144, is_plain=True)
 class HIncrByFloat(NamedTuple):
-    """`increment` is a decimal number, as text."""
+    """HINCRBYFLOAT: adds to a field's number. `increment` is a decimal number, as text."""
 
     key: Name
     field: Value

@@ -43,7 +43,9 @@ class StreamProducer(NamedTuple):
     work=lambda it: 1 + len(it.bodies) // STREAM_MESSAGES_PER_WRITE,
 )
 class StreamWrite(NamedTuple):
-    """PUT is "create", POST is "append", and a read may need "renew". Each of them renews a sliding TTL.
+    """Creates, appends to or renews a stream for an HTTP request.
+
+    PUT is "create", POST is "append", and a read may need "renew". Each of them renews a sliding TTL.
 
     An append without `bodies` only closes. Reply: see `written_of`; or an OOM error if the memory or disk is full.
     """
@@ -70,7 +72,7 @@ class StreamDelete(NamedTuple):
 
 @command("bus.close", Order.WRITE, keys=WRITE, log=19, level=HTTP_STREAMS, is_plain=True)
 class BusClose(NamedTuple):
-    """Reply: 1, or 0 if the stream was closed already."""
+    """BUS.CLOSE: closes a stream to further entries. Reply: 1, or 0 if the stream was closed already."""
 
     key: Name
 
@@ -105,7 +107,7 @@ class StreamWritten(NamedTuple):
 
     @property
     def has_appended(self) -> bool:
-        """Were the command's bodies stored? Their ids are consecutive, and end at `tail`."""
+        """True if the command's bodies were stored. Their ids are consecutive, and end at `tail`."""
         return self.verdict <= StreamVerdict.DONE
 
 
@@ -124,10 +126,10 @@ def written_of(reply: bytes) -> StreamWritten:
 
 
 def stream_entry(message: bytes | memoryview) -> bytes:
-    """The body of an entry with the one field `data`, as `encode_fields` makes it."""
+    """Returns the body of an entry with the one field `data`, as `encode_fields` makes it."""
     return b"".join((_pack_lengths(2, len(_DATA), len(message)), _DATA, message))
 
 
 def media_type(content_type: bytes) -> bytes:
-    """What two content types must agree in."""
+    """Returns a content type in lower case and without its parameters, for comparisons."""
     return content_type.partition(b";")[0].strip().lower()

@@ -20,7 +20,7 @@ class Del(NamedTuple):
 
 @command(order=Order.READ, keys=EXISTS, log=70)
 class Exists(NamedTuple):
-    """A read. EXISTS and TOUCH (`command`); a key that is named twice counts twice."""
+    """EXISTS and TOUCH (`command`): counts the keys that exist. One that is named twice counts twice."""
 
     keys: tuple[Name, ...]
     command: Word = "exists"
@@ -28,14 +28,14 @@ class Exists(NamedTuple):
 
 @command("type", Order.READ, keys=EXISTS, log=71)
 class Type(NamedTuple):
-    """A read. Reply: Status none | string | stream | hash | set | zset | list."""
+    """TYPE: asks for a key's type. Reply: Status none | string | stream | hash | set | zset | list."""
 
     key: Name
 
 
 @command("keys", Order.READ, log=72)
 class Keys(NamedTuple):
-    """A read of the whole shard."""
+    """KEYS: lists all keys of a shard that match the pattern."""
 
     pattern: Pattern
     database: Count = 0
@@ -43,7 +43,7 @@ class Keys(NamedTuple):
 
 @command("scan", Order.READ, log=73)
 class Scan(NamedTuple):
-    """A read of one shard. `cursor` 0 begins; reply: [next cursor as an int, 0 at the end; keys].
+    """SCAN: lists some keys of one shard. `cursor` 0 begins. Reply: [next cursor as an int, 0 at the end; keys].
 
     Every key that is there all the time is returned at least once, whichever node answers which step. `limit` is a
     hint. `type` (lower case) None: any.
@@ -58,7 +58,7 @@ class Scan(NamedTuple):
 
 @command("randomkey", Order.READ, log=74)
 class RandomKey(NamedTuple):
-    """A read of one shard. `choice` picks the key, modulo the number of keys. Reply: a key or null."""
+    """RANDOMKEY of one shard. `choice` picks the key, modulo the number of keys. Reply: a key or null."""
 
     choice: Count
     database: Count = 0
@@ -66,7 +66,7 @@ class RandomKey(NamedTuple):
 
 @command("dbsize", Order.READ, log=75)
 class DbSize(NamedTuple):
-    """A read of one shard."""
+    """DBSIZE: counts a database's keys in one shard."""
 
     database: Count = 0
 
@@ -86,9 +86,9 @@ class FlushAll(NamedTuple):
 
 @command("flushdb", Order.WRITE, log=101, level=DATABASES_AND_SCRIPTS, frees_space=True, work=lambda _: _FLUSH_WORK)
 class FlushDatabase(NamedTuple):
-    """FLUSHDB of one shard, in steps like those of SCAN. Reply: the next cursor, 0 at the end.
+    """FLUSHDB of one shard. If it `is_whole`, it takes one step and is answered by OK.
 
-    In a transaction, and always from level 10 on, it `is_whole`: one step, answered by OK.
+    Only logs below level 10 have it in steps like those of SCAN. Their reply is the next cursor, and 0 at the end.
     """
 
     database: Count = 0
@@ -98,7 +98,7 @@ class FlushDatabase(NamedTuple):
 
 @command(lambda it: "renamenx" if it.nx else "rename", Order.WRITE, subjects=moved, log=22, one_shard=True)
 class Rename(NamedTuple):
-    """RENAME: Status OK; RENAMENX (`nx`): 1, or 0 if the new key is there."""
+    """Renames a key. RENAME: Status OK; RENAMENX (`nx`): 1, or 0 if the new key is there."""
 
     key: Name
     new_key: Name
@@ -135,7 +135,7 @@ class Expire(NamedTuple):
 
 @command(lambda it: _TTL_NAMES[it.in_seconds, it.is_absolute], Order.READ, keys=READ, log=77)
 class Ttl(NamedTuple):
-    """A read. TTL (in_seconds), PTTL, EXPIRETIME (is_absolute, in_seconds), PEXPIRETIME."""
+    """Asks when a key expires: TTL (in_seconds), PTTL, EXPIRETIME (is_absolute, in_seconds), PEXPIRETIME."""
 
     key: Name
     in_seconds: bool
@@ -171,13 +171,16 @@ class SetString(NamedTuple):
 
 
 def _read(it: GetString) -> Subjects:
-    """GETEX counts as a write to Redis, with options or without."""
+    """Returns the key of a GET or GETEX, with the access that it needs.
+
+    GETEX counts as a write to Redis, with options or without.
+    """
     return Subjects(((it.key, READ | WRITE if it.command == "getex" else READ),))
 
 
 @command(order=Order.READ, subjects=_read, log=80)
 class GetString(NamedTuple):
-    """A read. GET, or GETEX without an option (`command`)."""
+    """Reads a string: GET, or GETEX without an option (`command`)."""
 
     key: Name
     command: Word = "get"
@@ -190,7 +193,7 @@ class StrLen(NamedTuple):
 
 @command("getrange", Order.READ, keys=READ, log=132, level=DATABASES_AND_SCRIPTS)
 class GetRange(NamedTuple):
-    """A read. Both ends are inclusive; below 0 they count from the string's end."""
+    """GETRANGE: reads a part of a string. Both ends are inclusive; below 0 they count from the string's end."""
 
     key: Name
     start: I64
@@ -199,7 +202,10 @@ class GetRange(NamedTuple):
 
 @command("mget", Order.READ, keys=READ, log=110, level=DATABASES_AND_SCRIPTS)
 class MGet(NamedTuple):
-    """A read. A key that is not a string gives null. With `is_part` the reply is Pairs of keys and values."""
+    """MGET: reads several strings.
+
+    A key that is not a string gives null. With `is_part` the reply is Pairs of keys and values.
+    """
 
     keys: tuple[Name, ...]
     is_part: bool = False
@@ -227,7 +233,10 @@ class Increase(NamedTuple):
 
 @command("incrbyfloat", Order.WRITE, keys=READ | WRITE, log=133, level=DATABASES_AND_SCRIPTS, is_plain=True)
 class IncreaseFloat(NamedTuple):
-    """`by` is a decimal number, as text. Reply: the new value, in the same form."""
+    """INCRBYFLOAT: adds to a key's number.
+
+    `by` is a decimal number, as text. Reply: the new value, in the same form.
+    """
 
     key: Name
     by: Value
@@ -235,7 +244,7 @@ class IncreaseFloat(NamedTuple):
 
 @command("append", Order.WRITE, keys=WRITE, log=113, level=DATABASES_AND_SCRIPTS, is_plain=True, has_limit=True)
 class Append(NamedTuple):
-    """Reply: the string's length."""
+    """APPEND: adds bytes to the end of a string. Reply: the string's length."""
 
     key: Name
     value: Value
@@ -248,7 +257,7 @@ class GetDel(NamedTuple):
 
 @command("getex", Order.WRITE, keys=READ | WRITE, log=32, frees_space=True)
 class GetEx(NamedTuple):
-    """A write, unless neither `expire_ms` nor `persist` is given: then the session asks GetString."""
+    """GETEX: reads a string, and changes its expiry. Without `expire_ms` or `persist`, `GetString` is used instead."""
 
     key: Name
     expire_ms: I64 | None = None

@@ -28,7 +28,7 @@ class ListPop(NamedTuple):
 
 @collection_write("linsert", keys=WRITE, log=192)
 class LInsert(NamedTuple):
-    """Reply: the list's length, or -1 if it lacks the pivot."""
+    """LINSERT: inserts an element beside the pivot. Reply: the list's length, or -1 if it lacks the pivot."""
 
     key: Name
     pivot: Value
@@ -45,7 +45,7 @@ class LSet(NamedTuple):
 
 @collection_write("lrem", keys=WRITE, log=194, frees_space=True)
 class LRem(NamedTuple):
-    """A `limit` below 0 removes from the end, and 0 removes all."""
+    """LREM: removes occurrences of an element. A `limit` below 0 removes from the end, and 0 removes all."""
 
     key: Name
     limit: I64
@@ -79,7 +79,10 @@ class LRange(NamedTuple):
 
 @collection_read("lpos", keys=READ, log=199)
 class LPos(NamedTuple):
-    """Reply: an index, or with a `limit` an array. For `limit` and `compared_max`, 0 means all."""
+    """LPOS: finds an element in a list.
+
+    Reply: an index, or with a `limit` an array. For `limit` and `compared_max`, 0 means all.
+    """
 
     key: Name
     element: Value

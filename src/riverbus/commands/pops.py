@@ -24,7 +24,10 @@ from riverbus.commands.facts import (
 
 
 def _order(pop: PopFirst | ListMove, shard_of: ShardOf) -> Order:
-    """Unless it goes straight to one log, it reads the replicas, which must have the connection's earlier writes."""
+    """Returns WRITE for a pop that goes straight to one log, and ALONE for any other.
+
+    Those read the replicas, which must have the connection's earlier writes.
+    """
     return Order.WRITE if pop.timeout_ms is None and len(set(map(shard_of, keys_of(pop)))) == 1 else Order.ALONE
 
 

@@ -56,7 +56,7 @@ class Publish(NamedTuple):
 
 
 def count_of(command: Command) -> int:
-    """How many replies the client expects: pipelined publishes are merged into one `Publish`."""
+    """Returns how many replies the client expects: pipelined publishes are merged into one `Publish`."""
     return len(command.payloads) if isinstance(command, Publish) else 1
 
 
@@ -103,7 +103,7 @@ class PublishRuns(NamedTuple):
     lambda it: _PREFIXES[it.space] + "subscribe", Order.AFTER_WRITES, subjects=_subscribed_to, is_for_subscribers=True
 )
 class Subscribe(NamedTuple):
-    """`space` is "channel", "pattern" or "shard": SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE."""
+    """SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE, whose `space` is "channel", "pattern" or "shard"."""
 
     space: str
     names: tuple[bytes, ...]

@@ -74,14 +74,14 @@ class QueueHooks(NamedTuple):
 
 @command("", log=100, frees_space=True, work=lambda it: 1 + len(it.numbers) // 2)
 class HooksSent(NamedTuple):
-    """These hooks need not be posted any more. Reply: how many of them were waiting."""
+    """Removes hooks that need not be posted any more. Reply: how many of them were waiting."""
 
     numbers: tuple[Count, ...]
 
 
 @command("", log=120, level=DATABASES_AND_SCRIPTS, work=lambda it: 1 + len(it.hooks) // 2, is_followed=True)
 class HooksSeen(NamedTuple):
-    """Like `QueueHooks`, but safe to retry: a node numbers these from its boot on, and each number counts once.
+    """Queues hooks, and is safe to retry: a node numbers these commands from its boot on, and each counts once.
 
     Reply: how many were queued, or 0.
     """
@@ -93,7 +93,7 @@ class HooksSeen(NamedTuple):
 
 @command("", log=121, level=DATABASES_AND_SCRIPTS, work=lambda it: 1 + len(it.counts) // 2, is_followed=True)
 class CountSubscribers(NamedTuple):
-    """The subscriber counts of channels whose app wants to know them. Reply: how many of the counts are new."""
+    """Records the subscriber counts of channels whose app wants to know them. Reply: how many of the counts are new."""
 
     counts: tuple[tuple[Name, Count], ...]
 

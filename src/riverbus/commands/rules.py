@@ -85,14 +85,14 @@ class RulesCopy(NamedTuple):
 
 @command("", log=93)
 class MemoryShare(NamedTuple):
-    """How much of the node's memory a shard may take from now on (core/storage/retention.py), in bytes."""
+    """Sets how much of the node's memory a shard may take from now on (core/storage/retention.py), in bytes."""
 
     size: Count
 
 
 @command("", log=207, level=ON_DISK, frees_space=True)
 class StoredShare(NamedTuple):
-    """How much a shard may keep on disk from now on, in bytes. Before the first one, all history is in memory."""
+    """Sets how much a shard may keep on disk from now on, in bytes. Before the first one, all history is in memory."""
 
     size: Count
     budget: Count = 0  # of all shards together; 0: the same as `size`

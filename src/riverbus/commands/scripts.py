@@ -103,7 +103,7 @@ class ScriptsClear(NamedTuple):
 
 @command("script|load", Order.ALONE)
 class ScriptLoad(NamedTuple):
-    """Reply: the script's digest."""
+    """SCRIPT LOAD: compiles and keeps a script. Reply: the script's digest."""
 
     script: bytes
 

@@ -44,7 +44,7 @@ class ConfigResetStat(NamedTuple): ...
 
 @command("slowlog|get", cost_us=500)
 class SlowlogGet(NamedTuple):
-    """The newest ones. `limit` -1: all."""
+    """SLOWLOG GET: lists the newest slow commands. A `limit` of -1 means all."""
 
     limit: int = 10
 
@@ -66,7 +66,7 @@ class LatencyHistogram(NamedTuple):
 
 @command("memory|usage", Order.READ, keys=EXISTS)
 class MemoryUsage(NamedTuple):
-    """Reply: the bytes that a key takes, or null."""
+    """MEMORY USAGE: asks how many bytes a key takes. The reply is null for a missing key."""
 
     key: bytes
 
@@ -81,7 +81,7 @@ class Monitor(NamedTuple): ...
 
 @command("wait", Order.READ)
 class Wait(NamedTuple):
-    """`timeout_ms` 0: for ever."""
+    """WAIT: blocks until so many other nodes have the connection's writes. A `timeout_ms` of 0 means for ever."""
 
     replicas: int
     timeout_ms: int

@@ -10,7 +10,9 @@ from riverbus.messages import MessageId, Reply
 
 
 class Trim(NamedTuple):
-    """MAXLEN | MINID [= | ~] threshold [LIMIT limit] [KEEPREF | DELREF | ACKED]; one of `maxlen` and `minid` is set.
+    """How XADD or XTRIM is to shorten a stream.
+
+    MAXLEN | MINID [= | ~] threshold [LIMIT limit] [KEEPREF | DELREF | ACKED]; one of `maxlen` and `minid` is set.
 
     `limit` None: none was given; 0: no limit. `node_entries` is set by `with_node_size`.
     """
@@ -29,7 +31,9 @@ def _ignores_groups(command: XAdd | XTrim) -> bool:
 
 @command("xadd", Order.WRITE, keys=WRITE, log=1, is_plain=_ignores_groups)
 class XAdd(NamedTuple):
-    """`id` None: `*`; with `is_seq_auto`: `ms-*`, the sequence part of `id` means nothing. Reply: the id, or null.
+    """XADD: appends an entry to a stream.
+
+    `id` None: `*`; with `is_seq_auto`: `ms-*`, the sequence part of `id` means nothing. Reply: the id, or null.
 
     `body` is what `fields.encode_fields` made. `producer` None: not idempotent; with it, `idempotent_id` None means
     IDMPAUTO: the fields themselves are the key. A duplicate is answered by the id of the first.
@@ -70,7 +74,7 @@ class XCfgSet(NamedTuple):
 
 @command("xtrim", Order.WRITE, keys=WRITE, log=2, is_plain=_ignores_groups, frees_space=True)
 class XTrim(NamedTuple):
-    """Reply: how many entries are gone."""
+    """XTRIM: removes the oldest entries of a stream. Reply: how many entries are gone."""
 
     key: Name
     trim: Trim
@@ -78,7 +82,7 @@ class XTrim(NamedTuple):
 
 @command("xdel", Order.WRITE, keys=WRITE, log=3, is_plain=lambda it: len(it.ids) == 1, frees_space=True)
 class XDel(NamedTuple):
-    """Reply: how many of the entries existed."""
+    """XDEL: deletes entries by their ids. Reply: how many of the entries existed."""
 
     key: Name
     ids: tuple[MessageId, ...]
@@ -86,7 +90,10 @@ class XDel(NamedTuple):
 
 @command("xdelex", Order.WRITE, keys=WRITE, log=4, frees_space=True)
 class XDelEx(NamedTuple):
-    """Redis 8.2. Reply: for each id 1 deleted, -1 no such entry, 2 acked: somebody has it pending still."""
+    """XDELEX: deletes entries with regard to their groups, as in Redis 8.2.
+
+    Reply: for each id 1 deleted, -1 no such entry, 2 acked: somebody has it pending still.
+    """
 
     key: Name
     references: References
@@ -103,7 +110,10 @@ class XSetId(NamedTuple):
 
 @command(lambda it: "xrevrange" if it.reverse else "xrange", Order.READ, keys=READ, log=60)
 class XRange(NamedTuple):
-    """Both ends inclusive (the parser resolved `(`, `-`, `+` and missing sequence parts)."""
+    """XRANGE and XREVRANGE: reads the entries between two ids.
+
+    Both ends inclusive (the parser resolved `(`, `-`, `+` and missing sequence parts).
+    """
 
     channel: Name
     first: MessageId
@@ -148,7 +158,10 @@ NEWEST: Final = "+"  # XREAD from the newest entry; in the log from level 8 on
 
 @command("xread", Order.READ, keys=READ, log=62)
 class XRead(NamedTuple):
-    """`after[i]` is None for `$`, NEWEST for `+`; `block_ms` None: don't block, 0: for ever."""
+    """XREAD: reads the entries of each stream after an id.
+
+    `after[i]` is None for `$`, NEWEST for `+`; `block_ms` None: don't block, 0: for ever.
+    """
 
     channels: tuple[Name, ...]
     after: tuple[MessageId | Literal["+"] | None, ...]

@@ -21,7 +21,10 @@ class ReadOnly(NamedTuple):
 
 @command(lambda it: f"cluster|{it.subcommand}", cost_us=500)
 class Cluster(NamedTuple):
-    """`subcommand`: info, links, myid, myshardid, nodes, replicas, shards, slaves, slots."""
+    """CLUSTER: asks about nodes and slots.
+
+    `subcommand`: info, links, myid, myshardid, nodes, replicas, shards, slaves, slots.
+    """
 
     subcommand: str
 
@@ -42,7 +45,10 @@ class ClusterKeys(NamedTuple):
 
 @command(lambda it: f"sentinel|{it.subcommand}", cost_us=500)
 class Sentinel(NamedTuple):
-    """`subcommand`: ckquorum, get-master-addr-by-name, master, masters, myid, replicas, sentinels, slaves."""
+    """SENTINEL: asks for the master, its replicas or the Sentinels.
+
+    `subcommand`: ckquorum, get-master-addr-by-name, master, masters, myid, replicas, sentinels, slaves.
+    """
 
     subcommand: str
     name: bytes = b""  # the master's name
@@ -58,14 +64,17 @@ REPAIRS = 10  # as in core/model/levels.py
 
 @command("", log=94)
 class MembershipSet(NamedTuple):
-    """The cluster's members from now on, on shard 0. Reply: 1, or 0 if the table's version is not the next one."""
+    """Sets the cluster's members from now on, on shard 0. Reply: 1, or 0 if the table's version is not the next one."""
 
     table: bytes
 
 
 @command("", log=95)
 class LevelSet(NamedTuple):
-    """What this shard's log may hold from now on (core/model/levels.py). A level never falls. Reply: the level."""
+    """Raises the level, which says what this shard's log may hold from now on (core/model/levels.py).
+
+    A level never falls. Reply: the level.
+    """
 
     level: Count
 

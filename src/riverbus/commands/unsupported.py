@@ -56,5 +56,5 @@ FOREIGN_CATEGORIES = ("array", "bloom", "cms", "cuckoo", "json", "search", "tdig
 
 
 def is_foreign(name: str) -> bool:
-    """Is it a command or subcommand that only other servers have?"""
+    """True for a command or subcommand that only other servers have."""
     return name in _NAMES or _OF_MODULE.fullmatch(name) is not None

@@ -75,7 +75,10 @@ class AclLog(NamedTuple):
 
 @command("acl|dryrun", cost_us=500)
 class AclDryRun(NamedTuple):
-    """May `user` run `command`? `wrong`: what is wrong with the command itself, if there is such a user."""
+    """ACL DRYRUN: asks whether `user` may run `command`.
+
+    `wrong` says what is wrong with the command itself, if there is such a user.
+    """
 
     user: bytes
     command: Command

@@ -40,7 +40,10 @@ from riverbus.messages import XADD, ErrorReply
 
 
 class Operation(NamedTuple):
-    """`positions` are those of its commands in the queue. A command with keys of several shards is in several."""
+    """One shard's part of a transaction.
+
+    `positions` are those of its commands in the queue. A command with keys of several shards is in several.
+    """
 
     shard: int
     transaction: commands.Transaction
@@ -56,7 +59,10 @@ Planned: TypeAlias = list[Operation] | ErrorReply | None  # None: it needs no op
 def atomic_plan(
     session: Session, queued: Sequence[Command], watched: Mapping[bytes, int], size: int, work_max: int
 ) -> Task[Planned]:
-    """The operations of a transaction whose commands take `size` bytes. Each may do `work_max`."""
+    """Returns a transaction's operations, its refusal, or None if it runs command by command.
+
+    Its commands take `size` bytes, and each operation may do `work_max`.
+    """
     kinds = set(map(type, queued))
     must_be_atomic = bool(watched) or not _WRITES.isdisjoint(kinds)
     if not must_be_atomic:
@@ -128,7 +134,7 @@ def _has_xadd(queued: Sequence[Command]) -> Task[bool]:
 def _by_operation(
     session: Session, queued: Sequence[Command], shards: Mapping[int, None]
 ) -> Task[tuple[dict[int, tuple[list[int], list[Command]]], list[Command]]]:
-    """The positions and the pieces of each shard's commands, and the messages that belong to no operation."""
+    """Returns the positions and the pieces of each shard's commands, and the messages that belong to no operation."""
     parts: dict[int, tuple[list[int], list[Command]]] = {shard: ([], []) for shard in shards}
     outside: list[Command] = []
     for positions in steps_of(range(len(queued))):
@@ -151,7 +157,10 @@ def _by_operation(
 
 
 def _prepared(session: Session, pieces: list[Command], work: int, work_max: int) -> Task[tuple[Command, ...] | None]:
-    """The commands of an operation as the log takes them. None if they are too much, with the `work` of its WATCH."""
+    """Returns an operation's commands as the log takes them, or None if they are too much work.
+
+    `work` is that of its WATCH.
+    """
     among = max(1, sum(map(COUNTED.__contains__, map(type, pieces))))
     paused_at = 0
     prepared = []
@@ -169,7 +178,10 @@ def _prepared(session: Session, pieces: list[Command], work: int, work_max: int)
 
 
 def _of_plain_writes(session: Session, queued: Sequence[Command], work_max: int) -> Task[Operation | None]:
-    """Plain writes of one shard are an operation as they are: there is nothing to split, cut down or look up."""
+    """Returns the commands as one operation if all are plain writes of one shard within `work_max`, or else None.
+
+    Such writes need not be split, cut down or looked up.
+    """
     backend = session.backend
     shards: set[int] = set()
     logged: list[Command] = []
@@ -199,7 +211,7 @@ def _names_of(plain: Sequence[Command]) -> set[bytes]:
 
 
 def _is_ephemeral(session: Session, command: Command) -> bool:
-    """It is in no log, so it is published after the operations."""
+    """True for a message of durability none. It is in no log, so it is published after the operations."""
     return ack_of(command, session.backend.view.rule_of) == NONE
 
 
@@ -267,7 +279,10 @@ def _has_publish_to_stream(session: Session, queued: Sequence[Command]) -> Task[
 
 
 def _refusal_of_publishes(session: Session, queued: Sequence[Command]) -> Task[ErrorReply | None]:
-    """For publishes that are in no operation: would a shard refuse some, as far as this node knows?"""
+    """Returns EXECABORT if a shard would refuse some of the publishes, as far as this node knows.
+
+    It is for those that are in no operation.
+    """
     parts: dict[int, list[Command]] = {}
     for some in steps_of(queued):
         for command in some:
@@ -280,18 +295,22 @@ def _refusal_of_publishes(session: Session, queued: Sequence[Command]) -> Task[E
 
 
 def _pieces(session: Session, command: Command) -> dict[int, Command]:
-    """Each shard's part of a command."""
+    """Returns each shard's part of a command."""
     if isinstance(command, _FLUSHES):
         return dict.fromkeys(session.backend.view.shards, command)
     return by_shard(session, command)
 
 
 def _is_message(command: Command) -> bool:
+    """True for a publish to a channel, and false for an XADD."""
     return isinstance(command, Publish) and command.kind != XADD
 
 
 def prepared_for_log(session: Session, command: Command, among: int) -> Command:
-    """The command as the log takes it: it does not block, nor depend on this node. See `bounded` for `among`."""
+    """Returns the command as the log takes it: it does not block, nor depend on this node.
+
+    See `bounded` for `among`.
+    """
     match command:
         case commands.XRead():
             return command._replace(block_ms=None)

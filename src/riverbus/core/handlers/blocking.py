@@ -31,7 +31,7 @@ RETRY_S = 0.1  # after an error that is known to have changed nothing
 
 
 class BlockingCommand(Batched, BlockedRead):
-    """A `Waiting`. A subclass calls `block` when it finds nothing, and implements `wake`.
+    """A command that waits for data. A subclass calls `block` when it finds nothing, and implements `wake`.
 
     Later commands of the connection wait for its reply. It is never part of a transaction.
     """
@@ -42,7 +42,10 @@ class BlockingCommand(Batched, BlockedRead):
 
     @classmethod
     def of(cls, session: Session, command: Command) -> Self:
-        """For a handler. The command may have waited, and its timeout begins only now."""
+        """Creates the waiter for a command that its handler starts, outside a batch.
+
+        The command may have waited already, and its timeout begins only now.
+        """
         self = cls(session, command, session.pipeline.command_name, keys_of(command))
         self.began = session.backend.time()
         if session.pipeline.is_muted:
@@ -50,6 +53,7 @@ class BlockingCommand(Batched, BlockedRead):
         return self
 
     def block(self) -> None:
+        """Puts the command into the wait queues of its keys, until its timeout. Ends it if its user has lost access."""
         session = self.session
         timeout_ms = type(self).timeout_of(self.command)
         session.blocked_read = self
@@ -62,6 +66,7 @@ class BlockingCommand(Batched, BlockedRead):
         self.unblock()
 
     def unblock(self, reply: Reply = NULL_ARRAY) -> None:
+        """Takes the command out of the wait queues, and sends `reply` to its client."""
         session = self.session
         registry = session.registry
         if session.blocked_read is self:
@@ -76,6 +81,7 @@ class BlockingCommand(Batched, BlockedRead):
             session.pipeline.adopt(self).resolve(reply)
 
     def give_up(self) -> None:
+        """Takes the command out of the wait queues, without a reply."""
         session = self.session
         if session.blocked_read is self:
             session.registry.blocked.waiting.remove(self.queue_position)
@@ -84,7 +90,9 @@ class BlockingCommand(Batched, BlockedRead):
 
 
 class BlockingWrite(BlockingCommand):
-    """Takes what it waits for, so each attempt is a write. It stays first if another node's client was faster.
+    """A blocking command that takes what it waits for, so each attempt is a write.
+
+    It stays first in the wait queue if another node's client was faster.
 
     An attempt that is under way may have taken something. So a timeout or CLIENT UNBLOCK waits for its result.
     """
@@ -97,7 +105,7 @@ class BlockingWrite(BlockingCommand):
     def submit_all(
         cls, registry: Registry, some: list[Self], commands: Sequence[Command], grace_s: float = 0.0
     ) -> None:
-        """Makes an attempt for each, by a command of one shard."""
+        """Submits the attempts of several waiters as one write. Each has one of `commands`, which is of one shard."""
         tickets = Tickets.of(some)
         by_session = {each.session: each for each in some}
         registry.batched.update(dict.fromkeys(some))
@@ -106,13 +114,14 @@ class BlockingWrite(BlockingCommand):
 
     @abstractmethod
     def on_result(self, result: Result) -> None:
-        """Of an attempt."""
+        """Handles the result of an attempt: answers the client, or goes on waiting."""
 
     @abstractmethod
     def ask(self) -> None:
         """Makes an attempt. `is_asking` is true until its result is known."""
 
     def wake(self, shared: object = None) -> None:
+        """Makes an attempt, unless one is under way or the wait has ended. An edge's client is checked first."""
         session = self.session
         if session.blocked_read is not self or self.is_asking:  # a retry's timer may outlive the command
             return
@@ -123,6 +132,8 @@ class BlockingWrite(BlockingCommand):
             self.ask()
 
     def _check_liveness(self, remote: RemoteClient) -> None:
+        """Asks the edge whether the client is still there, and keeps later waiters back for a while."""
+
         def on_answer() -> None:
             timer.cancel()
             self._on_liveness_checked()
@@ -133,6 +144,7 @@ class BlockingWrite(BlockingCommand):
         timer = self.session.backend.schedule(late_at, self._step_aside)
 
     def _on_liveness_checked(self) -> None:
+        """Makes the attempt that has waited for the edge's answer, or wakes the next waiter if the client has left."""
         if self._has_left:
             self._step_aside()
             return
@@ -143,6 +155,7 @@ class BlockingWrite(BlockingCommand):
             self._end(self._last_reply)
 
     def _step_aside(self) -> None:
+        """Releases this waiter's claim, and wakes the next waiter."""
         self._unclaim()
         self._pass_on()
 
@@ -150,11 +163,11 @@ class BlockingWrite(BlockingCommand):
         """Keeps later waiters from what this one is about to take, until `_unclaim`."""
 
     def _unclaim(self) -> None:
-        """It may be called again."""
+        """Releases what `_claim` has kept, if anything."""
 
     @property
     def _has_left(self) -> bool:
-        """A blocked client that has hung up is closed at the end of the turn."""
+        """True if the client has disconnected. A blocked client that has hung up is closed at the end of the turn."""
         session = self.session
         if session.blocked_read is not self:
             return session.is_closed
@@ -163,6 +176,7 @@ class BlockingWrite(BlockingCommand):
         return session.remote is not None and session.remote.is_gone
 
     def unblock(self, reply: Reply = NULL_ARRAY) -> None:
+        """Ends the wait with `reply`: at once, or when the attempt under way has found nothing."""
         self._last_reply = reply
         if not self.is_asking:
             self._end(reply)
@@ -173,6 +187,7 @@ class BlockingWrite(BlockingCommand):
             self._pass_on()
 
     def _on_error(self, error: BusError, may_retry: bool) -> None:
+        """Handles a failed attempt: schedules a retry if the command may still wait, or else answers the client."""
         self.is_asking = False
         session = self.session
         if session.is_closed:
@@ -191,6 +206,7 @@ class BlockingWrite(BlockingCommand):
             self.wake()
 
     def _end(self, reply: Reply) -> None:
+        """Answers the client. If it has waited and got nothing, the next waiter is woken."""
         was_blocked = self.session.blocked_read is self
         BlockingCommand.unblock(self, reply)
         got_nothing = type(reply) is ErrorReply or self._last_reply is reply
@@ -198,7 +214,7 @@ class BlockingWrite(BlockingCommand):
             self._pass_on()
 
     def _pass_on(self) -> None:
-        """There may be something that this command has not taken: wakes the first waiter."""
+        """Wakes the first waiter of each key that may have something which this command has not taken."""
         registry = self.session.registry
         for key in self.channels:
             if self.supply(key, 1) > 0:
@@ -208,7 +224,7 @@ class BlockingWrite(BlockingCommand):
 
 
 def _on_attempts(write: Write) -> None:
-    """They may be a part of their batch, such as those of one shard."""
+    """Gives each blocking write the result of its attempt. With several shards, it is called once for each."""
     assert write.tickets is not None
     for session, result in zip(write.tickets.connections(), write.results, strict=True):
         attempt: BlockingWrite = write.slot.pop(session)

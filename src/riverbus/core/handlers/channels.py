@@ -28,7 +28,7 @@ from riverbus.messages import ErrorReply, Reply
 
 
 class ChannelRow(NamedTuple):
-    """`rank` is lower for those that come first."""
+    """A channel's figures in the reply to BUS.CHANNELS. `rank` is lower for those that come first."""
 
     rank: float
     name: bytes
@@ -48,7 +48,10 @@ class ChannelRow(NamedTuple):
 
 
 def bus_channels(session: Session, command: BusChannels) -> Reply:
-    """The other nodes are asked for their subscribers first, then this node's replicas are read, a part in a turn."""
+    """Handles BUS.CHANNELS, which lists channels with their messages and subscribers.
+
+    The other nodes are asked for their subscribers first, then this node's replicas are read, a part in a turn.
+    """
     backend = session.backend
     pending = expect(session, Order.READ)
 
@@ -60,6 +63,7 @@ def bus_channels(session: Session, command: BusChannels) -> Reply:
 
 
 def _listed(session: Session, command: BusChannels, answers: list[bytes]) -> Steps:
+    """Returns the reply to BUS.CHANNELS, from the local replicas and the other nodes' subscriber counts."""
     own = yield from cluster_query.subscribed(session.registry, command.pattern)
     subscribers: Counter[bytes] = Counter()
     for each in (own, *cluster_query.decode_answers(answers, cluster_query.NameCounts)):
@@ -78,7 +82,10 @@ def _listed(session: Session, command: BusChannels, answers: list[bytes]) -> Ste
 
 
 def _pages(registry: Registry, command: BusChannels, subscribers: Counter[bytes]) -> Iterator[Task[list[ChannelRow]]]:
-    """Tasks that give the rows of all channels with messages or subscribers. Each must end before the next is taken."""
+    """Yields tasks that give the rows of all channels with messages or subscribers.
+
+    Each must end before the next is taken.
+    """
     glob = None if command.pattern is None else Glob(command.pattern)
 
     def stored(shard: int, scanner: Scanner[list[Channel]]) -> Task[list[ChannelRow]]:
@@ -113,7 +120,10 @@ def _shown_length(registry: Registry, name: bytes) -> int:
 
 
 def _figures(registry: Registry, shard: int, channel: Channel) -> Task[tuple[int, int, float] | None]:
-    """None for a log that is not listed. Most channels need nothing but their record."""
+    """Returns a channel's messages, bytes and rate, or None for a log that is not listed.
+
+    Most channels need nothing but their record.
+    """
     machine, name, now_ms = machines_of(registry)[shard], channel.name, registry.backend.time_ms(shard)
     is_cut = (
         channel.is_on_disk
@@ -141,14 +151,17 @@ def erase(session: Session, command: Erase) -> Reply:
 
 
 def own_stream_first(session: Session, command: Erase) -> Erase:
-    """A stream of the session's database goes before the channel of that name, which all databases share."""
+    """Returns the `Erase` aimed at the stream in the session's database, if that has entries, or else unchanged.
+
+    Unchanged, it erases from the channel of that name, which all databases share.
+    """
     stream = stored_name(command.channels[0], session.database)
     is_own = session.database and machine_of(session.registry, stream).length(stream)
     return command._replace(channels=(stream,)) if is_own else command
 
 
 def erased(session: Session, _: BusErased) -> Reply:
-    """A node out of reach counts as one that still has the erased messages."""
+    """Answers with the number of nodes whose disks may still have erased messages. A node out of reach counts."""
     backend = session.backend
     pending = expect(session, Order.READ)
 

@@ -50,14 +50,14 @@ class _Unblocking(msgspec.Struct):
 
 
 def add_reports(registry: Registry) -> None:
-    """For a gateway."""
+    """Lets a gateway answer its home's questions for CLIENT LIST, KILL and UNBLOCK."""
     registry.reports.add(_LIST, partial(_report_lines, registry))
     registry.reports.add(_KILL, partial(_report_killed, registry))
     registry.reports.add(_UNBLOCK, lambda given: _unblock(registry, from_given(given, _Unblocking).command))
 
 
 def _representatives(asker: Session) -> tuple[list[Session], set[int]]:
-    """The node's sessions that represent a client, and the ids of the proxies among them."""
+    """Returns the node's sessions that represent a client, and the ids of the proxies among them."""
     sessions = asker.registry.by_id.values()
     own = [it for it in sessions if not it.is_proxy or it.is_pinned or it.is_waiting or it is asker]
     return own, {each.id for each in own if each.is_proxy}
@@ -71,12 +71,16 @@ def _type_of(session: Session) -> str:
 
 
 def client_list(session: Session, command: ClientList) -> Reply:
-    """Covers the clients that the node has now, even if the task runs later."""
+    """Handles CLIENT LIST, for the node and its gateways.
+
+    It covers the clients that the node has now, even if the task runs later.
+    """
     own, spared = _representatives(session)
     return by_inquiring(session, _listed(own, _Listing(command, session.id, spared)))
 
 
 def _listed(own: list[Session], listing: _Listing) -> Steps:
+    """Returns the reply to CLIENT LIST: the lines of these sessions, and those that the gateways report."""
     lines = (yield from _lines(own, listing, None)).lines
     size = sum(map(len, lines.values()))
     pages = yield from ask_gateways(_LIST, as_given(listing), _Lines, wait_s=_WAIT_S)
@@ -98,6 +102,7 @@ def _report_lines(registry: Registry, given: Given) -> Task[_Lines]:
 
 
 def _lines(sessions: list[Session], listing: _Listing, most_bytes: int | None) -> Task[_Lines]:
+    """Returns the CLIENT LIST lines of the sessions that match, until they exceed `most_bytes`."""
     ids, type_ = listing.command
     found = _Lines()
     size = 0
@@ -124,7 +129,10 @@ def _line(session: Session, listing: _Listing) -> bytes:
 
 
 def client_kill(session: Session, command: ClientKill) -> Reply:
-    """Covers the clients that the node has now, even if the task runs later."""
+    """Handles CLIENT KILL, for the node and its gateways.
+
+    It covers the clients that the node has now, even if the task runs later.
+    """
     if command.user is not None and session.registry.users.get(text_of(command.user)) is None:
         return ErrorReply(f"ERR No such user '{one_line(text_of(command.user))}'")
     own, spared = _representatives(session)
@@ -160,6 +168,7 @@ def _kill(meant: list[Session]) -> Task[int]:
 
 
 def _is_meant(session: Session, killing: _Killing) -> bool:
+    """True if the session matches all filters of a CLIENT KILL."""
     command = killing.command
     if session.id == killing.killer and command.skip_me and not command.old_form:
         return False
@@ -177,7 +186,7 @@ def _is_meant(session: Session, killing: _Killing) -> bool:
 
 
 def client_unblock(session: Session, command: ClientUnblock) -> Reply:
-    """1 if that connection was blocked: it gets what it would at its timeout, or an error.
+    """Ends another connection's wait, as its timeout would or with an error. Answers 1 if it was blocked.
 
     A gateway's client blocks there, or in its proxy, which has the same id.
     """

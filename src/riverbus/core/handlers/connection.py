@@ -32,13 +32,14 @@ def malformed(session: Session, command: commands.Malformed) -> Reply:
 
 
 def hello(session: Session, command: commands.Hello) -> Reply:
-    """https://redis.io/commands/hello: log in, then the name, then the protocol, or none of them."""
+    """Handles HELLO: logs in, sets the name, and switches the protocol (https://redis.io/commands/hello)."""
     if command.password is not None:
         return log_in(session, command.user, command.password, b"HELLO", lambda: _greet(session, command))
     return _greet(session, command)
 
 
 def _greet(session: Session, command: commands.Hello) -> Reply:
+    """Sets the name and the protocol that HELLO asks for, and returns the server's properties, or a refusal."""
     if not session.is_authenticated:
         return refusals.HELLO_NO_AUTH
     is_change = command.version not in (None, session.protocol)
@@ -132,7 +133,10 @@ def client_info(session: Session, command: commands.ClientInfo) -> Reply:
 
 
 def client_reply(session: Session, command: commands.ClientReply) -> Reply:
-    """ON answers; OFF and SKIP don't, and SKIP doesn't end OFF."""
+    """Handles CLIENT REPLY, which turns the connection's replies on or off.
+
+    ON answers; OFF and SKIP don't, and SKIP doesn't end OFF.
+    """
     if command.mode == "on" or session.pipeline.reply_mode != "off":
         session.pipeline.reply_mode = command.mode
         session.pipeline.update_ordinary()
@@ -142,7 +146,10 @@ def client_reply(session: Session, command: commands.ClientReply) -> Reply:
 def client_flag(
     session: Session, command: commands.ClientNoEvict | commands.ClientNoTouch | commands.ReadOnly
 ) -> Reply:
-    """CLIENT LIST shows it. No client is evicted, no access times are kept, and every node takes writes."""
+    """Sets or clears a flag of the connection, whose only effect is that CLIENT LIST shows it.
+
+    No client is evicted, no access times are kept, and every node takes writes.
+    """
     flag = {commands.ClientNoEvict: "e", commands.ClientNoTouch: "T", commands.ReadOnly: "r"}[type(command)]
     if command.on:
         session.flags.add(flag)
@@ -178,6 +185,9 @@ def tracking_info(session: Session, _: commands.ClientTrackingInfo) -> Reply:
 
 
 def maint_notifications(session: Session, command: commands.ClientMaintNotifications) -> Reply:
-    """https://redis.io/docs/latest/develop/clients/sch/: the push MOVING comes before the node closes connections."""
+    """Notes whether the client wants the push MOVING before the node closes connections.
+
+    See https://redis.io/docs/latest/develop/clients/sch/.
+    """
     session.moving_endpoint = command.endpoint
     return OK

@@ -37,6 +37,7 @@ def create(session: Session, command: XGroupCreate | ChannelGroupCreate) -> Repl
 
 
 def xreadgroup(session: Session, command: XReadGroup) -> Reply:
+    """Handles XREADGROUP: as one write if it has one shard and does not block, or else as a `GroupRead`."""
     parts = by_shard(session, bounded(session.registry, command))
     if len(parts) == 1 and command.block_ms is None:
         return write_to(session, *parts.popitem())
@@ -60,7 +61,10 @@ class GroupRead(BlockingWrite):
 
     @staticmethod
     def takes(session: Session, command: XReadGroup) -> bool:
-        """Those that wait for new entries of one shard. Others read the replica, and perhaps the disk, beforehand."""
+        """True if the read can start in a batch, because it waits for new entries of one shard.
+
+        Others read the replica, and perhaps the disk, beforehand.
+        """
         if command.block_ms is None or command.claim_ms is not None or any(command.after):
             return False
         return len(command.keys) == 1 or len(set(map(session.backend.shard_of, command.keys))) == 1
@@ -70,6 +74,7 @@ class GroupRead(BlockingWrite):
         cls.submit_all(registry, batch, [bounded(each.session.registry, each.command) for each in batch])
 
     def ask(self) -> None:
+        """Submits an attempt. With several shards, it first checks that each key has the group."""
         self.is_asking = True
         if self.command.claim_ms is not None and self.session.blocked_read is self:
             self.session.registry.queue.spend(QUANTUM_US)  # the entries that it may claim are looked up
@@ -87,6 +92,7 @@ class GroupRead(BlockingWrite):
             self.session.registry.reads.call(self._poll, self._submit, self._on_unreadable)
 
     def _poll(self) -> dict[int, XReadGroup]:
+        """Returns the commands to submit, by shard: all parts, or only that of a key without the group."""
         if (wrong := self._without_group()) is not None:
             return by_shard(self.session, wrong)  # the answer to this says what is wrong
         self._last_ids = self._read_last_ids()
@@ -96,6 +102,7 @@ class GroupRead(BlockingWrite):
         self._on_error(STUCK if error is STUCK_REPLY else BusError(error.text.removeprefix("ERR ")), may_retry=False)
 
     def _may_have_news(self) -> bool:
+        """True if the last id of a stream has changed since `_poll`, or can't be read."""
         try:
             return self._last_ids != self._read_last_ids()
         except OSError:
@@ -106,7 +113,7 @@ class GroupRead(BlockingWrite):
         return [backend.query(backend.shard_of(key), StreamLastId(key)) for key in self.channels]
 
     def _without_group(self) -> XReadGroup | None:
-        """The command, reduced to the first key that has no such group."""
+        """Returns the command, reduced to the first key that has no such group. None if all keys have it."""
         for key, after in zip(self.command.keys, self.command.after, strict=True):
             groups = query(self.session, key, XInfoGroups(key))
             if not isinstance(groups, list) or all(group[b"name"] != self.group for group in groups):
@@ -123,6 +130,7 @@ class GroupRead(BlockingWrite):
         )
 
     def on_result(self, result: Result) -> None:
+        """Answers the client with an attempt's result, or goes on waiting if that is empty and time is left."""
         session = self.session
         if isinstance(result, BusError):
             self._on_error(result, may_retry=not isinstance(result, OutcomeUnknown))

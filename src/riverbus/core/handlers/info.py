@@ -35,7 +35,10 @@ def _counters(registry: Registry) -> Counters:
 
 
 def _server(registry: Registry, _: Status) -> Fields:
-    """Only the world knows the version, the process and the port. It gives them as settings of CONFIG GET."""
+    """Returns INFO's section Server.
+
+    Only the world knows the version, the process and the port. It gives them as settings of CONFIG GET.
+    """
     config = registry.backend.access().config()
     uptime_s = registry.uptime_s
     return {
@@ -54,6 +57,7 @@ def _server(registry: Registry, _: Status) -> Fields:
 
 
 def _clients(registry: Registry, status: Status) -> Fields:
+    """Returns INFO's section Clients."""
     blocked, blocking_keys = registry.gateways.blocking
     return {
         "connected_clients": status.sessions.connected,
@@ -68,7 +72,7 @@ def _clients(registry: Registry, status: Status) -> Fields:
 
 
 def _memory(registry: Registry, status: Status) -> Fields:
-    """The memory that the shards hold and may hold, and the memory of the processes.
+    """Returns INFO's section Memory: what the shards hold and may hold, and the memory of the processes.
 
     `used_memory` counts only data, as `maxmemory` does. So none of it is overhead, and an empty node uses none.
     """
@@ -104,7 +108,7 @@ def _resident(registry: Registry, status: Status) -> int:
 
 
 def memory_stats(registry: Registry) -> Reply:
-    """The fields of Redis' MEMORY STATS for what there is here."""
+    """Returns the reply to MEMORY STATS, with those of Redis' fields that apply here."""
     status = registry.backend.status()
     used = status.data.memory_bytes
     return {
@@ -117,7 +121,7 @@ def memory_stats(registry: Registry) -> Reply:
 
 
 def _human(size: int) -> str:
-    """A size as Redis writes it, such as 1.50M."""
+    """Formats a size as Redis writes it, such as 1.50M."""
     value = float(size)
     for unit in "BKMG":
         if value < 1024 or unit == "G":
@@ -127,7 +131,7 @@ def _human(size: int) -> str:
 
 
 def _persistence(registry: Registry, _: Status) -> Fields:
-    """Reports that nothing waits for a save, as LASTSAVE does: the log saves each write as it comes."""
+    """Returns INFO's section Persistence. Nothing waits for a save, because the log saves each write as it comes."""
     return {
         "loading": 0,
         "async_loading": 0,
@@ -139,6 +143,7 @@ def _persistence(registry: Registry, _: Status) -> Fields:
 
 
 def _stats(registry: Registry, status: Status) -> Fields:
+    """Returns INFO's section Stats."""
     counters, sizes = _counters(registry), status.sessions.subscriptions
     return {
         "total_connections_received": counters.connections_opened,
@@ -168,6 +173,7 @@ def _keyspace(_: Registry, status: Status) -> Fields:
 
 
 def _riverbus(_: Registry, status: Status) -> Fields:
+    """Returns INFO's section with the figures that only Riverbus has."""
     sessions = status.sessions
     plain = {name: value for name in _OF_STATUS.split() if (value := getattr(status, name)) is not None}
     return {
@@ -187,7 +193,10 @@ def _history(_: Registry, status: Status) -> Fields:
 
 
 def _commandstats(registry: Registry, _: Status) -> Fields:
-    """`usec` is the time until a command is answered, which for a write is that of the disks."""
+    """Returns INFO's section Commandstats: the calls, time and failures of each command.
+
+    `usec` is the time until a command is answered, which for a write is that of the disks.
+    """
     counters = _counters(registry)
     calls = counters.commands
     fields: dict[str, object] = {}
@@ -210,7 +219,7 @@ def _latencystats(registry: Registry, _: Status) -> Fields:
 
 
 def latency_histogram(registry: Registry, names: tuple[bytes, ...]) -> Reply:
-    """The reply of LATENCY HISTOGRAM: for each command, how many calls took at most so many microseconds."""
+    """Returns the reply of LATENCY HISTOGRAM: for each command, how many calls took at most so many microseconds."""
     latencies = _counters(registry).latencies
     wanted = [name.decode("utf-8", "replace").lower() for name in names] or list(latencies)
     found: dict[Reply, Reply] = {}
@@ -259,7 +268,7 @@ def is_wanted(title: str, wanted: tuple[bytes, ...]) -> bool:
 
 
 def info_text(registry: Registry, wanted: tuple[bytes, ...]) -> str:
-    """The sections named (lower case), or those that INFO shows by default."""
+    """Returns the text of INFO, with the sections in `wanted` (lower case), or else the default ones."""
     status = registry.backend.status()
     status.sessions = status.all_sessions
     parts = []
@@ -289,14 +298,14 @@ _INFO_ONLY = ("process-memory-limit", "process-os", "process-run-id")
 
 
 def settings_of(registry: Registry) -> dict[str, str]:
-    """All that CONFIG GET shows."""
+    """Returns all settings that CONFIG GET shows, by name."""
     own = {name: value for name, value in registry.backend.access().config().items() if name not in _INFO_ONLY}
     own["maxmemory"] = str(sum(rules.shard_bytes_max for rules in registry.backend.view.rules))
     return {**_REDIS_CONFIG, **own, **registry.settings.shown}
 
 
 def config_matching(settings: Mapping[str, str], patterns: tuple[bytes, ...]) -> dict[bytes, bytes]:
-    """The settings whose name matches one of the globs, letter case ignored."""
+    """Returns the settings whose name matches one of the globs, letter case ignored."""
     globs = [Glob(pattern.lower()) for pattern in patterns]
     names = [name for name in settings if any(glob.matches(name.lower().encode()) for glob in globs)]
     return {name.encode(): settings[name].encode() for name in names}

@@ -80,7 +80,10 @@ def _ids_max(session: Session, command: Any) -> int:
 
 
 def _parts_by_ids(session: Session, rest: Any) -> Iterator[tuple[int, Any]]:
-    """Each part is cut when the one before it is done."""
+    """Yields the command in parts with some of its ids, each with its shard.
+
+    Each part is cut when the one before it is done.
+    """
     while rest.ids:
         most = _ids_max(session, rest)
         yield session.backend.shard_of(rest.key), rest._replace(ids=rest.ids[:most])
@@ -88,7 +91,10 @@ def _parts_by_ids(session: Session, rest: Any) -> Iterator[tuple[int, Any]]:
 
 
 def xclaim(session: Session, command: commands.XClaim) -> Reply:
-    """It can't leave entries for a next call, so it is refused if they are too large. Very many count by average."""
+    """Handles XCLAIM, and refuses it if its entries are too large for a reply.
+
+    It can't leave entries for a next call. Very many count by their average size.
+    """
     channel = machine_of(session.registry, command.key).keyspace.store.log_of(command.key)
     count = len(command.ids)
     if count > 1 and not command.just_id and channel is not None and channel.length:
@@ -102,7 +108,7 @@ def xclaim(session: Session, command: commands.XClaim) -> Reply:
 
 
 def xtrim(session: Session, command: commands.XTrim) -> Reply:
-    """An exact XTRIM that asks groups is repeated while it takes out all that it may at once."""
+    """Handles XTRIM. An exact one that asks groups is repeated while it takes out all that it may at once."""
     part = bounded(session.registry, command)
     if command.trim.is_approximate or not part.trim.is_approximate:
         return write_to(session, None, part)
@@ -113,7 +119,10 @@ def xtrim(session: Session, command: commands.XTrim) -> Reply:
 
 
 def zremrange(session: Session, command: commands.ZRemRange) -> Reply:
-    """It is atomic if it would fit into a short transaction. A million members at once would stall every node."""
+    """Removes a range of a sorted set, in several operations if it is long.
+
+    It is atomic if it would fit into a short transaction. A million members at once would stall every node.
+    """
     key = machine_of(session.registry, command.key).keyspace.find(command.key)
     if session.pipeline.execution is not None or removal_work(key, command) < limits.SHORT_WORK_MAX:
         return write_to(session, None, command)
@@ -123,7 +132,10 @@ def zremrange(session: Session, command: commands.ZRemRange) -> Reply:
 
 
 def _parts_by_rank(command: commands.ZRemRange) -> Iterator[commands.ZRemRange]:
-    """A rank that is counted across the range moves by what earlier parts have removed."""
+    """Yields the parts of a long removal, each limited to _PART_MEMBERS members.
+
+    A rank that is counted across the range moves by what earlier parts have removed.
+    """
     low, high = command.low, command.high
     for _ in range(COLLECTION_ELEMENTS_MAX // _PART_MEMBERS):
         yield command._replace(low=low, high=high, limit=_PART_MEMBERS)
@@ -147,12 +159,13 @@ def read(session: Session, command: Any) -> Reply:
 
 
 class KeyRead(Read):
-    """What `read` carries out, for a batch."""
+    """A read of one key, which is answered in a batch with those of other connections."""
 
     __slots__ = ()
 
     @classmethod
     def answer_all(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
+        """Answers the reads of one shard from its replica. Long, slow and failed ones go to their pipelines."""
         [shard] = shards
         backend = registry.backend
         queue = registry.queue
@@ -207,6 +220,7 @@ def mget(session: Session, command: commands.MGet) -> Reply:
 
 
 def mset(session: Session, command: commands.MSet) -> Reply:
+    """Handles MSET and MSETNX. An MSET of several shards is refused whole if this node sees that one would refuse."""
     parts = by_shard(session, command)
     if len(parts) == 1:
         return write_to(session, *next(iter(parts.items())))
@@ -266,12 +280,12 @@ def db_size(session: Session, command: commands.DbSize) -> Reply:
 
 
 def _sizes(session: Session, database: int) -> list[int]:
-    """How many keys each shard has."""
+    """Returns how many keys of the database each shard has."""
     return [session.backend.query(shard, KeyCount(database)) for shard in session.backend.view.shards]
 
 
 def random_key(session: Session, command: commands.RandomKey) -> Reply:
-    """Each key is as likely as any other."""
+    """Handles RANDOMKEY. It picks a shard by its size, so each key is as likely as any other."""
 
     def produce() -> Steps:
         sizes = _sizes(session, command.database)
@@ -291,7 +305,9 @@ def random_key(session: Session, command: commands.RandomKey) -> Reply:
 
 
 def scan(session: Session, command: commands.Scan) -> Reply:
-    """The cursor is a shard's own cursor times the number of shards, plus the shard's number. 0 begins and ends.
+    """Handles SCAN, one shard after the other.
+
+    The cursor is a shard's own cursor times the number of shards, plus the shard's number. 0 begins and ends.
 
     A call goes on into the next shards until it has examined as many keys as it may. So a few keys take one call, as
     on Redis.

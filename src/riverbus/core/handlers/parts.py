@@ -59,7 +59,7 @@ def new_seed(registry: Registry) -> int:
 
 
 def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
-    """The command with its seed, and cut down to its share of an operation that has `among` such commands."""
+    """Returns the command with its seed, and cut down to its share of an operation that has `among` such commands."""
     if type(command) in SEEDED:
         command = command._replace(seed=new_seed(registry))
     if type(command) not in COUNTED:
@@ -78,7 +78,10 @@ def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
 
 
 def _bounded_read(command: XReadGroup, among: int) -> XReadGroup:
-    """Removes BLOCK, and lowers COUNT. That holds for each stream; with CLAIM, for all streams together."""
+    """Returns the read without BLOCK, and with a COUNT that fits its share of an operation.
+
+    That holds for each stream; with CLAIM, for all streams together.
+    """
     group, consumer, keys, afters, limit, _, no_ack, claim_ms = command
     is_new = claim_ms is None and not any(afters)
     shares = among * len(keys) if claim_ms is None else among
@@ -87,7 +90,7 @@ def _bounded_read(command: XReadGroup, among: int) -> XReadGroup:
 
 
 def steps_of(items: Sequence[Made]) -> list[Sequence[Made]]:
-    """The commands of a transaction, as many at a time as one step takes."""
+    """Splits the items into slices of STEP_WORK, one for each step of a task."""
     size = limits.STEP_WORK
     return [items] if len(items) <= size else [items[at : at + size] for at in range(0, len(items), size)]
 
@@ -99,7 +102,7 @@ def parts_of(command: Any, field: str, size: int = WRITE_ITEMS_MAX) -> list[Any]
 
 
 def by_shard(session: Session, command: Any) -> dict[int, Any]:
-    """Each shard's part of a command: the same command with only that shard's keys, in their order."""
+    """Returns each shard's part of a command: the same command with only that shard's keys, in their order."""
     keys = keys_of(command)
     if len(keys) == 1 or (keys and len(session.backend.view.shards) == 1):
         return {session.backend.shard_of(keys[0]): command}
@@ -135,7 +138,7 @@ def put_together(command: Any, replies: list[Reply]) -> Reply:
 
 
 def joined(replies: list[Reply]) -> Reply:
-    """Counts are added, lists joined."""
+    """Returns the replies as one: lists are concatenated, and counts are added."""
     if all(type(reply) is list for reply in replies):
         return [item for reply in replies if isinstance(reply, list) for item in reply]
     return sum(reply for reply in replies if isinstance(reply, int))
@@ -171,12 +174,12 @@ _CHECKED = frozenset((Answered, *(kind for kind, facts in FACTS.items() if facts
 
 
 def is_across_shards(backend: Backend, command: Command) -> bool:
-    """Does it need keys of one shard, and name others?"""
+    """True if the command needs its keys in one shard, and they are in several."""
     return needs_one_shard(command) and len(set(map(backend.shard_of, keys_of(command)))) > 1
 
 
 def first_refusal(backend: Backend, commands: Iterable[Command]) -> ErrorReply | None:
-    """Why one of the commands is refused whatever the keys hold: for its size, by a rule, or for its shards."""
+    """Returns why one of the commands is refused whatever the keys hold: for its size, by a rule, or for its shards."""
     if not backend.view.has_special_rules:
         commands = (one for one in commands if type(one) in _CHECKED)
     for command in commands:

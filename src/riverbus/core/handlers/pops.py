@@ -30,6 +30,7 @@ from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, NotAccepted, Rep
 
 
 def pop(session: Session, command: PopFirst | ListMove) -> Reply:
+    """Handles a pop or a move: as one write if it has one shard and does not block, or else as a `BlockingPop`."""
     backend = session.backend
     shards = sorted(set(map(backend.shard_of, keys_of(command))))
     if len(shards) > 1 and isinstance(command, ListMove):
@@ -43,6 +44,8 @@ def pop(session: Session, command: PopFirst | ListMove) -> Reply:
 
 
 class BlockingPop(BlockingWrite):
+    """A pop or a move that may wait, or that chooses among the keys of several shards."""
+
     __slots__ = ("_expire_ms", "_is_fresh", "_liveness_claim", "_refused_since", "_shards", "_write_claim")
     command: PopFirst | ListMove
     timeout_of = attrgetter("timeout_ms")
@@ -63,14 +66,17 @@ class BlockingPop(BlockingWrite):
 
     @staticmethod
     def takes(session: Session, command: PopFirst | ListMove) -> bool:
-        """Those that may block, follow no unfinished command, and that `pop` can't refuse."""
+        """True if the command can start in a batch: it may block, follows no unfinished command, and is not refused."""
         if command.timeout_ms is None or session.commands_in_flight or session.writes_in_flight:
             return False
         return type(command) is PopFirst or not is_across_shards(session.backend, command)
 
     @classmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
-        """One that finds an element, and no waiter, only notes its position. A proxy may check liveness first."""
+        """Submits at once the pops that find an element and no earlier waiter.
+
+        The others join the wait queue. So does the pop of a proxy, which may need a liveness check first.
+        """
         waiting = registry.blocked.waiting
         attempts = {}
         for pop in batch:
@@ -88,6 +94,7 @@ class BlockingPop(BlockingWrite):
                 pop._join_wait_queue()
 
     def _join_wait_queue(self) -> None:
+        """Blocks the pop if it may block, and waits for a read index unless an attempt has begun by then."""
         if self.command.timeout_ms is None:
             self._await_read_index()
             return
@@ -103,6 +110,7 @@ class BlockingPop(BlockingWrite):
         return backend.query(backend.shard_of(key), KeySummary(key, skips_disk))
 
     def supply(self, key: bytes, arrived: int = 0) -> int:
+        """Returns how many elements of the key this pop could take, by the local replica."""
         summary = self._summary(key)
         if summary is None or summary.type != self.group:
             return 0
@@ -122,6 +130,10 @@ class BlockingPop(BlockingWrite):
             self._on_looked_up(error)
 
     def _on_looked_up(self, key: bytes | BusError | ErrorReply | None) -> None:
+        """Goes on after the check of the keys' types.
+
+        `key` is one of a wrong type, an error, or None if all is well.
+        """
         self.is_asking = False
         if self._has_left:
             return
@@ -135,7 +147,7 @@ class BlockingPop(BlockingWrite):
             self._go_on(may_try_last=True)
 
     def _go_on(self, may_try_last: bool) -> None:
-        """The cluster has answered, and nothing is popped yet."""
+        """Goes on when the cluster has answered and nothing is popped yet: waits, makes a last attempt, or ends."""
         self._is_fresh = True
         self._refused_since = None
         if self._last_reply is None:
@@ -149,12 +161,14 @@ class BlockingPop(BlockingWrite):
             self._end(self._last_reply)
 
     def _key_of_wrong_type(self) -> bytes | None:
+        """Returns the first key that exists, if it has another type than the pop needs."""
         for key in self.channels:
             if (summary := self._summary(key, skips_disk=False)) is not None:
                 return None if summary.type == self.group else key
         return None
 
     def _ready_key(self) -> bytes | None:
+        """Returns the first key that has an element for this pop, or None."""
         for key in self.channels:
             if self.supply(key) > 0:
                 return key
@@ -163,6 +177,7 @@ class BlockingPop(BlockingWrite):
     # --- an attempt ---------------------------------------------------------------------------------------------------
 
     def ask(self) -> None:
+        """Submits an attempt if a key has an element. Otherwise it waits for a read index, unless one has passed."""
         if self._has_left:
             return
         # Within one shard the log chooses the key. Between shards this node does, so its replicas must be fresh.
@@ -176,7 +191,10 @@ class BlockingPop(BlockingWrite):
             self._refused_since = None
 
     def _claim(self) -> None:
-        """It counts as a move into its own key. So reads that wait for it also wait for the pop that follows."""
+        """Claims the elements that the pop will take after its liveness check.
+
+        The claim counts as a move into its own key. So reads that wait for it also wait for the pop that follows.
+        """
         key = self._ready_key()
         if key is None:
             return
@@ -197,7 +215,10 @@ class BlockingPop(BlockingWrite):
         self.submit_all(self.session.registry, [self], [self._begin_attempt(key)], grace_s)
 
     def _begin_attempt(self, key: bytes) -> PopFirst | ListMove:
-        """Returns the command for the log. Within one shard, that chooses among the keys."""
+        """Claims elements of the key, and returns the command for the log.
+
+        Within one shard, that command chooses among the keys.
+        """
         command = self.command
         claims = self.session.registry.blocked.claims
         summary = self._summary(key, skips_disk=False)  # it was just looked up
@@ -211,6 +232,10 @@ class BlockingPop(BlockingWrite):
         return command._replace(keys=(key,)) if len(self._shards) > 1 else command
 
     def on_result(self, result: Result) -> None:
+        """Releases the attempt's claim, and finishes it.
+
+        Before a gateway's client gets elements, its liveness is checked.
+        """
         session = self.session
         session.registry.blocked.claims.remove(self._write_claim)
         has_popped = isinstance(self.command, PopFirst) and isinstance(result, list)
@@ -221,6 +246,7 @@ class BlockingPop(BlockingWrite):
             self._finish_attempt(result)
 
     def _finish_attempt(self, result: Result) -> None:
+        """Answers the client, goes on waiting if nothing was popped, or puts the elements back if it has left."""
         session = self.session
         command = self.command
         self.is_asking = False
@@ -241,7 +267,10 @@ class BlockingPop(BlockingWrite):
             self._end(result)
 
     def _on_refused(self, error: BusError) -> None:
-        """Rides out an election. After a longer outage the error lets the client try another node."""
+        """Retries an attempt that was not accepted, for up to POP_GRACE_S, or else answers with the error.
+
+        That rides out an election. After a longer outage the error lets the client try another node.
+        """
         now = self.session.backend.time()
         if self._refused_since is None:
             self._refused_since = now
@@ -260,7 +289,7 @@ class BlockingPop(BlockingWrite):
         super()._end(reply)
 
     def _pass_on(self) -> None:
-        """Only the creation of a key wakes its waiters. So whoever leaves elements behind wakes the next waiter.
+        """Wakes the next waiter of each key that has unclaimed elements. Otherwise only the creation of a key would.
 
         That one may wait for another type, if the key was replaced while it was claimed.
         """
@@ -275,6 +304,7 @@ class BlockingPop(BlockingWrite):
 
 
 def _undoing(command: PopFirst, reply: list[Any], expected_key: bytes, expire_ms: int | None) -> PutBack:
+    """Returns the command that puts the elements of a pop's reply back into their key."""
     database, _ = split_name(expected_key)
     key = stored_name(reply[0], database)
     is_single = command.limit is None
@@ -288,7 +318,10 @@ def _undoing(command: PopFirst, reply: list[Any], expected_key: bytes, expire_ms
 
 
 def _put_back(session: Session, command: PutBack, until: float) -> None:
-    """It is sent again only if it is known to be in no log."""
+    """Submits a `PutBack`, in parts if it is large, and counts its elements as dropped if that fails.
+
+    Up to the time `until` it is sent again, but only if it is known to be in no log.
+    """
     backend = session.backend
     half = len(command.values) // 2
     if half and sum(map(len, command.values)) > limits.MESSAGE_BYTES_MAX:

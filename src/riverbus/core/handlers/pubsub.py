@@ -30,7 +30,7 @@ _UNSUBSCRIBED = {"channel": b"unsubscribe", "pattern": b"punsubscribe", "shard":
 
 
 def publish(session: Session, command: commands.Publish) -> Reply:
-    """If a rule refuses some of pipelined publishes, each is judged by itself."""
+    """Submits one or more pipelined publishes. If a rule refuses some of them, each is judged by itself."""
     reply = write_to(session, None, command)
     if reply is NOTHING or len(command.payloads) == 1:
         return reply
@@ -66,7 +66,10 @@ def subscribe(session: Session, command: commands.Subscribe) -> Reply:
 
 
 def _subscribe_durably(session: Session, durable: DurableConnection, space: str, names: tuple[bytes, ...]) -> Reply:
-    """Confirmed once the log says how far the name has come; what it missed follows the confirmation."""
+    """Subscribes a connection that has a durable name, from that name's cursors.
+
+    It is confirmed once the log says how far the name has come. What it missed follows the confirmation.
+    """
     targets = [DurableTarget(space, name) for name in dict.fromkeys(names) if name not in session.subscribed[space]]
     if durable.target_count + len(targets) > DURABLE_TARGETS_MAX or len(names) > DURABLE_TARGETS_MAX:
         return refusals.TOO_MANY_TARGETS
@@ -91,7 +94,10 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
 
 
 def _first_part(session: Session, command: commands.Subscribe | commands.Unsubscribe) -> tuple[bytes, ...]:
-    """The command's names, or as many as one turn may take. The command goes on with the others in later turns."""
+    """Returns the command's names, or as many as one turn may take.
+
+    The command goes on with the others in later turns.
+    """
     names = command.names
     cost = SUBSCRIPTION_US[command.space] + (max(map(len, names), default=0) if command.space == "pattern" else 0)
     if len(names) > (most := max(1, QUANTUM_US // cost)):
@@ -103,7 +109,7 @@ def _first_part(session: Session, command: commands.Subscribe | commands.Unsubsc
 
 
 def _is_ready(session: Session) -> bool:
-    """Deliver what came before the change; False if that was the end of this very session (it lagged too much)."""
+    """Delivers pending messages before a subscription changes. False if that closed this session, for its lag."""
     session.registry.fanout.spill()
     return not session.is_closed
 
@@ -149,7 +155,10 @@ def bus_subscribe(session: Session, command: commands.BusSubscribe) -> Reply:
 
 
 def _begin_bus_subscription(session: Session, channel: bytes, start: MessageId | None) -> Reply:
-    """`start` is None for a channel of durability none. It has no history, and its messages have no ids."""
+    """Subscribes to the channel's messages after `start`, and returns the confirmation.
+
+    `start` is None for a channel of durability none. It has no history, and its messages have no ids.
+    """
     if start is not None and not _is_ready(session):
         return NOTHING
     session.subscribe("bus", channel)
@@ -217,7 +226,10 @@ def _ask(
     kind: type[cluster_query.AnswerT],
     reply: Callable[[list[cluster_query.AnswerT]], Steps],
 ) -> Reply:
-    """This node's part shows the moment when the command is carried out, unless it takes more than a quantum."""
+    """Puts a question to all nodes, and answers the client with what `reply` makes of their answers.
+
+    This node's part shows the moment when the command is carried out, unless it takes more than a quantum.
+    """
     respond = answer_later(session)
     own: list[cluster_query.AnswerT] = []
 

@@ -39,4 +39,7 @@ class Read(Batched):
     @classmethod
     @abstractmethod
     def answer_all(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
-        """The replicas of their shards are fresh, unless there is an error. Their sessions may be closed."""
+        """Answers a batch of reads, once their read index has passed or failed.
+
+        The replicas of their shards are fresh, unless there is an error. Their sessions may be closed.
+        """

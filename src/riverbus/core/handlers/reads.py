@@ -32,7 +32,10 @@ def expect(session: Session, order: Order = Order.FREE, *, is_alone: bool = Fals
 
 
 def answer_later(session: Session, order: Order = Order.FREE, *, is_alone: bool = False) -> Callable[[Produce], None]:
-    """Like `expect`. Returns the function that answers with a `produce`, unless the client has left by then."""
+    """Reserves the slot of the present command's reply, and returns the function that fills it from a `produce`.
+
+    That does nothing if the client has left by then.
+    """
     pending = expect(session, order, is_alone=is_alone)
     return partial(session.pipeline.answer_with, pending)
 
@@ -71,7 +74,7 @@ def answer_after(
 
 
 def read_keys(session: Session, keys: Sequence[bytes], produce: Produce) -> Reply:
-    """Like `read_shards`, for the shards of these keys."""
+    """Answers with `produce()` once the local replicas of these keys' shards are fresh."""
     return read_shards(session, map(session.backend.shard_of, keys), produce)
 
 
@@ -87,12 +90,12 @@ def read_shards(
 
 
 def query(session: Session, key: bytes, command: Command) -> Reply:
-    """Asks the local replica of the key's shard."""
+    """Runs a read on the local replica of the key's shard, and returns its reply."""
     return session.backend.query(session.backend.shard_of(key), command)
 
 
 def version_of(session: Session, key: bytes) -> int:
-    """What WATCH notes of a key."""
+    """Returns the key's version in the local replica, which is what WATCH notes."""
     return session.backend.query(session.backend.shard_of(key), KeyVersion(key))
 
 

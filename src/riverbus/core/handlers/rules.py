@@ -45,7 +45,10 @@ def change(session: Session, command: RuleSet | RuleSetStreams | RuleSetStorage 
 
 
 def change_for_app(session: Session, command: BusRuleOfApp) -> Reply:
-    """The log gets the pattern with the app's prefix, so the rule stays with that prefix if the app gets another."""
+    """Sets or deletes a rule for the channels of an app.
+
+    The log gets the pattern with the app's prefix, so the rule stays with that prefix if the app gets another.
+    """
     rule = command.rule
     plain = rule.rule if isinstance(rule, RuleSetStreams | RuleSetStorage) else rule
     if isinstance(pattern := _with_prefix(session, plain.pattern, command.app), ErrorReply):
@@ -90,6 +93,7 @@ def _with_prefix(session: Session, pattern: bytes, app_id: bytes) -> bytes | Err
 
 
 def _shown(rule: ChannelRule, source: str) -> Reply:
+    """Returns a rule as the map that BUS.RULE shows."""
     return {
         b"pattern": rule.match.encode(),
         b"count": rule.count,

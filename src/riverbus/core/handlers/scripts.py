@@ -126,7 +126,9 @@ def kill(session: Session, _: ScriptKill) -> Reply:
 
 
 def _kill_anywhere(killer: Session) -> Task[bool]:
-    """Asks the other nodes, and tries again while a script of this node's clients is still under way.
+    """Stops a running script on any node, and returns whether there was one.
+
+    It tries again while a script of this node's clients is still under way.
 
     Such a script runs nowhere on its way to the leader, on its way back, and between two attempts.
     """

@@ -48,7 +48,10 @@ def _screened(command: Command) -> list[Command]:
 
 
 class _NonDurableNames(DurableNames):
-    """Libraries give a Sentinel their client's name. `durable:` must not open that client's cursors."""
+    """Client names that are never durable.
+
+    Libraries give a Sentinel their client's name. `durable:` must not open that client's cursors.
+    """
 
     def rename(self, session: Subscriber, name: bytes) -> None:
         session.name = name
@@ -74,6 +77,7 @@ def _role(session: Session, _: Role) -> Reply:
 
 
 def _info(session: Session, command: Info) -> Reply:
+    """Returns the reply to INFO as a Sentinel gives it."""
     registry, topology = session.registry, session.backend.topology()
     (master, *others), names = topology.nodes, registry.settings.masters
     state = f"status=ok,address={master.host}:{master.port},slaves={len(others)},sentinels={len(topology.sentinels)}"

@@ -26,7 +26,10 @@ _ASK_AGAIN_S = 0.05
 
 
 def config_get(session: Session, command: commands.ConfigGet) -> Reply:
-    """Waits for a read barrier if it asks for what CONFIG SET changes. If that fails, the node says what it knows."""
+    """Handles CONFIG GET.
+
+    For a setting that CONFIG SET can change, it waits for a read barrier. If that fails, the node says what it knows.
+    """
     registry, backend = session.registry, session.backend
 
     def produce() -> Reply:
@@ -41,6 +44,7 @@ def config_get(session: Session, command: commands.ConfigGet) -> Reply:
 
 
 def config_set(session: Session, command: commands.ConfigSet) -> Reply:
+    """Handles CONFIG SET: checks all settings, and then logs the changes for the whole cluster."""
     registry = session.registry
     known = introspection.settings_of(registry)
     seen: set[str] = set()
@@ -75,6 +79,7 @@ def _failed(name: str, reason: str) -> ErrorReply:
 
 
 def _line(text: str) -> str:
+    """Returns the start of a text, on one line, for an error message."""
     return text[:128].replace("\r", " ").replace("\n", " ")
 
 
@@ -188,6 +193,7 @@ class Waiter:
         self._ask()
 
     def _ask(self) -> None:
+        """Asks the other nodes whether they have applied what this node had when WAIT came."""
         if self._is_over:
             return
         backend = self._session.backend
@@ -196,6 +202,7 @@ class Waiter:
         backend.ask_peers(cluster_query.encode(cluster_query.Holds(self._applied)), self._on_answers, enough)
 
     def _on_answers(self, answers: list[bytes]) -> None:
+        """Answers WAIT if enough nodes have caught up or it may not block. Otherwise it asks again soon."""
         if self._is_over:
             return
         self._count = sum(each.counts == [1] for each in cluster_query.decode_answers(answers, cluster_query.Counts))

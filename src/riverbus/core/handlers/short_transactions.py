@@ -60,7 +60,7 @@ class ShortTransactions:
         self._size = 0
 
     def take_inputs(self, inputs: dict[Session, list[Command]]) -> None:
-        """Removes the short transactions from the start of each input, if its pipeline would start them now."""
+        """Moves the short transactions that begin each input into the batch, if its pipeline would start them now."""
         now, queue = self._registry.backend.time(), self._registry.queue
         for session, commands in list(inputs.items()):
             if type(commands[0]) is not Multi or queue.left <= 0:
@@ -94,7 +94,10 @@ class ShortTransactions:
         return taken
 
     def _take(self, session: Session, commands: Sequence[Command], at: int) -> int | None:
-        """Like `take_all`, for one transaction."""
+        """Adds the transaction that begins at `commands[at]` to the batch, if it is short.
+
+        Returns as `take_all` does.
+        """
         if not self._is_on or at == len(commands) or session.watched or session.is_watch_refused:
             return None
         writes = self._registry.connections.plain_writes(commands[at], commands, at + 1)
@@ -177,7 +180,7 @@ class ShortTransactions:
 
 
 def _changes_keys(writes: list[Command]) -> bool:
-    """False if all are messages for channels. Those need no transaction in the log."""
+    """True unless all writes are messages for channels. Those need no transaction in the log."""
     return any(type(write) is not Publish or write.kind == XADD for write in writes)
 
 

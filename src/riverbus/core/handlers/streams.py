@@ -40,7 +40,10 @@ def entries_of(session: Session, view: View, first: MessageId, last: MessageId, 
 
 
 def expects_one_log(session: Session, name: bytes) -> bool:
-    """The Python client 0.1 knows no CHANNEL: its stream commands are meant for the channel, whatever the rule."""
+    """True if the client takes this name's stream and channel for one, although a rule keeps them apart.
+
+    The Python client 0.1 knows no CHANNEL: its stream commands are meant for the channel, whatever the rule.
+    """
     library = session.library
     is_old = library.get("lib-name") == b"riverbus" and library.get("lib-ver", b"").startswith(b"0.1.")
     return is_old and session.backend.view.rule_of(name).streams == APART
@@ -51,7 +54,7 @@ def _reads_channel(session: Session, name: bytes) -> bool:
 
 
 def history_of(state: LocalState, name: bytes, after: MessageId | None = None) -> View | ErrorReply | None:
-    """The messages of a name, or an error if its key has another type.
+    """Returns a view of the messages of a name, or an error if its key has another type.
 
     None if the stream is absent, has expired, or never had an id above `after`. It reads no message.
     """
@@ -64,7 +67,10 @@ def history_of(state: LocalState, name: bytes, after: MessageId | None = None) -
 
 
 def _channel_history(session: Session, name: bytes) -> View | None:
-    """A stream expires by this node's clock, before an entry frees it."""
+    """Returns a view of a channel's messages, or None if it is absent, flushed or expired.
+
+    A stream expires by this node's clock, before an entry frees it.
+    """
     backend, view = session.backend, machine_of(session.registry, name).view(name)
     if view is None or (stream := view.channel.stream) is None:
         return view

@@ -51,6 +51,7 @@ FAMILIES = (
 
 
 def _own() -> dict[type, Handler]:
+    """Returns the handlers that the modules of FAMILIES define, by the type of their command."""
     found: dict[type, Handler] = {}
     for family in FAMILIES:
         for function in vars(family).values():
@@ -62,7 +63,10 @@ def _own() -> dict[type, Handler]:
 
 
 def _carried_out_by(function: FunctionType) -> list[type]:
-    """`function(session: Session, command: SomeCommand) -> Reply`, or of several types."""
+    """Returns the types of commands that a function handles, by its annotations.
+
+    A handler is public, and has the form `function(session: Session, command: SomeCommand) -> Reply`.
+    """
     types = list(function.__annotations__.values())
     if function.__name__.startswith("_") or types[::2] != ["Session", "Reply"]:
         return []
@@ -70,6 +74,7 @@ def _carried_out_by(function: FunctionType) -> list[type]:
 
 
 def _usual(command: Any, order: Order) -> Handler:
+    """Returns the general handler for a type of command that has none of its own."""
     if order is Order.WRITE:
         return keys.write_entries if "ids" in command._fields else keys.write
     return keys.read

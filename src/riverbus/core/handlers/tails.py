@@ -62,11 +62,12 @@ def xread(session: Session, command: XRead) -> Reply:
 
 
 def _starts_of(session: Session, command: XRead) -> _Starts:
-    """After which id each channel is read; `$` is what it has now, `+` begins with its newest entry."""
+    """Returns the id after which XREAD reads each channel. `$` is its last id, and `+` begins with its newest entry."""
     return tuple(map(partial(_start_of, session), command.channels, command.after))
 
 
 def _start_of(session: Session, name: bytes, after: MessageId | str | None) -> MessageId:
+    """Returns the id after which XREAD reads one channel, with `$` and `+` resolved."""
     if isinstance(after, MessageId):
         return after
     machine = machine_of(session.registry, name)
@@ -79,7 +80,7 @@ def _start_of(session: Session, name: bytes, after: MessageId | str | None) -> M
 
 
 def _read(session: Session, command: XRead, starts: _Starts, times: Mapping[int, int] | None) -> Reply:
-    """The entries above `starts`, or NULL_ARRAY. NOTHING if they need the disk: then call `_read_cold`.
+    """Returns the entries above `starts`, or NULL_ARRAY. NOTHING if they need the disk: then call `_read_cold`.
 
     `times` has the time of each shard. A reader that is woken has none: it reads at the time of the entry that woke it.
     """
@@ -134,7 +135,10 @@ def _read(session: Session, command: XRead, starts: _Starts, times: Mapping[int,
 
 
 def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool = False) -> Steps:
-    """Like `_read`, one stream at a time. NULL_ARRAY is still true in the last step, so the reader may block then."""
+    """Returns the entries above `starts`, or NULL_ARRAY, and fetches from disk one stream at a time.
+
+    NULL_ARRAY is still true in the last step, so the reader may block then.
+    """
     volume = session.registry.reads.volume
     empty: list[tuple[bytes, MessageId, int]] = []  # candidates that turned out to have nothing
     read = partial(_candidates, session, command, starts)
@@ -154,7 +158,10 @@ def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool
 
 
 def _candidates(session: Session, command: XRead, starts: _Starts) -> tuple[list[_Tail], ErrorReply | None]:
-    """It reads no message, and so includes streams whose newer entries were all deleted."""
+    """Returns the streams that may have entries above `starts`, and the first error for a wrong type.
+
+    It reads no message, and so includes streams whose newer entries were all deleted.
+    """
     views = list(map(partial(history_of, session.registry.replicas), command.channels, starts))
     named = zip(command.channels, views, starts, strict=True)
     errors = [view for view in views if isinstance(view, ErrorReply)]
@@ -172,7 +179,7 @@ def _lazy(session: Session, frozen: list[_Tail], limit: int) -> Pairs:
 
 
 class TailReader(BlockingCommand, Read):
-    """An XREAD BLOCK. It is a `Waiting`."""
+    """An XREAD BLOCK, from its start until its reply."""
 
     __slots__ = ("_starts",)
     command: XRead
@@ -208,12 +215,16 @@ class TailReader(BlockingCommand, Read):
                 reader.unblock(reply)
 
     def _go_to_disk(self, is_woken: bool) -> None:
-        """It is not blocked meanwhile, so a timeout can't hide entries that are there."""
+        """Leaves the wait queue, and starts a task that reads the entries from disk.
+
+        The reader is not blocked meanwhile, so a timeout can't hide entries that are there.
+        """
         self.give_up()
         self.session.pipeline.adopt(self)
         self.session.registry.spawn(self._fetch(is_woken))
 
     def _fetch(self, is_woken: bool) -> Task[None]:
+        """Reads the entries from disk and answers with them, or blocks if there are none."""
         session, command, reads = self.session, self.command, self.session.registry.reads
         try:
             if not self._starts:

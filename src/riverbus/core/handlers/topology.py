@@ -33,14 +33,20 @@ class Leading(NamedTuple):
 
 
 def _topology(session: Session) -> Topology:
-    """A node that has no configured address takes the one that the client has used."""
+    """Returns the cluster's topology as this client is to see it.
+
+    A node that has no configured address takes the one that the client has used.
+    """
     found = session.backend.topology()
     here = NodeAddress.of(found.node, session.local_address)
     return found._replace(nodes=[node if node.port else here for node in found.nodes])
 
 
 def _groups(session: Session) -> list[Leading]:
-    """A shard without a healthy leader is shown at some other node, which forwards what it gets."""
+    """Returns the nodes as masters of Redis Cluster, each with its slots and replicas.
+
+    A shard without a healthy leader is shown at some other node, which forwards what it gets.
+    """
     _, nodes, leaders, *_ = _topology(session)
     by_id = {node.node: node for node in nodes}
     ranges: dict[NodeAddress, list[tuple[int, int]]] = {}
@@ -52,7 +58,7 @@ def _groups(session: Session) -> list[Leading]:
 
 
 def _id_of(node: int) -> bytes:
-    """A node's id as Redis writes it: 40 hexadecimal digits."""
+    """Returns a node's id as Redis writes it: 40 hexadecimal digits."""
     return b"%040x" % node
 
 
@@ -80,6 +86,7 @@ def cluster(session: Session, command: Cluster) -> Reply:
 
 
 def _info(session: Session) -> Reply:
+    """Returns the reply to CLUSTER INFO."""
     groups = _groups(session)
     fields = {
         "cluster_state": "ok",
@@ -106,6 +113,8 @@ def _slots(session: Session) -> Reply:
 
 
 def _shards(session: Session) -> Reply:
+    """Returns the reply to CLUSTER SHARDS."""
+
     def shown(node: NodeAddress, role: bytes) -> Reply:
         host = node.host.encode()
         return {
@@ -128,6 +137,7 @@ def _shards(session: Session) -> Reply:
 
 
 def _nodes(session: Session) -> Reply:
+    """Returns the reply to CLUSTER NODES."""
     own = _own_id(session)
 
     def line(node: NodeAddress, role: str, master: bytes, slots: list[str]) -> str:
@@ -148,7 +158,7 @@ def key_slot(_: Session, command: ClusterKeySlot) -> Reply:
 
 
 def keys_in_slot(session: Session, command: ClusterKeys) -> Reply:
-    """Searches only database 0, as Redis Cluster has no other."""
+    """Counts or lists the keys of a hash slot. It searches only database 0, as Redis Cluster has no other."""
     shard = command.slot * len(session.backend.view.shards) // SLOTS
 
     def steps() -> Steps:
@@ -198,6 +208,7 @@ def sentinel(session: Session, command: Sentinel) -> Reply:
 
 
 def _master(name: bytes, node: NodeAddress, others: int) -> Reply:
+    """Describes a node as SENTINEL MASTER does."""
     fields = {
         "config-epoch": 0,
         "num-slaves": others,
@@ -210,7 +221,7 @@ def _master(name: bytes, node: NodeAddress, others: int) -> Reply:
 
 
 def _replica(node: NodeAddress, master: NodeAddress) -> Reply:
-    """Any node can replace the master, and has what the master has."""
+    """Describes a node as SENTINEL REPLICAS does. Any node can replace the master, and has what the master has."""
     fields = {
         "master-link-down-time": 0,
         "master-link-status": "ok",
@@ -233,7 +244,10 @@ def _reported(role: str) -> dict[str, object]:
 
 
 def _state(name: bytes, node: NodeAddress, flags: str, others: Mapping[str, object]) -> Reply:
-    """All fields that a Sentinel of Redis 7 gives, in its order: libraries fail without one that they read."""
+    """Returns all fields that a Sentinel of Redis 7 gives of a node, in its order.
+
+    Libraries fail without one that they read.
+    """
     fields = {
         "ip": node.host,
         "port": node.port,

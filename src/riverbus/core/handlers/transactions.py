@@ -54,7 +54,10 @@ def discard(session: Session, _: commands.Discard) -> Reply:
 
 
 def watch(session: Session, command: commands.Watch) -> Reply:
-    """Notes the versions that this replica knows now. If it is behind, EXEC aborts once too often, never too seldom."""
+    """Handles WATCH: notes the versions that the keys have in this node's replicas.
+
+    If a replica is behind, EXEC aborts once too often, never too seldom.
+    """
     if session.transaction is not None:
         return refusals.WATCH_IN_MULTI
     was_refused = session.is_watch_refused
@@ -88,6 +91,7 @@ def unwatch(session: Session, _: commands.Unwatch) -> Reply:
 
 
 def exec_(session: Session, command: commands.Exec) -> Reply:
+    """Handles EXEC: ends MULTI and WATCH, and starts the queued commands unless an earlier error forbids that."""
     if command.refusal:
         return exec_refused(session, command.refusal)
     transaction = session.transaction
@@ -139,6 +143,7 @@ def _execute(session: Session, transaction: QueuedTransaction, watched: Mapping[
 
 
 def _begin(session: Session, queued: list[Command], size: int) -> Execution:
+    """Returns a new `Execution` of the commands, which holds up the connection and has the slot of EXEC's reply."""
     pending = PendingReply(session.pipeline, Order.FREE)
     execution = Execution(session, queued, size, pending)
     session.pipeline.begin_execution(execution, pending)
@@ -146,6 +151,7 @@ def _begin(session: Session, queued: list[Command], size: int) -> Execution:
 
 
 def _begin_long(session: Session, transaction: QueuedTransaction, watched: Mapping[bytes, int]) -> Reply:
+    """Starts a task that plans and carries out a long transaction, and holds up the connection meanwhile."""
     execution = _begin(session, [], transaction.bytes)
     execution.is_ready = False
     session.registry.spawn(_long_exec(session, transaction, watched, execution))
@@ -155,7 +161,7 @@ def _begin_long(session: Session, transaction: QueuedTransaction, watched: Mappi
 def _long_exec(
     session: Session, transaction: QueuedTransaction, watched: Mapping[bytes, int], execution: Execution
 ) -> Task[None]:
-    """Plans over several turns. If the user's rights change meanwhile, it begins again."""
+    """Plans a transaction over several turns, and starts it. If the user's rights change meanwhile, it plans again."""
 
     def planning() -> Task[tuple[list[Command], Planned]]:
         queued = yield from _checked(session, transaction)
@@ -182,7 +188,7 @@ def _long_exec(
 
 
 def _checked(session: Session, transaction: QueuedTransaction) -> Task[list[Command] | ErrorReply]:
-    """The commands as the user may run them, each in its database. An error refuses all of them."""
+    """Returns the queued commands as the user may run them, each in its database, or an error that refuses all."""
     if transaction.command_count > limits.TRANSACTION_COMMANDS_MAX:
         return refusals.TRANSACTION_TOO_LARGE
     queued: list[Command] = []
@@ -212,6 +218,7 @@ def _in_databases(session: Session, queued: list[Command], database: int) -> tup
 def _planned(
     session: Session, queued: list[Command], watched: Mapping[bytes, int], size: int, work_max: int
 ) -> Task[Planned]:
+    """Returns the result of `atomic_plan`, or an error if it is too large. Counts the commands of its operations."""
     plan = yield from atomic_plan(session, queued, watched, size, work_max)
     if not isinstance(plan, list):
         return plan
@@ -227,7 +234,7 @@ def _planned(
 
 
 def _as_one(session: Session, operation: Operation, began: float) -> Plan:
-    """The replies of an operation's commands. Anything but a list says why none of them was carried out."""
+    """Submits a transaction that is one operation, and returns the reply to EXEC."""
     [result] = yield {operation.shard: operation.transaction}
     return reply_of_exec(session, operation.transaction, began, result)
 
@@ -271,7 +278,11 @@ def _in_turn(session: Session, operations: list[Operation], results: list[Result
 def _rest(
     session: Session, queued: list[Command], operations: list[Operation], results: list[Result], began: float
 ) -> Task[Reply]:
-    """For `Execution.go_on`. When a later operation fails, the commands of those behind it say so in their slots."""
+    """Returns the queued commands for `Execution.go_on`, with those of the operations replaced by their replies.
+
+    If the first operation has failed, it returns the reply to EXEC. If a later one has, the commands of those behind it
+    say so in their slots.
+    """
     parts: dict[int, tuple[Reply, ...]] = {}  # by position: the replies to the parts of a command, in order
     for operation, result in zip(operations, chain(results, repeat(NOT_BEGUN)), strict=False):
         count = 0
@@ -297,7 +308,10 @@ def _rest(
 
 
 def _answered(session: Session, command: Command, parts: tuple[Reply, ...]) -> Command:
-    """The command itself if it was in no operation."""
+    """Returns an `Answered` with the replies to the command's parts, or the command itself if it has no parts.
+
+    Errors among them are counted.
+    """
     if not parts:
         return command
     # Pipelined publishes are one command, with a reply for each.

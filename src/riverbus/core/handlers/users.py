@@ -39,7 +39,10 @@ _DEFAULT_STAYS = ErrorReply("ERR The 'default' user cannot be removed")
 
 
 def log_in(session: Session, user: bytes | None, password: bytes, command: bytes, then: Callable[[], Reply]) -> Reply:
-    """The refusal, or what `then` answers once the session is that user's; `NOTHING` while a slow check goes on."""
+    """Checks a password, logs the session in, and answers with `then()` or with the refusal.
+
+    It returns `NOTHING` while a slow check goes on.
+    """
     users = session.registry.users
     name = DEFAULT if user is None else user.decode("utf-8", "replace")
     if len(password) > PASSWORD_BYTES_MAX or len(name) > ACL_NAME_BYTES_MAX:

@@ -49,6 +49,8 @@ class JobOwner(Protocol):
 
 
 class Effect(msgspec.Struct, gc=False):
+    """A write that a script has made on its draft, and that is to go into the log."""
+
     called: Command
     command: Command  # the same, but an XADD has the id that the script was given
     names: Sequence[bytes] = ()
@@ -57,7 +59,7 @@ class Effect(msgspec.Struct, gc=False):
 
     @property
     def must_match(self) -> bool:
-        """True if its result must be the one that the script got. So it is with ids, and with popped elements."""
+        """True if the write's result in the log must be what the script got, as with ids and popped elements."""
         if not self.names:
             return False  # a shard's piece of a command, which did not run by itself
         if type(self.command) in ON_STREAMS:
@@ -68,6 +70,8 @@ class Effect(msgspec.Struct, gc=False):
 
 
 class Attempt(ScriptCaller):
+    """One run of a job on a draft of the local replicas."""
+
     def __init__(self, session: Session, job: Job, connection: JobOwner) -> None:
         registry = session.registry
         self.stamps = Stamps(keyspaces_by_name(registry))
@@ -119,11 +123,12 @@ class Attempt(ScriptCaller):
         return self.job.refused(self._budget.explained(self.draft.refusal))
 
     def end(self) -> None:
-        """Frees its memory, and lets the next large script go on."""
+        """Frees the attempt's memory, and lets the next large script go on."""
         del self.draft, self.effects, self.replies
         self._permit.release()
 
     def _run_script(self, command: Eval | ScriptLoad) -> Steps:
+        """Runs one script in the interpreter, or compiles and stores it for SCRIPT LOAD, and returns its reply."""
         script = yield from self._find(command)
         if isinstance(script, ErrorReply):
             return script
@@ -151,6 +156,7 @@ class Attempt(ScriptCaller):
         return script_of(self._registry.scripts, command)
 
     def _follow_session(self) -> None:
+        """Takes over the session's present rights. Raises ScriptAborted if the client has left."""
         if self.session.is_closed:
             raise ScriptAborted(refusals.NO_SCRIPT_RUNS)
         self.rights = self.session.rights
@@ -165,7 +171,7 @@ class Attempt(ScriptCaller):
         return super().call(command)
 
     def _call_when_fetched(self, command: Publish) -> Steps:
-        """Waits until the rights can see whether the channel is a stream."""
+        """Fetches the channel from disk, and then publishes. The rights must see whether it is a stream."""
         yield from warm(self._registry, [(command.channel, None)])
         reply = super().call(command)
         return (yield from reply) if isinstance(reply, GeneratorType) else reply
@@ -186,6 +192,10 @@ class Attempt(ScriptCaller):
         return None
 
     def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:
+        """Waits until the names are fresh and in memory, and notes their use.
+
+        Returns an error if they can't be used.
+        """
         shard_by_name = dict(zip(names, map(self._backend.shard_of, names), strict=True))
         shards = set(shard_by_name.values())
         if len(shards) > 1:
@@ -209,6 +219,7 @@ class Attempt(ScriptCaller):
         return None
 
     def _execute(self, command: Command, names: Sequence[bytes]) -> Reply | Steps:
+        """Runs a command on the draft, notes it as an effect if it has written, and returns its reply."""
         draft = self.draft
         command = prepared_for_log(self.session, command, 1)
         work_before = draft.work
@@ -237,6 +248,7 @@ class Attempt(ScriptCaller):
             effect.is_uncertain = True
 
     def _shares_ids_with_messages(self, name: bytes) -> bool:
+        """True if the script has published to this name, whose channel and stream are one log."""
         if name not in self._published:
             return False
         store = machine_of(self._registry, name).store
@@ -246,7 +258,10 @@ class Attempt(ScriptCaller):
     # --- memory -------------------------------------------------------------------------------------------------------
 
     def _is_large(self, work_before: int) -> bool:
-        """True if it needs the permit. `work_before` is from before the present command, whose reply counts too."""
+        """True if the attempt takes so much memory that it needs the permit.
+
+        `work_before` is from before the present command, whose reply counts too.
+        """
         draft = self.draft
         reply_bytes = (draft.work - work_before) * _READ_BYTES_PER_WORK
         return max(draft.size, draft.store.explicit_bytes, reply_bytes) > self._budget.size // _SMALL_PART
@@ -264,7 +279,10 @@ class Attempt(ScriptCaller):
         return self._budget.explained(reply) if type(reply) is ErrorReply else reply
 
     def _await_memory(self, work_before: int) -> Task[None]:
-        """Waits for the permit if it needs that. Raises ScriptAborted if its keys have grown far beyond what fits."""
+        """Waits for the permit if the attempt is large.
+
+        Raises ScriptAborted if its keys have grown far beyond what fits.
+        """
         if not self._is_large(work_before):
             return
         excess = self.draft.store.explicit_bytes - self._budget.size
@@ -277,5 +295,6 @@ class Attempt(ScriptCaller):
 
 
 def _noting_outcome(effect: Effect, long_write: Steps) -> Steps:
+    """Takes the steps of a long write, stores its result in the effect, and returns it."""
     effect.outcome = yield from long_write
     return effect.outcome

@@ -29,7 +29,7 @@ MAY_BLOCK = {kind for kind in PARTS if hasattr(kind, "block_ms")}
 
 
 class ScriptCaller(ABC):
-    """Implements `Caller`. `rights` and `database` are those of the present script."""
+    """Carries out the commands that a script calls. `rights` and `database` are those of the present script."""
 
     def __init__(self, registry: Registry, draft: Draft) -> None:
         self.draft = draft
@@ -43,6 +43,7 @@ class ScriptCaller(ABC):
         return self.rights is None or self.rights.denial(command) is None
 
     def call(self, command: Any) -> Reply | Steps:
+        """Checks the user's rights to a command, and carries it out in the script's database."""
         denial = None if self.rights is None else self.rights.denial(command)
         if denial is not None:
             return self._deny(denial)
@@ -80,10 +81,12 @@ class ScriptCaller(ABC):
         return self.draft.refuse(NOT_IN_SCRIPT)
 
     def _count(self, command: Command) -> ErrorReply | None:
+        """Counts a command in the statistics and against the script's limits. Returns the refusal beyond those."""
         self._counts[name_of(command)] += 1
         return self.draft.charge(command)
 
     def _use_keys(self, command: Command) -> Steps:
+        """Opens the keys of a command, runs it on the draft, and returns its reply."""
         names = touched_by(command)
         refusal = yield from self._open(command, names)
         if refusal is not None:

@@ -50,6 +50,8 @@ class _Part(msgspec.Struct):
 
 
 class Commit:
+    """Writes the effects of one attempt to the logs of their shards."""
+
     def __init__(self, attempt: Attempt) -> None:
         self._attempt = attempt
         self._job = attempt.job
@@ -134,6 +136,7 @@ class Commit:
         return (yield from self._submit_first(first))
 
     def _note_results(self, part: _Part) -> Task[None]:
+        """Stores in a part the digests of the results that its shard has to reproduce."""
         digests = []
         for effect in part.effects:
             must_match = effect.must_match
@@ -144,6 +147,10 @@ class Commit:
         part.digests = tuple(digests) if part.is_strict else ()
 
     def _submit_first(self, shard: int) -> Task[ErrorReply | None]:
+        """Commits the deciding shard's part, unless another shard would refuse its own.
+
+        Returns the error, if any. Raises Conflict if a key has changed.
+        """
         session = self._session
         job = self._job
         part = self._parts.pop(shard, _Part())
@@ -193,6 +200,10 @@ class Commit:
         return _DIVERGED if has_diverged else None
 
     def _rest(self, is_checked: bool, ignores_memory: bool = False) -> dict[int, Transaction]:
+        """Returns a transaction for each uncommitted part.
+
+        With `is_checked`, it must give the results that the script saw.
+        """
         rest = {}
         for shard, part in self._parts.items():
             writes = [each.command if is_checked else each.called for each in part.effects]
@@ -226,6 +237,7 @@ def release(session: Session, job: Job) -> None:
 
 
 def _stamping(session: Session, names: Iterable[bytes], stamp: bytes, time_ms: int = 0) -> Write:
+    """Returns a write of empty transactions that reserves the names (stamp NEVER) or releases them (ALWAYS)."""
     stamps: dict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
     for name in names:
         stamps[session.backend.shard_of(name)].append((name, stamp))

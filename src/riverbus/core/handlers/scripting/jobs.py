@@ -62,7 +62,7 @@ class Job(Batched):
 
 
 def awaiting(registry: Registry, begin: Callable[[Answer], object]) -> Task[Any]:
-    """Calls `begin` with a callback, and returns what that is given.
+    """Calls `begin` with a callback, waits until that is called, and returns its argument.
 
     The task goes on in the run queue, and so never while an entry is being applied.
     """

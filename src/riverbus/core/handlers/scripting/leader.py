@@ -45,6 +45,8 @@ _new = tuple.__new__  # makes a named tuple in half the time
 
 
 class _SentBack(Exception):
+    """The leader does not run this script now. `verdict` says what its node is to do with it."""
+
     def __init__(self, verdict: Verdict, reserved: tuple[bytes, ...] = ()) -> None:
         self.verdict = verdict
         self.reserved = reserved
@@ -89,6 +91,7 @@ class _DraftRun:
         self._pages: list[object] = []  # they stay in memory while they are referred to
 
     def run(self, batches: Sequence[Sequence[ScriptCalls]]) -> Task[list[list[ScriptAnswers]]]:
+        """Runs batch after batch until the draft is full, and returns the answers to each that it has begun."""
         answers: list[list[ScriptAnswers]] = []
         if self._caller.real.store.absent:
             names = [name for batch in batches for scripts in batch for name in names_awaited_by(scripts)]
@@ -125,12 +128,14 @@ class _DraftRun:
         return _new(ScriptAnswers, (tuple(replies), messages, verdict, reserved))
 
     def _take_rights(self, scripts: ScriptCalls) -> None:
+        """Gives the caller the rights of the scripts' user. Raises _SentBack if the sender knew the user otherwise."""
         if self._registry.scripting.user_stamps.of(scripts.user) != scripts.user_stamp:
             raise _SentBack("slow path")
         self._user = scripts.user, scripts.user_stamp
         self._caller.rights = self._registry.users.rights(scripts.user)
 
     def _find_source(self, call: commands.ScriptCall) -> bytes:
+        """Returns a script's source, from the node's cache or from the call. Raises _SentBack if neither has it."""
         known = self._registry.scripts
         source = known.get(call.digest)
         if source is None:
@@ -166,7 +171,10 @@ class _DraftRun:
         return data
 
     def _after_failure(self, error: Exception, script: Script, fetches: int) -> Task[bytes]:
-        """Returns the reply to a script that was undone, or raises _SentBack."""
+        """Returns the reply to a script that was undone, or raises _SentBack.
+
+        A script that has missed a page of a stream runs again once that is read.
+        """
         if isinstance(error, _SentBack):
             raise _SentBack(error.verdict, error.reserved)
         if isinstance(error, ScriptAborted) and error.error == SCRIPT_KILLED:
@@ -203,7 +211,10 @@ class _DraftCaller(ScriptCaller):
         self._opened: set[bytes] = set()  # names that any script may use
 
     def undo(self, kept: int, is_damaged: bool) -> None:
-        """Keeps only so many effects. `is_damaged`: a command has broken off, so the copies can't be trusted."""
+        """Rebuilds the draft with only its first `kept` effects.
+
+        `is_damaged` says that a command has broken off, so the copies can't be trusted.
+        """
         old = self.draft
         old.refusal = None
         if len(old.effects) == kept and not is_damaged:
@@ -221,7 +232,7 @@ class _DraftCaller(ScriptCaller):
         draft.size = old.size
 
     def call(self, command: Any) -> Reply | Steps:
-        """Runs the command at once if none of the checks of `ScriptCaller.call` concerns it."""
+        """Carries out a command that a script calls, without the checks of `ScriptCaller.call` if none concerns it."""
         kind = type(command)
         if kind is XAdd:
             is_bounded = command.trim is None or command.trim.references == "keepref"
@@ -248,6 +259,10 @@ class _DraftCaller(ScriptCaller):
         return self.draft.run(command, names)
 
     def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:
+        """Fetches the names from disk.
+
+        Raises _SentBack for one of another shard, or one that is reserved for others.
+        """
         if not self._checks_names:
             return None
         for name in names:

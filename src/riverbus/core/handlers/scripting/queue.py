@@ -29,7 +29,7 @@ _ITEM_BYTES = 32  # the memory of a string, beside its bytes
 
 
 class ScriptQueue(Execution):
-    """Holds up a connection while it has jobs, but for further scripts."""
+    """The unanswered scripts of one connection. While there are any, only further scripts may start."""
 
     __slots__ = ("_answer", "jobs", "was_passed_over")
 
@@ -44,10 +44,12 @@ class ScriptQueue(Execution):
         session.is_alone = True
 
     def admits(self, command: Command) -> bool:
+        """True if the command is a script, and the queue has room for it."""
         has_room = len(self.jobs) < limits.SCRIPTS_PIPELINED_MAX and self._command_bytes < limits.DRAFT_BYTES
         return has_room and type(command) is Eval
 
     def add(self, job: Job) -> None:
+        """Appends a job, and starts it if it is the only one."""
         job.size = _JOB_BYTES + size_of((job.command, job.queued), _ITEM_BYTES)
         self._command_bytes += job.size
         self._session.hold_behind(job.slot)  # the connection gets the script's messages after its reply
@@ -92,6 +94,7 @@ class ScriptQueue(Execution):
     # --- on the slow path ---------------------------------------------------------------------------------------------
 
     def _run_here(self) -> Task[None]:
+        """Runs and answers the first jobs for as long as they are of the slow path, and then starts the next."""
         while self.jobs and self.jobs[0].runs_here:
             self.finish((yield from run_here(self._session, self.jobs[0], self)))
             yield _JOB_US
@@ -110,7 +113,7 @@ class ScriptQueue(Execution):
         return None
 
     def ask(self, command: Command) -> Steps:
-        """Has a command's usual handler answer it. Its reply comes to `answer` or to `on_resolved`."""
+        """Runs a command by its usual handler, and returns its reply. That comes through `answer` or `on_resolved`."""
 
         def begin(answer: Answer) -> None:
             self._answer = answer

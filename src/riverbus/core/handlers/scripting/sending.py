@@ -79,7 +79,10 @@ class _Sender:
         self._user_stamps: dict[str, UserStamp | None] = {}
 
     def add(self, jobs: deque[Job]) -> SlowReason | None:
-        """Adds the first jobs of a connection, as far as one leader can run them. If there are none, returns why."""
+        """Adds a connection's first jobs to their shard's write, as far as one leader can run them.
+
+        If it adds none, it returns why.
+        """
         backend = self._registry.backend
         first = jobs[0]
         session = first.session
@@ -181,6 +184,7 @@ def _on_written(write: Write) -> None:
 
 
 def _follow_verdict(job: Job, call: ScriptCall, answers: ScriptAnswers) -> None:
+    """Prepares a job that the leader has sent back: to be sent again, perhaps with its source, or for the slow path."""
     if answers.verdict == "again" and len(job.awaited) < limits.SCRIPT_TRIES:
         job.awaited += answers.reserved
     elif answers.verdict == "with source" and not job.sends_source:
@@ -192,7 +196,7 @@ def _follow_verdict(job: Job, call: ScriptCall, answers: ScriptAnswers) -> None:
 
 
 def _on_unanswered(queue: Queue, count: int, result: Result) -> None:
-    """Fails so many jobs if the shard takes no writes. Otherwise its leader has only declined to run them."""
+    """Fails the first `count` jobs if the shard takes no writes, or else moves them to the slow path."""
     if isinstance(result, NotAccepted | OutcomeUnknown) and not isinstance(result, DiskFull):
         for _ in range(count):
             queue.finish(error_reply(result))

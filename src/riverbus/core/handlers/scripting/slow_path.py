@@ -109,7 +109,7 @@ def _run_and_check(attempt: Attempt) -> Task[bool]:
 
 
 def _is_bound_to_conflict(attempt: Attempt) -> bool:
-    """True if a key has changed, and that matters. It checks only what it can without waiting."""
+    """True if a key has changed so that the attempt can no longer commit. It checks only what needs no waiting."""
     stamps = attempt.stamps
     may_only_read = not attempt.effects and not attempt.job.conflicts
     if may_only_read and stamps.are_of_one_state:

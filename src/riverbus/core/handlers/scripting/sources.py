@@ -28,6 +28,7 @@ _FLAGS = frozenset({b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b
 
 
 def script_of(known: KnownScripts, command: Eval | ScriptLoad) -> Script | ErrorReply:
+    """Returns the script that a command has or names, or an error if it is unknown or its first line is wrong."""
     digest = command.script.lower() if isinstance(command, Eval) and "sha" in command.command else None
     text = command.script if digest is None else known.get(digest)
     if text is None:
@@ -42,7 +43,7 @@ def script_of(known: KnownScripts, command: Eval | ScriptLoad) -> Script | Error
 
 
 def fetch(session: Session, digests: list[bytes], done: Callable[[], None], fail: Fail) -> None:
-    """Learns those of the scripts that are loaded, or that other nodes know."""
+    """Gets the sources of these digests from the loaded scripts or from other nodes, and then calls `done`."""
     known = session.registry.scripts
 
     def ask() -> None:
@@ -117,17 +118,22 @@ def flush_scripts(session: Session, answer: Callable[[Reply], None]) -> None:
 
 
 def _has_table(session: Session) -> bool:
+    """True if the level in force has the replicated table of loaded scripts."""
     return session.backend.view.levels[SCRIPTS_SHARD] >= LOADED_SCRIPTS
 
 
 def _hold_everywhere(session: Session, script: bytes, done: Callable[[], None]) -> None:
+    """Keeps a script in the memory of all nodes in reach, outside the log, and then calls `done`."""
     flushes = session.registry.scripts.held().flushes
     session.registry.scripts.hold(script, flushes)
     session.backend.ask_peers(cluster_query.encode(cluster_query.LearnScript(script, flushes)), lambda _: done())
 
 
 def _after_read_index(session: Session, go_on: Callable[[], None], fail: Fail) -> None:
-    """Calls one of the two from the run queue, because a read index passes while an entry is being applied."""
+    """Waits for a read index of the scripts' shard, and then calls `go_on`, or `fail` with the error.
+
+    Both are called from the run queue, because a read index passes while an entry is being applied.
+    """
 
     def task(error: BusError | None) -> Task[None]:
         if error is None:
@@ -144,7 +150,7 @@ def _reply_of(result: Result) -> Reply:
 
 
 def _flags_of(script: bytes) -> frozenset[bytes] | ErrorReply:
-    """The flags that the script declares, or the error that refuses it."""
+    """Returns the flags that the script declares, or the error that refuses it."""
     if not script.startswith(b"#!"):
         return frozenset()
     line, end, _ = script.partition(b"\n")
