@@ -123,7 +123,7 @@ def move(node: Node, join: int | None = None) -> None:
 
 @pytest.mark.timeout(90)
 async def test_nodes_with_new_addresses_find_each_other_without_a_majority(tmp_path: Path) -> None:
-    """The roster can't tell the addresses: it needs a majority itself. Of two nodes, the lower one dials."""
+    """The membership can't tell the addresses: it needs a majority itself. Of two nodes, the lower one dials."""
 
     async with running(tmp_path, shards=2) as cluster:
         one, two, three = cluster.nodes

@@ -181,7 +181,7 @@ _X = encode_fields([b"field", b"value"])
 _CURSOR = DurableCursor(
     b"default", b"billing", 7, 60_000, DurableTarget("pattern", b"o*"), DurableOffset(_id(1), ((b"orders", _id(2)),))
 )
-_ROSTER = (
+_MEMBERSHIP = (
     founded({1: "12" * 16, 2: "ab" * 16}, {1: "a:7100", 2: "b:7100"})
     .invite(3)
     .enter(3, "cd" * 16, NodeFacts("c:7100", "c:6380", "0.1.0", Levels(1, 1)))
@@ -267,7 +267,7 @@ ENTRIES: tuple[NamedTuple | Rules | list[NamedTuple], ...] = (  # a list is an e
     Messages(b"orders:1", int(Kind.PUBLISH), [b"%d" % number for number in range(20)]),
     MemoryShare(5_000_000),
     XNack(b"s", b"g", "fail", (_id(10),), 3, force=True),
-    MembershipSet(to_bytes(msgspec.structs.replace(_ROSTER, version=1))),
+    MembershipSet(to_bytes(msgspec.structs.replace(_MEMBERSHIP, version=1))),
     LevelSet(2),
     MarkRestore(),
     PresenceUpdate(
@@ -397,7 +397,7 @@ FRAMES: tuple[Frame, ...] = (
     BulkChunk(500, 0xFEDC_BA98_7654_3210, b"bytes"),
     Hello(3, 4, 0, 8, "ab" * 16, "cd" * 8, bytes(range(32)), "", (4,), (), 1, 2, 1, 7, b"more"),
     JoinRequest("d:7100", "d:6380", "0.1.0"),
-    Known(to_bytes(_ROSTER)),
+    Known(to_bytes(_MEMBERSHIP)),
     Waits("it is not invited"),
     Health(True, Stage.SERVES, 2**64 - 1),
     Health(True, Stage.SERVES, 7, (2, 1 << 32 | 3)),

@@ -140,7 +140,7 @@ def test_a_stored_snapshot_restores_the_state_of_its_log(stored: Path, tmp_path:
 @pytest.mark.parametrize(
     "backup", sorted(Path(__file__).parent.glob("*/data.backup")), ids=lambda path: path.parent.name
 )
-def test_a_stored_backup_has_the_state_of_its_log_before_and_after_a_tear(backup: Path) -> None:
+def test_a_stored_backup_has_the_state_of_its_log_before_and_after_a_restore(backup: Path) -> None:
     replayed = StateMachine(Rules())
     for index, (_, data) in enumerate(entries_of(backup.parent)[:-1], 1):
         replayed.apply(index, data)
@@ -165,7 +165,7 @@ def check_contents(machine: StateMachine, is_torn: bool) -> None:
         return plain(machine.query(command, START_MS))
 
     for key, fields in level_8.HASHES.items():
-        expired = key == b"hash" and is_torn  # the tear comes after its time to live
+        expired = key == b"hash" and is_torn  # the restore comes after its time to live
         found = dict(zip(ask(HGetAll(key, "hkeys")), ask(HGetAll(key, "hvals")), strict=True))
         assert found == ({} if expired else fields)
     for key, members in level_8.MEMBERS.items():

@@ -161,7 +161,7 @@ def _decode(phase: Phase, data: bytes, at: int) -> str:
             for frame in frames:
                 kinds = type(frame).__name__
                 if type(frame) is not OtherVersion:  # of which nothing was understood
-                    assert encode(frame) in data, "a noun has one encoding"
+                    assert encode(frame) in data, "a frame has one encoding"
     except FrameError as error:
         return f"refused: {kind_of(str(error))}"
     return kinds or "incomplete"

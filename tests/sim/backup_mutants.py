@@ -17,7 +17,7 @@ _SAVED = {"fault_kinds": (BACKUP,), "fault_pace_s": 4.0, "nodes": 3, "window": W
 
 
 @contextmanager
-def tear_not_told() -> Iterator[None]:
+def restore_gap_not_reported() -> Iterator[None]:
     """A subscriber that knows ids from after the backup goes on as if nothing was lost."""
 
     def whole(restore_gaps: RestoreGaps, read: ReadResult, after: MessageId) -> ReadResult:
@@ -35,6 +35,6 @@ def time_not_ahead() -> Iterator[None]:
 
 
 BACKUP_MUTANTS: dict[str, Mutant] = {
-    "tear not told": Mutant(tear_not_told, ("M9",), _SAVED),
+    "restore gap not reported": Mutant(restore_gap_not_reported, ("M9",), _SAVED),
     "time not ahead": Mutant(time_not_ahead, ("M9",), _SAVED),
 }

@@ -88,8 +88,8 @@ def entry_skipped() -> Iterator[None]:
 def claimed_too_early() -> Iterator[None]:
     """XAUTOCLAIM takes what its consumer still works on."""
 
-    def greedy(space: Keyspace, noun: XAutoClaim) -> Outcome:
-        return deliveries.xautoclaim(space, noun._replace(min_idle_ms=noun.min_idle_ms // 4))
+    def greedy(space: Keyspace, command: XAutoClaim) -> Outcome:
+        return deliveries.xautoclaim(space, command._replace(min_idle_ms=command.min_idle_ms // 4))
 
     with patch.dict("riverbus.core.state.machine._APPLIERS", {XAutoClaim: greedy}):
         yield

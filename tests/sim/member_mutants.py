@@ -46,8 +46,8 @@ LEAVING: dict[str, object] = {
 def last_writer_wins() -> Iterator[None]:
     """A change of the members takes effect whatever came since it began."""
 
-    def membership_set(space: Keyspace, noun: MembershipSet) -> int:
-        space.membership = from_bytes(noun.table)
+    def membership_set(space: Keyspace, command: MembershipSet) -> int:
+        space.membership = from_bytes(command.table)
         return 1
 
     with patch.dict("riverbus.core.state.machine._APPLIERS", {MembershipSet: membership_set}):

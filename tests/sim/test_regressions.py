@@ -157,7 +157,7 @@ def test_a_voter_alone_takes_writes_though_a_learner_has_lost_its_disk() -> None
 
 @pytest.mark.full
 def test_what_a_removed_node_leads_finds_another_leader() -> None:
-    """It could not ask for the newest roster any more, whose shard did without it already, and led on for ever: C15."""
+    """It could no longer ask for the newest membership, whose shard did without it, and led on for ever: C15."""
     changes = {"nodes": 3, "has_operator": True, "browsers": 0, "fault_kinds": ("wipe",), "fault_pace_s": 1.0}
     assert not problems_of(seed=203, chaos_s=20.0, changes=changes)
 

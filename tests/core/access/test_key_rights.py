@@ -50,15 +50,15 @@ def state(owner):
 @pytest.mark.parametrize("line", WRITES)
 def test_a_write_is_refused_alone_and_in_pipelines_transactions_and_scripts(line):
     def script(keys, arguments):
-        return (yield noun)
+        return (yield command)
 
-    node, noun = FakeNode(), command_of(words_of(line))
+    node, command = FakeNode(), command_of(words_of(line))
     with_scripts(node, script=script)
     owner, reader = prepared(node), user(node, READER)
     before = state(owner)
-    replies = [reader.do(noun), *reader.do(*[noun] * 40), reader.do(call("script"))]
+    replies = [reader.do(command), *reader.do(*[command] * 40), reader.do(call("script"))]
     ask(reader, "MULTI")
-    assert [error_text(reply) for reply in (*replies, reader.do(noun))] == [KEY] * 43
+    assert [error_text(reply) for reply in (*replies, reader.do(command))] == [KEY] * 43
     assert error_text(ask(reader, "EXEC")).startswith("EXECABORT")
     assert state(owner) == before
     assert ask(owner, f"ACL DRYRUN u {line}").endswith(b"key")

@@ -19,10 +19,10 @@ from riverbus.messages import ErrorReply, Status
 from tests.core.state.batches import BatchBuilder
 
 
-def apply(machine: StateMachine, *nouns: AclSetUser | AclDelUser) -> list[object]:
+def apply(machine: StateMachine, *commands: AclSetUser | AclDelUser) -> list[object]:
     builder = BatchBuilder(1)
-    for noun in nouns:
-        builder.add_write(noun)
+    for command in commands:
+        builder.add_write(command)
     applied = machine.apply(machine.applied_index + 1, encode_entry(machine.time_ms + 1, [builder.finish(1)]))
     machine.invariants()
     return applied.results[0].outcomes
@@ -119,7 +119,7 @@ def test_damage_is_found() -> None:
 RULES = st.sampled_from(
     [b"on", b"off", b"+get", b"-@read", b"~a", b"~*", b"&c", b"resetkeys", b"nonsense", b"(~b +set)"]
 )
-NOUNS = st.one_of(
+COMMANDS = st.one_of(
     st.builds(AclSetUser, st.sampled_from([b"a", b"b", b"default"]), st.lists(RULES, max_size=4).map(tuple)),
     st.builds(AclDelUser, st.lists(st.sampled_from([b"a", b"b", b"default"]), max_size=3).map(tuple)),
 )
@@ -127,14 +127,14 @@ NOUNS = st.one_of(
 
 @pytest.mark.full
 @settings(max_examples=50)
-@given(st.lists(NOUNS, max_size=20))
-def test_replicas_agree_and_a_restored_one_goes_on_as_they_do(nouns: list[AclSetUser | AclDelUser]) -> None:
+@given(st.lists(COMMANDS, max_size=20))
+def test_replicas_agree_and_a_restored_one_goes_on_as_they_do(commands: list[AclSetUser | AclDelUser]) -> None:
     one, other = StateMachine(Rules()), StateMachine(Rules())
-    half = len(nouns) // 2
-    for noun in nouns[:half]:
-        assert apply(one, noun) == apply(other, noun)
+    half = len(commands) // 2
+    for command in commands[:half]:
+        assert apply(one, command) == apply(other, command)
     other = restored(other)
-    for noun in nouns[half:]:
-        assert apply(one, noun) == apply(other, noun)
+    for command in commands[half:]:
+        assert apply(one, command) == apply(other, command)
     assert lines(one) == lines(other)
     assert one.running_hash == other.running_hash

@@ -34,11 +34,11 @@ class Leader:
         replica = SimpleNamespace(machine=SimpleNamespace(keyspace=self), is_leader=True, has_submitted=False)
         self.shard: Any = SimpleNamespace(number=0, replica=replica, propose=self._propose)
 
-    def _propose(self, noun: PresenceUpdate | WebClientsLost) -> None:
-        if isinstance(noun, PresenceUpdate):
-            self.presence.change(noun)
+    def _propose(self, command: PresenceUpdate | WebClientsLost) -> None:
+        if isinstance(command, PresenceUpdate):
+            self.presence.change(command)
         else:
-            self.web_clients.lose(noun, 1)
+            self.web_clients.lose(command, 1)
 
     def poll(self, now: float, *living: int) -> set[int]:
         """Who holds something then."""

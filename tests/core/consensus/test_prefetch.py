@@ -38,8 +38,8 @@ class Replicas:
     def entry(self, shard, index):
         return 1, ENTRY_NORMAL, self.log[index - 1]
 
-    def do(self, at_ms, *nouns):
-        self.log.append(entry_of(at_ms, *nouns))
+    def do(self, at_ms, *commands):
+        self.log.append(entry_of(at_ms, *commands))
         return self.apply_next()
 
     def apply_next(self):

@@ -260,9 +260,9 @@ def test_a_refused_batch_fails_only_the_writes_that_have_waited_long_enough() ->
     assert route.unknown_outcomes == 0
 
 
-def submit_write(route: Route, noun: Command, now: float = 0.0, ack: str = QUORUM) -> Waiter:
+def submit_write(route: Route, command: Command, now: float = 0.0, ack: str = QUORUM) -> Waiter:
     waiter = Waiter()
-    route.submit(Write([noun], waiter.done, waiter, ack=ack), now)
+    route.submit(Write([command], waiter.done, waiter, ack=ack), now)
     return waiter
 
 

@@ -32,7 +32,7 @@ def fill(client, room=0):
     assert ask(client, f"APPEND f {'x' * (machine.store.memory_max - machine.store.explicit_bytes - room)}") > 1
 
 
-def nouns(*lines):
+def commands_of(*lines):
     return [command_of(words_of(line)) for line in lines]
 
 
@@ -41,7 +41,7 @@ def eval_of(*lines):
 
 
 def multi(client, *lines):
-    return client.do(*nouns("MULTI", *lines, "EXEC"))[-1]
+    return client.do(*commands_of("MULTI", *lines, "EXEC"))[-1]
 
 
 def script(client, *lines):
@@ -49,7 +49,7 @@ def script(client, *lines):
 
 
 def script_in_multi(client, first, *lines):
-    return client.do(*nouns("MULTI", first), eval_of(*lines), *nouns("EXEC"))[-1]
+    return client.do(*commands_of("MULTI", first), eval_of(*lines), *commands_of("EXEC"))[-1]
 
 
 each_form = pytest.mark.parametrize("run", [multi, script, script_in_multi])
@@ -203,7 +203,7 @@ def overtaken(client, commands, line):
     node = client.node
     client.send(*commands)
     run_until_write(node)
-    node.connect().send(*nouns(line))
+    node.connect().send(*commands_of(line))
     for queue in node.queues:
         queue.reverse()
     node.settle()
@@ -253,7 +253,7 @@ def test_a_conflict_in_a_later_shard_is_reported_and_the_script_is_completed():
     client = connect(shards=2)
     client.send(eval_of("XADD a * f 1", "XADD b * f 1"))
     run_until_write(client.node)
-    client.node.connect().send(*nouns("PUBLISH b news"))
+    client.node.connect().send(*commands_of("PUBLISH b news"))
     shard = client.node.shard_of(b"b")
     under_way = client.node.queues[shard].pop()
     client.node.commit()  # its keys are reserved, too late for the publish
@@ -270,9 +270,9 @@ def test_a_conflict_in_a_later_shard_is_reported_and_the_script_is_completed():
 @pytest.mark.parametrize(
     "commands",
     [
-        nouns("MULTI", "SET a 1", f"SET b {LARGE}", "EXEC"),
+        commands_of("MULTI", "SET a 1", f"SET b {LARGE}", "EXEC"),
         [eval_of("SET a 1", f"SET b {LARGE}")],
-        nouns(f"MSET a 1 b {LARGE}"),
+        commands_of(f"MSET a 1 b {LARGE}"),
     ],
 )
 def test_a_later_shard_that_fills_up_meanwhile_takes_its_part(commands):

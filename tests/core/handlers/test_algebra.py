@@ -11,7 +11,7 @@ from riverbus.core.loop.steps import whole
 from riverbus.core.state.collections import common
 from riverbus.core.state.operations import DamagedEntry
 from tests.core.fakes import ask, error_text
-from tests.core.handlers.test_admission import assert_refused_whole, connect, each_form, fill, multi, nouns
+from tests.core.handlers.test_admission import assert_refused_whole, commands_of, connect, each_form, fill, multi
 from tests.core.handlers.test_workload import work_of_all
 from tests.core.sessions.test_rights import KEY, user
 from tests.core.state.shard import Shard
@@ -40,8 +40,10 @@ def test_it_follows_a_model_across_chunks(operation, monkeypatch):
             members = random.sample(range(60), random.choice((0, 5, 30, 55)))
             model[name] = {b"%d" % member: random.randrange(9) for member in members}
             for line in (f"SADD s{name} {{0}}", f"ZADD z{name} {{1}} {{0}}"):
-                client.send(*nouns(*[line.format(member.decode(), score) for member, score in model[name].items()]))
-        client.do(*nouns("PING", "PING"))
+                client.send(
+                    *commands_of(*[line.format(member.decode(), score) for member, score in model[name].items()])
+                )
+        client.do(*commands_of("PING", "PING"))
         names, aggregate = random.choices("wxyz", k=random.randint(1, 4)), random.choice((sum, min, max))
         weights = [1 if operation == "DIFF" else random.randint(-2, 2) for _ in names]
         members = reduce(OPERATIONS[operation], [set(model[name]) for name in names])
@@ -54,10 +56,10 @@ def test_it_follows_a_model_across_chunks(operation, monkeypatch):
         assert sorted(ask(client, f"S{operation} {sets}")) == sorted(members)
         assert ask(client, f"Z{operation} {keys} {options} WITHSCORES") == [[it, score] for score, it in scored]
         if operation == "INTER":
-            counts = client.do(*nouns(f"SINTERCARD {len(names)} {sets}", f"ZINTERCARD {keys} LIMIT 9"))
+            counts = client.do(*commands_of(f"SINTERCARD {len(names)} {sets}", f"ZINTERCARD {keys} LIMIT 9"))
             assert counts == [len(members), min(9, len(members))]
         stores = f"S{operation}STORE sw {sets}", f"Z{operation}STORE zw {keys} {options}", "ZRANGESTORE to zw 0 9 REV"
-        assert client.do(*nouns(*stores)) == [len(members), len(members), min(10, len(members))]
+        assert client.do(*commands_of(*stores)) == [len(members), len(members), min(10, len(members))]
         assert set(ask(client, "SMEMBERS sw")) == members
         assert ask(client, "ZRANGE to 0 -1 WITHSCORES") == [[it, score] for score, it in scored[-10:]]
         client.node.machine(b"w").invariants()
@@ -76,7 +78,7 @@ def test_no_score_becomes_nan_and_a_set_has_scores_of_1(line, score):
 def test_a_store_replaces_any_key_with_its_expiry_and_watch_notices(old):
     client = connect("SADD s m", old, "EXPIRE to 100", "WATCH to")
     lines = "SUNIONSTORE to s", "TYPE to", "TTL to", "SINTERSTORE to s none", "EXISTS to", old
-    assert client.node.connect().do(*nouns(*lines))[:5] == [1, b"set", -1, 0, 0]
+    assert client.node.connect().do(*commands_of(*lines))[:5] == [1, b"set", -1, 0, 0]
     assert multi(client, "SET a 1") is None
     client.node.machine(b"to").invariants()
 
@@ -84,7 +86,7 @@ def test_a_store_replaces_any_key_with_its_expiry_and_watch_notices(old):
 @pytest.mark.parametrize("line", ["ZUNIONSTORE to 1 z", "ZRANGESTORE to z 0 -1"])
 def test_a_store_wakes_a_blocked_pop(line):
     waiter = connect("ZADD z 1 m")
-    waiter.send(*nouns("BZPOPMIN to 0"))
+    waiter.send(*commands_of("BZPOPMIN to 0"))
     waiter.node.settle()
     assert ask(waiter.node.connect(), line) == 1
     assert waiter.read() == [[b"to", b"m", b"1"]]
@@ -111,7 +113,7 @@ def test_a_store_needs_to_read_its_sources_and_to_write_its_destination(line):
 def test_all_keys_are_of_the_selected_database():
     client = connect("SADD s other", "SELECT 2", "SADD s m")
     lines = "SUNIONSTORE to s", "SINTER to s", "SELECT 0", "EXISTS to"
-    assert client.do(*nouns(*lines)) == [1, [b"m"], b"OK", 0]
+    assert client.do(*commands_of(*lines)) == [1, [b"m"], b"OK", 0]
 
 
 def test_a_long_read_shows_one_moment_in_short_steps():
@@ -138,7 +140,7 @@ def test_a_store_above_its_limit_refuses_all(run, limit, line, monkeypatch):
     monkeypatch.setattr(limits, limit, 50)
     assert "too large to store" in error_text(ask(client, line))
     assert_refused_whole(client, run, line, "too large to store")
-    assert client.do(*nouns("SINTERSTORE to x few", "SDIFFSTORE to few x", "ZRANGESTORE to z 0 2")) == [3, 0, 3]
+    assert client.do(*commands_of("SINTERSTORE to x few", "SDIFFSTORE to few x", "ZRANGESTORE to z 0 2")) == [3, 0, 3]
 
 
 @each_form
@@ -151,7 +153,7 @@ def test_a_full_budget_refuses_only_a_store_that_adds(run):
 
 def test_the_work_follows_the_members_that_are_visited():
     def work(*lines):
-        return work_of_all(client, *nouns(*lines))
+        return work_of_all(client, *commands_of(*lines))
 
     client = filled(x=1000, few=3)
     once = work("SUNIONSTORE to x")

@@ -14,7 +14,7 @@ from riverbus.core.loop.steps import whole
 from riverbus.core.state.keys import key as key_module
 from riverbus.core.state.keys.key import StringKey
 from tests.core.fakes import ask, error_text
-from tests.core.handlers.test_admission import assert_refused_whole, connect, each_form, multi, nouns
+from tests.core.handlers.test_admission import assert_refused_whole, commands_of, connect, each_form, multi
 from tests.core.handlers.test_workload import work_of_all
 
 NOT_VALID = "WRONGTYPE Key is not a valid HyperLogLog string value."
@@ -56,7 +56,7 @@ def test_bits_follow_a_model():
         start, end = random.randrange(220), random.randrange(220)
         lines = f"GETBIT {name} {end}", f"BITCOUNT {name} {start} {end} BIT", f"BITPOS {name} {bit} {start} {end} BIT"
         expected = [int(bits[end : end + 1] or 0), bits.count("1", start, end + 1), bits.find(bit, start, end + 1)]
-        assert client.do(*nouns(*lines)) == expected
+        assert client.do(*commands_of(*lines)) == expected
     longest = max(map(len, model.values()))
     for verb, operation in {"AND": and_, "OR": or_, "XOR": xor}.items():
         assert ask(client, f"BITOP {verb} out x y z") == longest // 8
@@ -88,7 +88,7 @@ def test_replies(run, line, reply):
 def test_a_change_keeps_the_expiry_and_bitop_does_not():
     client = connect("SET k ab EX 100", "PFADD h", "EXPIRE h 100")
     lines = "SETBIT k 99 1", "SETRANGE k 0 x", "PFADD h e", "PFMERGE h none", "TTL k", "TTL h", "BITOP NOT k k", "TTL k"
-    assert client.do(*nouns(*lines))[4:] == [100, 100, 13, -1]
+    assert client.do(*commands_of(*lines))[4:] == [100, 100, 13, -1]
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_a_long_read_shows_one_moment_in_several_steps():
 
 def test_a_command_on_a_large_bitmap_counts_the_bytes_that_it_visits():
     def work(*lines):
-        return work_of_all(client, *nouns(*lines))
+        return work_of_all(client, *commands_of(*lines))
 
     client, copy = connect(memory=2**30), 2**22 // limits.COPIED_BYTES_OF_WRITE
     client.do(SetString(b"k", bytes(2**22)))
@@ -165,18 +165,20 @@ def numbers(start, stop):
 def test_counts_and_values_are_those_that_redis_gave(added, count, size, checksum):
     client = connect(memory=2**30)
     client.do(PfAdd(b"all", numbers(0, added)), PfAdd(b"x", numbers(0, added // 2)))
-    client.do(PfAdd(b"y", numbers(added // 3, added)), *nouns("PFMERGE merged x y"))
+    client.do(PfAdd(b"y", numbers(added // 3, added)), *commands_of("PFMERGE merged x y"))
     value = ask(client, "GET all")
     assert (len(value), crc32(value), ask(client, "GET merged")) == (size, checksum, value)
     client.do(SetString(b"moved", value))
-    assert client.do(*nouns("PFCOUNT all", "PFCOUNT x y none", "PFCOUNT moved", "PFADD moved 0")) == [count] * 3 + [0]
+    assert client.do(*commands_of("PFCOUNT all", "PFCOUNT x y none", "PFCOUNT moved", "PFADD moved 0")) == [
+        count
+    ] * 3 + [0]
     assert is_plain(PfAdd(b"all", numbers(0, 3)))
 
 
 def test_a_count_that_redis_has_cached_holds_until_a_change():
     client = connect()
     client.do(SetString(b"h", b"HYLL\x01\0\0\0" + (7).to_bytes(8, "little") + b"\x7f\xff"))
-    assert client.do(*nouns("PFCOUNT h", "PFADD h e", "PFCOUNT h")) == [7, 1, 1]
+    assert client.do(*commands_of("PFCOUNT h", "PFADD h e", "PFCOUNT h")) == [7, 1, 1]
 
 
 @pytest.mark.parametrize(
@@ -197,9 +199,9 @@ def test_a_count_that_redis_has_cached_holds_until_a_change():
 def test_a_damaged_value_gets_an_error_and_stays(value, error):
     client = connect(memory=2**30)
     client.do(SetString(b"h", value))
-    replies = client.do(*nouns("PFADD h e", "PFCOUNT h", "PFCOUNT none h", "PFMERGE h", "PFMERGE new h"))
+    replies = client.do(*commands_of("PFADD h e", "PFCOUNT h", "PFCOUNT none h", "PFMERGE h", "PFMERGE new h"))
     assert [error_text(reply) for reply in replies] == [error] * 5
-    assert client.do(*nouns("GET h", "EXISTS new")) == [value, 0]
+    assert client.do(*commands_of("GET h", "EXISTS new")) == [value, 0]
 
 
 @pytest.mark.parametrize("byte", [0x00, 0x33, 0xCF, 0xFF])

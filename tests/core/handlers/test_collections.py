@@ -12,12 +12,12 @@ from riverbus.core.state.restore import Restore
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import (
     assert_refused_whole,
+    commands_of,
     connect,
     each_form,
     eval_of,
     fill,
     multi,
-    nouns,
     script,
 )
 from tests.core.line_scripts import LineInterpreter
@@ -47,11 +47,11 @@ def test_commands_on_any_key(kind, add, remove, read):
     wrong += ["XGROUP CREATE k g 0 MKSTREAM", *(line(key, "x") for line in (add, remove, read) for key in "st")]
     for line in wrong:
         assert error_text(ask(client, line)).startswith("WRONGTYPE"), line
-    moved = client.do(*nouns("BUS.ERASE k", "RENAME k t", "MOVE t 1", "SELECT 1", read("t"), "TTL t"))
+    moved = client.do(*commands_of("BUS.ERASE k", "RENAME k t", "MOVE t 1", "SELECT 1", read("t"), "TTL t"))
     assert moved == [2, b"OK", 1, b"OK", [b"x"], 9]
     client.node.machine(b"k").invariants()
     client.node.advance(10)
-    assert client.do(*nouns(read("t"), add("t", "y"), "TTL t", "SET t 1")) == [[], 1, -1, b"OK"]
+    assert client.do(*commands_of(read("t"), add("t", "y"), "TTL t", "SET t 1")) == [[], 1, -1, b"OK"]
     client.node.machine(b"k").invariants()
 
 
@@ -63,10 +63,10 @@ def test_info_counts_a_collection(kind, add, remove, read):
         return dict(line.partition(":")[::2] for line in ask(client, "INFO").decode().splitlines()).get(field)
 
     empty = int(info("used_memory"))
-    client.do(*nouns("SELECT 2", *[add("k", at) for at in range(600)], "EXPIRE k 9"))
+    client.do(*commands_of("SELECT 2", *[add("k", at) for at in range(600)], "EXPIRE k 9"))
     assert info("db2") == "keys=1,expires=1,avg_ttl=0"
     assert int(info("used_memory")) - empty == ask(client, "MEMORY USAGE k") > 600 * 48
-    client.do(*nouns(*[remove("k", at) for at in range(600)]))
+    client.do(*commands_of(*[remove("k", at) for at in range(600)]))
     assert (info("db2"), int(info("used_memory"))) == (None, empty)
 
 
@@ -75,7 +75,7 @@ def test_only_a_change_is_noticed(kind, add, remove, read):
     client = connect(add("k", "x"), f"CONFIG SET notify-keyspace-events Kg{kind[0]}")
     watcher, listener, cache = client.node.connect(), client.node.connect(), client.node.connect(3)
     ask(listener, "PSUBSCRIBE *:k")
-    cache.do(*nouns("CLIENT TRACKING ON", read("k")))
+    cache.do(*commands_of("CLIENT TRACKING ON", read("k")))
     ask(watcher, "WATCH k")
     assert (ask(client, remove("k", "other")), multi(watcher, "EXISTS k"), cache.read()) == (0, [1], [])
     ask(watcher, "WATCH k")
@@ -131,10 +131,10 @@ def test_a_lower_level_takes_no_part_of_a_transaction(run, shards, monkeypatch):
 @pytest.mark.parametrize("size", [3, 1200])
 def test_a_snapshot_has_the_collection_as_it_was(size, kind, add, remove, read):
     client = connect(memory=ROOMY)
-    client.do(*nouns(*[add("k", size - at) for at in range(size)]))
+    client.do(*commands_of(*[add("k", size - at) for at in range(size)]))
     machine, before = client.node.machine(b"k"), ask(client, read("k"))
     writer, restore = machine.begin_snapshot(), Restore(FOREVER)
-    client.do(*nouns(remove("k", 1), "RENAME k j", add("j", "new")))
+    client.do(*commands_of(remove("k", 1), "RENAME k j", add("j", "new")))
     while (piece := writer.next_slice(1000)) is not None:
         restore.feed(piece)
     restored = restore.finish()
@@ -160,7 +160,7 @@ def test_a_long_reply_shows_one_moment(version):
     assert ask(client, "HMGET h" + " m0 none" * 600) == [b"m1", None] * 600
     assert len(ask(client, "HRANDFIELD h -1100 WITHVALUES")) == (1100 if version == 3 else 2200)
     in_transaction = multi(client, "SET a 1", "HGETALL h")[1]
-    client.send(*nouns("HGETALL h"))
+    client.send(*commands_of("HGETALL h"))
     client.node.release_reads()
     client.node.end_turn()
     assert client.read() == []
@@ -198,9 +198,9 @@ def test_patterns_count_towards_the_work_of_a_transaction(scan, monkeypatch):
 
 def test_picks_are_fair():
     client = connect("SADD k a b c d")
-    single = client.do(*nouns(*["SRANDMEMBER k"] * 400))
-    popped = client.do(*nouns(*["SPOP k", "SADD k a b c d"] * 400))[::2]
-    pairs = client.do(*nouns(*["SRANDMEMBER k 2"] * 400))
+    single = client.do(*commands_of(*["SRANDMEMBER k"] * 400))
+    popped = client.do(*commands_of(*["SPOP k", "SADD k a b c d"] * 400))[::2]
+    pairs = client.do(*commands_of(*["SRANDMEMBER k 2"] * 400))
     assert all(first != second for first, second in pairs)
     for picks in (single, popped, [second for _, second in pairs], ask(client, "SRANDMEMBER k -400")):
         assert all(60 < Counter(picks)[member] < 140 for member in (b"a", b"b", b"c", b"d"))
@@ -216,7 +216,7 @@ def test_a_script_pops_what_it_was_told():
 def test_a_script_of_two_shards_shares_no_popped_member():
     client = connect("SADD b job", shards=2)
     rival = client.node.connect()
-    rival.send(*nouns("SPOP b"))
+    rival.send(*commands_of("SPOP b"))
     client.send(eval_of("SET a 1", "SPOP b"))
     client.node.release_reads()
     client.node.end_turn()

@@ -16,7 +16,7 @@ from riverbus.core.loop.cold_reads import Gate, waiting_for
 from riverbus.core.state.drafts import draft
 from riverbus.messages import NotAccepted, Reply
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
-from tests.core.handlers.test_admission import LARGE, connect, eval_of, fill, nouns, overtaken
+from tests.core.handlers.test_admission import LARGE, commands_of, connect, eval_of, fill, overtaken
 from tests.core.handlers.test_scripts import call, run_some_turns, run_until_write, with_scripts
 from tests.core.line_scripts import LineInterpreter
 from tests.core.seeds import seeds
@@ -47,7 +47,7 @@ def test_pipelined_scripts_share_a_commit_and_other_commands_wait_for_them():
     client = connect(memory=10**9)
     [machine] = client.node.machines
     before = machine.applied_index
-    assert client.do(*[eval_of("INCR a")] * 50, *nouns("GET a")) == [*range(1, 51), b"50"]
+    assert client.do(*[eval_of("INCR a")] * 50, *commands_of("GET a")) == [*range(1, 51), b"50"]
     assert machine.applied_index == before + 1
 
 
@@ -135,7 +135,7 @@ def test_a_script_that_only_reads_or_fails_waits_for_a_read_index(lines):
 @pytest.mark.usefixtures("each_path")
 def test_a_script_that_only_reads_sees_what_was_committed_while_it_waited():
     client = connect("SET a 1")
-    client.node.connect().send(*nouns("SET a 2"))
+    client.node.connect().send(*commands_of("SET a 2"))
     client.send(eval_of("GET a"))
     client.node.advance(0)
     client.node.commit(most=1)
@@ -148,7 +148,7 @@ def test_a_script_that_only_reads_is_not_starved_by_writes_and_later_scripts():
     client.send(eval_of("GET a"))
     while not client.read() and (runs := runs + 1) < 10:
         client.node.connect().send(eval_of("GET a"))
-        client.node.connect().send(*nouns("INCR a"))
+        client.node.connect().send(*commands_of("INCR a"))
         client.node.advance(0)
         client.node.commit()
         client.node.release_reads()
@@ -161,7 +161,7 @@ def test_scripts_that_share_a_commit_are_judged_again_if_their_rights_change_bef
     admin = connect("ACL SETUSER ann on nopass ~* +@all")
     node, client = admin.node, admin.node.connect()
     ask(client, "AUTH ann x")
-    admin.send(*nouns("ACL SETUSER ann -incr"))
+    admin.send(*commands_of("ACL SETUSER ann -incr"))
     client.send(eval_of("INCR a"), eval_of("INCR a"))
     node.advance(0)
     node.commit(most=1)
@@ -227,7 +227,7 @@ def test_scripts_that_add_and_publish_to_one_name_share_a_commit(node, client):
         return id_
 
     def commands(*lines):
-        for command in nouns(*lines):
+        for command in commands_of(*lines):
             reply = yield command
         return reply
 
@@ -315,5 +315,5 @@ def test_any_interleaving_of_a_pipeline_has_the_results_of_its_order(seed, shard
             steps.pop(dice.randrange(len(steps)))()
     client.node.settle()
     assert list(map(repr, client.read())) == [repr(serial.do(script)) for script in scripts]
-    reads = nouns("MGET a b c d", *[f"XRANGE s{key} - +" for key in "abcd"])
+    reads = commands_of("MGET a b c d", *[f"XRANGE s{key} - +" for key in "abcd"])
     assert client.do(*reads) == serial.do(*reads)

@@ -179,8 +179,8 @@ def test_users_rules_are_about_plain_names(node: FakeNode, client: FakeClient) -
 def test_no_name_leads_to_the_keys_of_another_database() -> None:
     """Neither a name that a client sends, in whatever command, nor one that is only similar."""
     tried = 0
-    for line, noun in CASES:
-        names = keys_of(noun)
+    for line, command in CASES:
+        names = keys_of(command)
         for name in names:
             words = [stored_name(name, 1) if word == name else word for word in line.encode().split()]
             answer = command_of(words)

@@ -15,7 +15,7 @@ from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.ports.interfaces import ScriptAborted
 from tests.core.cold_node import ColdNode
 from tests.core.fakes import FakeNode, ask, error_text
-from tests.core.handlers.test_admission import eval_of, multi, nouns, script
+from tests.core.handlers.test_admission import commands_of, eval_of, multi, script
 from tests.core.handlers.test_scripts import run_some_turns, run_until_write
 from tests.core.line_scripts import LineInterpreter
 
@@ -82,7 +82,7 @@ def test_a_list_that_is_refilled_or_renamed_wakes_a_pop(lines):
 )
 def test_an_aborted_script_has_changed_only_copies(line):
     client = connect("SET a x", f"APPEND a {'x' * 70_000}", "RPUSH b 1")
-    reads = nouns("GET a", "LRANGE b 0 -1", "TTL b", "XLEN c")
+    reads = commands_of("GET a", "LRANGE b 0 -1", "TTL b", "XLEN c")
     before = client.do(*reads)
     first, aborted, last = client.do(eval_of("INCR n"), eval_of("INCR n", line, "PING abort"), eval_of("INCR n"))
     assert (first, error_text(aborted), last) == (1, SCRIPT_KILLED.text, 2)
@@ -115,7 +115,7 @@ def test_nobody_reads_a_draft_before_its_commit_and_a_reader_that_caches_learns_
     with monkeypatch.context() as patched:
         patched.setattr(node, "sync_log", lambda: None)
         run_some_turns(node)
-        reader.send(*nouns("CLIENT TRACKING ON", "GET a"))
+        reader.send(*commands_of("CLIENT TRACKING ON", "GET a"))
         run_some_turns(node)
         assert (paths(client), client.read(), reader.read()) == (["draft"], [], [b"OK", b"old"])
     assert (client.do(), reader.read()) == (b"OK", [[b"invalidate", [b"a"]]])
@@ -124,7 +124,7 @@ def test_nobody_reads_a_draft_before_its_commit_and_a_reader_that_caches_learns_
 def test_a_restart_replays_the_effects_without_running_a_script():
     client = connect("SADD a 1 2 3 4 5")
     script(client, "SPOP a 2", "XADD b * f 1", "SET c 1 PX 500")
-    reads = nouns("SMEMBERS a", "XRANGE b - +", "PTTL c")
+    reads = commands_of("SMEMBERS a", "XRANGE b - +", "PTTL c")
     before = client.do(*reads)
     client.node.restart()
     assert client.node.registry.interpreter is None
@@ -145,7 +145,7 @@ def test_each_script_of_a_draft_has_the_rights_of_its_own_user(change):
 
 
 def test_a_pipeline_keeps_its_order_around_writes_and_scripts_that_are_sent_back():
-    commands = [*nouns("INCR a"), eval_of("INCR a"), eval_of("DBSIZE", "INCR a"), eval_of("INCR a")]
+    commands = [*commands_of("INCR a"), eval_of("INCR a"), eval_of("DBSIZE", "INCR a"), eval_of("INCR a")]
     assert connect().do(*commands * 3) == list(range(1, 13))
 
 
@@ -213,9 +213,9 @@ def test_a_script_that_asks_its_node_stays_there_for_a_while():
 def test_a_script_waits_for_a_reserved_key_and_then_runs_at_the_leader(keys, runs):
     owner = connect()
     node, client = owner.node, owner.node.connect()
-    owner.send(*nouns("MULTI"), eval_of("INCR a"), *nouns("EXEC"))
+    owner.send(*commands_of("MULTI"), eval_of("INCR a"), *commands_of("EXEC"))
     run_until_write(node)
-    node.connect().send(*nouns("INCR a"))
+    node.connect().send(*commands_of("INCR a"))
     node.queues[0].reverse()
     node.commit()  # a conflict
     run_until_write(node)
@@ -268,7 +268,7 @@ def test_scripts_that_are_undone_leave_no_reference_cycles(monkeypatch):
 
 def cold_client(cache_bytes=10**7):
     client = connect("SET b 0", node=ColdNode())
-    client.do(*nouns(*[f"XADD s {number} f {'x' * 3000}" for number in range(1, 41)]))
+    client.do(*commands_of(*[f"XADD s {number} f {'x' * 3000}" for number in range(1, 41)]))
     client.node.cool()
     client.node.on_tick()  # the node notices that it has cold streams
     client.node.settle()
@@ -310,7 +310,7 @@ def test_a_stuck_disk_holds_up_the_shard_only_until_the_draft_is_overdue(keys):
     node, other = client.node, client.node.connect()
     node.is_disk_stuck = True
     client.send(Eval(b"INCR a\nXLEN s", keys, ()))
-    other.send(*nouns("INCR b"))
+    other.send(*commands_of("INCR b"))
     run_some_turns(node)
     assert other.read() == []
     node.advance(limits.DRAFT_OVERDUE_S)

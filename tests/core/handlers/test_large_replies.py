@@ -5,7 +5,7 @@ import pytest
 from riverbus import limits
 from riverbus.commands import ListPush
 from tests.core.fakes import ask, error_text
-from tests.core.handlers.test_admission import ABORTED, connect, eval_of, multi, nouns
+from tests.core.handlers.test_admission import ABORTED, commands_of, connect, eval_of, multi
 
 LARGE = [f"{at:02}" + "x" * 8000 for at in range(11)]
 SMALL = [f"z{at}" for at in range(300)]
@@ -47,7 +47,7 @@ def test_replies_that_do_not_fit_leave_the_data(monkeypatch, case):
 def test_scripts_in_a_transaction_whose_replies_do_not_fit_leave_the_data(monkeypatch):
     client = connect(*LIST, memory=limits.MIB)
     monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 80_000)
-    reply = client.do(*nouns("MULTI"), *[eval_of("LPOP a")] * 11, *nouns("EXEC"))[-1]
+    reply = client.do(*commands_of("MULTI"), *[eval_of("LPOP a")] * 11, *commands_of("EXEC"))[-1]
     assert error_text(reply).startswith(TOO_LARGE)
     assert ask(client, "LLEN a") == len(LARGE + SMALL)
 
@@ -81,7 +81,7 @@ def test_a_later_shard_keeps_the_elements_that_came_after_the_check(monkeypatch,
     client = connect(*LIST, shards=2, memory=limits.MIB)
     monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 80_000)
     monkeypatch.setattr(limits, "STEPPED_FROM_WORK", stepped_from)
-    client.send(*nouns("MULTI", *POPS_OF_TWO_SHARDS, "EXEC"))
+    client.send(*commands_of("MULTI", *POPS_OF_TWO_SHARDS, "EXEC"))
     for _ in range(20):
         client.node.end_turn()
     ask(client.node.connect(), f"RPUSH b {' '.join(LARGE)}")

@@ -27,7 +27,7 @@ from riverbus.messages import ID_MAX, ID_MIN, XADD, ErrorReply
 from riverbus.wire.redis.encoders import ENCODERS
 from tests.core.cold_node import ColdNode
 from tests.core.fakes import ask
-from tests.core.handlers.test_admission import nouns
+from tests.core.handlers.test_admission import commands_of
 from tests.core.line_scripts import as_returned, calling
 from tests.core.seeds import seeds
 from tests.core.state.test_on_disk import make_cold
@@ -86,7 +86,7 @@ class Interpreter:
         for line in lines:
             if line == "ABORT" or not script.is_urgent:
                 raise ScriptAborted(SCRIPT_KILLED)
-            [command] = nouns(line)
+            [command] = commands_of(line)
             reply = yield from calling(caller, command)
             if type(command) is Publish and command.kind == XADD:
                 command = XAdd(command.channel, *command.payloads)  # as the log has it: the running hash differs

@@ -10,7 +10,7 @@ from riverbus.commands import ZAdd, is_plain
 from riverbus.core.handlers import keys as key_handlers
 from riverbus.core.state.operations import DamagedEntry
 from tests.core.fakes import ask, error_text
-from tests.core.handlers.test_admission import assert_refused_whole, connect, each_form, fill, multi, nouns
+from tests.core.handlers.test_admission import assert_refused_whole, commands_of, connect, each_form, fill, multi
 from tests.core.state.shard import Shard
 
 
@@ -93,14 +93,18 @@ def test_no_score_becomes_nan():
 
 
 def test_a_small_zadd_is_a_plain_write():
-    assert list(map(is_plain, nouns("ZADD z 1 a", "ZINCRBY z 1 a", "ZADD z" + " 1 a" * 99))) == [True, True, False]
+    assert list(map(is_plain, commands_of("ZADD z 1 a", "ZINCRBY z 1 a", "ZADD z" + " 1 a" * 99))) == [
+        True,
+        True,
+        False,
+    ]
 
 
 def test_a_full_budget_refuses_only_what_may_add():
     client = connect("ZADD z 1 a 2 b 3 c")
     fill(client)
     assert error_text(ask(client, "ZADD z 1 d")).startswith("OOM")
-    assert client.do(*nouns("ZADD z XX CH 9 a", "ZPOPMAX z", "ZREMRANGEBYRANK z 0 0")) == [1, [b"a", b"9"], 1]
+    assert client.do(*commands_of("ZADD z XX CH 9 a", "ZPOPMAX z", "ZREMRANGEBYRANK z 0 0")) == [1, [b"a", b"9"], 1]
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

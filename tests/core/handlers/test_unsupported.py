@@ -3,7 +3,7 @@
 import pytest
 
 from tests.core.fakes import ask, error_text
-from tests.core.handlers.test_admission import connect, nouns, script
+from tests.core.handlers.test_admission import commands_of, connect, script
 
 
 @pytest.mark.parametrize(
@@ -17,7 +17,7 @@ from tests.core.handlers.test_admission import connect, nouns, script
 )
 def test_the_error_names_the_feature_everywhere(line, feature):
     client = connect()
-    *_, queued, executed = client.do(*nouns("MULTI", "SET a 1", line, "EXEC"))
+    *_, queued, executed = client.do(*commands_of("MULTI", "SET a 1", line, "EXEC"))
     assert error_text(queued).startswith("ERR unknown command")
     assert (error_text(executed)[:9], ask(client, "EXISTS a")) == ("EXECABORT", 0)
     for reply in (ask(client, line), queued, script(client, line)):

@@ -289,23 +289,23 @@ def sample(row: CommandRow) -> Command | None:
 
 @pytest.mark.parametrize("row", rows(), ids=lambda row: row.name)
 def test_a_command_is_the_same_for_the_protocol_and_for_the_node(row: CommandRow) -> None:
-    """Where two commands share a noun, a rule about one must not hold for the other."""
-    noun = sample(row)
-    if noun is None:
+    """Where two commands share a type, a rule about one must not hold for the other."""
+    parsed = sample(row)
+    if parsed is None:
         return
-    assert name_of(noun) == row.name
+    assert name_of(parsed) == row.name
     assert row.name in CATEGORIES
-    facts = FACTS[type(noun)]
+    facts = FACTS[type(parsed)]
     assert facts.needs_no_auth == ("no_auth" in row.flags)
     if "write" in row.flags and facts.order:
         assert (
             facts.order is Order.WRITE or row.name == "getex"
         )  # without an option it is a read that counts as a write
     if "readonly" in row.flags:
-        assert facts.order is Order.READ or type(noun) is Eval
+        assert facts.order is Order.READ or type(parsed) is Eval
 
 
-def test_a_noun_that_names_keys_must_say_how_it_touches_them() -> None:
+def test_a_command_that_names_keys_must_say_how_it_touches_them() -> None:
     with pytest.raises(AssertionError, match="how does it touch them"):
 
         @command("novel")

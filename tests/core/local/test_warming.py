@@ -12,7 +12,7 @@ from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.ports.writes import Write
 from tests.core.fakes import FakeNode, ask, error_text
-from tests.core.handlers.test_admission import connect, eval_of, nouns
+from tests.core.handlers.test_admission import commands_of, connect, eval_of
 from tests.core.state.test_on_disk import PLENTY, make_cold
 
 
@@ -58,8 +58,8 @@ def client_of(volume, is_cold=True):
     for queue in node.queues:
         queue.append(Write([StoredShare(PLENTY)], lambda _: None))
     client = node.connect()
-    client.do(*nouns(*[f"XADD {name} {id_} f v" for name in "abj" for id_ in (1, 2, 3)], "XGROUP CREATE j g 0"))
-    client.do(*nouns("XREADGROUP GROUP g ann COUNT 2 STREAMS j >", "ACL SETUSER ann on nopass +@all &*"))
+    client.do(*commands_of(*[f"XADD {name} {id_} f v" for name in "abj" for id_ in (1, 2, 3)], "XGROUP CREATE j g 0"))
+    client.do(*commands_of("XREADGROUP GROUP g ann COUNT 2 STREAMS j >", "ACL SETUSER ann on nopass +@all &*"))
     for machine in node.machines if is_cold else ():
         make_cold(machine)
     node.on_tick()
@@ -68,21 +68,21 @@ def client_of(volume, is_cold=True):
 
 
 LOOKING = {
-    "xclaim": nouns("XCLAIM j g bob 0 1 2"),
-    "xautoclaim": nouns("XAUTOCLAIM j g bob 0 0"),
-    "own pending": nouns("XREADGROUP GROUP g ann STREAMS j 0"),
-    "two shards": nouns("XREADGROUP GROUP g ann STREAMS j a > >"),
-    "xdelex": nouns("XDELEX a ACKED IDS 1 2"),
-    "exec": nouns("MULTI", "XADD a 9 f v", "XRANGE a - +", "EXEC"),
-    "publishes": nouns("MULTI", "PUBLISH a x", "PUBLISH new x", "EXEC"),
-    "rights": nouns("AUTH ann any", "PUBLISH a x"),
+    "xclaim": commands_of("XCLAIM j g bob 0 1 2"),
+    "xautoclaim": commands_of("XAUTOCLAIM j g bob 0 0"),
+    "own pending": commands_of("XREADGROUP GROUP g ann STREAMS j 0"),
+    "two shards": commands_of("XREADGROUP GROUP g ann STREAMS j a > >"),
+    "xdelex": commands_of("XDELEX a ACKED IDS 1 2"),
+    "exec": commands_of("MULTI", "XADD a 9 f v", "XRANGE a - +", "EXEC"),
+    "publishes": commands_of("MULTI", "PUBLISH a x", "PUBLISH new x", "EXEC"),
+    "rights": commands_of("AUTH ann any", "PUBLISH a x"),
     "scripts": [eval_of("XADD a MAXLEN 3 9 f v", "XLEN a"), eval_of("INCR n", "XRANGE b - +")],
 }
 OTHERS = {
-    "appends": nouns("XADD a MAXLEN 3 9 f v", "XADD new 1 f v", "XLEN new"),
-    "group read": nouns("XREADGROUP GROUP g ann STREAMS j >", "XACK j g 1"),
-    "rights in a batch": nouns("AUTH ann any", "PUBLISH j x", "PUBLISH new x", "PUBLISH a x", "PUBLISH other x"),
-    "collections": nouns("SADD new x", "SPOP new 1", "ZREMRANGEBYRANK other 0 1"),
+    "appends": commands_of("XADD a MAXLEN 3 9 f v", "XADD new 1 f v", "XLEN new"),
+    "group read": commands_of("XREADGROUP GROUP g ann STREAMS j >", "XACK j g 1"),
+    "rights in a batch": commands_of("AUTH ann any", "PUBLISH j x", "PUBLISH new x", "PUBLISH a x", "PUBLISH other x"),
+    "collections": commands_of("SADD new x", "SPOP new 1", "ZREMRANGEBYRANK other 0 1"),
 }
 
 
@@ -130,10 +130,10 @@ def test_a_read_waits_for_a_committed_entry_that_waits(monkeypatch, is_far_behin
     node.is_reading = False
     if is_far_behind:
         monkeypatch.setattr(limits, "UNAPPLIED_BYTES_MAX", 0)
-    for command in nouns("XDEL j 2", "XDEL j 3"):
+    for command in commands_of("XDEL j 2", "XDEL j 3"):
         client.send(command)
         node.settle()
-    reader.send(*nouns("XLEN j"))
+    reader.send(*commands_of("XLEN j"))
     node.settle()
     assert client.read() == reader.read() == []
     assert len(node.shards[0].replica._committed) == (1 if is_far_behind else 2)

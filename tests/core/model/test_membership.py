@@ -109,7 +109,7 @@ def test_a_node_alone_may_always_leave() -> None:
     assert founded({1: "0" * 32}, {}).leave(1).away == (1,)
 
 
-def test_of_two_changes_of_one_roster_one_has_an_effect() -> None:
+def test_of_two_changes_of_one_membership_one_has_an_effect() -> None:
     machine = StateMachine(Rules())
     for index, membership in enumerate((THREE.invite(4), THREE.invite(5), THREE.invite(4).invite(5)), 1):
         machine.apply(index, entry_of(index, MembershipSet(to_bytes(membership))))
@@ -145,7 +145,7 @@ def test_a_row_is_written_only_if_its_node_says_something_new() -> None:
 
 
 @pytest.mark.parametrize(
-    "noun",
+    "command",
     [
         MembershipSet(
             to_bytes(
@@ -157,13 +157,13 @@ def test_a_row_is_written_only_if_its_node_says_something_new() -> None:
         LevelSet(LEVEL + 1),
     ],
 )
-def test_an_entry_of_a_level_that_is_not_known_changes_nothing_and_names_what_to_install(noun: NamedTuple) -> None:
+def test_an_entry_of_a_level_that_is_not_known_changes_nothing_and_names_what_to_install(command: NamedTuple) -> None:
     machine = StateMachine(Rules())
     with pytest.raises(
         UnknownEntry, match=f"level {LEVEL + 1} is in force, and this release knows levels up to {LEVEL}: install"
     ) as caught:
-        machine.apply(1, entry_of(1, noun))
-    assert isinstance(noun, LevelSet) or "install Riverbus 0.9" in str(caught.value)
+        machine.apply(1, entry_of(1, command))
+    assert isinstance(command, LevelSet) or "install Riverbus 0.9" in str(caught.value)
     assert (machine.applied_index, machine.keyspace.membership, machine.level) == (0, None, 1)
 
 
@@ -205,7 +205,7 @@ _TWICE = Membership(listed=(*THREE.listed, THREE.listed[0]))
 
 
 @pytest.mark.parametrize("table", [b"", b"\xc0", to_bytes(THREE)[:-1], to_bytes(Membership()), to_bytes(_TWICE)])
-def test_what_is_no_roster_is_refused(table: bytes) -> None:
+def test_what_is_no_membership_is_refused(table: bytes) -> None:
     with pytest.raises(ValueError):
         from_bytes(table)
 

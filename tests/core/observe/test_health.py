@@ -53,7 +53,7 @@ def test_a_node_with_its_second_disk_is_named_as_operators_know_it() -> None:
         ([(1, 2, 3)], (4, 5), "[2, 3]"),
         ([(1, 2)], (3, 4, 5), "[2]"),
         ([(1, 2, 3), (1, 4, 5)], (2, 3), "[4, 5]"),  # while its members change, each half needs its majority
-        ([()], (2, 3), ""),  # this node has no data yet itself: it goes by the roster
+        ([()], (2, 3), ""),  # this node has no data yet itself: it goes by the membership
         ([()], (2,), "[3, 4, 5]"),
     ],
 )

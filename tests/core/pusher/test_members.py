@@ -50,9 +50,9 @@ def hang_up(node: FakeNode, page: Page) -> None:
     node.settle()
 
 
-def write(node: FakeNode, noun: PresenceUpdate) -> None:
+def write(node: FakeNode, command: PresenceUpdate) -> None:
     """As another node would."""
-    submit_one(node, node.shard_of(CHANNEL), noun)
+    submit_one(node, node.shard_of(CHANNEL), command)
     node.settle()
 
 

@@ -167,9 +167,9 @@ def test_what_is_granted_is_done(node: FakeNode, rules: str, line: str) -> None:
 def test_pipelined_publishes_of_a_run_are_refused_one_by_one(node: FakeNode) -> None:
     client = user(node, "&a +@all")
     chunk = b"".join(b"*3\r\n$7\r\nPUBLISH\r\n$1\r\n%b\r\n$1\r\nx\r\n" % name for name in [b"b"] * 5 + [b"a"] * 2)
-    nouns = RedisProtocol(authenticated=True).receive_data(chunk)
-    assert len(nouns) == 2
-    replies = client.do(*nouns)
+    commands = RedisProtocol(authenticated=True).receive_data(chunk)
+    assert len(commands) == 2
+    replies = client.do(*commands)
     assert [str(each) for each in replies] == [CHANNEL] * 5 + ["0"] * 2
     assert node.machine(b"b").length(b"b") == 0
 
@@ -181,10 +181,10 @@ def test_nothing_but_logging_in_is_done_before_auth(node: FakeNode) -> None:
     assert {refused(client, line) for line in lines} == {"NOAUTH Authentication required."}
     aborted = "EXECABORT Transaction discarded because of: NOAUTH Authentication required."
     assert refused(client, "EXEC") == aborted
-    nouns = [
+    commands = [
         command_of(line.encode().split()) for line in ("HELLO 3 AUTH default no", "SET a 1", "PUBLISH c m", "PING")
     ]
-    assert [str(each).partition(" ")[0] for each in client.do(*nouns)] == ["WRONGPASS", "NOAUTH", "NOAUTH", "NOAUTH"]
+    assert [str(each).partition(" ")[0] for each in client.do(*commands)] == ["WRONGPASS", "NOAUTH", "NOAUTH", "NOAUTH"]
     assert all(machine.applied_index == 0 or machine.key_count == 0 for machine in node.machines)
     assert node.machine(b"c").length(b"c") == 0
 
@@ -193,8 +193,8 @@ def test_a_pipelined_login_covers_only_what_follows_it(node: FakeNode) -> None:
     ask(node.connect(), "ACL SETUSER u on >pw ~a +set +auth")
     node.users = {"default": b"other"}
     client = node.connect()
-    nouns = [command_of(line.encode().split()) for line in ("SET a 1", "AUTH u pw", "SET a 2", "SET b 3")]
-    assert [str(each) for each in client.do(*nouns)] == ["NOAUTH Authentication required.", "b'OK'", "b'OK'", KEY]
+    commands = [command_of(line.encode().split()) for line in ("SET a 1", "AUTH u pw", "SET a 2", "SET b 3")]
+    assert [str(each) for each in client.do(*commands)] == ["NOAUTH Authentication required.", "b'OK'", "b'OK'", KEY]
 
 
 def test_a_slow_login_holds_up_what_follows_it_and_nobody_else(node: FakeNode) -> None:

@@ -344,8 +344,8 @@ def test_a_node_that_catches_up_counts_each_command_of_a_batch_as_work(form: str
     on_applied = Engine.on_applied
 
     def count(engine: Engine, replica: Replica, index: int, entry: AppliedEntry) -> None:
-        nouns = [op for batch in entry.results for op in batch.ops if isinstance(op, tuple)]
-        applied[engine.registry.turn] += len(nouns)
+        commands = [op for batch in entry.results for op in batch.ops if isinstance(op, tuple)]
+        applied[engine.registry.turn] += len(commands)
         on_applied(engine, replica, index, entry)
 
     with patch.object(Engine, "on_applied", count):

@@ -14,9 +14,9 @@ def packed(payloads):
     return pack(f"<{len(payloads)}I", *map(len, payloads)) + b"".join(payloads)
 
 
-def encode_command(noun):
-    code, encode = ENCODERS[type(noun)]
-    return code, encode(noun)
+def encode_command(command):
+    code, encode = ENCODERS[type(command)]
+    return code, encode(command)
 
 
 def decode_command(code, fields):
@@ -34,8 +34,8 @@ class BatchBuilder:
             self._ops.append((channel, kind, []))
         self._ops[-1][2].extend(payloads)
 
-    def add_write(self, noun):
-        self.add_encoded(*encode_command(noun))
+    def add_write(self, command):
+        self.add_encoded(*encode_command(command))
 
     def add_encoded(self, code, fields):
         self._ops.append(pack("<BBI", 3, code, len(fields)) + fields)

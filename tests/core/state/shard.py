@@ -83,15 +83,15 @@ class Shard:
         self.machine.invariants()
         return self.applied
 
-    def do(self, noun: AnyCommand) -> object:
+    def do(self, command: AnyCommand) -> object:
         builder = BatchBuilder(1)
-        builder.add_write(noun)
+        builder.add_write(command)
         [result] = results_in(self.apply(builder))
         self.last = result
         return plain(result.reply)
 
-    def ask(self, noun: AnyCommand, later_ms: int = 0) -> object:
-        return plain(self.machine.query(noun, self.at_ms + later_ms))
+    def ask(self, command: AnyCommand, later_ms: int = 0) -> object:
+        return plain(self.machine.query(command, self.at_ms + later_ms))
 
     def publish(self, channel: bytes, *payloads: bytes, kind: int = Kind.PUBLISH) -> object:
         builder = BatchBuilder(1)

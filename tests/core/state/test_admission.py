@@ -10,7 +10,7 @@ from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
 from tests.core.seeds import seeds
 from tests.core.state.shard import Shard, body
-from tests.core.state.traffic import NAMES, RULES, some_noun, visible
+from tests.core.state.traffic import NAMES, RULES, some_command, visible
 from tests.golden.record import slices_of
 
 
@@ -23,10 +23,12 @@ def restored(shard):
 
 
 def some_transaction(dice, machine):
-    nouns = [some_noun(dice, machine) for _ in range(5)]
-    nouns.insert(dice.randint(0, 5), Publish(dice.choice(NAMES), dice.choice([0, 2]), [body(b"x")], "id"))
+    commands = [some_command(dice, machine) for _ in range(5)]
+    commands.insert(dice.randint(0, 5), Publish(dice.choice(NAMES), dice.choice([0, 2]), [body(b"x")], "id"))
     left_out = PublishOnce, XNack  # a repeated XNACK answers differently at the older level
-    return Transaction((), tuple(noun for noun in nouns if touched_by(noun) and type(noun) not in left_out))
+    return Transaction(
+        (), tuple(command for command in commands if touched_by(command) and type(command) not in left_out)
+    )
 
 
 @pytest.mark.full
@@ -36,12 +38,12 @@ def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
     for _ in range(60):
         shard.at_ms += dice.choice([0, 1, 200])
         shard.do(MemoryShare(shard.machine.store.memory_bytes + dice.choice([0, 1000, 2500, 6000])))
-        noun = some_transaction(dice, shard.machine)
+        command = some_transaction(dice, shard.machine)
         twin, old, idle = restored(shard), restored(shard), restored(shard)
         idle.tick(0)  # the version of a missing key is the index of the last entry
         old.machine.store.level = ALL_OR_NOTHING - 1
-        reply, one_by_one = shard.do(noun), old.do(noun)
-        assert twin.do(noun) == reply
+        reply, one_by_one = shard.do(command), old.do(command)
+        assert twin.do(command) == reply
         assert twin.machine.running_hash == shard.machine.running_hash
         if reply == OUT_OF_MEMORY.text:
             refused += 1

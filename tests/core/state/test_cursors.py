@@ -148,7 +148,7 @@ def test_a_snapshot_has_the_cursors_in_their_order(shard: Shard) -> None:
 
 
 @pytest.mark.parametrize(
-    "noun",
+    "command",
     [
         opening(1, DurableTarget("bus", b"c")),
         opening(1, DurableTarget("channel", b"c" * 20_000)),
@@ -157,9 +157,9 @@ def test_a_snapshot_has_the_cursors_in_their_order(shard: Shard) -> None:
         save(1, P, DurableOffset(MessageId(1, 0), ((b"c", MessageId(1, -1)),))),
     ],
 )
-def test_what_is_malformed_never_reaches_the_state(noun: DurableOpen | DurableSave) -> None:
+def test_what_is_malformed_never_reaches_the_state(command: DurableOpen | DurableSave) -> None:
     with pytest.raises(DamagedEntry):
-        decode_command(*encode_command(noun))
+        decode_command(*encode_command(command))
 
 
 @pytest.fixture

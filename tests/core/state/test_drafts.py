@@ -19,7 +19,7 @@ from tests.core.seeds import seeds
 from tests.core.state import traffic
 from tests.core.state.batches import BatchBuilder, results_in
 from tests.core.state.shard import START_MS, plain
-from tests.core.state.traffic import RULES, some_entry, some_noun, visible
+from tests.core.state.traffic import RULES, some_command, some_entry, visible
 
 _NOT_IN_SCRIPTS = (Erase, FlushAll, FlushDatabase, PublishOnce, Transaction)
 
@@ -50,18 +50,18 @@ def test_a_draft_answers_as_the_log_will_and_changes_nothing(
         before = visible(machine)
         script: list[AnyCommand] = []
         while len(script) < 4:
-            noun = some_noun(dice, machine)
-            if touched_by(noun) and not isinstance(noun, _NOT_IN_SCRIPTS):
-                script.append(noun)
+            command = some_command(dice, machine)
+            if touched_by(command) and not isinstance(command, _NOT_IN_SCRIPTS):
+                script.append(command)
         at_ms += 1
         draft = Draft(machine.keyspace)
         draft.base_on(machine.keyspace, at_ms)
-        said = [plain(draft.run(noun, touched_by(noun))) for noun in script]
+        said = [plain(draft.run(command, touched_by(command))) for command in script]
         machine.invariants()
         assert visible(machine) == before
         builder = BatchBuilder(1)
-        for noun in script:
-            builder.add_write(noun)
+        for command in script:
+            builder.add_write(command)
         assert apply(encode_entry(at_ms, [builder.finish(1)])) == said
 
 

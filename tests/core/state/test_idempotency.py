@@ -109,18 +109,18 @@ def test_a_trimmed_or_refused_first_try_counts_only_if_it_was_added(shard: Shard
 
 
 def test_a_keyed_publish_is_delivered_once(shard: Shard) -> None:
-    noun = PublishOnce(b"c", 0, b"hello", b"key")
-    first = shard.do(noun)
+    command = PublishOnce(b"c", 0, b"hello", b"key")
+    first = shard.do(command)
     assert shard.last is not None
     [run] = shard.last.runs
     assert (run.channel, run.payloads, run.first) == (b"c", [b"hello"], MessageId(shard.at_ms, 0))
     shard.tick(7)
-    assert shard.do(noun._replace(payload=b"other")) == first
+    assert shard.do(command._replace(payload=b"other")) == first
     assert shard.last.runs == []
-    assert shard.do(noun._replace(channel=b"d")) != first
+    assert shard.do(command._replace(channel=b"d")) != first
     assert shard.ask(XLen(b"c")) == 1
     shard.tick(PUBLISH_KEYS_MS)
-    assert shard.do(noun) != first
+    assert shard.do(command) != first
 
 
 @settings(max_examples=50, deadline=None)
@@ -186,7 +186,7 @@ def test_a_transaction_is_one_operation_with_one_array_of_replies(shard: Shard) 
 @pytest.mark.parametrize(
     "between",
     [SetString(b"k", b"w"), Del((b"k",)), SetString(b"k", b"v"), Transaction((), (SetString(b"k", b"w"),))],
-    ids=lambda noun: type(noun).__name__,
+    ids=lambda command: type(command).__name__,
 )
 def test_a_watched_key_that_changed_aborts_it(between: SetString | Del | Transaction) -> None:
     shard = Shard()

@@ -276,10 +276,10 @@ def test_new_rules_and_less_memory_may_come_together(entries: list[tuple[AnyComm
     """Then no channel is left that has to move to the new rules."""
     shard = Shard(Rules())
     shard.publish(b"a", b"x" * 3000)
-    for nouns in entries:
+    for commands in entries:
         builder = BatchBuilder(1)
-        for noun in nouns:
-            builder.add_write(noun)
+        for command in commands:
+            builder.add_write(command)
         shard.apply(builder)
     assert shard.machine.store.messages == 0
 

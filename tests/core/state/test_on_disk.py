@@ -36,7 +36,7 @@ from riverbus.core.state.restore import fed_with
 from riverbus.messages import ID_MAX, ID_MIN, XADD, MessageId
 from tests.core.state.batches import BatchBuilder, Result, results_in
 from tests.core.state.shard import FOREVER, Shard, body, machine_at, plain
-from tests.core.state.traffic import GROUPS, NAMES, RULES, some_noun, visible
+from tests.core.state.traffic import GROUPS, NAMES, RULES, some_command, visible
 
 PLENTY = 2**40
 
@@ -106,15 +106,15 @@ def replies_of(applied):
     return [(plain(each.reply), each.events) if isinstance(each, Result) else each for each in results]
 
 
-def entry_of(at_ms, *nouns):
+def entry_of(at_ms, *commands):
     builder = BatchBuilder(1)
-    for noun in nouns:
-        if isinstance(noun, Rules):
-            builder.add_rules(rules_to_bytes(noun))
-        elif isinstance(noun, list):
-            builder.add_run(*noun)
+    for command in commands:
+        if isinstance(command, Rules):
+            builder.add_rules(rules_to_bytes(command))
+        elif isinstance(command, list):
+            builder.add_run(*command)
         else:
-            builder.add_write(noun)
+            builder.add_write(command)
     return encode_entry(at_ms, [builder.finish(1)])
 
 
@@ -124,7 +124,7 @@ def some_write(dice, machine):
     if dice.random() < 0.3:
         return [name, dice.choice([0, XADD]), [body(dice.randbytes(dice.choice([0, 9, 900])))] * dice.randint(1, 12)]
     if dice.random() < 0.7:
-        return some_noun(dice, machine)
+        return some_command(dice, machine)
     last = machine.last_id(machine.store.log_name(name))
     reuse = XSetId(name, last, max_deleted=MessageId(0, 1)), XSetId(name, known[-2:][0])
     return dice.choice(
@@ -184,8 +184,8 @@ def test_streams_on_disk_answer_like_those_in_memory(seed):
     on_disk.apply(entry_of(at_ms, StoredShare(PLENTY)))
     for _ in range(500):
         at_ms += dice.choice([0, 1, 60])
-        if not isinstance(noun := some_write(dice, in_memory), BusAck | MemoryShare | FlushAll | FlushDatabase):
-            replies = replies_of(on_disk.apply(entry := entry_of(at_ms, noun)))
+        if not isinstance(command := some_write(dice, in_memory), BusAck | MemoryShare | FlushAll | FlushDatabase):
+            replies = replies_of(on_disk.apply(entry := entry_of(at_ms, command)))
             assert replies == replies_of(in_memory.apply(len(on_disk.log), entry, True))
     assert visible(on_disk.machine)[2:] == visible(in_memory)[2:]
 

@@ -50,16 +50,16 @@ EXAMPLES = [
 ]
 
 
-@pytest.mark.parametrize("noun", EXAMPLES, ids=lambda noun: type(noun).__name__)
-def test_a_command_comes_out_of_the_log_as_it_went_in(noun: NamedTuple) -> None:
+@pytest.mark.parametrize("command", EXAMPLES, ids=lambda command: type(command).__name__)
+def test_a_command_comes_out_of_the_log_as_it_went_in(command: NamedTuple) -> None:
     builder = BatchBuilder(1)
     builder.add_run(b"c", 0, [b"before"])
-    builder.add_write(noun)
+    builder.add_write(command)
     builder.add_run(b"c", 0, [b"after"])
     batch = decode_batch(builder.finish(3))
     [op] = [op for op in batch.ops if isinstance(op, tuple)]
-    assert op == noun
-    assert type(op) is type(noun)
+    assert op == command
+    assert type(op) is type(command)
     assert batch.ops[1] is op
 
 
@@ -70,12 +70,12 @@ def test_every_command_has_a_code_of_its_own() -> None:
 def test_every_command_of_the_log_is_carried_out_as_its_code_says() -> None:
     assert execute.WRITES.keys() | execute.READS.keys() == CODES.keys() - {LongTransaction}
     assert not execute.WRITES.keys() & execute.READS.keys()
-    assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute.READS} == {True}
-    assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute.WRITES.keys() - {Publish}} == {False}
+    assert {CODES[command] in codes.ONLY_IN_TRANSACTIONS for command in execute.READS} == {True}
+    assert {CODES[command] in codes.ONLY_IN_TRANSACTIONS for command in execute.WRITES.keys() - {Publish}} == {False}
 
 
 def test_no_command_is_carried_out_by_two_functions(monkeypatch: pytest.MonkeyPatch) -> None:
-    def another_xack(space: Keyspace, noun: XAck) -> Reply:
+    def another_xack(space: Keyspace, command: XAck) -> Reply:
         return 0
 
     monkeypatch.setattr(execute, "_MODULES", (deliveries, SimpleNamespace(another_xack=another_xack)))
@@ -83,9 +83,9 @@ def test_no_command_is_carried_out_by_two_functions(monkeypatch: pytest.MonkeyPa
         execute._by_type(2)
 
 
-@pytest.mark.parametrize("noun", EXAMPLES, ids=lambda noun: type(noun).__name__)
-def test_no_cut_or_changed_byte_does_more_than_raise(noun: NamedTuple) -> None:
-    code, fields = encode_command(noun)
+@pytest.mark.parametrize("command", EXAMPLES, ids=lambda command: type(command).__name__)
+def test_no_cut_or_changed_byte_does_more_than_raise(command: NamedTuple) -> None:
+    code, fields = encode_command(command)
     for at in range(min(len(fields), 200)):
         with pytest.raises(DamagedEntry):
             decode_command(code, fields[:at])
@@ -117,7 +117,7 @@ def test_what_no_session_sends_is_refused(fields: object) -> None:
 
 
 @pytest.mark.parametrize(
-    "noun",
+    "parsed",
     [
         XAdd(b"s", b"not fields"),
         XAdd(b"s", body(b"x"), trim=Trim()),
@@ -135,9 +135,9 @@ def test_what_no_session_sends_is_refused(fields: object) -> None:
         SetString(b"k", b"v", command="x" * 100),
     ],
 )
-def test_fields_that_make_no_sense_are_refused(noun: NamedTuple) -> None:
+def test_fields_that_make_no_sense_are_refused(parsed: NamedTuple) -> None:
     with pytest.raises(DamagedEntry):
-        decode_command(*encode_command(noun))
+        decode_command(*encode_command(parsed))
 
 
 def test_what_a_newer_node_wrote_is_told_apart_from_damage() -> None:
@@ -173,14 +173,14 @@ def test_reads_and_transactions_have_their_places() -> None:
 def test_any_bytes_are_a_command_or_an_error(code: int, fields: bytes, depth: int) -> None:
     try:
         if depth:
-            [noun] = decode_command(
+            [command] = decode_command(
                 CODES[Transaction], msgspec.msgpack.encode(((), [(code, msgspec.Raw(fields))]))
             ).commands
         else:
-            noun = decode_command(code, fields)
+            command = decode_command(code, fields)
     except (DamagedEntry, UnknownEntry):
         return
-    assert isinstance(noun, codes.TYPES[code])
+    assert isinstance(command, codes.TYPES[code])
 
 
 def test_a_damaged_command_changes_nothing(shard: Shard) -> None:

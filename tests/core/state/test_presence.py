@@ -30,9 +30,9 @@ def go(origin: int, *attendees: PresenceMember) -> PresenceUpdate:
     return PresenceUpdate(origin, gone=tuple((each.channel, each.member) for each in attendees))
 
 
-def told(shard: Shard, noun: PresenceUpdate) -> list[MemberChange]:
-    """What `noun` changes for those who look on."""
-    shard.do(noun)
+def told(shard: Shard, command: PresenceUpdate) -> list[MemberChange]:
+    """What `command` changes for those who look on."""
+    shard.do(command)
     assert shard.last is not None
     return cast("list[MemberChange]", shard.last.outcome)
 
@@ -95,15 +95,15 @@ def test_of_too_many_hooks_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_a_damaged_operation_is_refused_before_it_is_proposed() -> None:
     too_long = bytes(STORED_NAME_BYTES_MAX + 1)
-    for noun in (come(-1, ANN), come(1, ANN._replace(member=too_long)), PresenceUpdate(1, gone=((too_long, b""),))):
+    for command in (come(-1, ANN), come(1, ANN._replace(member=too_long)), PresenceUpdate(1, gone=((too_long, b""),))):
         with pytest.raises(DamagedEntry):
-            decode_command(*encode_command(noun))
+            decode_command(*encode_command(command))
 
 
 attendees = st.builds(
     PresenceMember, st.sampled_from([b"a", b"b"]), st.sampled_from([b"", b"x", b"y"]), st.just(b"{}"), st.integers(0, 3)
 )
-nouns = st.builds(
+commands = st.builds(
     PresenceUpdate,
     st.integers(1, 3),
     st.lists(attendees, max_size=4).map(tuple),
@@ -125,14 +125,14 @@ def seen(machine: StateMachine) -> object:
 
 @pytest.mark.full
 @settings(max_examples=100, deadline=None)
-@given(before=st.lists(nouns, max_size=8), after=st.lists(nouns, max_size=8))
+@given(before=st.lists(commands, max_size=8), after=st.lists(commands, max_size=8))
 def test_a_snapshot_has_who_was_there_when_it_began(before: list[PresenceUpdate], after: list[PresenceUpdate]) -> None:
     shard = Shard(Rules())
-    for noun in before:
-        shard.do(noun)
+    for command in before:
+        shard.do(command)
     at_begin, writer = seen(shard.machine), shard.machine.begin_snapshot()
-    for noun in after:
-        shard.do(noun)
+    for command in after:
+        shard.do(command)
     restore = Restore(Rules())
     for piece in iter(lambda: writer.next_slice(100), None):
         restore.feed(piece)

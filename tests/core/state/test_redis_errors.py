@@ -46,7 +46,7 @@ WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
 
 @pytest.mark.parametrize(
-    "noun",
+    "command",
     [
         XAdd(b"k", body(b"x")),
         XTrim(b"k", Trim(maxlen=1)),
@@ -67,16 +67,16 @@ WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
         XClaim(b"k", b"g", b"c", 0, ids("1-1")),
         XAutoClaim(b"k", b"g", b"c", 0, ID_MIN),
     ],
-    ids=lambda noun: type(noun).__name__,
+    ids=lambda command: type(command).__name__,
 )
-def test_a_string_is_no_stream(shard: Shard, noun: AnyCommand) -> None:
+def test_a_string_is_no_stream(shard: Shard, command: AnyCommand) -> None:
     shard.do(SetString(b"k", b"v"))
-    assert shard.do(noun) == WRONG_TYPE
+    assert shard.do(command) == WRONG_TYPE
     assert shard.ask(GetString(b"k")) == b"v"
 
 
 @pytest.mark.parametrize(
-    "noun",
+    "command",
     [
         XRange(b"k", ID_MIN, ID_MAX, None, False),
         XLen(b"k"),
@@ -86,13 +86,13 @@ def test_a_string_is_no_stream(shard: Shard, noun: AnyCommand) -> None:
         XInfoConsumers(b"k", b"g"),
         XPending(b"k", b"g"),
     ],
-    ids=lambda noun: type(noun).__name__,
+    ids=lambda command: type(command).__name__,
 )
-def test_a_string_is_not_read_as_a_stream(shard: Shard, noun: AnyCommand) -> None:
+def test_a_string_is_not_read_as_a_stream(shard: Shard, command: AnyCommand) -> None:
     shard.do(SetString(b"k", b"v"))
-    assert shard.ask(noun) == WRONG_TYPE
+    assert shard.ask(command) == WRONG_TYPE
     assert shard.publish(b"k", b"hello") == MessageId(shard.at_ms, 0)  # pub/sub knows no types
-    assert shard.ask(noun) == WRONG_TYPE
+    assert shard.ask(command) == WRONG_TYPE
     shard.publish(b"k", body(b"x"), kind=Kind.XADD)
     assert shard.applied is not None
     assert shard.applied.results[0].outcomes[0].text == WRONG_TYPE

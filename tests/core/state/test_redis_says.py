@@ -252,8 +252,8 @@ def test_an_expired_stream_takes_publishes_as_a_plain_channel(shard: Shard) -> N
 
 
 def test_events_are_those_of_redis(shard: Shard) -> None:
-    def events(noun: AnyCommand) -> list[str]:
-        shard.do(noun)
+    def events(command: AnyCommand) -> list[str]:
+        shard.do(command)
         return [kind + ":" + name for kind, name, _ in shard.events]
 
     assert events(SetString(b"k", b"v")) == ["n:new", "$:set"]

@@ -129,7 +129,7 @@ def test_a_new_number_of_subscribers_is_a_hook_and_so_is_none_when_the_last_page
 names, numbers = st.sampled_from([b"p", b"q", b"r"]), st.integers(1, 3)
 marks = st.tuples(st.integers(1, 9), st.integers(1, 9))
 sockets = st.sampled_from([b"1", b"2"])
-nouns = (
+commands = (
     st.builds(WebClientOpen, names, sockets, numbers, marks)
     | st.builds(WebClientLeft, names, sockets, marks | st.just(()), st.none() | st.just((1, 2)))
     | st.builds(WebClientsAt, numbers, numbers, marks)
@@ -153,26 +153,28 @@ def seen(shard: Shard) -> object:
 
 
 @settings(max_examples=100, deadline=None)
-@given(before=st.lists(nouns, max_size=12), after=st.lists(nouns, max_size=8), later_ms=st.integers(1, WEB_AWAY_MS))
+@given(
+    before=st.lists(commands, max_size=12), after=st.lists(commands, max_size=8), later_ms=st.integers(1, WEB_AWAY_MS)
+)
 @pytest.mark.full
 def test_a_snapshot_has_the_places_of_when_it_began(
     before: list[AnyCommand], after: list[AnyCommand], later_ms: int
 ) -> None:
     shard, copy = Shard(Rules()), Shard(Rules())
-    for noun in before:
-        shard.do(noun)
+    for command in before:
+        shard.do(command)
         shard.tick(later_ms // 3)
     at_begin, writer = seen(shard), shard.machine.begin_snapshot()
-    for noun in after:
-        shard.do(noun)
+    for command in after:
+        shard.do(command)
     restore = Restore(Rules())
     for piece in iter(lambda: writer.next_slice(100), None):
         restore.feed(piece)
     copy.machine, copy.at_ms = restore.finish(), shard.at_ms
     copy.machine.invariants()
     assert seen(copy) == at_begin
-    for noun in after:  # in the order in which pages went, too
-        copy.do(noun)
+    for command in after:  # in the order in which pages went, too
+        copy.do(command)
     assert seen(copy) == seen(shard)
     assert copy.machine.running_hash == shard.machine.running_hash
 

@@ -56,7 +56,7 @@ CONSUMERS = [b"ann", b"bob"]
 RULES = Rules(default=ChannelRule(age_ms=2000))
 
 
-def some_noun(dice: random.Random, machine: StateMachine) -> AnyCommand:
+def some_command(dice: random.Random, machine: StateMachine) -> AnyCommand:
     key, group, consumer = dice.choice(NAMES), dice.choice(GROUPS), dice.choice(CONSUMERS)
     known = [message.id for message in machine.range(key, ID_MIN, ID_MAX, 40)] or [MessageId(1, 1)]
     ids = tuple(dice.choices(known, k=dice.randint(1, 8)))
@@ -108,7 +108,7 @@ def some_entry(dice: random.Random, machine: StateMachine, at_ms: int) -> bytes:
         if dice.random() < 0.3:
             builder.add_run(dice.choice(NAMES), dice.choice([0, 2]), [body(b"plain")] * dice.randint(1, 5))
         else:
-            builder.add_write(some_noun(dice, machine))
+            builder.add_write(some_command(dice, machine))
     return encode_entry(at_ms, [builder.finish(1)])
 
 

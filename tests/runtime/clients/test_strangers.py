@@ -68,10 +68,10 @@ def test_whatever_a_stranger_sends_costs_little_for_each_byte() -> None:
 
 @pytest.mark.parametrize("line", [b"COMMAND", b"COMMAND DOCS", b"COMMAND LIST", b"ACL CAT read"])
 def test_a_long_answer_is_made_when_it_is_due_and_encoded_once(line: bytes) -> None:
-    noun = command_of(line.split())
-    assert isinstance(noun, Described)
+    command = command_of(line.split())
+    assert isinstance(command, Described)
     for encoder in (RESP2, RESP3):
-        first, second = (encoder.encode(noun.make(*noun.arguments)) for _ in range(2))
+        first, second = (encoder.encode(command.make(*command.arguments)) for _ in range(2))
         assert first == second
         assert first is second or line == b"COMMAND LIST"
 

@@ -232,7 +232,7 @@ def test_data_without_an_identity_never_gets_a_new_one(tmp_path: Path) -> None:
 
 @pytest.mark.uvloop
 @pytest.mark.usefixtures("no_loop_errors")
-async def test_an_older_release_can_use_the_directory_until_a_roster_is_in_force(tmp_path: Path) -> None:
+async def test_an_older_release_can_use_the_directory_until_a_membership_is_in_force(tmp_path: Path) -> None:
     def format_of() -> object:
         return json.loads((tmp_path / FILE_NAME).read_text())["format"]
 
@@ -262,10 +262,10 @@ async def test_a_directory_of_a_newer_level_is_not_opened_and_says_what_to_insta
 
 @pytest.mark.uvloop
 @pytest.mark.usefixtures("no_loop_errors")
-async def test_a_roster_that_a_full_disk_refuses_holds_and_is_written_when_there_is_room(
+async def test_a_membership_that_a_full_disk_refuses_holds_and_is_written_when_there_is_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The node stopped when it was told of a changed roster."""
+    """The node stopped when it was told of a changed membership."""
 
     def full(path: Path, data: bytes) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -302,15 +302,15 @@ async def test_while_the_disk_hangs_members_change_and_the_node_goes_on(
     identity = open_fresh(tmp_path)
     identity.bootstrap({1: identity.incarnation, 2: B, 3: C}, 2)
     assert identity.membership is not None
-    rosters = [identity.membership.drain(2, True), identity.membership.drain(3, True)]
+    memberships = [identity.membership.drain(2, True), identity.membership.drain(3, True)]
     monkeypatch.setattr(identity_module, "write_durably", hang)
-    for membership in rosters:
+    for membership in memberships:
         identity.adopt(membership)
     is_well.set()
     identity.close()
     assert went_on == [True, True]
     again = open_fresh(tmp_path)
-    assert again.membership == rosters[-1], "the newest is written last, also by a node that stops"
+    assert again.membership == memberships[-1], "the newest is written last, also by a node that stops"
     again.close()
 
 

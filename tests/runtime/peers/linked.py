@@ -128,7 +128,7 @@ class Node:
 
     def on_membership(self, membership: Membership) -> None:
         self.links.follow(membership)
-        self._hear("roster", membership.version)
+        self._hear("membership", membership.version)
 
     def on_join_request(
         self, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]

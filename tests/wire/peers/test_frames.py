@@ -1,4 +1,4 @@
-"""Frames: every noun comes back equal, however its bytes are cut; damaged bytes raise FrameError and nothing else."""
+"""Frames: every frame comes back equal, however its bytes are cut; damaged bytes raise FrameError and nothing else."""
 
 from __future__ import annotations
 

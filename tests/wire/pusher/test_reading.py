@@ -1,4 +1,4 @@
-"""What pages send: nouns, or `Malformed`. Nothing that a page sends raises."""
+"""What pages send: commands, or `Malformed`. Nothing that a page sends raises."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def said(event: str, data: object = None, **more: object) -> Said:
 
 
 @pytest.mark.parametrize(
-    ("data", "noun"),
+    ("data", "command"),
     [
         ({"channel": "chat"}, Join("chat")),
         ('{"channel":"private-a","auth":"k:s","channel_data":"{}"}', Join("private-a", "k:s", "{}")),
@@ -35,11 +35,11 @@ def said(event: str, data: object = None, **more: object) -> Said:
         ({"channel": "chat", "since": "-000050"}, Join("chat", since=50)),
     ],
 )  # fmt: skip
-def test_a_subscription_may_be_an_object_or_its_text(data: object, noun: Join) -> None:
-    assert said("pusher:subscribe", data) == noun
+def test_a_subscription_may_be_an_object_or_its_text(data: object, command: Join) -> None:
+    assert said("pusher:subscribe", data) == command
 
 
-def test_each_event_of_a_page_is_a_noun() -> None:
+def test_each_event_of_a_page_is_a_command() -> None:
     assert said("pusher:unsubscribe", {"channel": "chat"}) == Quit("chat")
     assert said("pusher:signin", {"auth": "a", "user_data": "{}"}) == SignIn("a", "{}")
     assert said("pusher:signin", {"auth": "a.b.c"}) == SignIn("a.b.c")
@@ -89,11 +89,11 @@ def test_half_an_emoji_becomes_the_sign_for_what_is_unknown(text: str) -> None:
 )
 @example(b'{"event":"client-a","data":"\\u0000","channel":"private-a"}')
 def test_a_page_can_send_nothing_that_raises(text: bytes) -> None:
-    noun = read(text)
-    if isinstance(noun, ClientEvent):  # the others get it as it was sent
-        event, data = read_event(msgspec.json.encode(Event(noun.event, noun.data, "1.1")))
-        sent = bytes(noun.data).decode()
-        assert (event.event, data) == (noun.event, json.loads(sent) if sent.startswith('"') else sent)
+    command = read(text)
+    if isinstance(command, ClientEvent):  # the others get it as it was sent
+        event, data = read_event(msgspec.json.encode(Event(command.event, command.data, "1.1")))
+        sent = bytes(command.data).decode()
+        assert (event.event, data) == (command.event, json.loads(sent) if sent.startswith('"') else sent)
 
 
 def test_an_optional_field_that_is_null_is_not_given() -> None:

@@ -6,11 +6,11 @@ from riverbus.commands import Answered, Described, Malformed
 from riverbus.messages import Constant, Reply
 
 
-def answer_of(noun: object) -> Reply:
-    if isinstance(noun, Described):
-        return plain(noun.make(*noun.arguments))
-    assert isinstance(noun, Answered | Malformed), noun
-    return plain(noun.reply)
+def answer_of(command: object) -> Reply:
+    if isinstance(command, Described):
+        return plain(command.make(*command.arguments))
+    assert isinstance(command, Answered | Malformed), command
+    return plain(command.reply)
 
 
 def plain(reply: Reply) -> Reply:

@@ -1,7 +1,7 @@
 """Fuzz the RESP front: `python -m tests.wire.redis.fuzz_reader 60 [seed]`. Prints the seed of what fails.
 
 Valid pipelines are mutated (bytes changed, inserted, deleted, doubled, headers replaced), cut into chunks, and read by
-`RedisProtocol`; the nouns must be those of the reference parser, and what is held must be bounded.
+`RedisProtocol`; the commands must be those of the reference parser, and what is held must be bounded.
 """
 
 from __future__ import annotations
@@ -40,47 +40,49 @@ def flattened(items: Iterable[list[bytes] | list[list[bytes]]]) -> list[list[byt
 
 
 def received(data: bytes, cuts: Iterable[int], *, authenticated: bool) -> list[Command]:
-    """The nouns of `data`, cut there; checks what holds at each moment."""
+    """The commands of `data`, cut there; checks what holds at each moment."""
     protocol = RedisProtocol(authenticated=authenticated)
     places = [0, *sorted(cut for cut in cuts if 0 < cut < len(data)), len(data)]
-    nouns: list[Command] = []
+    commands: list[Command] = []
     for start, stop in pairwise(places):
-        nouns += protocol.receive_data(data[start:stop])
+        commands += protocol.receive_data(data[start:stop])
         while protocol.has_more:
-            nouns += protocol.receive_data(b"")
+            commands += protocol.receive_data(b"")
         assert protocol.held_bytes <= COMMAND_BYTES_MAX + stop - start
-    assert all(type(noun) is not Malformed for noun in nouns[:-1])
-    return nouns
+    assert all(type(command) is not Malformed for command in commands[:-1])
+    return commands
 
 
 def expected(data: bytes, *, authenticated: bool) -> list[Command]:
     parsed = resp_reference.parse(data, is_trusted=authenticated)
-    nouns = [
+    commands = [
         Answered(ErrorReply(f"ERR {args}")) if isinstance(args, str) else parse(args, is_authenticated=authenticated)
         for args in parsed.commands
     ]
     if parsed.error is not None:
-        nouns.append(Malformed(ErrorReply(f"ERR Protocol error: {parsed.error}")))
-    return nouns
+        commands.append(Malformed(ErrorReply(f"ERR Protocol error: {parsed.error}")))
+    return commands
 
 
-def singles(nouns: Iterable[Command]) -> list[Command]:
+def singles(commands: Iterable[Command]) -> list[Command]:
     """Each Publish of many as many of one."""
     return [
         single
-        for noun in nouns
+        for command in commands
         for single in (
-            [noun._replace(payloads=[payload]) for payload in noun.payloads] if isinstance(noun, Publish) else [noun]
+            [command._replace(payloads=[payload]) for payload in command.payloads]
+            if isinstance(command, Publish)
+            else [command]
         )
     ]
 
 
-def check_runs(nouns: list[Command]) -> None:
+def check_runs(commands: list[Command]) -> None:
     """Runs are within their bounds, and no two neighbours fit into one (but for where a chunk ended)."""
-    for noun in nouns:
-        if isinstance(noun, Publish):
-            assert len(noun.payloads) <= PUBLISH_RUN_MESSAGES_MAX
-            assert len(noun.payloads) == 1 or sum(map(len, noun.payloads)) <= PUBLISH_RUN_BYTES_MAX
+    for command in commands:
+        if isinstance(command, Publish):
+            assert len(command.payloads) <= PUBLISH_RUN_MESSAGES_MAX
+            assert len(command.payloads) == 1 or sum(map(len, command.payloads)) <= PUBLISH_RUN_BYTES_MAX
 
 
 def _argument(random: Random) -> bytes:
@@ -138,9 +140,9 @@ def one_case(seed: int) -> None:
     data = _mutated(b"".join(map(resp_reference.encode, commands)), random)
     authenticated = random.random() < 0.7
     cuts = [random.randrange(len(data) + 1) for _ in range(random.choice([0, 1, 5]))]
-    nouns = received(data, cuts, authenticated=authenticated)
-    check_runs(nouns)
-    assert singles(nouns) == expected(data, authenticated=authenticated), f"seed {seed}"
+    parsed = received(data, cuts, authenticated=authenticated)
+    check_runs(parsed)
+    assert singles(parsed) == expected(data, authenticated=authenticated), f"seed {seed}"
 
 
 def run(seconds: float, seed: int) -> int:

@@ -37,8 +37,8 @@ def ask(server: tuple[str, int], data: bytes) -> bytes:
 def ours(data: bytes) -> bytes:
     encoder = Resp2Encoder()
     answer = b""
-    for noun in RedisProtocol(authenticated=True).receive_data(data):
-        answer += encoder.encode(answer_of(noun))
+    for command in RedisProtocol(authenticated=True).receive_data(data):
+        answer += encoder.encode(answer_of(command))
     return answer
 
 
@@ -112,8 +112,8 @@ def test_arity_keys_and_flags_are_redis_own(server: tuple[str, int]) -> None:
 def test_tips_and_keys_are_sets_as_in_redis(server: tuple[str, int]) -> None:
     marks = [b"~1\r\n$23\r\nnondeterministic_output\r\n~1\r\n%", b"*10\r\n$3\r\nget\r\n"]
     theirs = ask(server, b"HELLO 3\r\nCOMMAND INFO xadd get\r\n")
-    [noun] = RedisProtocol(authenticated=True).receive_data(b"COMMAND INFO xadd get\r\n")
-    assert all(mark in theirs and mark in Resp3Encoder().encode(answer_of(noun)) for mark in marks)
+    [command] = RedisProtocol(authenticated=True).receive_data(b"COMMAND INFO xadd get\r\n")
+    assert all(mark in theirs and mark in Resp3Encoder().encode(answer_of(command)) for mark in marks)
 
 
 def _parsed(data: bytes) -> list[list[Any]]:

@@ -1,4 +1,4 @@
-"""Redis' commands: each becomes its noun, each mistake gets Redis' words, COMMAND follows from the table."""
+"""Redis' commands: each is parsed, each mistake gets Redis' words, COMMAND follows from the table."""
 
 from __future__ import annotations
 
@@ -26,25 +26,25 @@ from tests.wire.redis.answers import answer_of
 from tests.wire.redis.slow_reader import encode
 
 
-def nouns_of(*asked: list[bytes]) -> list[Command]:
+def commands_of(*asked: list[bytes]) -> list[Command]:
     return RedisProtocol(authenticated=True).receive_data(b"".join(map(encode, asked)))
 
 
-def noun(line: str) -> Command:
+def parse(line: str) -> Command:
     """Of a line of words, through the inline way in."""
     (one,) = RedisProtocol(authenticated=True).receive_data(line.encode() + b"\r\n")
     return one
 
 
 def error(line: str) -> str:
-    answered = noun(line)
+    answered = parse(line)
     assert isinstance(answered, Answered), answered
     assert isinstance(answered.reply, ErrorReply)
     return answered.reply.text
 
 
 def reply(line: str) -> object:
-    return answer_of(noun(line))
+    return answer_of(parse(line))
 
 
 @pytest.mark.parametrize(
@@ -182,13 +182,13 @@ def reply(line: str) -> object:
         ("UNWATCH", commands.Unwatch()),
     ],
 )  # fmt: skip
-def test_each_command_becomes_its_noun(line: str, expected: Command) -> None:
-    assert noun(line) == expected
-    assert type(noun(line)) is type(expected)
+def test_each_command_is_parsed(line: str, expected: Command) -> None:
+    assert parse(line) == expected
+    assert type(parse(line)) is type(expected)
 
 
 def test_the_cases_above_cover_the_table() -> None:
-    (mark,) = test_each_command_becomes_its_noun.pytestmark
+    (mark,) = test_each_command_is_parsed.pytestmark
     tested = {line.lower().replace(" ", "|", 1) for line, _ in mark.args[1]}
     for row in ROWS.values():
         names = [sub.name for sub in row.subcommands.values() if not sub.name.endswith("|help")] or [row.name]
@@ -236,8 +236,8 @@ def test_what_is_too_large_is_refused_alone() -> None:
     large = [b"PUBLISH", b"c", bytes(MESSAGE_BYTES_MAX + 1)]
     largest = [b"PUBLISH", b"c", bytes(MESSAGE_BYTES_MAX)]
     wide = [b"PUBLISH", b"c" * (CHANNEL_BYTES_MAX + 1), b"m"]
-    first, refused, second, name_refused, third = nouns_of(good, large, largest, wide, good)
-    assert (first, second, third) == (noun("PUBLISH c m"), Publish(b"c", 0, [largest[2]]), noun("PUBLISH c m"))
+    first, refused, second, name_refused, third = commands_of(good, large, largest, wide, good)
+    assert (first, second, third) == (parse("PUBLISH c m"), Publish(b"c", 0, [largest[2]]), parse("PUBLISH c m"))
     assert refused == Answered(ErrorReply("ERR message of 8388609 bytes, the limit is 8388608"), "publish", True)
     assert name_refused == Answered(
         ErrorReply("ERR a key or channel of 16385 bytes: the limit is 16384"), "publish", True
@@ -248,7 +248,7 @@ def test_an_error_says_whether_the_command_exists() -> None:
     """So that a session can refuse it before AUTH, and queue or abort it in MULTI, as Redis does."""
     for line, name in [("NOPE", ""), ("GET", ""), ("ECHO", ""), ("CLIENT NOPE", ""), ("SELECT x", "select"),
                        ("CLIENT KILL ID x", "client|kill"), ("COMMAND COUNT", "command|count")]:  # fmt: skip
-        answered = noun(line)
+        answered = parse(line)
         assert isinstance(answered, Answered)
         assert answered.command == name
 
@@ -256,13 +256,13 @@ def test_an_error_says_whether_the_command_exists() -> None:
 # --- runs -------------------------------------------------------------------------------------------------------------
 
 
-def payloads_of(nouns: list[Command]) -> list[list[bytes]]:
-    return [one.payloads for one in nouns if isinstance(one, Publish)]
+def payloads_of(parsed: list[Command]) -> list[list[bytes]]:
+    return [one.payloads for one in parsed if isinstance(one, Publish)]
 
 
-def test_publishes_to_one_channel_become_one_noun() -> None:
+def test_publishes_to_one_channel_become_one_command() -> None:
     publishes = [[b"PUBLISH", b"c", b"%d" % number] for number in range(300)]
-    (run,) = nouns_of(*publishes)
+    (run,) = commands_of(*publishes)
     assert run == Publish(b"c", Kind.PUBLISH, [b"%d" % number for number in range(300)])
 
 
@@ -272,13 +272,13 @@ def test_a_run_ends_where_channel_kind_or_style_changes() -> None:
         [b"BUS.PUBLISH", b"b", b"5"], [b"PUBLISH", b"b", b"6"], [b"PING"], [b"PUBLISH", b"b", b"7"],
         [b"PUBLISH", b"b"], [b"PUBLISH", b"b", b"8"],
     ]  # fmt: skip
-    assert payloads_of(nouns_of(*asked)) == [[b"1", b"2"], [b"3"], [b"4"], [b"5"], [b"6"], [b"7"], [b"8"]]
+    assert payloads_of(commands_of(*asked)) == [[b"1", b"2"], [b"3"], [b"4"], [b"5"], [b"6"], [b"7"], [b"8"]]
 
 
 @pytest.mark.parametrize("size", [0, 100, 1000, 4096, 4097, PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_BYTES_MAX + 1])
 def test_runs_are_bounded(size: int) -> None:
     count = 2500 if size < 4096 else 60
-    runs = payloads_of(nouns_of(*[[b"PUBLISH", b"c", b"x" * size]] * count))
+    runs = payloads_of(commands_of(*[[b"PUBLISH", b"c", b"x" * size]] * count))
     assert sum(map(len, runs)) == count
     assert all(len(run) <= PUBLISH_RUN_MESSAGES_MAX for run in runs)
     assert all(len(run) == 1 or sum(map(len, run)) <= PUBLISH_RUN_BYTES_MAX for run in runs)
@@ -286,14 +286,14 @@ def test_runs_are_bounded(size: int) -> None:
 
 def test_xadd_runs_keep_every_field() -> None:
     asked = [[b"XADD", b"c", b"*", b"f", b"v", b"n", b"%d" % number] for number in range(50)]
-    (run,) = payloads_of(nouns_of(*asked))
+    (run,) = payloads_of(commands_of(*asked))
     assert [decode_fields(body) for body in run] == [args[3:] for args in asked]
 
 
 def test_a_payload_that_looks_like_the_protocol_is_a_payload() -> None:
     inner = encode([b"PUBLISH", b"c", b"x"])
     asked = [[b"PUBLISH", b"c", payload] for payload in [b"a", b"b", inner, b"\r\n" + inner, inner * 3, b"c", b"d"] * 9]
-    assert payloads_of(nouns_of(*asked)) == [[args[2] for args in asked]]
+    assert payloads_of(commands_of(*asked)) == [[args[2] for args in asked]]
 
 
 # --- COMMAND ----------------------------------------------------------------------------------------------------------
@@ -340,7 +340,7 @@ def test_help_lists_the_subcommands() -> None:
     assert texts[-2:] == ["HELP", "    Print this help."]
 
 
-def test_noun_of_never_raises_on_any_arity() -> None:
+def test_command_of_never_raises_on_any_arity() -> None:
     for row in ROWS.values():
         for one in (row, *row.subcommands.values()):
             name = [part.encode() for part in one.name.split("|")]

@@ -1,4 +1,4 @@
-"""Commands about keys, streams and groups: each becomes its noun, each mistake gets Redis' words."""
+"""Commands about keys, streams and groups: each is parsed, each mistake gets Redis' words."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ UNBALANCED = "ERR Unbalanced 'xreadgroup' list of streams: for each stream key a
 LONG = b"x" * (CHANNEL_BYTES_MAX + 1)
 
 
-def noun(line: str) -> Command:
+def parse(line: str) -> Command:
     return command_of(line.encode().split())
 
 
 def error(line: str) -> str:
-    answered = noun(line)
+    answered = parse(line)
     assert isinstance(answered, Answered), answered
     assert isinstance(answered.reply, ErrorReply)
     return answered.reply.text
@@ -146,15 +146,15 @@ CASES: list[tuple[str, Command]] = [
 
 
 @pytest.mark.parametrize(("line", "expected"), CASES, ids=[line for line, _ in CASES])
-def test_each_command_becomes_its_noun(line: str, expected: Command) -> None:
-    assert noun(line) == expected
-    assert type(noun(line)) is type(expected)
+def test_each_command_is_parsed(line: str, expected: Command) -> None:
+    assert parse(line) == expected
+    assert type(parse(line)) is type(expected)
 
 
 @pytest.mark.parametrize(
     "expected", [each for line, each in CASES if type(each) in CODES and line != "XREAD STREAMS c +"]
 )
-def test_each_noun_can_be_in_the_log(expected: Command) -> None:
+def test_each_command_can_be_in_the_log(expected: Command) -> None:
     """But XREAD's `+`, for which EXEC puts in the id that it means."""
     logged = Transaction((), (expected,)) if encode_command(expected)[0] in ONLY_IN_TRANSACTIONS else expected
     assert decode_command(*encode_command(logged)) == logged
@@ -279,6 +279,6 @@ def test_while_somebody_monitors_commands_come_with_their_arguments() -> None:
         [b"CONFIG", b"GET", b"x"],
         [b"NO"],
     ]
-    nouns = protocol.receive_data(b"".join(map(encode, asked)))
-    assert nouns[:2] == [commands.Traced(args, Publish(b"c", Kind.PUBLISH, [args[2]])) for args in asked[:2]]
-    assert [type(each) for each in nouns[2:]] == [commands.Auth, commands.ConfigGet, Answered]
+    parsed = protocol.receive_data(b"".join(map(encode, asked)))
+    assert parsed[:2] == [commands.Traced(args, Publish(b"c", Kind.PUBLISH, [args[2]])) for args in asked[:2]]
+    assert [type(each) for each in parsed[2:]] == [commands.Auth, commands.ConfigGet, Answered]

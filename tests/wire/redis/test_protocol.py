@@ -45,8 +45,8 @@ TWO = st.builds(lambda a, b: a + b, PUBLISHES, st.one_of(PUBLISHES, CUT))
 def test_a_chunk_means_the_same_behind_others(before: list[bytes], chunk: bytes) -> None:
     experienced = RedisProtocol(authenticated=True)
     for one in before:
-        nouns = experienced.receive_data(one)
-        assert nouns == RedisProtocol(authenticated=True).receive_data(one)
+        commands = experienced.receive_data(one)
+        assert commands == RedisProtocol(authenticated=True).receive_data(one)
     fresh = RedisProtocol(authenticated=True)
     assert experienced.receive_data(chunk) == fresh.receive_data(chunk)
     assert experienced.held_bytes == fresh.held_bytes
@@ -84,13 +84,17 @@ def test_runs_say_what_their_commands_say_alone(chunks: list[list[tuple[list[byt
         commands = [
             [*head, b"x" * size] for head, sizes, times in bursts for size in sizes * (times if sum(sizes) < 999 else 1)
         ]
-        nouns = protocol.receive_data(b"".join(map(encode, commands)))
+        parsed = protocol.receive_data(b"".join(map(encode, commands)))
         while protocol.has_more:
-            nouns += protocol.receive_data(b"")
-        check_runs(nouns)
+            parsed += protocol.receive_data(b"")
+        check_runs(parsed)
         singles: list[Command] = []
-        for noun in nouns:
-            singles += [noun._replace(payloads=[each]) for each in noun.payloads] if type(noun) is Publish else [noun]
+        for command in parsed:
+            singles += (
+                [command._replace(payloads=[each]) for each in command.payloads]
+                if type(command) is Publish
+                else [command]
+            )
         assert singles == list(map(parse, commands))
 
 

@@ -36,7 +36,7 @@ def error_of(data: bytes, *, authenticated: bool = True) -> str:
     """The text of the Malformed that ends `data`, alike whether it comes at once or byte by byte."""
     (*_, last) = receive(data, authenticated=authenticated)
     protocol = RedisProtocol(authenticated=authenticated)
-    trickled = [noun for byte in data for noun in protocol.receive_data(bytes((byte,)))]
+    trickled = [command for byte in data for command in protocol.receive_data(bytes((byte,)))]
     assert trickled[-1] == last
     assert isinstance(last, Malformed)
     assert isinstance(last.reply, ErrorReply)
@@ -117,11 +117,11 @@ def test_a_command_too_large_is_thrown_away_and_refused_and_the_next_one_is_read
 ) -> None:
     data = PING + encode(command) + PING
     protocol = RedisProtocol(authenticated=True)
-    nouns: list[object] = []
+    commands: list[object] = []
     for at in range(0, len(data), 999_999):
-        nouns += protocol.receive_data(data[at : at + 999_999])
+        commands += protocol.receive_data(data[at : at + 999_999])
         assert protocol.held_bytes <= COMMAND_BYTES_MAX
-    first, refused, last = nouns
+    first, refused, last = commands
     assert first == last == Ping(None)
     assert isinstance(refused, Answered)
     assert refused.reply.text.startswith(f"ERR {reason}")
@@ -130,8 +130,8 @@ def test_a_command_too_large_is_thrown_away_and_refused_and_the_next_one_is_read
 
 def test_after_malformed_nothing_more_comes() -> None:
     protocol = RedisProtocol(authenticated=True)
-    nouns = protocol.receive_data(PING + b"*1\r\n+PING\r\n" + PING)
-    assert nouns == [Ping(None), Malformed(ErrorReply("ERR Protocol error: expected '$', got '+'"))]
+    commands = protocol.receive_data(PING + b"*1\r\n+PING\r\n" + PING)
+    assert commands == [Ping(None), Malformed(ErrorReply("ERR Protocol error: expected '$', got '+'"))]
     assert protocol.receive_data(PING) == []
     assert protocol.held_bytes == 0
 
@@ -209,19 +209,19 @@ def test_a_trickle_of_single_bytes_is_linear() -> None:
     many = encode([b"SUBSCRIBE", *(b"%d" % number for number in range(20_000))])
     line = b"PING " + b"x" * 60_000 + b"\r\n"
     protocol = RedisProtocol(authenticated=True)
-    nouns = [noun for byte in large + many + line for noun in protocol.receive_data(bytes((byte,)))]
-    assert [type(noun) for noun in nouns] == [Publish, Subscribe, Ping]
+    commands = [command for byte in large + many + line for command in protocol.receive_data(bytes((byte,)))]
+    assert [type(command) for command in commands] == [Publish, Subscribe, Ping]
     assert protocol.held_bytes == 0
 
 
 def test_what_is_held_is_bounded_while_a_command_grows() -> None:
     protocol = RedisProtocol(authenticated=True)
     chunk = encode([b"x" * MIB])[4:]  # one argument
-    nouns = protocol.receive_data(b"*65536\r\n")
-    while not nouns:
-        nouns = protocol.receive_data(chunk)
+    commands = protocol.receive_data(b"*65536\r\n")
+    while not commands:
+        commands = protocol.receive_data(chunk)
         assert protocol.held_bytes <= COMMAND_BYTES_MAX
-    assert isinstance(nouns[0], Malformed)
+    assert isinstance(commands[0], Malformed)
     assert protocol.held_bytes == 0
 
 
@@ -229,23 +229,23 @@ def test_nothing_behind_a_login_is_read_before_it_is_known_how_it_ended() -> Non
     subscribe = encode([b"SUBSCRIBE", *(b"c%d" % number for number in range(20))])
     auth = encode([b"AUTH", b"secret"])
     protocol = RedisProtocol()
-    assert [type(noun) for noun in protocol.receive_data(auth + subscribe[:-5])] == [Auth]
+    assert [type(command) for command in protocol.receive_data(auth + subscribe[:-5])] == [Auth]
     assert protocol.has_more
     protocol.authenticated = True
     assert protocol.receive_data(b"") == []
-    assert [type(noun) for noun in protocol.receive_data(subscribe[-5:])] == [Subscribe]
+    assert [type(command) for command in protocol.receive_data(subscribe[-5:])] == [Subscribe]
 
     protocol = RedisProtocol()
     protocol.receive_data(auth + subscribe)  # and the password was wrong
-    assert [type(noun) for noun in protocol.receive_data(b"")] == [Malformed]
+    assert [type(command) for command in protocol.receive_data(b"")] == [Malformed]
 
 
 def test_a_command_that_began_before_a_reset_goes_on_with_a_strangers_limits() -> None:
     protocol = RedisProtocol(authenticated=True)
     subscribe = encode([b"SUBSCRIBE", *(b"c%d" % number for number in range(20))])
-    assert [type(noun) for noun in protocol.receive_data(encode([b"RESET"]) + subscribe[:-5])] == [Reset]
+    assert [type(command) for command in protocol.receive_data(encode([b"RESET"]) + subscribe[:-5])] == [Reset]
     protocol.authenticated = False
-    assert [type(noun) for noun in protocol.receive_data(subscribe[-5:])] == [Malformed]
+    assert [type(command) for command in protocol.receive_data(subscribe[-5:])] == [Malformed]
 
 
 # --- properties -------------------------------------------------------------------------------------------------------
@@ -274,11 +274,11 @@ command_lists = st.lists(
 @pytest.mark.full
 @settings(max_examples=300, deadline=None)
 @given(command_lists, st.lists(st.integers(0, 20_000), max_size=6))
-def test_any_commands_cut_anywhere_give_the_same_nouns(commands: list[list[bytes]], cuts: list[int]) -> None:
+def test_any_commands_cut_anywhere_are_parsed_alike(commands: list[list[bytes]], cuts: list[int]) -> None:
     data = b"".join(map(encode, commands))
-    nouns = fuzz_resp.received(data, cuts, authenticated=True)
-    assert fuzz_resp.singles(nouns) == fuzz_resp.expected(data, authenticated=True)
-    fuzz_resp.check_runs(nouns)
+    parsed = fuzz_resp.received(data, cuts, authenticated=True)
+    assert fuzz_resp.singles(parsed) == fuzz_resp.expected(data, authenticated=True)
+    fuzz_resp.check_runs(parsed)
 
 
 @pytest.mark.sampled
@@ -289,8 +289,8 @@ def test_any_wrong_byte_among_publishes_of_one_size_is_noticed(head: list[bytes]
     for at in range(len(whole)):
         for wrong in (b"", b"0", b"00", b"\n"):
             data = whole[:at] + wrong + whole[at + 1 :]
-            nouns = fuzz_resp.received(data, [], authenticated=True)
-            assert fuzz_resp.singles(nouns) == fuzz_resp.expected(data, authenticated=True)
+            commands = fuzz_resp.received(data, [], authenticated=True)
+            assert fuzz_resp.singles(commands) == fuzz_resp.expected(data, authenticated=True)
 
 
 @settings(max_examples=300, deadline=None)
@@ -298,8 +298,8 @@ def test_any_wrong_byte_among_publishes_of_one_size_is_noticed(head: list[bytes]
 @example(b"*1\r\n$1\r\n", [], True)
 @example(b"*3\r\n$7\r\nPUBLISH\r\n$1\r\na\r\n$1\r\nx", [5], False)
 def test_any_bytes_give_what_the_reference_gives(data: bytes, cuts: list[int], authenticated: bool) -> None:
-    nouns = fuzz_resp.received(data, cuts, authenticated=authenticated)
-    assert fuzz_resp.singles(nouns) == fuzz_resp.expected(data, authenticated=authenticated)
+    commands = fuzz_resp.received(data, cuts, authenticated=authenticated)
+    assert fuzz_resp.singles(commands) == fuzz_resp.expected(data, authenticated=authenticated)
 
 
 @pytest.mark.full
@@ -310,10 +310,10 @@ def test_fuzzed_input_is_read_as_the_slow_reader_reads_it() -> None:
 
 def test_an_error_reply_never_breaks_its_line() -> None:
     for args in ([b"a\r\nb", b"c\r\nd"], [b"CLIENT", b"x\r\ny"], [b"HELLO", b"3", b"a\r\nb"], [b"\xff\x00\r\n"]):
-        (noun,) = receive(encode(args))
-        assert isinstance(noun, Answered)
-        assert isinstance(noun.reply, ErrorReply)
-        assert not set(noun.reply.text) & set("\r\n")
+        (command,) = receive(encode(args))
+        assert isinstance(command, Answered)
+        assert isinstance(command.reply, ErrorReply)
+        assert not set(command.reply.text) & set("\r\n")
 
 
 def test_a_half_read_command_takes_no_more_memory_than_is_counted() -> None:

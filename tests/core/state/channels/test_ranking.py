@@ -111,7 +111,7 @@ def test_replicas_drop_the_same_whenever_they_build_their_ranking(seed):
     for step in range(200):
         shard.at_ms += dice.randrange(5)
         name, size = b"flood:%05d" % dice.randrange(10), dice.choice([0, 30, 700, 5000])
-        nouns = [
+        commands = [
             Del((name,)),
             Erase((name,), ()),
             MemoryShare(dice.choice([8000, 60_000])),
@@ -119,7 +119,7 @@ def test_replicas_drop_the_same_whenever_they_build_their_ranking(seed):
             PublishRuns((name,), b"p", step, ([bytes(size)],)),
         ]
         if dice.random() < 0.4:
-            shard.do(dice.choice(nouns))
+            shard.do(dice.choice(commands))
         elif dice.random() < 0.1:
             shard.publish(name, b"x", kind=Kind.XADD)
         else:

@@ -19,7 +19,7 @@ DAY_MS = 24 * HOUR_MS
 
 
 def torn(after_ms: int = DAY_MS, rules: Rules | None = None) -> Shard:
-    """`a` has a message of each side of the tear, `old` one from before it."""
+    """`a` has a message of each side of the restore gap, `old` one from before it."""
     shard = Shard(rules or Rules(default=ChannelRule(age_ms=HOUR_MS)))
     shard.publish(b"a", b"kept")
     shard.publish(b"old", b"kept")
@@ -45,19 +45,19 @@ def read_all(machine: StateMachine, name: bytes, after: MessageId, **bounds: int
     raise AssertionError(f"a reader that never ends: {found[:10]}")
 
 
-def test_who_reads_over_the_tear_gets_what_was_before_it_then_the_gap_then_the_rest() -> None:
+def test_who_reads_over_a_restore_gets_what_was_before_it_then_the_gap_then_the_rest() -> None:
     machine = torn().machine
-    tear = MessageId(START_MS + DAY_MS - 1, 0)
-    assert read_all(machine, b"a", ID_MIN) == [b"kept", tear, b"new"]
-    assert read_all(machine, b"a", MessageId(START_MS, 0)) == [tear, b"new"]
+    restore_gap = MessageId(START_MS + DAY_MS - 1, 0)
+    assert read_all(machine, b"a", ID_MIN) == [b"kept", restore_gap, b"new"]
+    assert read_all(machine, b"a", MessageId(START_MS, 0)) == [restore_gap, b"new"]
     lost = MessageId(START_MS + HOUR_MS, 7)
-    assert read_all(machine, b"a", lost) == [tear, b"new"]
-    assert read_all(machine, b"a", tear) == [b"new"]
-    assert read_all(machine, b"old", lost) == [tear], "its lost messages were the last ones"
-    assert read_all(machine, b"never known", lost) == [tear]
+    assert read_all(machine, b"a", lost) == [restore_gap, b"new"]
+    assert read_all(machine, b"a", restore_gap) == [b"new"]
+    assert read_all(machine, b"old", lost) == [restore_gap], "its lost messages were the last ones"
+    assert read_all(machine, b"never known", lost) == [restore_gap]
 
 
-def test_who_begins_after_the_tear_is_told_of_no_gap() -> None:
+def test_who_begins_after_the_restore_gets_no_gap() -> None:
     shard = torn()
     for name in (b"old", b"never known"):
         assert read_all(shard.machine, name, shard.machine.end(name)) == []
@@ -69,21 +69,21 @@ def test_who_begins_after_the_tear_is_told_of_no_gap() -> None:
 
 def test_a_durable_subscriber_that_was_there_before_the_backup_is_known_after_it() -> None:
     shard = Shard(Rules(default=ChannelRule(age_ms=HOUR_MS)))
-    noun = DurableOpen(b"u", b"d", 1, HOUR_MS, (DurableTarget("channel", b"a"),))
-    shard.do(noun)
+    command = DurableOpen(b"u", b"d", 1, HOUR_MS, (DurableTarget("channel", b"a"),))
+    shard.do(command)
     shard.publish(b"a", b"missed")
     shard.machine.leave_cluster()
     shard.at_ms += DAY_MS
     shard.do(MarkRestore())
     shard.tick(HOUR_MS - 10)
-    opened = shard.do(noun)
+    opened = shard.do(command)
     assert isinstance(opened, list)
     [[place, is_old]] = opened
     assert is_old
     assert read_all(shard.machine, b"a", MessageId(*place[0])) == [b"missed", shard.machine.end(b"a")]
 
 
-def test_messages_do_not_grow_old_between_the_backup_and_the_tear() -> None:
+def test_messages_do_not_grow_old_between_the_backup_and_the_restore() -> None:
     shard = torn()
     shard.tick(HOUR_MS - 10)
     assert shard.machine.length(b"old") == 1
@@ -95,7 +95,7 @@ def test_messages_do_not_grow_old_between_the_backup_and_the_tear() -> None:
     assert shard.machine.store.channels == 0
 
 
-def test_a_second_backup_and_restore_adds_a_second_tear() -> None:
+def test_a_second_backup_and_restore_adds_a_second_restore_gap() -> None:
     shard = torn()
     shard.machine.leave_cluster()
     shard.at_ms += DAY_MS
@@ -108,7 +108,7 @@ def test_a_second_backup_and_restore_adds_a_second_tear() -> None:
 
 
 @pytest.mark.parametrize("is_due", [False, True])
-def test_a_snapshot_keeps_tears(is_due: bool) -> None:
+def test_a_snapshot_keeps_restore_gaps(is_due: bool) -> None:
     machine = torn().machine
     if is_due:
         machine.leave_cluster()
@@ -123,7 +123,7 @@ def test_a_snapshot_keeps_tears(is_due: bool) -> None:
     assert restored.store.restore_gaps.gaps == machine.store.restore_gaps.gaps
 
 
-def test_tears_are_bounded_and_in_order() -> None:
+def test_restore_gaps_are_bounded_and_in_order() -> None:
     restore_gaps = RestoreGaps()
     for day in range(1, RESTORE_GAPS_MAX + 10):
         restore_gaps = RestoreGaps(restore_gaps.gaps, (day - 1) * DAY_MS).with_next(day * DAY_MS)
@@ -138,7 +138,7 @@ def test_tears_are_bounded_and_in_order() -> None:
             RestoreGaps(wrong)
 
 
-def test_a_gap_that_is_larger_than_the_tear_covers_it() -> None:
+def test_a_gap_that_is_larger_than_the_restore_gap_covers_it() -> None:
     restore_gaps = RestoreGaps([RestoreGap(50, 0)])
     dropped = ReadResult(MessageId(60, 0), [(0, MessageId(70, 0), [b"x"])], MessageId(70, 0), False)
     assert restore_gaps.split(dropped, MessageId(10, 0)) == ReadResult(MessageId(60, 0), [], MessageId(60, 0), True)

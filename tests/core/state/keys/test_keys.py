@@ -89,8 +89,8 @@ class Keyspace(RuleBasedStateMachine):
     )
     def set(self, key: bytes, value: bytes, expire_ms: int | None, condition: str, keep_ttl: bool, get: bool) -> None:
         keep_ttl = keep_ttl and expire_ms is None
-        noun = SetString(key, value, expire_ms, False, keep_ttl, condition == "nx", condition == "xx", get)
-        reply = self.shard.do(noun)
+        command = SetString(key, value, expire_ms, False, keep_ttl, condition == "nx", condition == "xx", get)
+        reply = self.shard.do(command)
         if get and self._is_stream(key):
             assert reply == WRONG_TYPE
             return

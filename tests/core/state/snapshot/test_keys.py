@@ -97,7 +97,7 @@ def test_two_replicas_that_apply_the_same_agree_in_every_reply() -> None:
 def small_bus() -> StateMachine:
     machine = StateMachine(Rules())
     builder = BatchBuilder(1)
-    for noun in (
+    for command in (
         XAdd(b"s", body(b"x"), producer=b"p", idempotent_id=b"i"),
         XAdd(b"s", body(b"y")),
         XGroupCreate(b"s", b"g", ID_MIN),
@@ -105,7 +105,7 @@ def small_bus() -> StateMachine:
         SetString(b"k", b"v", 1000),
         PublishOnce(b"c", 0, b"once", b"key"),
     ):
-        builder.add_write(noun)
+        builder.add_write(command)
     machine.apply(1, encode_entry(START_MS, [builder.finish(1)]))
     return machine
 

@@ -57,8 +57,8 @@ def something_else(dice: Random, at_ms: int) -> list[AnyCommand]:
 def some_batch(dice: Random, at_ms: int, is_bundled: bool) -> BatchBuilder:
     builder = BatchBuilder(1)
     for _ in range(dice.randint(1, 3)):
-        for noun in something_else(dice, at_ms) if dice.random() < 0.25 else ():
-            builder.add_write(noun)
+        for command in something_else(dice, at_ms) if dice.random() < 0.25 else ():
+            builder.add_write(command)
         count = dice.choice([1, 4, 20])
         keys, nodes = dice.choices(NAMES, k=count), dice.choices([1, 3, 10], k=count)
         bodies = [body(dice.randbytes(size)) for size in dice.choices([0, 100, 3000], [3, 9, 2], k=count)]
@@ -112,8 +112,8 @@ def test_an_approximate_trim_takes_whole_nodes(length: int, gone: int, maxlen: i
 
 @pytest.mark.parametrize("short", ["keys", "bodies", "nodes"])
 def test_lists_of_different_lengths_end_with_the_shortest(short: str) -> None:
-    shard, noun = Shard(), XAddCapped((b"s",) * 5, (body(b"x"),) * 5, (1,) * 5, 100, 0)
-    shard.do(noun._replace(**{short: getattr(noun, short)[:3]}))
+    shard, command = Shard(), XAddCapped((b"s",) * 5, (body(b"x"),) * 5, (1,) * 5, 100, 0)
+    shard.do(command._replace(**{short: getattr(command, short)[:3]}))
     assert shard.machine.length(b"s") == 3
 
 

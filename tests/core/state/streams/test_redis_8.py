@@ -18,13 +18,13 @@ NOTHING_PENDING = [0, None, None, None]
 
 
 def says(shard: Shard, line: str) -> object:
-    noun = command_of(line.encode().split())
-    if isinstance(noun, Answered):
-        return plain(noun.reply)
-    if isinstance(noun, Publish):
-        [payload] = noun.payloads
-        return str(shard.publish(noun.channel, payload, kind=noun.kind))
-    return shard.ask(noun) if type(noun) in execute.READS else shard.do(noun)
+    command = command_of(line.encode().split())
+    if isinstance(command, Answered):
+        return plain(command.reply)
+    if isinstance(command, Publish):
+        [payload] = command.payloads
+        return str(shard.publish(command.channel, payload, kind=command.kind))
+    return shard.ask(command) if type(command) in execute.READS else shard.do(command)
 
 
 @pytest.fixture
