@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import tarfile
 from pathlib import Path
@@ -56,6 +57,21 @@ async def test_an_old_directory_serves_after_one_start(cluster, commit, count):
         await cluster.wait_converged()
     for node in cluster.nodes:
         assert raises_in_log(node) == [(LEVELS[commit], SERVED_MIN)]
+
+
+@pytest.mark.parametrize(("commit", "count"), [("5e09e3d", 3)])
+async def test_a_peer_that_hangs_up_like_the_first_release_is_said_to_be_too_old(cluster):
+    async def hang_up(reader, writer):
+        await reader.read(1000)
+        writer.close()
+
+    first, second, _ = cluster.nodes
+    async with await asyncio.start_server(hang_up, "127.0.0.1", second.peer_port):
+        try:
+            await first.start()
+            await first.wait_says("Riverbus 0.1.dev1, which is too old")
+        finally:
+            await first.kill()
 
 
 @pytest.mark.long

@@ -1,7 +1,8 @@
 """The clients that only worlds with gateways have. All other clients use gateways, too, as they use nodes.
 
 Watchers are non-durable subscribers of several channels. A mixer's connection has publishes that its gateway runs
-and others that it forwards. A visitor wants a channel for a moment. In the end a counter asks everywhere how many subscribe.
+and others that it forwards. A visitor wants a channel for a moment. In the end a counter asks everywhere how many
+subscribe.
 """
 
 from __future__ import annotations

@@ -43,6 +43,7 @@ log = structlog.get_logger("riverbus.peers")
 
 _MUTE = ": is peer.tls set on both nodes?"
 _MUTE_SEALED = ": if it refuses this node's certificate, its log says why"
+_MUTE_OLD = " (or it runs Riverbus 0.1.dev1, which is too old to answer: install this release on it)"
 _REFUSALS = ("refused a node", "refused by a node")
 _SILENCES, _SILENCES_S = 4, 60.0  # one hang or cut alone makes no link fall silent so often
 _APPENDS_AT_ONCE = 6  # for a follower that is far behind
@@ -421,6 +422,9 @@ class PeerLinks(Owner):
             hint = ""
             if handshake.dials and not connection.bytes_in:  # a node with TLS closes without an answer
                 hint = _MUTE if self._certificates is None else _MUTE_SEALED
+                membership = self.identity.membership
+                if membership is not None and not membership.is_served:
+                    hint += _MUTE_OLD
             self._troubles.say(handshake.other, "no handshake", connection.reason + hint, address=connection.address)
             if connection.bytes_in and not handshake.dials:  # a mere check of the port says nothing
                 self.visitors.refuse(0, connection.address, connection.reason)
