@@ -19,7 +19,6 @@ from riverbus.commands import (
     XAdd,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import Kind, MessageId, NotAccepted
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish
@@ -215,10 +214,7 @@ def test_unsubscribe_gives_the_cursor_up_and_reset_does_not(make_node) -> None:
     client = come_back(node, Subscribe("channel", (b"a", b"b")))
     client.do(Unsubscribe("channel", (b"a",)))
     client.do(Reset())
-    if (
-        node.machines[0].level >= DATABASES_AND_SCRIPTS
-    ):  # the cursor waits for a subscription that moves to another connection
-        node.advance(limits.DURABLE_LEAVE_S)
+    node.advance(limits.DURABLE_LEAVE_S)  # the cursor waits for a subscription that moves to another connection
     node.settle()
     publisher.do(publish(b"a", b"1"), publish(b"b", b"1"))
     node.settle()
