@@ -5,6 +5,7 @@ other nodes' messages to its parts, and observe/health.py judges its health.
 
 `do_work` has this order: writes go to their shards' leaders; the shards that this node leads propose what has come;
 the other nodes get their messages; the log is flushed once; and clients get what was applied.
+consensus/replica.py has the order of durable steps: what has to wait for the disk.
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ _decoder = msgspec.msgpack.Decoder(Statement)
 
 @dataclass(eq=False)
 class Agreement:
-    """Each node has one. `rules` are those that more than half of the nodes ask for, or None."""
+    """Exchanges configurations with the other nodes. `rules` are those that most voters ask for, or None."""
 
     _settings: Settings
     _ask: AskNodes
@@ -66,23 +66,23 @@ class Agreement:
 
     @property
     def own_rules(self) -> Rules:
-        """The rules that this node asks for."""
+        """Returns the rules that this node asks for."""
         return self._settings.rules
 
     @property
     def is_complete(self) -> bool:
-        """Every other node has stated its configuration: none is of an older version."""
+        """True if every other node has stated its configuration in a form that this one can read."""
         return all(self._heard.get(peer) is not None for peer in self._settings.members.peers)
 
     @property
     def expected_rules(self) -> Rules | None:
-        """The rules that a shard should have for this node to be ready; None if any will do."""
+        """Returns the rules that a shard should have for this node to be ready; None if any will do."""
         is_majority_heard = 2 * len(self._voters_statements) > len(self._settings.members.voters)
         return self.rules or (None if is_majority_heard else self.own_rules)
 
     @property
     def is_budget_fitted(self) -> bool:
-        """Do the agreed configurations leave the budget to model/rules.py? Then the one in `rules` does not count."""
+        """True if the agreed memory budget follows the nodes' capacities. Then the one in `rules` does not count."""
         own = self._capacity
         if own is not None and own.is_followed and self.rules == self.own_rules:
             return True
@@ -91,7 +91,7 @@ class Agreement:
 
     @property
     def capacities(self) -> list[int | None]:
-        """The bytes that each voter can retain, or None if it has not said so."""
+        """Returns the bytes that each voter can retain, or None if it has not said so."""
         known = [each.capacity.retained for each in self._voters_statements if each is not None and each.capacity]
         return [*known, *[None] * (len(self._settings.members.voters) - len(known))]
 
@@ -103,26 +103,29 @@ class Agreement:
 
     @property
     def disks(self) -> list[DiskCapacity | None]:
-        """Like `capacities`."""
+        """Returns each voter's room for history on disk, or None for one that has not stated it."""
         known = [each.disk for each in self._voters_statements if each is not None and each.disk]
         return [*known, *[None] * (len(self._settings.members.voters) - len(known))]
 
     def restate(self, settings: Settings, capacity: Capacity | None = None) -> None:
-        """This node's own configuration has changed. Without a `capacity`, the earlier one stays."""
+        """Adopts this node's new configuration, and sends it to all peers.
+
+        Without a `capacity`, the earlier one stays.
+        """
         self._capacity = capacity or self._capacity
         self._state(settings)
         for peer in settings.members.peers:
             self.send_to(peer)
 
     def on_members(self) -> None:
-        """The members have changed. A node that has left has no say."""
+        """Forgets the statements of nodes that have left, and finds the agreed rules anew."""
         peers = self._settings.members.peers
         self._heard = {peer: statement for peer, statement in self._heard.items() if peer in peers}
         self._present.intersection_update(peers)
         self._count()
 
     def on_peer_up(self, peer: int) -> None:
-        """The peer may have been started again, with another release."""
+        """Exchanges statements with a newly linked peer, which may have restarted with another release."""
         self._present.discard(peer)
         self.send_to(peer)
 
@@ -131,7 +134,7 @@ class Agreement:
 
     @property
     def facts(self) -> dict[int, NodeFacts]:
-        """What this node and the members in reach say about themselves, by peer."""
+        """Returns what this node and the members in reach say about themselves, by peer."""
         found = {self._settings.node: self._settings.facts}
         for peer in self._present.intersection(self._settings.members.peers):
             statement = self._heard[peer]
@@ -139,7 +142,7 @@ class Agreement:
         return found
 
     def started_ms(self, peer: int) -> int:
-        """When a member has started, by its own clock. So all nodes know the same time."""
+        """Returns when a member has started, by its own clock. So all nodes know the same time."""
         statement = self._mine if peer == self._settings.node else self._heard.get(peer)
         return 0 if statement is None else statement.started_ms
 
@@ -153,7 +156,7 @@ class Agreement:
                 self.send_to(peer)
 
     def on_question(self, peer: int, question: bytes) -> bytes | None:
-        """The answer, if this is a peer's statement."""
+        """Records a peer's statement, and returns this node's as the answer. None if the question is no statement."""
         theirs = _read(question)
         if theirs is None:
             return None
@@ -161,7 +164,7 @@ class Agreement:
         return _encode(self._mine)
 
     def warnings(self) -> dict[str, str]:
-        """Warnings, by subject, about how the nodes' configurations differ."""
+        """Returns warnings, by subject, about how the nodes' configurations differ."""
         found = {}
         for peer, statement in sorted(self._heard.items()):
             if statement is not None and (differences := self._differences(statement.settings)):
@@ -212,6 +215,7 @@ class Agreement:
             self._hear(peer, _read(answer))
 
     def _hear(self, peer: int, statement: Statement | None) -> None:
+        """Records a peer's statement, and finds the agreed rules anew if it has changed."""
         self._present.add(peer)
         if peer not in self._heard or self._heard[peer] != statement:
             self._heard[peer] = statement
@@ -219,6 +223,7 @@ class Agreement:
             self._on_change()
 
     def _count(self) -> None:
+        """Derives the majority's rules, and the limit on requests, from the known statements."""
         sizes = [each.request_bytes for each in self._heard.values() if each is not None and each.request_bytes]
         self._request_budget.follow(min(sizes, default=REQUEST_BYTES_MAX))
         stated = Counter(each.rules for each in self._voters_statements if each is not None)
@@ -230,7 +235,7 @@ class Agreement:
             self.rules = None
 
     def _most_omit_rules(self) -> bool:
-        """Most voters configure no history rules, but another one does, or has not been heard."""
+        """True if most voters configure no history rules, but another one does, or has not been heard."""
         omitting = sum(
             each is not None
             and "[[channel]] 1" not in each.settings
@@ -241,7 +246,7 @@ class Agreement:
 
     @property
     def _voters_statements(self) -> list[Statement | None]:
-        """The known statements of the voters. A learner has no say, so nobody waits for one that is lost."""
+        """Returns the known statements of the voters. A learner has no say, so nobody waits for one that is lost."""
         heard = {**self._heard, self._settings.node: self._mine}
         return [heard[voter] for voter in self._settings.members.voters if voter in heard]
 

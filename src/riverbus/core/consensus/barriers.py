@@ -42,7 +42,9 @@ class _Barrier(msgspec.Struct, eq=False):
 
 
 class Barriers:
-    """`ask(context)` gives Raft a ReadIndex request. It returns False if Raft can't take it now.
+    """Makes a shard's reads wait until all writes that were acknowledged before them are applied here.
+
+    `ask(context)` gives Raft a ReadIndex request. It returns False if Raft can't take it now.
 
     `known` are the barriers whose index is known and not applied yet. `origin` is a random number, drawn anew at each
     start of the node: requests are counted from there, since an answer from before the start may still arrive.
@@ -62,12 +64,13 @@ class Barriers:
         return bool(self._asked or self.known)
 
     def add(self, done: Done, now: float) -> None:
+        """Adds a read to this turn's barrier. `done` is called when it may go on, or with an error."""
         if self.gathering is None:
             self.gathering = _Barrier(now)
         self.gathering.reads.append(done)
 
     def submit(self, now: float) -> None:
-        """At the end of the turn: ask for the barrier of the reads that came in it."""
+        """Requests a read index for the reads of this turn. Call it at the turn's end."""
         if (barrier := self.gathering) is not None:
             self.gathering = None
             barrier.request = self._request + 1
@@ -75,13 +78,14 @@ class Barriers:
             self.ask_again(now)
 
     def ask_again(self, now: float) -> None:
-        """One request for all barriers without an answer. A new leader needs it: the old one's may be lost."""
+        """Sends one request for all barriers without an answer. A new leader needs it: the old one's may be lost."""
         if self._asked:
             self._request += 1
             self._asked_at = now
             self._ask(self._request.to_bytes(8, "little"))
 
     def on_ready(self, context: bytes, index: int) -> None:
+        """Gives a read index to the barriers that its request covers, and releases those that are applied."""
         request, asked = int.from_bytes(context, "little"), self._asked
         while asked and asked[0].request <= request <= self._request:
             asked[0].index = index
@@ -89,7 +93,7 @@ class Barriers:
         self.on_applied()
 
     def on_applied(self) -> None:
-        """Release the barriers whose index is applied."""
+        """Releases the barriers whose index is applied."""
         applied = self._applied_index()
         if passed := [barrier for barrier in self.known if barrier.index <= applied]:
             self.known = [barrier for barrier in self.known if barrier.index > applied]
@@ -98,7 +102,7 @@ class Barriers:
                     done(None)
 
     def on_tick(self, now: float, too_old: float, fault: BusError | None) -> None:
-        """Fail the reads that began at or before `too_old`, with `fault` if there is one. Ask again for the others."""
+        """Fails the reads that began at or before `too_old`, with `fault` if there is one. Asks again for the rest."""
         if not self.is_waiting:
             return
         late = [barrier for barrier in self.known if barrier.began_at <= too_old]

@@ -25,12 +25,12 @@ def batch_number_of(feed: int, seq: int, is_first: bool) -> int:
 
 
 def feed_of(batch_number: int) -> int:
-    """0 for a batch of a node."""
+    """Returns the number of the gateway's feed in a batch number, or 0 for a node's own batch."""
     return (batch_number >> 32) % FEED_NUMBERS if batch_number & IS_BATCH_NUMBER else 0
 
 
 class StaleRights(NotAccepted):
-    """From a leader to a sender. No client sees it."""
+    """A leader's refusal of a batch whose sender has missed a change of users. No client sees it."""
 
     code = "STALE"
 
@@ -54,9 +54,11 @@ class RightsCheck:
         self.checked_before = -inf  # writes that were submitted before this time need no index
 
     def index_for(self, submitted_at: float) -> int:
+        """Returns the index of the users' shard to send with a write of this time, or UNCHECKED if it needs none."""
         return UNCHECKED if submitted_at < self.checked_before else self._applied_index()
 
     def catch_up(self) -> None:
+        """Requests a read index of the users' shard, and wakes the route when that is applied or has failed."""
         self.is_catching_up = True
         self._backend.await_read_index((USERS_SHARD,), partial(self._on_read_index, self._backend.time()))
 

@@ -36,7 +36,7 @@ _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
 
 
 class _ClockReading(msgspec.Struct, array_like=True):
-    """A node's answer. `times_ms` is by shard, 0 where the node doesn't know the time."""
+    """A node's answer about its clocks. `times_ms` is by shard, 0 where the node doesn't know the time."""
 
     asked_at: float  # from the question: the asker's monotonic clock
     wall_ms: int
@@ -63,14 +63,14 @@ class SteadyTime:
         return self._ms + (now - self._at) * self._rate
 
     def draw(self, now: float, low: float, high: float) -> None:
-        """Pass a little faster from now on if it is below `low`, and a little slower if it is above `high`."""
+        """Speeds this time up a little if it is below `low`, and slows it down if it is above `high`."""
         self._ms, self._at = self.ms(now), now
         self.next_draw_at = now + _DRAW_S
         behind = min(max(self._ms, low), high) - self._ms
         self._rate = 1000.0 * (1 + min(max(behind / _DRAW_MS, -DRAW), DRAW))
 
     def set_within(self, now: float, low: float, high: float) -> None:
-        """Another node knows that the time is between these: move into the range at once."""
+        """Moves this time into the range from `low` to `high` at once."""
         self._ms, self._at = min(max(self.ms(now), low), high), now
 
 
@@ -93,7 +93,7 @@ class Clocks:
     # --- the shards' time ---------------------------------------------------------------------------------------------
 
     def stamp(self, shard: int) -> int | None:
-        """The time for an entry that this node, the shard's leader, proposes now. None: it is not known yet."""
+        """Returns the time for an entry that this node, the shard's leader, proposes now. None: it is not known yet."""
         if self._times[shard] is None:
             self._maybe_begin(shard)
         if (time := self._times[shard]) is None:
@@ -103,7 +103,7 @@ class Clocks:
         return self.time_ms(shard)
 
     def _maybe_begin(self, shard: int) -> None:
-        """The shard's leader takes the wall clocks' time, if no node that it has heard knows the shard's."""
+        """Starts a shard's time from the voters' wall clocks, if no node that this leader has heard knows it."""
         replica = self._shards[shard].replica
         if self._times[shard] is not None or not replica.has_committed_in_term:  # until then the state is an old one
             return
@@ -123,7 +123,7 @@ class Clocks:
             self._times[shard] = SteadyTime(now, ms)
 
     def time_ms(self, shard: int) -> int:
-        """The shard's time now, as far as this node knows it: never before its state's."""
+        """Returns the shard's time now, as far as this node knows it: never before its state's."""
         now = self._timers.now
         state_ms = self._shards[shard].replica.machine.time_ms
         time = self._times[shard]
@@ -137,7 +137,7 @@ class Clocks:
         return int(ms)
 
     def on_slept(self, seconds: float) -> None:
-        """The machine was suspended for `seconds`, in which its monotonic clock stood still."""
+        """Advances all times by the `seconds` of a suspend, in which the monotonic clock stood still."""
         now = self._timers.now
         for time in filter(None, self._times):
             ms = time.ms(now) + seconds * 1000
@@ -145,7 +145,7 @@ class Clocks:
         self._offsets = {peer: offset and offset + seconds * 1000 for peer, offset in self._offsets.items()}
 
     def on_gap(self) -> None:
-        """The monotonic clock has moved by seconds since the last turn: the node was paused, or the clock jumped.
+        """Forgets the shards' times and the peers' clocks after a pause or a jump of the clock, to learn them anew.
 
         The other nodes know the right time. A node alone has nothing better than its own clock.
         """
@@ -155,6 +155,7 @@ class Clocks:
             self._times = [None] * len(self._times)
 
     def on_tick(self) -> None:
+        """Asks the peers for their clocks when that is due, and starts or corrects each shard's time."""
         now = self._timers.now
         if now >= self._next_at or None in self._times:
             self._next_at = now + _PERIOD_S
@@ -169,14 +170,17 @@ class Clocks:
                 self._draw(shard.number, time, middle)
 
     def _draw(self, shard: int, time: SteadyTime, middle: tuple[float, float] | None) -> None:
-        """Approach the wall clocks' time. Without a leader a node can't know where the others' time moves."""
+        """Sets the speed of a shard's time so that it approaches the wall clocks.
+
+        Without a leader it passes unchanged: a node can't know where the others' time moves.
+        """
         now = self._timers.now
         self.time_ms(shard)  # sees to it that the time isn't behind the state's
         low, high = (middle if self._shards[shard].replica.leader else None) or (-inf, inf)
         time.draw(now, low + now * 1000, high + now * 1000)
 
     def on_members(self) -> None:
-        """The members have changed. The clock of a node that has left no longer counts."""
+        """Forgets the clocks of nodes that have left the cluster."""
         peers = self._members.peers
         self._offsets = {peer: offset for peer, offset in self._offsets.items() if peer in peers}
 
@@ -187,6 +191,10 @@ class Clocks:
             self._links.send(peer, Ask(CLOCK_ASK, _encode(self._timers.now)))
 
     def answer(self, question: bytes) -> bytes:
+        """Returns this node's wall clock and its shards' times, encoded for a peer.
+
+        Empty for an unreadable question.
+        """
         try:
             asked_at = _decode_asked(question)
         except msgspec.DecodeError:
@@ -195,7 +203,10 @@ class Clocks:
         return _encode(_ClockReading(asked_at, self._timers.wall_ms, known))
 
     def on_answer(self, peer: int, answer: bytes) -> None:
-        """The peer read its clock between the question and now: that gives two bounds for the offset."""
+        """Updates a peer's clock offset, and the shards' times, from its answer.
+
+        The peer read its clock between the question and now: that gives two bounds for the offset.
+        """
         now = self._timers.now
         if peer not in self._members.peers:
             return  # it was removed since the question
@@ -217,12 +228,18 @@ class Clocks:
                 time.set_within(now, ms, ms + trip_ms)
 
     def _middle(self) -> tuple[float, float] | None:
-        """The offsets of the two middle clocks, or twice that of the middle one. None until a majority has answered."""
+        """Returns the offsets of the two middle clocks, or twice that of the middle one.
+
+        None until a majority has answered.
+        """
         offsets = self._known_offsets()
         return (offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]) if offsets else None
 
     def _known_offsets(self) -> list[float]:
-        """The voters' offsets, in rising order. Empty until a majority of them has answered; no other node counts."""
+        """Returns the voters' offsets, in rising order.
+
+        Empty until a majority of them has answered; no other node counts.
+        """
         answered = {**self._offsets, self._members.node: self._own_offset()}
         offsets = [answered[voter] for voter in self._members.voters if voter in answered]
         has_majority = 2 * len(offsets) > len(self._members.voters)
@@ -234,7 +251,10 @@ class Clocks:
     # --- what is reported ---------------------------------------------------------------------------------------------
 
     def ahead_ms(self, node: int) -> int:
-        """How far the node's wall clock is ahead of the others'. Below 0 if it is behind; 0 while that isn't known."""
+        """Returns how far the node's wall clock is ahead of the others'.
+
+        Below 0 if it is behind; 0 while that isn't known.
+        """
         middle = self._middle()
         offset = self._own_offset() if node == self._members.node else self._offsets.get(node)
         if middle is None or offset is None:
@@ -242,10 +262,11 @@ class Clocks:
         return int(max((offset - each for each in middle), key=abs))
 
     def may_lead(self, node: int) -> bool:
+        """True if the node's wall clock is close enough to the others' for it to lead."""
         return abs(self.ahead_ms(node)) <= CLOCK_LEADER_APART_MS_MAX
 
     def time_ahead_ms(self) -> int:
-        """How far a shard's time is ahead of the wall clocks, in the shard where the two are furthest apart."""
+        """Returns how far a shard's time is ahead of the wall clocks, in the shard where the two are furthest apart."""
         now = self._timers.now
         middle = self._middle()
         if middle is None:
@@ -255,7 +276,7 @@ class Clocks:
         return int(max((ms - min(max(ms, low), high) for ms in times), key=abs, default=0))
 
     def _is_restored(self) -> bool:
-        """The cluster began with a backup so short a time ago that its time is meant to be ahead."""
+        """True if the cluster began with a backup so short a time ago that its time is meant to be ahead."""
         for shard in self._shards:
             gaps = shard.replica.machine.store.restore_gaps
             since_ms = self.time_ms(shard.number) - gaps.last.ms
@@ -264,7 +285,7 @@ class Clocks:
         return False
 
     def warnings(self) -> dict[str, str]:
-        """Warnings, by subject, about clocks that are wrong."""
+        """Returns warnings, by subject, about clocks that are wrong."""
         ahead_ms = {name_of(peer): self.ahead_ms(peer) for peer in (self._members.node, *self._members.peers)}
         found = {
             f"clock of node {node}": f"the clock of node {node} is {_ahead(ms)} the others' clocks: does it run NTP?"

@@ -89,7 +89,10 @@ def _keeps_up(progress: Progress, last: int) -> bool:
 
 
 def next_step(group: RaftGroup, wants: Mapping[int, Want], ripe: Set[int]) -> ConfChange | Transfer | None:
-    """The next step, if there is one. `wants` has the role of each Raft id; an id that is not in it must leave."""
+    """Returns the next change of members or of leader towards `wants`, or None if none is possible or needed.
+
+    `wants` has the role of each Raft id; an id that is not in it must leave.
+    """
     wanted = {peer for peer, want in wants.items() if want == "voter"}
     is_busy = group.has_pending_conf or group.transferee is not None
     if is_busy or not group.has_committed_in_term or not wanted:
@@ -112,6 +115,7 @@ def next_step(group: RaftGroup, wants: Mapping[int, Want], ripe: Set[int]) -> Co
 
 
 def _next_voters(group: RaftGroup, wanted: Set[int], ripe: Set[int]) -> Set[int]:
+    """Returns the voters that the group should have after its next change: an odd number, where possible."""
     me = group.node
     staying = [me, *sorted(group.voters & wanted - {me})]
     newcomers = sorted(group.learners & wanted & ripe, key=lambda peer: (-group.progress[peer].matched, peer))

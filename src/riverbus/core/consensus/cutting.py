@@ -32,7 +32,7 @@ def has_parts_left(write: Write) -> bool:
 
 
 def encode_next_part(write: Write) -> BusError | None:
-    """An error says why the log can't take the transaction."""
+    """Encodes one more part of a long transaction. Returns an error if the log can't take the transaction."""
     if isinstance(write.long, GeneratorType):
         try:
             next(write.long)
@@ -44,7 +44,7 @@ def encode_next_part(write: Write) -> BusError | None:
 
 
 def _cut(transaction: Transaction) -> Task[LongTransaction]:
-    """Encodes a part in each step. Raises ValueError if they are too large for the log."""
+    """Encodes a transaction, one part in each step. Raises ValueError if it is too large for the log."""
     encoded, frees, room = [], True, limits.OPERATION_BYTES_MAX - limits.KIB
     for part in _parts_of(transaction):
         encoded.append(encode_part(part))
@@ -56,6 +56,7 @@ def _cut(transaction: Transaction) -> Task[LongTransaction]:
 
 
 def _parts_of(transaction: Transaction) -> Iterator[Transaction]:
+    """Yields a transaction in parts of one step each: its conditions, then its stamps, then its commands."""
     yield transaction._replace(commands=(), stamps=())
     for at in range(0, len(transaction.stamps), limits.STEP_WORK):
         yield Transaction((), (), stamps=transaction.stamps[at : at + limits.STEP_WORK])

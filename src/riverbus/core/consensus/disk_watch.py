@@ -46,11 +46,14 @@ class DiskRoom(NamedTuple):
 
     @property
     def margin_bytes(self) -> int:
-        """Is kept beside the snapshots' space, for writes in flight and for Raft's own records."""
+        """Returns the space kept free, beside that of snapshots, for writes in flight and Raft's own records."""
         return min(self.total_bytes // 8, _MARGIN_BYTES_MAX)
 
     def needed_bytes(self, states: Sequence[int]) -> int:
-        """The space to snapshot shards of these sizes in turn. An old snapshot goes when the new one is complete."""
+        """Returns the space to snapshot shards of these sizes in turn.
+
+        An old snapshot goes when the new one is complete.
+        """
         replaced = [min(size, self.snapshot_bytes.get(shard, 0)) for shard, size in enumerate(states)]
         return sum(states) - sum(replaced) + max(replaced)
 
@@ -66,6 +69,8 @@ _NO_HISTORY = HistoryRoom()
 
 
 class DiskWatch:
+    """Judges from measurements whether the disk is full or hangs, and whether writes must wait or be refused."""
+
     def __init__(self) -> None:
         self._batch = 0  # awaited now
         self._since = 0.0
@@ -90,7 +95,10 @@ class DiskWatch:
         self._can_make_room = False
 
     def on_tick(self, now: float, flushed: int, completed: int, stall: str | None) -> None:
-        """`flushed`, `completed`: the log's last batch, and its last one on disk. `stall`: why it waits for room."""
+        """Updates whether the disk hangs or is full, from the log's progress.
+
+        `flushed`, `completed`: the log's last batch, and its last one on disk. `stall`: why it waits for room.
+        """
         self._stall = stall or ""
         self._judge()
         if completed >= self._batch:
@@ -98,12 +106,15 @@ class DiskWatch:
         self.is_hanging = completed < self._batch and now - self._since >= DISK_HANGS_S
 
     def on_poll(self, shortage: str) -> None:
-        """`shortage` says what the file system lacks, or is empty."""
+        """Records what the file system lacks. Unless `shortage` is empty, the disk counts as full."""
         self._shortage = shortage
         self._judge()
 
     def on_flushes(self, now: float, are_lagging: bool, failure: str | None) -> None:
-        """While they lag, writes are first delayed, and then refused. If they also fail, the disk counts as full."""
+        """Records whether the flushes of history lag.
+
+        While they lag, writes are first delayed, and then refused. If they also fail, the disk counts as full.
+        """
         if not are_lagging:
             self._lagging_since = None
         elif self._lagging_since is None:
@@ -113,7 +124,10 @@ class DiskWatch:
         self._judge()
 
     def on_room(self, room: DiskRoom, states: Sequence[int], history: HistoryRoom = _NO_HISTORY) -> None:
-        """`states`: each shard's size in memory, which stands for the size of its next snapshot."""
+        """Computes the spare space, and how much may be written, from a new measurement of the disk.
+
+        `states`: each shard's size in memory, which stands for the size of its next snapshot.
+        """
         self._room = room
         free = room.free_bytes - history.flush_bytes
         usable, needed, margin = free + room.temporary_bytes, room.needed_bytes(states), room.margin_bytes
@@ -127,13 +141,16 @@ class DiskWatch:
         self._judge()
 
     def on_reclaiming(self, now: float, is_under_way: bool) -> None:
-        """A follower that can't make room takes all entries: the next one may free space."""
+        """Records whether space is being reclaimed, so that a follower may drop entries meanwhile.
+
+        A follower that can't make room takes all entries: the next one may free space.
+        """
         if self._append_bytes > 0:
             self._had_room_at = now
         self._can_make_room = is_under_way or now - self._had_room_at < _ROOM_WAIT_S
 
     def on_logged(self, size: int) -> None:
-        """Call it while `is_tight`."""
+        """Deducts bytes that went to the log from the room that was last measured. Call it while `is_tight`."""
         self._tick_bytes -= size
         self._append_bytes -= 2 * size  # the next snapshot may grow by as much
         self.spare_bytes -= size
@@ -156,7 +173,7 @@ class DiskWatch:
 
     @property
     def log_room_bytes(self) -> int:
-        """A snapshot fails rather than leave less than this to the log."""
+        """Returns the free space that a snapshot must leave to the log. It fails rather than leave less."""
         return _SMALL_BYTES if self._room is None or self.is_full else self._room.margin_bytes // 2
 
     @property
@@ -164,7 +181,10 @@ class DiskWatch:
         return self.is_full or (self._room is not None and 2 * self._room.log_bytes >= self.spare_bytes)
 
     def refusal(self, batch: bytes) -> BusError | None:
-        """Why a leader can't accept this well-formed batch. A log that waits for room can store nothing at all."""
+        """Returns why a leader can't accept this well-formed batch.
+
+        A log that waits for room can store nothing at all.
+        """
         if not self.is_refusing or (not self._stall and batch_frees_space(batch)):
             return None
         if self.is_full:
@@ -172,7 +192,10 @@ class DiskWatch:
         return Overloaded("the disk of the shard's leader does not keep up with the history")
 
     def takes(self, message: PeerMessage) -> bool:
-        """Counts the entries in a peer's message, or says to drop it. Call it while `is_tight`. Raises BadMessage."""
+        """True if a peer's message is accepted, and False if it is dropped for lack of space.
+
+        It counts accepted entries as logged. Call it while `is_tight`. Raises BadMessage.
+        """
         if type(message) is not RaftMessage or Raft.peek(message.data)[0] != _MSG_APPEND:
             return True
         if self._append_bytes <= 0 and self._can_make_room and len(message.data) > KIB:
@@ -181,6 +204,7 @@ class DiskWatch:
         return True
 
     def _judge(self) -> None:
+        """Derives from all known signs whether the disk is full, and whether writes are refused or delayed."""
         no_room = _NO_SNAPSHOT_ROOM if self.spare_bytes < 0 else ""
         self.why_full = self._stall or self._shortage or no_room or self._flush_failure
         self.is_full = bool(self.why_full)
@@ -188,25 +212,29 @@ class DiskWatch:
         self.may_propose = self._tick_bytes > 0 and (self._lagging_since is None or self.is_refusing)
 
     def warnings(self) -> dict[str, str]:
-        """A warning, by subject, if identity.json can't be written."""
+        """Returns a warning, by subject, if identity.json can't be written."""
         if self.identity_failure is None:
             return {}
         text = "identity.json can't be written, so a restart finds the members of before"
         return {"identity.json": f"{text}: {self.identity_failure}"}
 
     def unready(self) -> list[str]:
+        """Returns why the disk keeps this node from being ready, or an empty list."""
         if self.is_full:
             return [f"{self.why_full}: publishes are refused"]
         return ["the log's disk does not answer"] if self.is_hanging else []
 
 
 def frees_space(command: Command) -> bool:
-    """Does a leader accept it on a full disk? A transaction counts if it only removes and reads."""
+    """True if a command frees space, so that a leader accepts it on a full disk.
+
+    A transaction counts if it only removes and reads.
+    """
     if type(command) is Transaction:
         return all(frees_space(each) or FACTS[type(each)].order is Order.READ for each in command.commands)
     return command.frees_space if type(command) is LongTransaction else FACTS[type(command)].frees_space
 
 
 def batch_frees_space(batch: bytes) -> bool:
-    """Raises DamagedEntry, UnknownEntry."""
+    """True if all operations of an encoded batch free space. Raises DamagedEntry, UnknownEntry."""
     return all(type(op) in FACTS and frees_space(op) for op in decode_batch(batch).ops)

@@ -45,7 +45,7 @@ class Proposal(NamedTuple):
 
 
 class Drafter:
-    """Serves one shard. While it `is_busy`, the end of every turn has to call `advance`."""
+    """Runs the scripts of one shard's next entry on a draft. While it `is_busy`, each turn has to call `advance`."""
 
     def __init__(self, shard: Shard, run_scripts: RunScripts, queue: RunQueue, timers: Timers) -> None:
         self.is_busy = False

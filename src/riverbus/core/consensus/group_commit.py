@@ -21,7 +21,7 @@ from riverbus.core.loop.timers import Timer, Timers
 
 
 class GroupCommit:
-    """`touch` asks for another turn."""
+    """Counts arriving writes, and decides whether the next commit waits for more. `touch` asks for another turn."""
 
     def __init__(self, timers: Timers, touch: Callable[[], None]) -> None:
         self._timers = timers
@@ -41,25 +41,31 @@ class GroupCommit:
         self._timer: Timer | None = None  # ends the present wait
 
     def on_arrival(self, count: int = 1, forwarded_bytes: int = 0) -> None:
-        """A write, or those of another node's batch. The same clients may fill one batch now, and three later."""
+        """Counts a new write, or those of another node's batch, towards the next commit.
+
+        Batches are not counted: the same clients may fill one now, and three later.
+        """
         self._has_arrivals = True
         self._arrivals += count
         self._forwarded_bytes += forwarded_bytes
 
     def on_batch(self, count: int, size: int) -> None:
-        """A gateway's batch, which has had its empty turn there."""
+        """Counts the writes of a gateway's batch towards the next commit. They have had their empty turn there."""
         self._arrivals += count
         self._batched += count
         self._forwarded_bytes += size
 
     def on_begun(self, now: float, is_in_memory: bool = False) -> None:
-        """`is_in_memory`: the commit is of a shard with channels of durability `memory`."""
+        """Notes that a commit has begun, for which the next one waits up to COMMIT_WAIT_S.
+
+        `is_in_memory`: the commit is of a shard with channels of durability `memory`.
+        """
         self._overdue_at = now + limits.COMMIT_WAIT_S
         self._is_in_memory = is_in_memory
 
     @property
     def is_lingering(self) -> bool:
-        """What the next commit waits for: more writes, or else the end of the commit in flight."""
+        """True if the next commit waits for more writes, and not for the commit in flight."""
         return self._linger_until is not None
 
     def is_waiting(self, now: float, is_settled: bool, queued_bytes: int = 0) -> bool:
@@ -116,12 +122,15 @@ class GroupCommit:
         return False
 
     def _are_clients_returning(self, now: float) -> bool:
-        """Some clients of a recent large commit are missing. Or one client varies the size of its pipelines."""
+        """True if some clients of a recent large commit are missing. Or one client varies the size of its pipelines."""
         is_recent = self._backoff_until <= now < self._overdue_at + limits.COMMIT_WAIT_S
         return is_recent and self._arrivals < self._expected and self._expected >= limits.LONG_LINGER_WRITES_MIN
 
     def _wait_until(self, at: float) -> bool:
-        """One timer at a time, and none behind the wait: each would wake the node for nothing."""
+        """Sets the timer to ask for a turn at `at`, and returns True.
+
+        It cancels the last timer, which would wake the node for nothing.
+        """
         if self._timer is not None:
             if self._timer.at == at:
                 return True

@@ -38,7 +38,10 @@ class Intake:
         self.users_changed = shards[USERS_SHARD].replica.applied_index  # no later entry has changed a user
 
     def take(self, peer: int | None, forward: Forward | CheckedForward) -> BusError | None:
-        """Returns a refusal that the sender can rely on: the batch is in no log. Raises DamagedEntry."""
+        """Submits a forwarded batch to its shard, or returns a refusal, after which the batch is in no log.
+
+        A batch that is a duplicate, out of order or for another term is ignored. Raises DamagedEntry.
+        """
         replica = self._shards[forward.shard].replica
         if not replica.is_leader or replica.term != forward.term:
             return None  # no refusal: another copy may be in the log
@@ -70,6 +73,7 @@ class Intake:
         return None
 
     def _is_next(self, key: tuple[int, int], number: tuple[int, int], is_first: bool) -> bool:
+        """True if a batch follows its sender's last one in this term, or is newer and waits for no earlier one."""
         term, seq = number
         last_term, last = self._taken.get(key, (0, 0))
         last = last if last_term == term else 0
@@ -77,14 +81,17 @@ class Intake:
 
 
 def header_of(batch: bytes) -> tuple[int, int]:
-    """Its origin and number. Raises DamagedEntry."""
+    """Returns the origin and the sequence number of an encoded batch. Raises DamagedEntry."""
     if len(batch) < BATCH.size:
         raise DamagedEntry(f"a batch of {len(batch)} bytes")
     return BATCH.unpack_from(batch)[:2]
 
 
 def writes_in(batch: bytes) -> int | BusError:
-    """How many messages and commands a peer's batch has, or why this version can't propose it. Raises DamagedEntry."""
+    """Returns how many messages and commands a peer's batch has, or why this version can't propose it.
+
+    Raises DamagedEntry.
+    """
     try:
         return sum([op.count if type(op) is Run else 1 for op in check_batch(batch).ops])
     except UnknownEntry as unknown:

@@ -14,7 +14,10 @@ from riverbus.core.model.membership import Membership, founded
 
 
 class Members:
-    """`node` is this one, `peers` are all others, and `voters` are those that are meant to vote."""
+    """The cluster's present membership, as this node knows it.
+
+    `node` is this one, `peers` are all others, and `voters` are those that are meant to vote.
+    """
 
     def __init__(self, node: int, membership: Membership) -> None:
         self.node = node
@@ -22,7 +25,7 @@ class Members:
 
     @classmethod
     def founding(cls, node: int, voters: Iterable[int]) -> Members:
-        """The members of a cluster whose nodes have no disks that could be exchanged."""
+        """Returns the members of a cluster whose nodes have no disks that could be exchanged."""
         return cls(node, founded({voter: f"{voter:032x}" for voter in voters}, {}, LEVEL))
 
     def follow(self, membership: Membership) -> bool:
@@ -39,7 +42,7 @@ class Members:
         self.peers = tuple(sorted(member.peer for member in membership.members if member.peer != self.node))
 
     def preferred_leader(self, shard: int) -> int:
-        """The node that leads the shard when all is well. Each node is preferred for as many shards."""
+        """Returns the node that leads the shard when all is well. Each node is preferred for as many shards."""
         membership = self.membership
         able = [each for each in self.voters if not membership[each].is_drained and each not in membership.away]
         if (pinned := membership.pins.get(shard)) in able:
@@ -55,11 +58,11 @@ class Electorate(NamedTuple):
 
     @property
     def peers(self) -> set[int]:
-        """All that the shard's leader sends its log to, itself included."""
+        """Returns all that the shard's leader sends its log to, itself included."""
         return {peer for half in self.halves for peer in half}.union(self.learners)
 
     def held(self, ends: Mapping[int, int]) -> int:
-        """The highest index that a majority has. `ends` gives each node's last index, which is 0 by default."""
+        """Returns the highest index that a majority has. `ends` gives each node's last index, which is 0 by default."""
         return min(sorted((ends.get(peer, 0) for peer in half), reverse=True)[len(half) // 2] for half in self.halves)
 
     def is_majority(self, peers: Iterable[int]) -> bool:
@@ -67,5 +70,5 @@ class Electorate(NamedTuple):
         return all(2 * len(some.intersection(half)) > len(half) for half in self.halves)
 
     def is_blocked_by(self, peers: Collection[int]) -> bool:
-        """Would nobody be elected without the votes of these peers?"""
+        """True if these peers are a majority of one half, so that nobody is elected without their votes."""
         return any(2 * sum(peer in peers for peer in half) > len(half) for half in self.halves)

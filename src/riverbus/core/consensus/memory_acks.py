@@ -36,7 +36,7 @@ _FRESH_TICKS = 3  # a recovering peer says so on every tick, and is counted for 
 
 @dataclass(eq=False)
 class MemoryAcks:
-    """The early acknowledgements of one shard. `is_on`: a rule in force here has durability `memory`."""
+    """Tracks which entries of a shard a majority has in memory. `is_on`: a rule has durability `memory`."""
 
     _replica: Replica
     _route: Route
@@ -60,7 +60,7 @@ class MemoryAcks:
         self._notified: dict[int, int] = {}  # by peer: the index of its last `Held`
 
     def on_rules(self) -> None:
-        """Other rules may be in force."""
+        """Turns the counting on or off by the rules in force, and writes the mark to the log when first needed."""
         if not self.is_on:
             self._on_since = self._replica.applied_index
             self._notified.clear()
@@ -72,7 +72,7 @@ class MemoryAcks:
         self.has_turn = self.is_on or self.is_marked
 
     def on_received(self, peer: int, term: int, index: int) -> None:
-        """A follower has the log up to `index` in memory. Raises BadMessage."""
+        """Records at the leader that a follower has the log up to `index` in memory. Raises BadMessage."""
         replica = self._replica
         if not replica.is_leader or term != replica.term:
             return  # the message is of an earlier term
@@ -82,13 +82,15 @@ class MemoryAcks:
         self._received[peer] = max(index, self._received.get(peer, 0))
 
     def on_link(self, peer: int) -> None:
-        """A link is up or down: the node at its other end may have restarted."""
+        """Forgets what was exchanged with a peer whose link went up or down, because it may have restarted."""
         self._received.pop(peer, None)
         self._notified.pop(peer, None)
         self._said = (0, 0)
 
     def on_turn(self) -> int | None:
-        """The end of a turn: all entries that came in it are in memory. Not called while the node recovers.
+        """Counts the entries in memory as a leader, or reports them as a follower.
+
+        Call it at the end of a turn, unless the node recovers.
 
         Returns up to where a majority has this log in memory, or None while this node may not be counted.
         """
@@ -115,7 +117,7 @@ class MemoryAcks:
         return last if counts_for_itself else min(self.held, last)
 
     def _partners(self) -> dict[int, bool]:
-        """The other replicas, and whether each is a majority together with this one."""
+        """Returns the other replicas, and whether each is a majority together with this one."""
         electorate, node = self._replica.electorate, self._replica.node
         if self._partners_of[0] is not electorate:
             others = sorted(electorate.peers - {node})
@@ -123,6 +125,7 @@ class MemoryAcks:
         return self._partners_of[1]
 
     def _begin_term(self) -> None:
+        """Resets all counts if the replica is in a new term."""
         if self._term != self._replica.term:
             self._term = self._replica.term
             self._certain_from = max(self._certain_from, self._replica.awaits_batch)
@@ -132,7 +135,7 @@ class MemoryAcks:
             self.held = 0
 
     def _count(self, last: int) -> None:
-        """Find up to where a majority has the leader's log, which ends at `last`, and notify those who wait for it."""
+        """Finds up to where a majority has the leader's log, which ends at `last`, and notifies those who wait."""
         replica = self._replica
         held = replica.electorate.held({**self._received, replica.node: last})
         if held <= self.held:
@@ -150,7 +153,7 @@ class MemoryAcks:
                 self._links.send(peer, Held(replica.shard, replica.term, held))
 
     def on_held(self, peer: int, term: int, index: int) -> None:
-        """The leader of `term` says that a majority has the entries up to `index`."""
+        """Takes the leader's word that a majority has the entries up to `index` in memory, and answers their writes."""
         replica = self._replica
         if peer == replica.leader and term == replica.term:
             self._begin_term()
@@ -158,14 +161,14 @@ class MemoryAcks:
             self._route.on_held(term, index)
 
     def _maybe_unmark(self) -> None:
-        """Remove the mark once no rule needs it, and all entries with which this node was counted are committed."""
+        """Removes the mark once no rule needs it, and all entries with which this node was counted are committed."""
         if self.is_marked and self._counted is not None and self._replica.applied_index >= self._counted:
             self.is_marked = self.has_turn = False
             self._log.put_meta(self._replica.shard, MARK_KEY, None)
 
 
 class EarlyApplier:
-    """Entries of durability `memory` are applied before they are committed, so that their subscribers wait for no disk.
+    """Applies entries of durability `memory` before their commit, so that their subscribers wait for no disk.
 
     An entry is *fit* if each of its batches is marked IN_MEMORY (route.py), and all entries before it are applied or
     fit. It is applied *early* when a majority has it in memory (`MemoryAcks`). Only the state and the subscribers get
@@ -186,11 +189,17 @@ class EarlyApplier:
         self._unfit = 0  # this entry has to wait for its commit
 
     def hurry(self) -> None:
-        """A read may need this turn's flush: a follower sends nothing to its leader before its disk has all entries."""
+        """Keeps this turn's flush of the log from being delayed.
+
+        A read may need this turn's flush: a follower sends nothing to its leader before its disk has all entries.
+        """
         self._is_hurried = True
 
     def on_turn(self, held: int | None) -> None:
-        """`held` is what `MemoryAcks.on_turn` has returned."""
+        """Applies the fit entries up to `held` early, and decides whether the log's flush may wait.
+
+        `held` is what `MemoryAcks.on_turn` has returned.
+        """
         replica, fit = self.replica, self._fit
         is_hurried, self._is_hurried = self._is_hurried, False
         if self._term != replica.term:
@@ -237,7 +246,7 @@ class FlushDelay:
         self._timer: Timer | None = None  # ends the present delay
 
     def holds(self, waiting: Iterable[tuple[int, bool]]) -> bool:
-        """At the end of a turn: is the flush left out? `waiting` comes from `Groups.in_batch`."""
+        """True if this turn's flush of the log is left out. `waiting` comes from `Groups.in_batch`."""
         may_wait = [self._appliers[shard].may_flush_wait and not owes_heartbeat for shard, owes_heartbeat in waiting]
         if may_wait and all(may_wait):
             if self._timer is None:
@@ -275,10 +284,11 @@ class Recovery:
         self._target: tuple[int, int] | None = None  # the leader's term, and where its log ended
 
     def admits(self, kind: int) -> bool:
-        """May Raft see a message of this type now?"""
+        """True if Raft may get a message of this type now. Those of elections are dropped during recovery."""
         return not self.is_under_way or kind not in _VOTING
 
     def on_tick(self) -> None:
+        """Asks the peers where the leader's log ends, or ends a recovery that has taken too long."""
         if not self.is_under_way:
             return
         self._ticks += 1
@@ -290,6 +300,7 @@ class Recovery:
             self._links.send(peer, Recall(replica.shard))
 
     def on_recall(self, peer: int) -> None:
+        """Answers a recovering peer. A leader sends its log's end, and a recovering node stops if most do so too."""
         replica = self._replica
         if replica.is_leader:
             last = self._log.last_index(replica.shard)
@@ -304,10 +315,12 @@ class Recovery:
                 self.is_under_way = False
 
     def on_recalled(self, peer: int, answer: Recalled) -> None:
+        """Records where the leader's log ends, as the target of this recovery."""
         if peer == self._replica.leader and answer.term == self._replica.term:
             self._target = (answer.term, answer.log_index)
 
     def on_turn(self) -> None:
+        """Ends the recovery if this node's log has reached the leader's."""
         if not self.is_under_way or self._target is None:
             return
         replica = self._replica

@@ -21,7 +21,10 @@ class Pace:
         self._at = 0.0
 
     def on_tick(self, now: float, is_late: bool, bytes_max: float = inf) -> None:
-        """`is_late`: a write has been under way for so long that the known pace may be wrong."""
+        """Adjusts `room_bytes` to how much was finished since the last tick.
+
+        `is_late`: a write has been under way for so long that the known pace may be wrong.
+        """
         if now <= self._at:
             return
         reached = min(self.done_bytes / (now - self._at) * UNDER_WAY_S, bytes_max)

@@ -71,6 +71,7 @@ class FetchAttempts:
         self.has_failed = self.are_over = False
 
     def end(self) -> None:
+        """Releases the channels that were held in memory, and resets the counts."""
         if self.held is not None:
             self.held.hold((), 0)
         self.held = None
@@ -89,7 +90,10 @@ class _Decoded(NamedTuple):
 
 @dataclass(eq=False)
 class Prefetcher:
-    """Serves one state machine. `start` runs a job, and wakes the replica after it."""
+    """Applies entries to a state machine, after fetching from disk what they read.
+
+    `start` runs a job, and wakes the replica after it.
+    """
 
     _shard: int
     _log: Log
@@ -113,12 +117,12 @@ class Prefetcher:
 
     @property
     def is_advancing(self) -> bool:
-        """An entry has paused, and does not wait for the disk."""
+        """True if an entry has paused, and does not wait for the disk."""
         fetch = self._attempts.fetch
         return self._machine.paused is not None and not (self._ahead and fetch is not None and not fetch.job.has_run)
 
     def look_ahead(self) -> None:
-        """Probes the next group of entries, once the replica has reached the previous group."""
+        """Starts to fetch what the next group of entries will read, once the replica has reached the previous group."""
         if self._attempts.held is not None or self.halt or self._machine.paused is not None:
             return
         if not self.catalog.has_cold or not self._finish():
@@ -135,6 +139,7 @@ class Prefetcher:
             self._again = uses if fetch is not None and fetch.unknown else []
 
     def _read_step(self, applied: int) -> list[Use]:
+        """Decodes the next group of entries from the log, and returns what they will read."""
         uses: list[Use] = []
         first, size = max(applied + 1, self._step.stop), 0
         for index in range(first, self._log.last_index(self._shard) + 1)[: limits.APPLIED_PER_TURN]:
@@ -165,13 +170,14 @@ class Prefetcher:
         return known
 
     def _fetch_ahead(self, uses: list[Use]) -> Missing | None:
+        """Starts a job for those `uses` that are not in memory, and returns what is missing, if anything."""
         fetch = self._attempts.fetch = probe(self._machine.keyspace, uses, None)
         if fetch is not None:
             self._start(fetch.job)
         return fetch
 
     def _finish(self) -> bool:
-        """False while a job runs."""
+        """Takes the result of a finished fetch, if there is one. False while a job runs."""
         attempts = self._attempts
         if (fetch := attempts.fetch) is not None and fetch.job.has_run:
             if attempts.count:
@@ -182,7 +188,7 @@ class Prefetcher:
         return attempts.fetch is None
 
     def is_ready(self, index: int, data: bytes) -> bool:
-        """May the next entry be applied? If not, a job runs, or the replica is halted."""
+        """True if the next entry may be applied now. If not, its data is being fetched, or the replica is halted."""
         if self.halt and not self._is_alone():
             return False
         if not self.catalog.has_cold or (decoded := self._decode(index, data)) is None:
@@ -199,13 +205,17 @@ class Prefetcher:
         return False
 
     def _may_go_on(self, index: int, entry: Entry) -> bool:
+        """Halts a replica with peers if the entry needs a damaged file. True if it is not halted."""
         is_at_risk = self._attempts.has_failed or index in self._failures or self.catalog.quarantine is not None
         is_checked = is_at_risk and not self._is_alone()
         self.halt = Quarantine.of(self._machine).obstacle(entry, self._failures.get(index, {})) if is_checked else ""
         return not self.halt
 
     def apply(self, index: int, data: bytes, wants_events: bool) -> AppliedEntry:
-        """Whatever is missing now is read at once. Raises BrokenState."""
+        """Applies a whole entry to the state machine, and returns its result.
+
+        Whatever is missing now is read at once. Raises BrokenState.
+        """
         known = self._decoded.pop(index, None)
         entry = known.entry if known is not None and known.data == data else None
         is_at_risk = self._attempts.has_failed or index in self._failures or self.catalog.quarantine is not None
@@ -224,6 +234,7 @@ class Prefetcher:
         return applied
 
     def _failure(self, index: int, error: OSError) -> Exception:
+        """Returns the exception for an entry's failed read: BrokenState if another try can foresee the damage."""
         if isinstance(error, HistoryDamaged) and note_failure(self._failures, self._machine, index, error):
             return BrokenState()
         return HistoryDamaged(f"entry {index} of shard {self._shard} cannot be applied: {error}")
@@ -255,6 +266,7 @@ class Prefetcher:
         return applied
 
     def _has_fetched(self, time_ms: int) -> bool:
+        """True if the next step of a paused entry need not wait for the disk. Otherwise starts or awaits a fetch."""
         attempts = self._attempts
         if not self._finish():
             return False

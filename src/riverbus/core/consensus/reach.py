@@ -39,7 +39,7 @@ class Contact:
 
 
 def missing_majority(replicas: Iterable[Replica], members: Members, links: Reachable) -> list[int]:
-    """The voters out of reach, if a shard has no majority without them; else an empty list.
+    """Returns the voters out of reach, if a shard has no majority without them; else an empty list.
 
     A future voter that has not got the data yet is not missed. A node that has no data itself goes by the membership.
     """
@@ -53,13 +53,13 @@ def missing_majority(replicas: Iterable[Replica], members: Members, links: Reach
 
 
 def margin(replicas: Iterable[Replica], members: Members, links: Links) -> int:
-    """How many of the voters in reach would have to fail, so that some shard has no majority."""
+    """Returns how many of the voters in reach would have to fail, so that some shard has no majority."""
     halves = [half for replica in replicas for half in replica.electorate.halves if half] or [members.voters]
     return min(sum(voter == members.node or links.is_up(voter) for voter in half) - len(half) // 2 for half in halves)
 
 
 def leader_fault(replica: Replica, members: Members, links: Reachable) -> BusError | None:
-    """Why commands can't go to the shard's leader now; None if they can."""
+    """Returns why commands can't go to the shard's leader now; None if they can."""
     leader = replica.leader  # 0 while nobody leads
     if leader == members.node or (leader and links.is_up(leader)):
         return None
@@ -88,6 +88,7 @@ class Deadline:
         self._ticked_at, self._woke_at = inf, -inf
 
     def on_tick(self, now: float, has_majority: bool) -> None:
+        """Updates whether this process is cut off, and which commands have waited too long."""
         # A process that has just started, or was frozen, has yet to make its links. Its cluster is not to blame.
         if self.reached_at == -inf:
             self.reached_at = now + limits.RELINK_S - self.cut_off_s

@@ -5,7 +5,7 @@ This is the order of durable steps:
 1. After each input (a tick, a message, a proposal, a read barrier, a batch on disk), `advance` takes what Raft has
    ready. It queues entries and hard state for the log, sends what a leader may say before its own disk has the entries
    (Raft thesis, section 10.2.1), and applies committed entries. A turn applies what it has room for.
-2. At the end of the turn the engine flushes the log, once for all shards. That gives all that is queued a batch
+2. At the end of the turn the engine flushes the log, once for all shards. That gives all that is queued one
    number, and hands it to the log's thread, which makes batches durable in order.
 3. When the log has a batch on disk, `Groups.persisted` lets go what had to wait for it: all messages of a follower. It
    also counts a replica's own vote for its entries. So a committed entry is on the disks of a majority. Only entries of
@@ -65,18 +65,21 @@ class Host(Batches, Protocol):
     mark: Callable[[int], None]  # see `ShardTurns.mark`
 
     def may_apply(self, shard: int) -> bool:
-        """Is there room for an entry in this turn? If not, `apply_rest` is called in the next one."""
+        """True if this turn has room to apply an entry. If not, `apply_rest` is called in the next one."""
 
     def apply_later(self, shard: int) -> None:
         """Has `apply_rest` called at the end of a turn."""
 
     def on_long_entry(self) -> None:
-        """An entry takes several turns. What reads the state before it writes has to wait for it from now on."""
+        """Notes that an entry takes several turns. What reads the state before it writes has to wait for it."""
 
     def wants_events(self) -> bool: ...
 
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
-        """Above `replica.applied_index` the entry is early: `on_committed` or `on_rewound` follows."""
+        """Takes the results of an entry that was just applied, to answer and deliver them.
+
+        Above `replica.applied_index` the entry is early: `on_committed` or `on_rewound` follows.
+        """
 
     def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None: ...
 
@@ -94,7 +97,7 @@ class Host(Batches, Protocol):
 
 
 class Replicas:
-    """Those of all shards, in order. Inputs go to `groups`, and `advance` follows them."""
+    """Drives the Raft groups of all replicas of a node. Inputs go to `groups`, and `advance` follows them."""
 
     def __init__(self, replicas: Sequence[Replica], links: Links) -> None:
         self.groups = Groups([replica.raft for replica in replicas])
@@ -121,6 +124,7 @@ class Replicas:
         self._links.flush()
 
     def advance(self) -> None:
+        """Sends the messages that Raft has ready, and has each replica act on its news, until there are none."""
         if self._is_acting:
             return  # older news come first; the loop below goes on behind them
         links, replicas = self._links, self._replicas
@@ -140,6 +144,8 @@ class Replicas:
 
 @dataclass(eq=False)
 class Replica:
+    """One shard's Raft node and state machine on this node. It proposes batches, and applies committed entries."""
+
     shard: int
     node: int
     raft: Raft
@@ -182,43 +188,43 @@ class Replica:
 
     @property
     def awaits_batch(self) -> int:
-        """The log's last batch with anything of this replica."""
+        """Returns the log's last batch with anything of this replica."""
         return self._host.replicas.groups.awaited_batch(self.shard)
 
     @property
     def relied_on(self) -> set[int]:
-        """Peers whose votes may count: also those from before a change that is not on this node's disk yet."""
+        """Returns peers whose votes may count: also those from before a change that is not on this node's disk yet."""
         is_on_disk = self._host.completed_batch >= self._changed_in
         return self.electorate.peers if is_on_disk else self.electorate.peers | self._former
 
     @property
     def is_alone(self) -> bool:
-        """It is the only voter, so no other node is sure to have the shard."""
+        """True if this replica is the only voter, so that no other node is sure to have the shard."""
         return self.electorate.halves == ((self.node,),)
 
     @property
     def running_hash(self) -> bytes:
-        """Of the state at `applied_index`."""
+        """Returns the running hash of the state at `applied_index`, without early entries."""
         return self.early[0].hash_before if self.early else self.machine.running_hash
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 
     def submit(self, peer: int | None, seq: int, batch: bytes) -> None:
-        """Have a batch proposed at the end of the turn. `peer` forwarded it; None if it is this node's own."""
+        """Queues a batch to be proposed at the end of the turn. `peer` forwarded it; None if no other node did."""
         self.submitted.append((peer, seq, batch))
         self.has_scripts |= batch.startswith(SCRIPTS_OP, BATCH.size)
 
     def want_clock_entry(self) -> None:
-        """Propose an empty entry if there is nothing else: its time lets messages and keys expire."""
+        """Asks for an empty entry if there is nothing else to propose: its time lets messages and keys expire."""
         self._wants_clock_entry = True
 
     @property
     def has_submitted(self) -> bool:
-        """There is something to propose now."""
+        """True if there is something to propose now."""
         return not self.is_transferring and (bool(self.submitted) or self._wants_clock_entry)
 
     def propose(self, time_ms: int, count: int, is_one_entry: bool = False) -> None:
-        """Make entries of about ENTRY_BYTES_TARGET from the first `count` submitted batches, in order of arrival.
+        """Makes entries of about ENTRY_BYTES_TARGET from the first `count` submitted batches, in order of arrival.
 
         Without any, it makes one empty entry. `Replicas.advance` has to follow.
         """
@@ -235,6 +241,7 @@ class Replica:
         self._propose_entry(time_ms, submitted)
 
     def _propose_entry(self, time_ms: int, submitted: list[tuple[int | None, int, bytes]]) -> None:
+        """Proposes batches as one entry, and notifies their senders of its index, or of a refusal."""
         try:
             index, _ = self.raft.propose(encode_entry(time_ms, [batch for _, _, batch in submitted]))
         except NotLeader:
@@ -253,14 +260,14 @@ class Replica:
                 self._links.send(peer, Proposed(self.shard, seq, index, self.term))
 
     def transfer(self, peer: int) -> None:
-        """Hand leadership to a peer, as soon as it has the whole log. Batches wait meanwhile."""
+        """Hands leadership to a peer, as soon as it has the whole log. Batches wait meanwhile."""
         self.raft.transfer(peer)
         self.is_transferring = True
         self._host.mark(self.shard)
         self.advance()
 
     def on_peer_down(self, peer: int) -> None:
-        """The link to a peer is lost. If that leads, the others elect a new leader now, and wait for no time-out.
+        """Reports a lost link to Raft. If the peer leads, schedules an election without waiting for the timeout.
 
         One after the other becomes a candidate, for two at once would split the votes, and again until there is a
         leader: another node may notice the loss a little later. If the leader is alive, nodes that still have a
@@ -281,6 +288,7 @@ class Replica:
         return self.is_transferring or bool(self._campaigns_in or self.gated_ticks)
 
     def before_tick(self) -> None:
+        """Counts down to the next candidacy after a leader's link was lost, and campaigns when it is due."""
         if self._campaigns_in and self.leader:
             self._campaigns_in = 0
         elif self._campaigns_in:
@@ -290,12 +298,14 @@ class Replica:
                 self.raft.campaign()
 
     def after_tick(self) -> None:
+        """Counts the ticks that a paused entry has taken, and notices an abandoned transfer of leadership."""
         self.gated_ticks = self.gated_ticks + 1 if self.machine.store.is_midway else 0
         # Raft gives up a transfer after an election timeout, and doesn't say so. Then this replica leads on.
         if self.is_transferring and self.raft.status()["transferee"] is None:
             self.is_transferring = False
 
     def reject(self, submitted: list[tuple[int | None, int, bytes]], code: str, reason: str) -> None:
+        """Notifies the senders of these batches that they were not proposed."""
         for peer, seq, _ in submitted:
             if peer is None:
                 self._host.on_rejected(self.shard, seq, code, reason)
@@ -303,7 +313,7 @@ class Replica:
                 self._links.send(peer, Rejected(self.shard, seq, code, reason))
 
     def advance(self) -> None:
-        """Call it after an input that went to `raft` itself."""
+        """Processes what this replica's Raft node has ready. Call it after an input that went to `raft` itself."""
         self._host.replicas.groups.touch(self.shard)
         self._host.replicas.advance()
 
@@ -317,7 +327,7 @@ class Replica:
         self.apply_rest()
 
     def _pause_or_go_on(self) -> None:
-        """While entries have to wait, Raft leaves further ones in the log."""
+        """Stops Raft from handing out committed entries while the replica is stalled or far behind, or resumes that."""
         self._is_paused = self.is_stalled or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX
         self.raft.pause_apply(self._is_paused)
 
@@ -331,6 +341,7 @@ class Replica:
             self._host.apply_later(self.shard)
 
     def apply_rest(self) -> None:
+        """Goes on applying the committed entries that had to wait, including the next step of a paused one."""
         self._may_step = True
         self._apply([])
         self._may_step = False
@@ -340,6 +351,7 @@ class Replica:
     # --- what Raft has ready ------------------------------------------------------------------------------------------
 
     def act_on(self, ready: Ready) -> None:
+        """Carries out what Raft has ready: a snapshot, a new role, committed entries, and read indexes."""
         if (snapshot := ready.snapshot) is not None:
             self._install(snapshot[0])
         if ready.leader != self.leader or ready.role != self.role or ready.term != self.term:
@@ -350,6 +362,7 @@ class Replica:
             self._host.on_read_ready(self.shard, context, index)
 
     def _become(self, role: int, term: int, leader: int) -> None:
+        """Adopts a new role, term or leader, and rejects the submitted batches that it can no longer propose."""
         is_new = term != self.term
         if is_new:
             self.has_committed_in_term = False
@@ -454,7 +467,7 @@ class Replica:
         self._host.mark(self.shard)
 
     def _step(self, index: int, data: bytes) -> AppliedEntry | None:
-        """Begins an entry, or goes on with it. Returns None unless this was its last step."""
+        """Applies the first or the next step of an entry. Returns the result after its last step, and else None."""
         machine, prefetcher, host = self.machine, self.prefetcher, self._host
         has_paused = machine.paused is not None
         if has_paused and not self._may_step:
@@ -477,13 +490,19 @@ class Replica:
 
     @property
     def may_apply_early(self) -> bool:
-        """Rules that have waited may come into force with any entry. The node follows them at its commit."""
+        """True if the next entry may be applied now, before its commit.
+
+        Rules that have waited may come into force with any entry. The node follows them at its commit.
+        """
         if self._committed or self.is_stalled or (self.early and self.early[-1].applied.has_new_rules):
             return False
         return self._host.may_apply(self.shard)
 
     def apply_early(self, index: int, data: bytes) -> bool:
-        """False if the entry has broken off: then the state has no early entries any more."""
+        """Applies an entry before its commit.
+
+        False if the entry has broken off: then the state has no early entries any more.
+        """
         meter = self._host.meter
         started = meter.clock()
         before = self.machine.running_hash
@@ -499,7 +518,7 @@ class Replica:
         return True
 
     def replace_machine(self, machine: StateMachine) -> StateMachine:
-        """Returns the old one."""
+        """Makes `machine` the replica's state, and returns the old one."""
         old = self.machine
         self.machine = machine
         self.prefetcher = self._new_prefetcher(machine)
@@ -507,7 +526,10 @@ class Replica:
         return old
 
     def _rewind(self, index: int) -> None:
-        """An entry has broken off, or the early ones are lost with a majority's memory. It takes as long as a start."""
+        """Rebuilds the state at `index` from the disk, which takes as long as a start.
+
+        That is needed when an entry has broken off, or the early ones are lost with a majority's memory.
+        """
         old = self.replace_machine(self.state_at(index))
         if self.early and self.machine.catalog.quarantine is None:
             assert self.machine.running_hash == self.early[0].hash_before, "the disk gives the state that there was"
@@ -522,7 +544,7 @@ class Replica:
         self.apply_rest()
 
     def _install(self, index: int, machine: StateMachine | None = None) -> None:
-        """Raft took a snapshot. Its state was restored before, and is the replica's state from now on."""
+        """Replaces the state by `machine`, or else by the restored snapshot that Raft has accepted at `index`."""
         old = self.replace_machine(machine or self._take_restored(index))
         self.hashes.clear()  # they are of the old state
         self.early.clear()
@@ -537,7 +559,10 @@ class Replica:
         self._host.on_snapshot_installed(self, old)
 
     def _check_term(self) -> None:
-        """The state may come from a snapshot with the term's first entry, and no other entry may follow for long."""
+        """Sets `has_committed_in_term` if Raft has committed in this term, and all of that is applied.
+
+        The state may come from a snapshot with the term's first entry, and no other entry may follow for long.
+        """
         status = self.raft.status()
         if status["has_committed_in_term"] and status["commit"] == self.applied_index:
             self.has_committed_in_term = True

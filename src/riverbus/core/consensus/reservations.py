@@ -45,7 +45,10 @@ class _Parked(NamedTuple):
 
 
 class Reservations:
-    """`submit` takes the writes that have waited, and `touch` asks for a turn."""
+    """Tracks which keys are reserved for scripts or WATCH, and holds back other writes to them.
+
+    `submit` takes the writes that have waited, and `touch` asks for a turn.
+    """
 
     def __init__(self, origin: int, timers: Timers, submit: Callable[[Write], None], touch: Callable[[], None]) -> None:
         self.is_active = False
@@ -61,6 +64,7 @@ class Reservations:
         self._has_released = False
 
     def on_batch(self, batch: BatchResult, time_ms: int) -> None:
+        """Reserves or releases keys, by the outcomes of the transactions in an applied batch."""
         for command, outcome in zip(batch.ops, batch.outcomes, strict=True):
             if type(command) is not Transaction or not command.stamps:
                 continue
@@ -71,6 +75,7 @@ class Reservations:
                 self._on_stamps(batch.origin, command, outcome is NULL_ARRAY, time_ms)
 
     def _on_stamps(self, origin: int, transaction: Transaction, is_conflict: bool, time_ms: int) -> None:
+        """Reserves a transaction's stamped keys for `origin` after a conflict, and otherwise releases them."""
         attempt_s = (time_ms - (transaction.time_ms or time_ms)) / 1000
         lease_s = min(max(limits.SCRIPT_RESERVATION_S, _ATTEMPTS * attempt_s), limits.SCRIPT_RESERVATION_S_MAX)
         for name, _ in transaction.stamps:
@@ -96,15 +101,22 @@ class Reservations:
         return name in self._owners
 
     def parks(self, write: Write) -> bool:
+        """Holds a write back if it has to wait for a reservation, and then returns True. It is submitted later."""
         sender = None if write.client is None else write.client.id or None  # 0 stands for several connections
         return self.delays(sender, write.commands, partial(self._submit, write))
 
     def delays(self, sender: Hashable | None, commands: Iterable[Command | Run], go_on: Callable[[], None]) -> bool:
-        """If True, the commands have to wait until `go_on` is called. Those of one sender keep their order."""
+        """True if the commands have to wait for a reservation; `go_on` is called when that ends.
+
+        Those of one sender keep their order.
+        """
         return self._park(_Parked(sender, go_on, {each for command in commands for each in self._ahead_of(command)}))
 
     def _park(self, write: _Parked) -> bool:
-        """Between a release and the end of the turn every write waits, as it could overtake those that were freed."""
+        """Adds a write to the parked ones if it has to wait, and returns whether it did.
+
+        Between a release and the end of the turn every write waits, as it could overtake those that were freed.
+        """
         if not write.ahead and not self._has_released and write.sender not in self._senders:
             return False
         self._parked.append(write)
@@ -113,6 +125,7 @@ class Reservations:
         return True
 
     def _ahead_of(self, command: Command | Run) -> Iterable[_Reservation]:
+        """Returns the reservations that a command has to wait for."""
         if isinstance(command, Run):
             return self._owners.get(command.channel, {}).values()
         if isinstance(command, ScriptCalls):
@@ -138,6 +151,7 @@ class Reservations:
         return [each for queue in queues for each in queue.values() if each.number < turn]
 
     def end_turn(self) -> None:
+        """Releases expired reservations, and lets the writes go on that no longer have to wait."""
         for expired in [each for each, expires_at in self._live.items() if expires_at <= self._timers.now]:
             self._release(expired)
         if not self._has_released:

@@ -77,7 +77,7 @@ class Audience(Protocol):
 
     @property
     def receivers(self) -> Callable[[bytes, int], int]:
-        """Takes a channel and a kind."""
+        """Returns a function that counts the subscribers for a channel and a kind of message."""
 
 
 class _Batch(msgspec.Struct, eq=False):
@@ -101,7 +101,9 @@ class _Batch(msgspec.Struct, eq=False):
 
 @dataclass(eq=False)
 class BaseRoute(ABC):
-    """Subclasses learn the outcomes: from a replica, or from a feed.
+    """Queues the writes for one shard, makes batches of them, and tracks each until its outcome is known.
+
+    Subclasses learn the outcomes: from a replica, or from a feed.
 
     Where a method takes a batch's `seq`, only its low bits count, so a batch number will do (batch_numbers.py).
     """
@@ -152,6 +154,7 @@ class BaseRoute(ABC):
         return True
 
     def _charged(self, write: Write, submitted_at: float) -> Write:
+        """Measures a write, stamps it with its time, and adds it to the pending bytes. Returns the same write."""
         first = write.commands[0]
         work = write.plain_count
         if type(first) is Transaction and len(first.commands) + len(first.stamps) > limits.STEPPED_FROM_WORK:
@@ -177,16 +180,17 @@ class BaseRoute(ABC):
 
     @property
     def is_full(self) -> bool:
-        """More writes should wait with their clients: in this queue their time would run out."""
+        """True if so much is pending that more writes should wait with their clients, where no time runs out."""
         return self.pending_bytes >= self.room_bytes
 
     @property
     def is_waiting(self) -> bool:
+        """True if there are writes to send, or batches to send again."""
         return bool(self._queue or self._again)
 
     @property
     def is_cutting(self) -> bool:
-        """The first write in the queue is a long transaction, of which each call of `next_batch` encodes a part."""
+        """True if the first queued write is a long transaction with parts left. Each `next_batch` encodes one."""
         return bool(self._queue) and self.why == FOR_ROUND and cutting.has_parts_left(self._queue[0])
 
     def send_again(self) -> None:
@@ -194,18 +198,23 @@ class BaseRoute(ABC):
         self._again = deque(self._flying)
 
     def users_index(self, seq: int) -> int:
-        """See `RightsCheck`. Every copy of a batch has the index with which it was first sent."""
+        """Returns the index of the users' log by which a batch's rights were checked (`RightsCheck`).
+
+        Every copy of a batch has the index with which it was first sent.
+        """
         batch = self._flying[seq & SEQ_MASK]
         if batch.users_index is None:
             batch.users_index = self._rights.index_for(batch.submitted_at)
         return batch.users_index
 
     def is_first(self, seq: int) -> bool:
-        """The leader need not wait for the batch before this one."""
+        """True if this is the oldest batch in flight, so that the leader need not wait for an earlier one."""
         return seq & SEQ_MASK == next(iter(self._flying))
 
     def next_batch(self, target: Target) -> tuple[int, bytes] | None:
-        """A batch to send again, or else as much from the queue as fits into one entry. Returns it with its number.
+        """Returns the number and the bytes of the next batch to send, or None if nothing may go now.
+
+        That is a batch to send again, or else as much from the queue as fits into one entry.
 
         `target` is the leader that it is sent to now.
         """
@@ -343,7 +352,10 @@ class BaseRoute(ABC):
         self._queue.extendleft(reversed(singles))
 
     def _encode(self, seq: int, commands: Sequence[Command]) -> bytes | BusError:
-        """The log must have nothing that a replica can't read, not even one of the release before."""
+        """Returns the commands as an encoded batch, or an error if they are invalid or need a higher level.
+
+        The log must have nothing that a replica can't read, not even one of the release before.
+        """
         if (level := self._level) < LEVEL:
             for command in commands:
                 if (refusal := refusal_at(level, command)) is not None:
@@ -366,17 +378,18 @@ class BaseRoute(ABC):
         self._queue.extendleft(reversed(valid))
 
     def _singles(self, write: Write) -> list[Write]:
-        """Replaces a write by one for each command."""
+        """Returns one write for each command of `write`, and charges those instead of it."""
         return [self._charged(part, write.submitted_at) for part in self._uncharged_parts(write)]
 
     def _uncharged_parts(self, write: Write) -> Iterable[Write]:
+        """Takes a write out of the pending bytes, and returns one write for each of its commands."""
         self.pending_bytes -= write.charge_bytes
         return split(write, range(len(write.commands))).values()
 
     # --- outcomes -------------------------------------------------------------------------------------------------
 
     def on_proposed(self, seq: int, index: int) -> None:
-        """The leader put the batch at `index`."""
+        """Notes that the leader put a batch at `index`. Fails the batch if a snapshot has replaced that entry."""
         seq &= SEQ_MASK
         batch = self._flying.get(seq)
         if batch is None:
@@ -388,7 +401,7 @@ class BaseRoute(ABC):
         self._at_index.setdefault(index, []).append(seq)
 
     def on_rejected(self, seq: int, code: str, reason: str) -> None:
-        """The leader did not propose the batch, so it is in no log."""
+        """Handles a leader's refusal of a batch: its writes are sent again or fail, depending on `code`."""
         batch = self._flying.get(seq & SEQ_MASK)
         if batch is None:
             if code == StaleRights.code:  # it has run out of time, and the leader ignores those behind it
@@ -415,7 +428,7 @@ class BaseRoute(ABC):
         return batch.seq & ~IN_MEMORY == self._last_seq
 
     def _finish(self, batch: _Batch, results: Sequence[Reply], messages: list[int]) -> None:
-        """The batch has landed, and is applied."""
+        """Gives the writes of an applied batch their results, and frees their room. Call `_land` first."""
         self._applied_seq = batch.seq & ~IN_MEMORY
         while self._flying:
             oldest = next(iter(self._flying.values()))
@@ -435,13 +448,16 @@ class BaseRoute(ABC):
                 self._note_refusals(write)
 
     def _land(self, seq: int) -> _Batch | None:
-        """The batch is no longer in flight."""
+        """Removes a batch from those in flight, and returns it. None if it is not in flight."""
         if (batch := self._flying.pop(seq & SEQ_MASK, None)) is not None:
             self.flying_bytes -= batch.charge_bytes
         return batch
 
     def on_entry(self, index: int, term: int) -> bool:
-        """Entry `index` is applied, and its batches' waiters know. True if others wait to be sent."""
+        """Notes that an entry is applied, and returns True if writes wait to be sent.
+
+        An entry of a later term shows that the batches still in flight are lost, so they are queued again.
+        """
         if self._at_index:
             self._at_index.pop(index, None)
         _, sent_in_term = self._target
@@ -454,7 +470,9 @@ class BaseRoute(ABC):
         return bool(self._queue)
 
     def _take_back(self, first_seq: int = 0) -> None:
-        """These batches are in no log, and never will be. Their writes go before all that waits.
+        """Puts the writes of lost batches, from `first_seq` on, back at the head of the queue.
+
+        These batches must be in no log, now or later.
 
         A later batch may have overtaken one whose refusal was lost. That one fails, or it would be out of order.
         """
@@ -468,7 +486,7 @@ class BaseRoute(ABC):
         self._queue.extendleft(reversed(writes))
 
     def on_snapshot(self, index: int) -> None:
-        """A snapshot has replaced the log up to `index`. It doesn't say which batches were in these entries."""
+        """Fails or marks the batches whose outcome may be hidden by a snapshot that replaced the log up to `index`."""
         self._blind_until = index
         named = {seq for seqs in self._at_index.values() for seq in seqs}
         for seq, batch in self._flying.items():
@@ -507,7 +525,10 @@ class BaseRoute(ABC):
         return bool(self._flying) and next(reversed(self._flying.values())).is_hidden
 
     def _time_out(self, batch: _Batch, now: float, too_old: float, error: BusError) -> None:
-        """The batch stays in flight while a write has time left. Placeholders take the results of the others."""
+        """Fails those writes of a batch whose time has run out.
+
+        The batch stays in flight while a write has time left. Placeholders take the results of the others.
+        """
         late = [write for write in batch.unanswered() if write.submitted_at <= min(too_old, now - write.grace_s)]
         if late and not batch.is_refused:
             self.unknown_outcomes += 1
@@ -525,6 +546,7 @@ class BaseRoute(ABC):
             self._fail_write(write, error)
 
     def _fail(self, seq: int, error: BusError) -> None:
+        """Removes a batch from those in flight, and fails its unanswered writes."""
         if (batch := self._land(seq)) is not None:
             for write in batch.unanswered():
                 self._fail_write(write, error)
@@ -535,6 +557,7 @@ class BaseRoute(ABC):
         self._note_refusals(write)
 
     def _note_refusals(self, write: Write) -> None:
+        """Records a write's refused publishes in the journal."""
         for by, command, result in zip(write.senders(), write.commands, write.results, strict=True):
             if not isinstance(result, BusError):
                 continue
@@ -551,7 +574,7 @@ class BaseRoute(ABC):
 
 @dataclass(eq=False)
 class Route(BaseRoute):
-    """A node's route. It learns the outcomes from its own replica."""
+    """Takes a node's writes to a shard's leader, and learns their outcomes from the node's own replica."""
 
     _replica: Replica
     _audience: Audience
@@ -566,19 +589,25 @@ class Route(BaseRoute):
         cutting.make_long(write)
 
     def send_again(self) -> None:
-        """A leader's own batches cross no link, and do not pass `Intake`: a second copy would be applied too."""
+        """Queues the batches in flight to be sent once more, unless this node is their leader.
+
+        A leader's own batches cross no link, and do not pass `Intake`: a second copy would be applied too.
+        """
         if self._target[0] != self._replica.node:
             super().send_again()
 
     def _time_out(self, batch: _Batch, now: float, too_old: float, error: BusError) -> None:
-        """Another node that leads may never have got the batch. Then it has ignored all that came behind it."""
+        """Fails a batch's late writes, and sends what is still in flight once more.
+
+        Another node that leads may never have got the batch. Then it has ignored all that came behind it.
+        """
         super()._time_out(batch, now, too_old, error)
         if batch.seq & ~IN_MEMORY > self._resent_seq:
             self._resent_seq = self._last_seq  # so a leader that is only slow gets each batch at most twice
             self.send_again()
 
     def on_held(self, term: int, index: int) -> None:
-        """A majority has the entries up to `index` in memory, as the leader of `term` has them."""
+        """Answers the writes of durability `memory` up to `index`, which a majority has in memory in this `term`."""
         held = [seq for logged_at, seqs in self._at_index.items() if logged_at <= index for seq in seqs]
         for seq in held:
             batch = self._flying.get(seq)
@@ -586,7 +615,7 @@ class Route(BaseRoute):
                 self._answer_early(batch)
 
     def on_applied_early(self, applied: BatchResult) -> None:
-        """The batch is in the state machine, and not committed yet: `on_applied` follows then."""
+        """Answers a batch that is applied and not committed yet. `on_applied` follows at its commit."""
         if (batch := self._flying.get(applied.seq & SEQ_MASK)) is not None:
             self._answer_early(batch)
             if self._journal.is_on:
@@ -594,6 +623,7 @@ class Route(BaseRoute):
                 self._journal.add_sent(batch.seq, batch.sent, batch.writes, messages)
 
     def _answer_early(self, batch: _Batch) -> None:
+        """Gives a batch's publishes of durability `memory` their replies, before the commit."""
         batch.is_held = True
         receivers = self._audience.receivers
         for write in batch.writes:
@@ -601,7 +631,7 @@ class Route(BaseRoute):
                 write.hold([Repeated(receivers(name, kind), len(some)) for name, kind, some, _ in write.commands])
 
     def on_applied(self, applied: BatchResult) -> None:
-        """The batch is in the state machine."""
+        """Gives the writes of a committed and applied batch their results."""
         if (batch := self._land(applied.seq)) is not None:
             marks = applied.work_marks
             if marks and marks[-1] - marks[0] > limits.MEASURED_WORK_MIN:
@@ -611,7 +641,7 @@ class Route(BaseRoute):
 
 
 def results_of(batch: BatchResult, commands: Sequence[Command], audience: Audience) -> tuple[list[Reply], list[int]]:
-    """For each command its reply or a BusError, and how many messages it has appended."""
+    """Returns for each command its reply or a BusError, and how many messages it has appended."""
     receivers = audience.receivers if audience.has_receivers else None
     replies, messages = CODEC.results(commands, batch.outcomes, batch.appended, receivers, refusal_of)
     if Deferred in map(type, batch.outcomes):
@@ -626,6 +656,7 @@ def results_of(batch: BatchResult, commands: Sequence[Command], audience: Audien
 
 
 def refusal_of(error: ErrorReply) -> BusError:
+    """Converts an error reply of the state machine into the `BusError` of its code."""
     code, _, reason = error.text.partition(" ")
     return _REFUSALS[code](reason)
 
@@ -640,5 +671,5 @@ def _note_work(writes: Sequence[Write], marks: Sequence[int]) -> None:
 
 
 def _is_mixed(commands: Sequence[Command]) -> bool:
-    """Some free space, and others don't."""
+    """True if some of the commands free space, and others don't."""
     return len(set(map(frees_space, commands))) > 1

@@ -22,7 +22,10 @@ from riverbus.core.state.quarantine import Quarantine
 
 
 class Screen:
-    """Serves one replica. `start` runs a job, and marks the shard after it."""
+    """Checks a lone replica's batches for damaged history before they are proposed.
+
+    `start` runs a job, and marks the shard after it.
+    """
 
     def __init__(self, replica: Replica, start: Callable[[Job], None]) -> None:
         self._replica = replica
@@ -32,7 +35,7 @@ class Screen:
         self._attempts = FetchAttempts()
 
     def passed(self, time_ms: int) -> int | None:
-        """How many of the submitted batches may be proposed now. None: ask again when the shard is marked."""
+        """Returns how many of the submitted batches may be proposed now. None: ask again when the shard is marked."""
         replica, fetch, attempts = self._replica, self._attempts.fetch, self._attempts
         if not replica.has_committed_in_term or (fetch is not None and not fetch.job.has_run):
             return None
@@ -60,7 +63,10 @@ class Screen:
         return count
 
     def _damage_for(self, ops: list[AnyCommand], time_ms: int) -> list[str]:
-        """FLUSHDB reads the whole catalog, which no probe does."""
+        """Returns for each operation the damage that it would meet, or an empty string.
+
+        FLUSHDB reads the whole catalog, which no probe does.
+        """
         machine, found = self._replica.machine, [""] * len(ops)
         if self._attempts.has_failed or machine.catalog.quarantine is not None:
             with suppress(OSError):  # no damage, but a lack of descriptors, say
@@ -80,6 +86,7 @@ class Screen:
 
 
 def _may_flush(ops: list[AnyCommand]) -> bool:
+    """True if an operation is FLUSHDB, or a transaction that has one."""
     kinds = set(map(type, ops))
     if Transaction in kinds:
         kinds.update(type(each) for op in ops if type(op) is Transaction for each in op.commands)

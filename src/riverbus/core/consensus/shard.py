@@ -89,21 +89,24 @@ class Shard:
 
     @property
     def is_current(self) -> bool:
-        """Its state has all entries of earlier terms."""
+        """True if the shard's state on this node has all entries of earlier terms."""
         return self.replica.has_committed_in_term and not self.install.is_behind
 
     @property
     def is_in_charge(self) -> bool:
-        """This node leads it, and may decide by its state."""
+        """True if this node leads the shard and has committed in its term, so that it may decide by its state."""
         return self.replica.is_leader and self.replica.has_committed_in_term
 
     def propose(self, command: AnyCommand) -> None:
-        """For the leader's own bookkeeping. Nobody waits for the outcome: no batch of clients has the number 0."""
+        """Submits a command of the leader's own bookkeeping to the log.
+
+        Nobody waits for the outcome: no batch of clients has the number 0.
+        """
         self.replica.submit(None, 0, encode_batch(self.origin, 0, [command]))
         self.mark()
 
     def on_rare_raft(self, peer: int, data: bytes) -> bool:
-        """A snapshot, or a call for an election. True if the end of the turn has work for it."""
+        """Handles a Raft message about a snapshot or an election. True if the end of the turn has work for it."""
         kind = Raft.peek(data)[0]
         if kind == _MSG_SNAPSHOT:
             self.install.on_raft_snapshot(peer, data)
@@ -112,7 +115,7 @@ class Shard:
         return kind == _MSG_SNAPSHOT
 
     def before_tick(self) -> bool:
-        """True if its Raft group rests: a node that recovers begins no election."""
+        """Prepares a tick, and returns True if Raft must skip it: a node that recovers begins no election."""
         if self.recovery.is_under_way:
             self.recovery.on_tick()
             return True
@@ -122,7 +125,10 @@ class Shard:
     def on_tick(
         self, now: float, too_old: float, fault: BusError | None, flushed: int, completed: int, may_begin: bool
     ) -> None:
-        """See `Route.on_tick` for `too_old` and `fault`, and `SnapshotKeeper.on_tick` for the other arguments."""
+        """Times out the shard's late writes and reads, and advances its snapshots.
+
+        See `Route.on_tick` for `too_old` and `fault`, and `SnapshotKeeper.on_tick` for the other arguments.
+        """
         self.replica.after_tick()
         is_applying = self.replica.prefetcher.is_advancing or self.replica.is_resting
         if is_applying or (fault is None and self.route.is_cutting):
@@ -135,13 +141,13 @@ class Shard:
 
     @property
     def has_turn(self) -> bool:
-        """The end of the turn has something to do here."""
+        """True if the shard has work for the end of the turn."""
         is_busy = self.keeper.is_busy or self.install.has_work
         return is_busy or self.route.is_waiting or self.replica.has_submitted
 
     @property
     def is_awaited(self) -> bool:
-        """The next tick has something to do here."""
+        """True if the shard has work for the next tick."""
         has_snapshot = self.keeper.is_wanted or self.install.is_under_way
         counts_ticks = self.replica.needs_ticks or self.recovery.is_under_way or self.replica.prefetcher.is_stepping
         return has_snapshot or counts_ticks or bool(self.route.pending_bytes) or self.barriers.is_waiting
@@ -156,7 +162,7 @@ class Shard:
 
     @property
     def section(self) -> Section:
-        """The section that describes the newest snapshot in a backup."""
+        """Returns the section that describes the newest snapshot in a backup."""
         last = self.keeper.last
         assert last is not None, "a snapshot was taken"
         return Section(self.number, last.index, last.term, self.replica.machine.level)
@@ -178,14 +184,14 @@ def bootstrap(settings: Settings, log: Log) -> tuple[int, int]:
 
 
 def begin_group(log: Log, section: Section, node: int) -> None:
-    """Begin a shard of a new cluster, whose only node this is, behind a state that its disk has as a snapshot."""
+    """Begins a shard of a new cluster, whose only node this is, behind a state that its disk has as a snapshot."""
     term = section.term or BOOTSTRAP_TERM
     conf_state = Raft.bootstrap(log, section.shard, [node], index=section.index, term=term)
     write_descriptor(log, section.shard, Descriptor(section.index, term, conf_state))
 
 
 def _restored(shard: int, log: Log, snapshots: Snapshots, volume: Volume) -> StateMachine:
-    """The state at the newest snapshot's index, or the empty state that a founder or a newcomer begins with."""
+    """Returns the state at the newest snapshot's index, or the empty state that a founder or a newcomer begins with."""
     descriptor = read_descriptor(log, shard)
     if descriptor is None:
         return StateMachine(Rules(), BOOTSTRAP_INDEX if Raft.is_bootstrapped(log, shard) else 0, volume)
@@ -201,7 +207,10 @@ def _restored(shard: int, log: Log, snapshots: Snapshots, volume: Volume) -> Sta
 def _state_at(
     shard: int, log: Log, snapshots: Snapshots, volume: Volume, failures: Failures, index: int
 ) -> StateMachine:
-    """The state after a committed entry, which is not older than the newest snapshot. It may have a quarantine."""
+    """Rebuilds the state after the committed entry `index`, from the newest snapshot and the log.
+
+    The entry must not be older than that snapshot. The state may have a quarantine.
+    """
     machine = _restored(shard, log, snapshots, volume)
     while (each := machine.applied_index + 1) <= index:
         _, kind, data = log.entry(shard, each)
@@ -228,6 +237,8 @@ def open_shard(
     journal: Journal,
     rights: RightsCheck,
 ) -> Shard:
+    """Restores a shard from its newest snapshot, and builds its replica and the parts that work for it."""
+
     def mark() -> None:
         host.mark(number)
 

@@ -31,7 +31,7 @@ _IDLE_TICKS = 10  # an idle shard is checked once in this many ticks
 
 @dataclass(eq=False)
 class ShardTurns:
-    """What the shards do at the end of a turn, and at a tick. Those for which nobody has called `mark` cost nothing."""
+    """Runs the shards' work at the end of a turn and at a tick. Shards without a call of `mark` cost nothing."""
 
     _shards: Sequence[Shard]
     _drafters: Sequence[Drafter]
@@ -54,7 +54,7 @@ class ShardTurns:
         self._holds_forwards = False  # writes for other leaders wait for the next turn
 
     def mark(self, number: int) -> None:
-        """The shard has something to do at the end of the turn."""
+        """Notes that a shard has work for the end of the turn and for the next tick, and asks for a turn."""
         self.dirty.add(number)
         self._busy.add(number)
         self._touch()
@@ -64,7 +64,7 @@ class ShardTurns:
         return not missing_majority([shard.replica for shard in self._shards], self._members, self.contact)
 
     def on_peer_up(self, peer: int) -> None:
-        """If the peer leads, the link before this one may have lost batches."""
+        """Notes a new link to a peer, and resends the batches for shards that it may lead: they may be lost."""
         self.contact.silent_ticks[peer] = 0
         if self.has_majority:
             self.deadline.reached_at = self._timers.now
@@ -74,7 +74,10 @@ class ShardTurns:
             self.mark(shard.number)
 
     def on_tick(self, flushed_batch: int, completed_batch: int) -> None:
-        """The log's last batch, and its last one on disk."""
+        """Ticks all Raft groups, and runs the timeouts and snapshots of the busy shards and of some idle ones.
+
+        The arguments are the log's last batch, and its last one on disk.
+        """
         now = self._timers.now
         self._ticks += 1
         self.contact.on_tick()
@@ -97,7 +100,7 @@ class ShardTurns:
                 self._busy.add(shard.number)
 
     def end(self) -> None:
-        """The writes of marked shards go to their leaders. What this node leads is proposed, if it is time."""
+        """Ends the turn: forwards or proposes the writes of the marked shards, unless they should wait for more."""
         dirty = sorted(self.dirty)
         is_settled = True  # all that was proposed here is applied
         has_forwards = False
@@ -136,6 +139,7 @@ class ShardTurns:
         shard.replica.advance()
 
     def _end_one(self, shard: Shard) -> None:
+        """Does one shard's work of this turn: sends writes, requests a read index, proposes, and advances snapshots."""
         replica = shard.replica
         if shard.route.is_waiting and not replica.is_transferring:
             self._flush_route(shard)
@@ -157,6 +161,7 @@ class ShardTurns:
             self.mark(shard.number)
 
     def _propose_scripts(self, shard: Shard, time_ms: int) -> None:
+        """Advances the draft of a shard's submitted scripts, and proposes their entry once it is ready."""
         drafter = self._drafters[shard.number]
         proposal = drafter.advance(time_ms)
         if proposal is not None and self._propose(shard, *proposal, is_one_entry=True):
@@ -183,7 +188,7 @@ class ShardTurns:
         return True
 
     def _flush_route(self, shard: Shard) -> None:
-        """Send the waiting writes to the shard's leader. Without a leader they wait on, until their deadline.
+        """Sends the queued writes to the shard's leader. Without a leader they wait on, until their deadline.
 
         So they do at a follower that is not current: a snapshot could hide their outcome from it.
         """

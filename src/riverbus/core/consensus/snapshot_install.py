@@ -30,7 +30,7 @@ from riverbus.messages.peer import PeerMessage, SnapshotStatus
 
 @dataclass(eq=False)
 class SnapshotInstall:
-    """Of one replica. At most one snapshot is under way."""
+    """Fetches a peer's snapshot for one replica, and builds a new state from it. At most one is under way."""
 
     _replica: Replica
     _log: Log
@@ -61,20 +61,23 @@ class SnapshotInstall:
 
     @property
     def is_behind(self) -> bool:
-        """The replica waits for its leader's snapshot."""
+        """True if the replica waits for its leader's snapshot."""
         return self._message is not None
 
     def brings(self, index: int) -> bool:
-        """A copy needs the log behind it, so it stands for any index."""
+        """True if the snapshot that is being installed is the one at `index`.
+
+        A copy needs the log behind it, so it stands for any index.
+        """
         return self._copied_from is not None or (self.is_under_way and index == self.index)
 
     @property
     def is_restoring(self) -> bool:
-        """All is fetched, and the new state has yet to open its trees."""
+        """True if all is fetched, and the new state has yet to open its trees."""
         return self.is_under_way and not self._is_fetching
 
     def on_raft_snapshot(self, leader: int, raft_message: bytes) -> None:
-        """A snapshot message has arrived. Fetch what it describes, or give it to Raft if it brings nothing new."""
+        """Starts to fetch the snapshot that a leader offers, or gives Raft the message if it brings nothing new."""
         described = Raft.peek_snapshot(raft_message)
         if described is None or described[0] <= self._replica.applied_index:
             self._replica.raft.step(raft_message, leader)
@@ -96,7 +99,10 @@ class SnapshotInstall:
             self._fetch(leader, self.index)
 
     def on_copy_offered(self, peer: int, index: int) -> None:
-        """The index must be above that of this node's own snapshot."""
+        """Starts to fetch a peer's copy of the state, unless an install is under way.
+
+        The index must be above that of this node's own snapshot.
+        """
         if not self.is_under_way:
             self._copied_from, self.index = self._replica.logged_bytes, index
             self._fetch(peer, index)
@@ -107,11 +113,12 @@ class SnapshotInstall:
             self._begin_restore(arriving)
 
     def on_tick(self) -> None:
-        """More slices may have arrived."""
+        """Sets `has_work` anew, because more slices may have arrived. Pauses early entries while a copy waits."""
         self.has_work = self._slices is not None or self._restored is not None or bool(self._freeing)
         self._replica.is_early_paused |= self._restored is not None
 
     def on_turn(self) -> None:
+        """Takes one step in freeing an old state, and one in building the new one."""
         if self._replica.prefetcher.is_stepping:  # subscribers get what a new state has beyond the old one's last entry
             self.has_work = False
             return
@@ -123,7 +130,7 @@ class SnapshotInstall:
         self.has_work = has_fed or bool(self._freeing)
 
     def _build(self, slices: Iterator[bytes], restore: Restore) -> bool:
-        """Feed one slice to the new state. False if there was none: not yet, or no more."""
+        """Feeds one slice to the new state. False if there was none: not yet, or no more."""
         try:
             if framed := next(slices, None):
                 restore.feed(framed)
@@ -163,6 +170,7 @@ class SnapshotInstall:
         return False
 
     def _maybe_take(self, copy: StateMachine) -> None:
+        """Makes a copy the replica's state, once the entries that it is ahead by are committed and on this disk."""
         replica = self._replica
         status = replica.raft.status()
         changes = []
@@ -182,6 +190,7 @@ class SnapshotInstall:
         replica.take_copy(copy, changes)
 
     def _hand_to_raft(self) -> None:
+        """Gives Raft the message of the restored snapshot, and reports to the leader whether it was installed."""
         assert self._message is not None
         message, self._message = self._message, None
         try:
@@ -207,7 +216,7 @@ class SnapshotInstall:
             self._say(next_leader, SnapshotStatus(self._replica.shard, False))  # it probes the log again
 
     def free(self, old: StateMachine) -> None:
-        """Free a replaced state in the next turns, bit by bit: a large one takes some time."""
+        """Frees a replaced state in the next turns, bit by bit: a large one takes some time."""
         self._freeing.append(old.release_some)
         self.has_work = True
 
@@ -239,6 +248,7 @@ class SnapshotInstall:
             self._begin_restore(self._snapshots.read(self._replica.shard, index))
 
     def _fail(self, reason: str) -> None:
+        """Abandons the install, and records why. A leader that waits for it is notified."""
         self.failed += 1
         self.last_failure = reason
         self._give_up_restore()

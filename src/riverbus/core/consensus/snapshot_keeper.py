@@ -54,7 +54,7 @@ def write_descriptor(log: Log, shard: int, descriptor: Descriptor) -> None:
 
 @dataclass(eq=False)
 class SnapshotKeeper:
-    """Of one replica. `writer` makes the slices of the snapshot that is being taken."""
+    """Takes one replica's snapshots, and cuts its log. `writer` makes the slices of the present snapshot."""
 
     _replica: Replica
     log: Log
@@ -90,32 +90,32 @@ class SnapshotKeeper:
 
     @property
     def is_busy(self) -> bool:
-        """`on_turn` can make a slice now."""
+        """True if `on_turn` can make a slice now."""
         if self.writer is None or self.writer.is_waiting:
             return False
         return self._file is not None and self._file.backlog_bytes < _BACKLOG_BYTES_MAX
 
     @property
     def is_wanted(self) -> bool:
-        """`on_tick` has something to do as soon as it may."""
+        """True if `on_tick` has something to do as soon as it may."""
         return bool(self._is_due or self._awaited or self.is_replacing or self._replica.is_early_paused)
 
     @property
     def payload_bytes(self) -> int:
-        """The messages that a snapshot's file would have."""
+        """Returns the size of the messages that a snapshot's file would have."""
         store = self._replica.machine.keyspace.store
         return store.bytes - store.disk_bytes
 
     @property
     def is_worthwhile(self) -> bool:
-        """The next flush should be that of a snapshot: one is needed, or costs little beside the log since the last."""
+        """True if the next flush should be a snapshot: one is needed, or costs little beside the log since the last."""
         replica = self._replica
         is_cheap = replica.logged_bytes - self._last_bytes >= 2 * replica.machine.store.memory_bytes
         return is_cheap or self._is_due or bool(self._awaited) or replica.raft.snapshot_wanted() is not None
 
     @property
     def is_replacing(self) -> bool:
-        """The disk holds a second snapshot: one that is being written, or the one before."""
+        """True if the disk holds a second snapshot: one that is being written, or the one before."""
         return self._taking is not None or bool(self._obsolete)
 
     @property
@@ -136,7 +136,7 @@ class SnapshotKeeper:
         return not self.cut() and not self._obsolete
 
     def cut(self) -> bool:
-        """Cut the log right behind the last snapshot, without a tail. False if there is nothing to cut."""
+        """Cuts the log right behind the last snapshot, without a tail. False if there is nothing to cut."""
         if self.log.first_index(self._replica.shard) > self.last_index:
             return False
         self._replica.raft.compact(self.last_index)
@@ -151,7 +151,7 @@ class SnapshotKeeper:
                 self._awaited.append((index, done))
 
     def on_turn(self) -> None:
-        """Make one slice of the snapshot that is being taken, if any."""
+        """Makes one slice of the snapshot that is being taken, if any."""
         if not self.is_busy:
             return
         assert self.writer is not None
@@ -184,7 +184,7 @@ class SnapshotKeeper:
             done(failure)
 
     def on_tick(self, now: float, flushed: int, completed: int, may_begin: bool = True) -> None:
-        """Begin a snapshot if one is due. `flushed`, `completed`: the log's last batch, and its last one on disk.
+        """Begins a snapshot if one is due. `flushed`, `completed`: the log's last batch, and its last one on disk.
 
         With `may_begin` False, another shard takes a snapshot now. This one then begins only if a follower needs it.
         """
@@ -215,7 +215,7 @@ class SnapshotKeeper:
             self.begin(now)
 
     def _is_outdated(self) -> bool:
-        """A peer waits for a snapshot, and the members have changed since this one began.
+        """True if a peer waits for a snapshot, and the members have changed since this one began.
 
         A peer ignores a snapshot that does not name it. It would have to wait for this one, and then for the next.
         """
@@ -226,7 +226,7 @@ class SnapshotKeeper:
         return raft.conf_state(self._replica.applied_index) not in (None, self._taking.conf_state)
 
     def abort(self) -> None:
-        """Give up the snapshot that is being taken, if any."""
+        """Gives up the snapshot that is being taken, if any."""
         if self.writer is not None:
             self.writer.abort()
         if self._file is not None:
@@ -235,7 +235,7 @@ class SnapshotKeeper:
         self._file = self._taking = None
 
     def begin(self, now: float) -> bool:
-        """Begin a snapshot. False if one or a flush is under way, if nothing is new, or while FLUSHALL is at work.
+        """Begins a snapshot. False if one or a flush is under way, if nothing is new, or while FLUSHALL is at work.
 
         False also after a start, until the entry is applied again that made the present membership.
         """
@@ -267,7 +267,10 @@ class SnapshotKeeper:
         return True
 
     def _state_without_early(self, now: float) -> StateMachine | None:
-        """Early entries (memory_acks.py) may be lost, so no snapshot has them. None: ask again at the next tick."""
+        """Returns the committed state for a snapshot, rebuilt from disk, if a peer has waited too long for one.
+
+        Early entries (memory_acks.py) may be lost, so no snapshot has them. None: ask again at the next tick.
+        """
         replica = self._replica
         if self._early_since is None:
             self._early_since = now
@@ -282,7 +285,7 @@ class SnapshotKeeper:
         return self._copy
 
     def on_installed(self, index: int) -> None:
-        """A newer state has come from a peer. Its snapshot replaces the one that was being taken."""
+        """Records a snapshot from a peer as the newest one, and aborts the one that was being taken."""
         self.abort()
         self._marks.clear()
         raft = self._replica.raft
@@ -293,6 +296,7 @@ class SnapshotKeeper:
         self._record(Descriptor(index, term, conf_state))
 
     def _on_committed(self, failure: str | None) -> None:
+        """Records a snapshot whose file is durable and cuts the log, or notes why the file has failed."""
         taken, self._taking, self._file = self._taking, None, None
         if taken is None or taken.index <= self.last_index:
             return  # an installed snapshot overtook it
@@ -305,6 +309,7 @@ class SnapshotKeeper:
         self._compact(taken)
 
     def _record(self, taken: Descriptor) -> None:
+        """Makes a snapshot the newest: names it in the log, offers it to Raft, and marks older ones for deletion."""
         self.last = taken
         self.last_failure = None
         write_descriptor(self.log, self._replica.shard, taken)
@@ -315,6 +320,7 @@ class SnapshotKeeper:
         self._notify_awaited()
 
     def _delete_obsolete(self, flushed: int, completed: int) -> None:
+        """Deletes the older snapshots, once the record of the newest is on disk."""
         if self._obsolete_after is None:
             # The record may be in this turn's batch, which has the next number.
             self._obsolete_after = flushed + 1
@@ -330,7 +336,10 @@ class SnapshotKeeper:
         self._replica.raft.offer_snapshot(taken.index, taken.term, taken.conf_state, msgspec.msgpack.encode(taken))
 
     def _compact(self, taken: Descriptor) -> None:
-        """A peer that fetches the trees needs the log since it began. That is kept until it outgrows the trees."""
+        """Cuts the log before a new snapshot, except for a tail from which peers can catch up.
+
+        A peer that fetches the trees needs the log since it began. That is kept until it outgrows the trees.
+        """
         replica = self._replica
         keep_from = replica.logged_bytes - self._trailing_bytes
         peers_from = keep_from - replica.machine.keyspace.store.stored_bytes

@@ -27,7 +27,10 @@ class InForce(msgspec.Struct):
 
 
 def report_in_force(pusher: PusherService, feeds: Mapping[int, Feed], views: Views, given: Given) -> Task[InForce]:
-    """A gateway handles its records in order. So any answer to a question that follows the view confirms the view."""
+    """Reports the version of this node's apps, and which of its gateways don't have them yet.
+
+    A gateway handles its records in order. So any answer to a question that follows the view confirms the view.
+    """
     version = pusher.registry.backend.view.apps.version
     if "configured" in given:
         return InForce(version, configured=[AppNames.of(app) for app in pusher.added.configured if not app.is_local])

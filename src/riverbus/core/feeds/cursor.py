@@ -49,7 +49,7 @@ class Watches(CountTable):
         self.channels: dict[bytes, int] = {}  # in how many spaces each is watched
 
     def set(self, space: str, name: bytes, count: int) -> int:
-        """Returns the time that it took. Raises BadMessage."""
+        """Sets how many subscribers the gateway has for a name. Returns the cost in microseconds. Raises BadMessage."""
         if (more := self.put(space, name, count)) and space in SPACES:
             self._fanout.count_fed(space, name, more)
         return SUBSCRIPTION_US.get(space, 5) + (len(name) if space == "pattern" else 0)
@@ -95,6 +95,7 @@ class Watches(CountTable):
         return channel in self.channels or bool(self.globs and self.patterns.matching(channel))
 
     def select(self, appended: list[Runs]) -> list[feed.FedRun]:
+        """Returns the appended runs of the channels that the gateway watches."""
         found: list[feed.FedRun] = []
         tables = None if self.globs else (self.channels,)
         for runs in appended:
@@ -104,6 +105,8 @@ class Watches(CountTable):
 
 @dataclass(eq=False)
 class FeedCursor:
+    """One gateway's position in the ring. It turns later entries into records for that gateway."""
+
     _ring: Ring
     _registry: Registry
     _watches: Watches
@@ -123,7 +126,7 @@ class FeedCursor:
 
     @property
     def is_live(self) -> bool:
-        """The gateway will have seen exactly this node's state."""
+        """True if all is fed, so that the gateway will have seen exactly this node's state."""
         return self.number == self._ring.next and not self.lost and not self.ahead
 
     @property
@@ -131,11 +134,14 @@ class FeedCursor:
         return self.is_before(self._ring.users_changed)
 
     def is_before(self, number: int) -> bool:
-        """May the gateway's position in shard 0 be before this entry of the ring, or one that the ring has dropped?"""
+        """True if the gateway may lack entry `number` of the ring, or an entry of shard 0 that the ring has dropped."""
         return self.number < self._ring.first or self.number <= number or USERS_SHARD in self.lost
 
     def read(self, room_bytes: int) -> bool:
-        """Reads until the frame has about so many bytes. True if only the end of its share of the turn stopped it."""
+        """Adds the records of the ring's next entries to the frame, until that has about `room_bytes`.
+
+        Returns True if only the end of its share of the turn stopped it.
+        """
         ring, work = self._ring, 0
         if self.number < ring.first:
             self._fall_off()
@@ -156,12 +162,14 @@ class FeedCursor:
         return False
 
     def _fall_off(self) -> None:
+        """Moves to the ring's oldest entry, and marks the shards as lost in which the gateway has missed entries."""
         self.number = self._ring.first
         for position, start in zip(self.positions, self._ring.starts, strict=True):
             if position.index <= start.index:
                 self._on_reached(start)
 
     def _is_new(self, entry: RingEntry) -> bool:
+        """True if the gateway has not seen this entry. Then its position moves there."""
         if (position := entry.position) is None:
             return self.number >= self._began
         index = self.positions[position.shard].index
@@ -173,7 +181,10 @@ class FeedCursor:
         return position.index > index
 
     def _on_reached(self, position: feed.Position) -> None:
-        """The ring goes on from here. The gateway must be at this very entry, not at one that a new leader replaced."""
+        """Marks a shard as lost unless the gateway is exactly at `position`, from where the ring goes on.
+
+        The same index is not enough: a new leader may have replaced the entry.
+        """
         own = self.positions[position.shard]
         self.ahead.discard(position.shard)
         if (own.index, own.time_ms) != (position.index, position.time_ms):
@@ -183,6 +194,7 @@ class FeedCursor:
             self._moved.add(position.shard)
 
     def _add(self, shard: int, item: Item) -> None:
+        """Adds to the frame what concerns this gateway of an entry's item."""
         watches, add = self._watches, self._frame.add
         if isinstance(item, list):
             runs = watches.select(item)
@@ -211,7 +223,10 @@ class FeedCursor:
             add(item)
 
     def _add_tails(self, item: feed.TailsFed) -> None:
-        """Entries that may have been erased since count as trimmed, until the erasure brings a new state."""
+        """Adds to the frame the changes of those streams that the gateway follows.
+
+        Entries that may have been erased since count as trimmed, until the erasure brings a new state.
+        """
         watched, erased = self._watches.tails, self._ring.erased
         runs = [run for run in item.runs if run[0] in watched]
         if erased:
@@ -222,7 +237,7 @@ class FeedCursor:
             self._frame.add(feed.TailsFed(runs, states, expiries))
 
     def _withhold_erased(self, shard: int, runs: list[feed.FedRun]) -> list[feed.FedRun]:
-        """Returns the other runs."""
+        """Reports the runs of channels that were erased since as withheld, and returns the other runs."""
         names = {run[0] for run in runs if self._ring.erased.get(run[0], -1) >= self.number}
         if names:
             spans = [(name, first, first.plus(len(some) - 1)) for name, _, first, some in runs if name in names]
@@ -230,13 +245,16 @@ class FeedCursor:
         return [run for run in runs if run[0] not in names]
 
     def send_positions(self) -> None:
-        """Call it before the frame is sent."""
+        """Adds the positions that have moved to the frame. Call it before the frame is sent."""
         for shard in self._moved:
             self._frame.add(self.positions[shard])
         self._moved.clear()
 
     def send_passed(self) -> None:
-        """For new watches. A skip goes back to the start of the position's millisecond, but not behind these ids."""
+        """Sends the ids that watched channels got in each shard's last millisecond, for the sake of new watches.
+
+        A skip goes back to the start of the position's millisecond, but not behind these ids.
+        """
         for shard in range(len(self.positions)):
             runs = [run for runs in self._ring.newest_runs(shard) for run in self._watches.select(runs)]
             if runs:
@@ -245,7 +263,7 @@ class FeedCursor:
                 )
 
     def skip(self, shard: int, views: Views) -> Task[None]:
-        """Moves the shard's position to the ring's present end. Raises OSError."""
+        """Moves a lost shard's position to the ring's end, and sends which channels have changed. Raises OSError."""
         backend, end, first = self._registry.backend, self._ring.ends[shard], self._ring.first
         pushed_rooms = self._watches.rooms if self._level < ROOMS_IN_PARTS else ()
         rooms = {name: room_of(backend, name) for name in pushed_rooms if backend.shard_of(name) == shard}
@@ -262,6 +280,7 @@ class FeedCursor:
         self.ahead.discard(shard)
 
     def _changed(self, shard: int, after: MessageId) -> Task[tuple[dict[bytes, MessageId], MessageId]]:
+        """Returns the last ids of watched channels with messages above `after`, and up to where ids are forgotten."""
         backend, volume, watches = self._registry.backend, self._registry.reads.volume, self._watches
         changed: dict[bytes, MessageId] = {}
         for some in slices(list(watches.channels)):
@@ -282,19 +301,22 @@ class FeedCursor:
 
 
 def before(position: feed.Position) -> MessageId:
-    """All messages of later entries have ids above this one."""
+    """Returns an id that is below those of all messages in the entries after `position`."""
     return max(ID_MIN, MessageId(position.time_ms, 0).previous())
 
 
 def room_of(backend: Backend, channel: bytes, start: int = 0, count: int = 0) -> feed.Room:
-    """Returns the answer to `ReadMembers`."""
+    """Returns `count` presence members of a channel from `start` on, or all if it is 0, for `ReadMembers`."""
     members = backend.query(backend.shard_of(channel), PresenceMembers(channel))
     some = members_between(members, start, start + (count or len(members)))
     return tuple([(member, present.info, present.origins) for member, present in some])
 
 
 def _outcome(shard: int, batch: BatchResult, receivers: Callable[[bytes, int], int], level: int) -> feed.Outcome:
-    """Only plain writes and `WebClientOpen` have results that a gateway uses. `level` is the gateway's."""
+    """Returns the record that gives a gateway the results of its batch.
+
+    Only plain writes and `WebClientOpen` have results that a gateway uses. `level` is the gateway's.
+    """
     ops, appended, kinds = batch.ops, batch.appended, set(map(type, batch.ops))
     if kinds == {Run} and len(appended) == len(ops):  # none is refused
         runs = appended.select()
@@ -320,6 +342,7 @@ def _outcome(shard: int, batch: BatchResult, receivers: Callable[[bytes, int], i
 
 
 def _plain(reply: object) -> object:
+    """Converts a reply to values that a record can carry. An error becomes its text."""
     if type(reply) is Deferred:
         reply = reply.render()
     if type(reply) is ErrorReply:

@@ -42,6 +42,8 @@ _REQUEST_US, _MEMBER_US = 20, 3
 
 
 class Feed:
+    """The home's end of the link to one gateway."""
+
     def __init__(self, host: Feeds, number: int, link: FeedLink, name: str, is_worker: bool) -> None:
         self._host = host
         self._registry = host.registry
@@ -71,27 +73,27 @@ class Feed:
 
     @property
     def lacking(self) -> Collection[int]:
-        """The shards in which the gateway is ahead, unless this node is known to have all that is committed."""
+        """Returns the shards in which the gateway is ahead, unless this node is known to have all that is committed."""
         return () if self.cursor is None or self._is_up_to_date else self.cursor.ahead
 
     @property
     def lags_in_users(self) -> bool:
-        """The gateway has yet to get a change of users. A view or a login must not get there before it."""
+        """True if the gateway has yet to get a change of users. A view or a login must not get there before it."""
         return self.cursor is not None and self.cursor.lags_in_users
 
     @property
     def behind_s(self) -> float:
-        """For how long the feed has lagged, by the last tick."""
+        """Returns for how long the feed has lagged, by the last tick."""
         return 0.0 if self.is_live else self._backend.time() - self._fed_until
 
     @property
     def is_idle(self) -> bool:
-        """Only the next input or entry can give it work."""
+        """True if the feed has nothing to do until the next input or entry."""
         return self.is_live and not (self._asked or self._backlog or self.proxies.ready or self.proxies.hung_up)
 
     @property
     def room_bytes(self) -> int:
-        """How large this turn's frame may be."""
+        """Returns how large this turn's frame may be."""
         return limits.FEED_BACKLOG_BYTES - self.link.backlog_bytes()
 
     @property
@@ -104,6 +106,7 @@ class Feed:
     # --- the link ---------------------------------------------------------------------------------------------------
 
     def on_frame(self, frame: bytes) -> None:
+        """Handles the records in a frame from the gateway. Closes the link if they are invalid or too many wait."""
         meter = self._registry.queue.meter
         started = meter.clock()
         self._silent_ticks = 0
@@ -123,7 +126,7 @@ class Feed:
         meter.feeding_s += max(0.0, meter.clock() - started - FEED_FIXED_S)
 
     def close(self, reason: str) -> None:
-        """Sends the reason to the gateway, if the link can still carry it."""
+        """Ends the link, and sends the reason to the gateway if the link can still carry it."""
         if not self.is_closed:
             self.on_closed()
             self.frame.add(records.Dismissal(reason))
@@ -131,6 +134,7 @@ class Feed:
             self.link.close(reason)
 
     def on_closed(self) -> None:
+        """Releases the requests, proxies and watches of a link that has ended."""
         if self.is_closed:
             return
         self.is_closed = True
@@ -143,6 +147,7 @@ class Feed:
             self._registry.spawn(task)
 
     def on_tick(self) -> None:
+        """Measures the feed's lag, closes a silent link, and checks on a gateway that stays ahead of this node."""
         self._silent_ticks += 1
         if self.is_live:
             self._fed_until = self._backend.time()
@@ -175,6 +180,7 @@ class Feed:
             self._on_rare(record)
 
     def _on_attach(self, record: records.ToHome) -> None:
+        """Accepts or refuses a gateway by its first record. Raises BadMessage."""
         if not isinstance(record, records.Attach):
             raise BadMessage(f"{type(record).__name__} before Attach")
         if record.version != records.VERSION:
@@ -191,6 +197,7 @@ class Feed:
             self._host.attach(self)
 
     def _on_rare(self, record: records.ToHome) -> None:
+        """Handles any record but `Submit` and `Commands`. Raises BadMessage."""
         registry = self._registry
         match record:
             case records.PublishEphemeral():
@@ -222,13 +229,17 @@ class Feed:
                 raise BadMessage(f"{type(record).__name__} is out of place")
 
     def _publish_ephemeral(self, request: records.PublishEphemeral) -> None:
-        """The answer precedes the messages. The gateway counts them as published."""
+        """Publishes a gateway's ephemeral messages, and answers with their numbers of receivers.
+
+        The answer precedes the messages. The gateway counts them as published.
+        """
         receivers = [self._registry.fanout.receivers(channel, kind) for channel, kind, _ in request.publishes]
         self._answer(request, receivers)
         self._backend.submit(Write([Publish(*each) for each in request.publishes], lambda _: None, ack=NONE))
         self._registry.counters.published_messages -= sum(len(payloads) for _, _, payloads in request.publishes)
 
     def _work(self) -> Task[None]:
+        """Handles the backlog of interests and requests in order, over several turns if need be."""
         try:
             while self._backlog:
                 record = self._backlog.popleft()
@@ -247,6 +258,7 @@ class Feed:
         self._is_working = False
 
     def _resume(self, resume: records.Resume) -> None:
+        """Starts the feed at the positions that the gateway has reached. Raises BadMessage."""
         shards = [each.shard for each in resume.positions]
         if self.cursor is not None or (shards and shards != list(self._backend.view.shards)):
             raise BadMessage("it resumes twice, or has other shards")
@@ -292,6 +304,8 @@ class Feed:
         self._answer(request, room)
 
     def _read_tails(self, request: records.ReadTails) -> None:
+        """Answers with the states of some streams, after a read index if one is asked for, and follows them."""
+
         def read() -> None:
             self._read(request, partial(answer_to, self._registry, request), request.names)
 
@@ -330,11 +344,13 @@ class Feed:
             self._when_live(partial(self._answer, request, None))
 
     def _when_live(self, step: Callable[[], object]) -> None:
+        """Queues a step for the end of a turn in which the gateway has been fed all that is applied."""
         if not self.is_closed:
             self._asked.append(step)
             self._wake()
 
     def _history(self, request: records.ReadHistory) -> object:
+        """Returns a channel's last id, its end, and the messages that the gateway has asked for."""
         history, channel = self._backend.history, request.channel
         messages = request.after and history.read_after(channel, request.after, limits.BEHIND_READ_BYTES, request.kinds)
         newest = history.newest(channel, request.newest) if request.newest else []
@@ -342,7 +358,9 @@ class Feed:
         return history.last_id(channel), history.end(channel), messages, newest
 
     def _read(self, request: records.Request, read: Callable[[], object], tails: Collection[bytes] = ()) -> None:
-        """While it waits for the disk, entries are applied. The gateway must get those first.
+        """Answers a request with the result of `read`, which is repeated if the feed is not live by then.
+
+        While it waits for the disk, entries are applied. The gateway must get those first.
 
         The `tails` are fed from the answer on. A page is for a request over HTTP, which fails if the disk is stuck.
         """
@@ -413,5 +431,6 @@ class Feed:
 
 
 def _give_up_ahead(cursor: FeedCursor, ring: Ring, error: BusError | None) -> None:
+    """Marks the shards as lost in which the gateway is still ahead of this node after a read index."""
     if error is None:
         cursor.lost |= {shard for shard in cursor.ahead if cursor.positions[shard].index > ring.ends[shard].index}

@@ -71,6 +71,8 @@ class HomeNode(Protocol):
 
 
 class Feeds:
+    """Serves the gateways of a node: it records what is applied for their feeds, and passes on their batches."""
+
     ring: Ring
 
     def __init__(self, node: HomeNode, reservations: Reservations, touch: Callable[[], None]) -> None:
@@ -102,7 +104,10 @@ class Feeds:
         self._view: records.View | None = None
 
     def start(self, parse: Parse, encoders: tuple[ReplyEncoder, ReplyEncoder], cluster_id: str, keeps_s: float) -> None:
-        """The ring keeps entries for `keeps_s`, for gateways that come from another home."""
+        """Begins to record applied entries, so that gateways can attach.
+
+        The ring keeps entries for `keeps_s`, for gateways that come from another home.
+        """
         self.is_on = True
         self.registry.gateways.ask = self.ask
         self.new_proxies: Callable[..., Proxies] = partial(Proxies, self.registry, parse, encoders)
@@ -118,6 +123,7 @@ class Feeds:
     # --- called by feeds --------------------------------------------------------------------------------------------
 
     def attach(self, feed: Feed) -> None:
+        """Registers and welcomes a gateway, and closes its former link. Refuses it if there are too many."""
         if (former := self.linked.get(feed.origin)) is not None:
             former.close("the gateway has made a new link")
         if len(self.linked) >= limits.GATEWAYS_MAX:
@@ -135,6 +141,7 @@ class Feeds:
         self._questions.on_lost(feed.origin)
 
     def submit(self, feed: Feed, submit: records.Submit) -> None:
+        """Passes a gateway's batch on to its leader, unless it has to wait for a reservation. Raises BadMessage."""
         origin, seq = header_of(submit.batch)
         if submit.shard >= len(self._node.shards) or origin != feed.origin or not seq & OF_GATEWAY:
             raise BadMessage("a batch of another origin, or for no shard")
@@ -142,7 +149,10 @@ class Feeds:
             self._pass_on(feed, submit, seq)
 
     def _parks(self, feed: Feed, submit: records.Submit, seq: int) -> bool:
-        """A batch waits for a script that has reserved one of its names. The gateway's later ones wait behind it."""
+        """Holds a batch back if one of its names is reserved, and then returns True.
+
+        The gateway's later ones wait behind it.
+        """
         key = feed, submit.shard, seq
         try:
             operations = [each for each in check_batch(submit.batch).ops if type(each) is not Rules]
@@ -161,7 +171,10 @@ class Feeds:
             feed.close(f"a bad frame: {error}")
 
     def _pass_on(self, feed: Feed, submit: records.Submit, seq: int) -> None:
-        """A batch that can't be passed on is dropped: the gateway sends it again."""
+        """Hands a gateway's batch to the shard's leader, which may be this node.
+
+        A batch that can't be passed on is dropped: the gateway sends it again.
+        """
         replica, links = self._node.shards[submit.shard].replica, self._node.links
         batch_number = batch_number_of(feed.number, seq, submit.is_first)
         forward = CheckedForward(submit.shard, submit.term, batch_number, submit.users_index, submit.batch)
@@ -181,18 +194,22 @@ class Feeds:
             feed.frame.add(records.Unproposed(shard, batch_number & SEQ_MASK, code, reason))
 
     def _notify_nodes(self, question: bytes) -> None:
-        """A node that is being removed is no peer any more, and may still lead a shard."""
+        """Sends a question to all peers and leaders, and ignores their answers.
+
+        A node that is being removed is no peer any more, and may still lead a shard.
+        """
         leaders = {shard.replica.leader for shard in self._node.shards if not shard.replica.is_leader}
         nodes = sorted(leaders.union(self._node.members.peers) - {0})
         self._node.questions.ask(nodes, question, self._backend.time() + limits.COMMAND_DEADLINE_S, lambda _: None)
 
     def _led_term(self, replica: Replica) -> int:
+        """Returns the shard's term if its leader is this node or is linked to it, and else 0."""
         return replica.term if replica.is_leader or (replica.leader and self._node.links.is_up(replica.leader)) else 0
 
     # --- questions for gateways -------------------------------------------------------------------------------------
 
     def ask(self, question: bytes, origins: Collection[int], deadline: float, done: Answered) -> None:
-        """The answers of these gateways (delivery/cluster_query.py).
+        """Sends a question to these gateways, and calls `done` with their answers (delivery/cluster_query.py).
 
         One that is congested, or does not answer in time, is left out.
         """
@@ -229,6 +246,7 @@ class Feeds:
             self.ring.add(None, [], [item], len(channel) + sum(map(len, payloads)), len(payloads), self._backend.time())
 
     def on_write(self, command: Command, outcome: object) -> None:
+        """Records for the gateways what an applied command has changed in presence, web clients or apps."""
         assert self._items is not None
         if isinstance(command, PresenceUpdate):
             space = self._node.shards[self._shard].replica.machine.keyspace
@@ -252,6 +270,7 @@ class Feeds:
         self.ring.users_changed = self.ring.next
 
     def end_entry(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        """Adds the entry that was just applied to the ring, with all that was recorded since `begin_entry`."""
         items, self._items = self._items or [], None
         position = records.Position(replica.shard, index, applied.time_ms, replica.applied_term)
         self.has_news |= position.term != self.ring.ends[replica.shard].term
@@ -268,6 +287,7 @@ class Feeds:
         self.ring.add(position, batches, items, size, applied.work, self._backend.time())
 
     def on_state_replaced(self, replica: Replica, is_rewound: bool) -> None:
+        """Restarts the ring after a snapshot or a rewind has replaced a shard's state."""
         if not self.is_on:
             return
         self.ring.restart(_position_of(replica))
@@ -286,7 +306,10 @@ class Feeds:
             feed.on_tick()
 
     def end_turn(self) -> None:
-        """Call it after the registry's, when the node's own subscribers have all that was applied."""
+        """Fills the feeds' frames with new entries, views and pulses, and trims the ring.
+
+        Call it after the registry's, when the node's own subscribers have all that was applied.
+        """
         has_entries = self._offered_until != self.ring.next
         if not (has_entries or self.has_news or self.awake or self.registry.connections.replied):
             return  # the view changes only by an entry, by a command that is answered, or by a reload
@@ -308,6 +331,7 @@ class Feeds:
         self.ring.trim(unread, self._backend.time(), self.registry.request_budget.buffer_bytes(limits.FEED_RING_BYTES))
 
     def _end_turn_of(self, feed: Feed, view: records.View, pulse: records.Pulse | None) -> None:
+        """Adds to one feed's frame what its gateway lacks: entries, answers, revocations, the view and the pulse."""
         if feed.end_turn():
             self._touch()
         table = self._backend.view.revocations
@@ -349,6 +373,7 @@ class Feeds:
         return not (cursor.ahead or feed.lags_in_users or lags_in_apps)
 
     def _pulse(self) -> records.Pulse:
+        """Returns the heartbeat for gateways: the shards' terms, times and leaders, and this node's health."""
         shards, topology = self._node.shards, self._backend.topology()
         now, wait_s = self._backend.time(), self._backend.wait_s
         busy_s = max([shard.busy_time.extension_s(now, now - wait_s) for shard in shards])
@@ -365,6 +390,7 @@ class Feeds:
         )
 
     def flush(self) -> None:
+        """Sends the frames of all feeds that are awake, and lets the idle ones sleep."""
         if not self.awake:
             return
         started = self._meter.clock()
@@ -397,7 +423,10 @@ class Liveness:
     """
 
     def __init__(self, node: Registry, own: Collection[int], notify: Callable[[bytes], None]) -> None:
-        """`own` are the origins of this node's gateways, at any time. `notify` sends a query to all other nodes."""
+        """Registers the report by which other nodes name their gateways.
+
+        `own` are the origins of this node's gateways, at any time. `notify` sends a query to all other nodes.
+        """
         self._notify = notify
         self._backend = node.backend
         self._gateways = node.gateways

@@ -45,7 +45,7 @@ _OUTPUT_TOO_LARGE = ErrorReply(
 
 
 def state_of(session: Session) -> ClientState:
-    """A gateway's session and its proxy copy this from each other, with `adopt`."""
+    """Returns the state that a gateway's session and its proxy copy from each other, with `adopt`."""
     return ClientState(
         bytes_of(session.user),
         session.is_authenticated,
@@ -60,7 +60,10 @@ def state_of(session: Session) -> ClientState:
 
 
 def adopt(session: Session, state: ClientState) -> None:
-    """The connection ends if its user has been deleted meanwhile, even if there is a new one of that name."""
+    """Gives a session the client's state: its user, protocol, database, name and flags.
+
+    The connection ends if its user has been deleted meanwhile, even if there is a new one of that name.
+    """
     session.use_protocol(state.protocol)
     session.is_authenticated = state.is_authenticated
     if (name := text_of(state.user)) != session.user or state.user_created != session.user_created:
@@ -93,7 +96,7 @@ class ProxySession(Session):
 
     @property
     def is_pinned(self) -> bool:
-        """It has state that its gateway can't take over."""
+        """True if the session has state that its gateway can't take over, such as an open transaction."""
         return bool(
             self.transaction is not None
             or self.watched
@@ -107,7 +110,7 @@ class ProxySession(Session):
 
 
 class Proxy:
-    """The `Output` of a proxy session, and its `RemoteClient`."""
+    """Buffers a proxy session's output for its gateway. It is the session's `Output` and its `RemoteClient`."""
 
     session: ProxySession
 
@@ -159,7 +162,7 @@ class Proxy:
         self.pace()
 
     def pace(self) -> None:
-        """The session is blocked while its client's socket is full, or the link."""
+        """Blocks the session while its client's socket or the link is full, and unblocks it afterwards."""
         session = self.session
         if session.is_closed:
             return
@@ -213,7 +216,7 @@ def _has_settled(session: Session) -> bool:
 
 @dataclass(eq=False)
 class Proxies:
-    """Those of one gateway."""
+    """The proxy sessions of one gateway's clients."""
 
     _registry: Registry
     _parse: Parse
@@ -246,7 +249,10 @@ class Proxies:
         proxy.session.watches_output = True
 
     def run(self, proxy: Proxy, batch: Commands) -> None:
-        """With subscriptions the feed must be live: the gateway delivers them up to here."""
+        """Runs a client's forwarded commands in its proxy, which first takes over any state and subscriptions.
+
+        With subscriptions the feed must be live: the gateway delivers them up to here.
+        """
         if proxy.is_released or (session := proxy.session).is_closed:
             return
         if batch.state is not None:
@@ -273,6 +279,7 @@ class Proxies:
         return self._parse(forwarded, session.is_authenticated, is_traced)
 
     def end(self, ending: EndProxy) -> None:
+        """Releases a proxy, notes that its client has hung up, or lets its session go, as the gateway asks."""
         proxy = self.of(ending.client)
         if ending.how == "release":
             self._release(proxy)
@@ -316,7 +323,7 @@ class Proxies:
             self._liveness_checks.popleft()[1]()
 
     def send(self, room_bytes: int) -> None:
-        """Adds their output to the frame, in order of arrival, until it has about so many bytes."""
+        """Adds the proxies' output to the frame, in order of arrival, until that has about `room_bytes`."""
         for proxy in list(self.hung_up):
             if proxy.session.is_closed or not proxy.is_busy:
                 del self.hung_up[proxy]

@@ -12,7 +12,7 @@ from riverbus.core.access.revocations import Revocations, Row
 
 
 class RevocationsCursor:
-    """How far one gateway has got in the table. `newest` are the rows that it has named."""
+    """One gateway's position in the table of revoked tokens. `newest` are the rows that it has named."""
 
     def __init__(self, newest: Sequence[Row] = ()) -> None:
         self._newest = newest

@@ -53,7 +53,10 @@ class RingEntry(msgspec.Struct, gc=False):
 
 
 class Ring:
-    """Entries are numbered. `starts` are the positions just before each shard's oldest one."""
+    """The entries that a home has applied lately, for its feeds to read.
+
+    Entries are numbered. `starts` are the positions just before each shard's oldest one.
+    """
 
     def __init__(self, ends: list[Position], keeps_s: float) -> None:
         self.entries: dict[int, RingEntry] = {}
@@ -84,18 +87,21 @@ class Ring:
         self.held_bytes += size
 
     def on_erased(self, channel: bytes) -> None:
-        """By the entry that is added next."""
+        """Notes that the entry which is added next erases a channel."""
         self.erased.pop(channel, None)
         self.erased[channel] = self.next
 
     def newest_runs(self, shard: int) -> Iterator[list[Runs]]:
-        """What the shard has appended in the millisecond of its last entry."""
+        """Yields what the shard has appended in the millisecond of its last entry."""
         for number in self._newest[shard]:
             if (entry := self.entries.get(number)) is not None:
                 yield from (item for item in entry.items if type(item) is list)
 
     def trim(self, unread: int, now: float, bytes_max: int) -> None:
-        """Ends a turn. `unread` is the lowest cursor."""
+        """Drops the oldest entries that nobody needs, or that exceed `bytes_max`.
+
+        Call it at the end of a turn. `unread` is the lowest cursor.
+        """
         self.fresh = self.next
         while self.erased and self.erased[channel := next(iter(self.erased))] < self.first:
             del self.erased[channel]
@@ -112,7 +118,7 @@ class Ring:
                 self.starts[position.shard] = position
 
     def restart(self, end: Position) -> None:
-        """The state of a shard was replaced. Every cursor is before `first` afterwards."""
+        """Empties the ring, because a shard's state was replaced. Every cursor is before `first` afterwards."""
         self.ends[end.shard] = end
         self.starts = list(self.ends)
         self.entries.clear()
@@ -134,7 +140,7 @@ class Views:
         self._changes: tuple[View, View, View] | None = None  # an earlier view, a later one, and the record between
 
     def current(self) -> View:
-        """The same object until something changes."""
+        """Returns the present view for gateways. It is the same object until something changes."""
         registry = self._pusher.registry
         view, pause = registry.backend.view, registry.pause
         sources = (
@@ -156,7 +162,7 @@ class Views:
         return self._view
 
     def for_level(self, level: int, last: View | None) -> View:
-        """`current`, as a gateway of this level can read it. `last` is the view that it has."""
+        """Returns the present view for a gateway: only with the apps that differ from `last`, if its level allows."""
         view = self.current()
         if level >= CHANGED_APPS and last is not None:
             return self._changes_between(last, view)
@@ -192,6 +198,7 @@ class Views:
 
 
 def change_of(name: str, user: User | None) -> UsersChanged:
+    """Returns the record of a changed user, without password hashes. `user` is None if it was deleted."""
     if user is None:
         return UsersChanged(encode_users([]), [name])
     return UsersChanged(encode_users([replace(user, hashes={})]), [])

@@ -44,7 +44,7 @@ class WatchedTails:
                 self.paged.discard(name)
 
     def record_of(self, shard: int, machine: StateMachine, applied: AppliedEntry) -> TailsFed | TailsLost | None:
-        """What the entry that was just applied has done to them."""
+        """Returns what the entry that was just applied has done to the watched streams, or None if nothing."""
         if applied.has_flushed:
             return TailsLost(shard)
         watched, store = self.names, machine.store
@@ -78,7 +78,7 @@ class WatchedTails:
 
 
 def size_of_record(record: TailsFed | TailsLost) -> int:
-    """About the memory that it holds."""
+    """Returns about how many bytes of memory a record holds."""
     if isinstance(record, TailsLost):
         return 0
     bodies = chain.from_iterable(map(itemgetter(2), record.runs))
@@ -86,7 +86,7 @@ def size_of_record(record: TailsFed | TailsLost) -> int:
 
 
 def state_of(machine: StateMachine, name: bytes) -> TailState:
-    """By the time of the log. It may need the disk."""
+    """Returns whether a name is a stream, and where it ends, at the log's time. It may need the disk."""
     log = log_to_read(machine.keyspace, name, machine.time_ms)
     if not isinstance(log, Channel):
         return name, "absent" if log is None else "other", ID_MIN, ID_MIN
@@ -96,13 +96,14 @@ def state_of(machine: StateMachine, name: bytes) -> TailState:
 
 
 def page_for(registry: Registry, request: ReadPage) -> tuple[StreamPage, TailState | None]:
-    """It may need the disk."""
+    """Reads a part of a stream for a gateway, and its tail's state if the gateway follows it. It may need the disk."""
     backend, key = registry.backend, request.key
     page = backend.query(backend.shard_of(key), ReadStream(key, request.after, request.incarnation, request.bytes_max))
     return page, state_of(machine_of(registry, key), key) if request.follows else None
 
 
 def answer_to(registry: Registry, request: ReadTails) -> tuple[list[TailState], list[int]]:
+    """Returns the states of the requested streams, and the requested shards in which an expiry is due."""
     machines = machines_of(registry)
     expiries = [(shard, machines[shard].keyspace.next_expiry_ms) for shard in request.shards]
     due = [shard for shard, at_ms in expiries if at_ms is not None and at_ms <= read_time_ms(registry, shard)]

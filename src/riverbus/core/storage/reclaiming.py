@@ -21,6 +21,8 @@ _CLEANED_KEY = b"cleaned"
 
 
 class Reclaiming:
+    """Frees the log's disk space, by snapshots of all shards and the deletion of emptied files."""
+
     def __init__(self, shards: Sequence[Shard], disk: DiskWatch) -> None:
         self._shards = shards
         self._disk = disk
@@ -34,17 +36,24 @@ class Reclaiming:
 
     @property
     def can_rewrite(self) -> bool:
-        """`Log.clean` fits. It copies the live entries twice before it deletes a file, and the log grows meanwhile."""
+        """True if the disk has room for `Log.clean`.
+
+        That copies the live entries twice before it deletes a file, and the log grows meanwhile.
+        """
         return 4 * self._log.statistics()["live_bytes"] < self._disk.free_bytes
 
     def on_tick(self, now: float, is_wanted: bool) -> None:
-        """`is_wanted`: the log should be shortened even if the disk has room for it."""
+        """Advances the pass that frees the log's space, or begins one if it is due.
+
+        `is_wanted`: the log should be shortened even if the disk has room for it.
+        """
         is_due = is_wanted or self._disk.is_log_too_large
         if is_due or self._is_busy:
             self._is_busy = self._go_on(now) or (is_due and self._begin(now))
         self._disk.on_reclaiming(now, self._is_busy)
 
     def _begin(self, now: float) -> bool:
+        """Begins a pass if it would free enough. True if snapshots are under way."""
         shrunk_bytes = sum(max(0, -self._growth_bytes(shard)) for shard in self._shards)
         if now >= self._retry_at and self._log.statistics()["live_bytes"] + shrunk_bytes >= _GAIN_BYTES_MIN:
             self._due = sorted(self._shards, key=self._growth_bytes)  # those that shrank make room for the others
@@ -54,7 +63,7 @@ class Reclaiming:
         return shard.replica.machine.store.memory_bytes - self._disk.snapshot_bytes(shard.number)
 
     def _go_on(self, now: float) -> bool:
-        """False if no pass is under way."""
+        """Takes the pass's next step: cuts logs, begins snapshots, or deletes files. False if no pass is under way."""
         if [shard for shard in self._shards if shard.keeper.cut()]:
             self._is_cut = self._has_garbage = True
             return True  # the cuts have to reach the disk first
@@ -84,7 +93,10 @@ class Reclaiming:
         return bool(self._begun or self._due)
 
     def _delete_files(self) -> bool:
-        """False when there is nothing more to delete."""
+        """Has the log delete or rewrite the files with entries that were cut.
+
+        False when there is nothing more to delete.
+        """
         statistics = self._log.statistics()
         if statistics.get("purges_pending"):
             return True
@@ -120,7 +132,7 @@ class Cleaning:
 
     @property
     def waiting(self) -> dict[int, int]:
-        """The last erasure of each shard, if the erased data may still be on this disk."""
+        """Returns the last erasure of each shard, if the erased data may still be on this disk."""
         return {
             shard.number: shard.replica.machine.keyspace.erased
             for shard in self._shards
@@ -134,6 +146,7 @@ class Cleaning:
         self._reclaiming.on_tick(now, is_wanted=bool(waiting) and not self._reclaiming.can_rewrite)
 
     def _clean(self, waiting: dict[int, int]) -> None:
+        """Takes the next step for these erasures: cuts their logs, rewrites the files, or records them as done."""
         statistics = self._log.statistics()
         if self._under_way and statistics["cleans"] > self._cleans:
             for number, erased in self._under_way.items():

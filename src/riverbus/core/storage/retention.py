@@ -45,12 +45,15 @@ class Share(NamedTuple):
 
 
 def fair_level(shards: Sequence[tuple[int, int]], room: int) -> int:
-    """The highest limit with which all shards fit into `room`. `shards`: what each holds, and what it can't drop."""
+    """Returns the highest limit with which all shards fit into `room`.
+
+    `shards`: what each holds, and what it can't drop.
+    """
     return bisect_right(range(room + 1), room, key=lambda level: sum(max(k, min(u, level)) for u, k in shards)) - 1
 
 
 def new_limits(shares: Sequence[Share], led: Sequence[int], budget: int, margin: int = 0) -> dict[int, int]:
-    """The limits to propose, by the number of the shard.
+    """Returns the limits to propose, by the number of the shard.
 
     Shards are cut to one `margin` below the budget, and may grow from two margins below it: so limits don't swing.
     """
@@ -67,7 +70,7 @@ def new_limits(shares: Sequence[Share], led: Sequence[int], budget: int, margin:
 
 
 class DiskBudget:
-    """Leaders bring `limits.stored` into force: they put the budget, and each shard's share of it, into the logs.
+    """Brings `limits.stored` into force: leaders put the budget, and each shard's share of it, into the logs.
 
     A setting holds if most voters have it. If most have none, the budget is fitted to the smallest voter's disk, and
     never falls below what is stored (model/rules.py). Otherwise it stays as it is. The sweeper cuts a shard that nears
@@ -85,6 +88,7 @@ class DiskBudget:
             shard.propose(StoredShare(budget, budget, is_first=True))
 
     def on_tick(self) -> None:
+        """Proposes a new share of the disk for each shard that this node leads, if it has changed."""
         led = [shard for shard in self._shards if shard.is_in_charge and shard.store.stored_max]
         if not led:
             return
@@ -100,18 +104,22 @@ class DiskBudget:
                 shard.propose(StoredShare(limit, budget))
 
     def _setting(self) -> int | None:
-        """That of most voters, which may be 0."""
+        """Returns the `limits.stored` that most voters have, which is 0 if unset. None without a majority."""
         disks = self._agreement.disks
         votes = Counter(disk.setting for disk in disks if disk is not None)
         return next((setting for setting, count in votes.items() if 2 * count > len(disks)), None)
 
     def _budget(self, current: int, needed: int | None) -> int:
+        """Returns the disk's budget: the majority's setting, one that is fitted to the disks, or else `current`."""
         if (setting := self._setting()) != 0:
             return setting or current
         return fitted_budget(current, needed, [None if it is None else it.fitting for it in self._agreement.disks])
 
     def _needed(self) -> int | None:
-        """The lowest budget that drops nothing: BUS.ACK begins to at 7/8. None while a replica is catching up."""
+        """Returns the lowest budget that drops nothing: BUS.ACK begins to at 7/8.
+
+        None while a replica is catching up.
+        """
         if not all(shard.is_current for shard in self._shards):
             return None
         return sum(shard.store.stored_bytes for shard in self._shards) * 8 // 7
@@ -129,7 +137,10 @@ class DiskBudget:
 
 
 class Retention:
-    """The budget of memory. `cut` counts the messages dropped since the start, and `refused` the writes, by reason."""
+    """Divides the memory budget among the shards, and reports what a lack of room has cost.
+
+    `cut` counts the messages dropped since the start, and `refused` the writes, by reason.
+    """
 
     def __init__(self, shards: Sequence[Shard], timers: Timers, agreement: Agreement) -> None:
         self._shards = shards
@@ -157,7 +168,7 @@ class Retention:
         self._balance([shard])
 
     def rules_for(self, shard: Shard) -> Rules | None:
-        """The agreed rules, with the budget that the shard should have now."""
+        """Returns the agreed rules, with the budget that the shard should have now."""
         rules, machine, count = self._agreement.rules, shard.replica.machine, len(self._shards)
         if rules is None or not self._agreement.is_budget_fitted:
             return rules
@@ -168,7 +179,7 @@ class Retention:
         return rules.with_memory(max(1, budget // count))
 
     def _stored(self) -> int | None:
-        """The lowest budget that drops nothing. None while a replica is catching up."""
+        """Returns the lowest budget that drops nothing. None while a replica is catching up."""
         if not all(shard.is_current for shard in self._shards):
             return None
         machines = [shard.replica.machine for shard in self._shards]
@@ -178,7 +189,10 @@ class Retention:
         return max([sum(machine.store.memory_bytes for machine in machines), *in_equal_parts])
 
     def _tend_rankings(self) -> None:
-        """A shard can't foresee that others will take its memory. So its ranking is built as the node fills up."""
+        """Builds a part of each shard's ranking of channels by size as memory fills up, or frees a part.
+
+        It goes by the whole node, because a shard can't foresee that others will take its memory.
+        """
         machines = [shard.replica.machine for shard in self._shards]
         filled = sum(each.store.memory_bytes for each in machines) / (machines[0].rules.shard_bytes_max * len(machines))
         step = 1 + PARTITIONS * _RANKED_PER_TICK // (1 + sum(each.store.channels for each in machines))
@@ -191,6 +205,7 @@ class Retention:
                 ranking.release(step)
 
     def _balance(self, led: Sequence[Shard]) -> None:
+        """Proposes new memory limits for the `led` shards, so that all shards fit the node's budget."""
         if not self._agreement.is_complete:
             led = [shard for shard in led if shard.replica.machine.store.share]  # its log has such entries already
         if not led:
@@ -212,6 +227,7 @@ class Retention:
     # --- what is cut --------------------------------------------------------------------------------------------------
 
     def _count(self, shard: Shard) -> None:
+        """Adds what a shard has dropped and refused since the last poll to the totals."""
         replica = shard.replica
         machine, cut = replica.machine, replica.machine.store.cut
         keys = machine.keyspace.publish_keys

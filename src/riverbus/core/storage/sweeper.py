@@ -40,6 +40,8 @@ _AGE_BITS = 6  # the significant bits of an age in `Ages`, so it is rounded by a
 
 
 class Sweeper:
+    """Runs the scans of all shards that this node leads, one step at a time."""
+
     def __init__(self, shards: Sequence[Shard], storage: Storage, timers: Timers, clocks: Clocks) -> None:
         self.shards = shards
         self.storage = storage
@@ -52,7 +54,10 @@ class Sweeper:
 
     @property
     def flushes_keep_up(self) -> bool:
-        """The bound is above where a flush begins, and below where clients' writes wait (storage/history/cache.py)."""
+        """True if so little history waits for a flush that a sweep may go on.
+
+        The bound is above where a flush begins, and below where clients' writes wait (storage/history/cache.py).
+        """
         unwritten = sum(shard.store.catalog.unwritten_bytes for shard in self.shards)
         return unwritten <= max(limits.UNFLUSHED_BYTES_MIN // 2, self.storage.cache_bytes // 8 * 3)
 
@@ -80,7 +85,7 @@ class Sweeper:
 
 
 class _ShardSweeper:
-    """For one shard, in one term."""
+    """Scans one shard's channels and proposes their sweeps, during one term of its leader."""
 
     def __init__(self, node: Sweeper, shard: Shard) -> None:
         self._node = node
@@ -113,6 +118,7 @@ class _ShardSweeper:
         return self._node.clocks.time_ms(self._shard.number)
 
     def maybe_begin(self) -> bool:
+        """Begins the most urgent scan that is due, unless one runs or the sweeper rests. True if it began one."""
         store, now = self._store, self._node.timers.now
         if self._task is not None or now < self._rests_until:
             return False
@@ -130,7 +136,7 @@ class _ShardSweeper:
         return self._task is not None
 
     def step(self) -> int | None:
-        """None: the scan has ended."""
+        """Advances the scan by one step. Returns that step's cost, or None if the scan has ended."""
         if self._store.is_midway and self.is_valid:
             return _WAITED
         reads, step = self._node.storage.reads, None
@@ -151,7 +157,10 @@ class _ShardSweeper:
         self._rests_until = self._node.timers.now + seconds
 
     def _carry_out(self, sweep: Sweep) -> Task[None]:
-        """Returns when it has been applied. A leader may drop a proposal, if too much is waiting."""
+        """Proposes a sweep, and waits until it is applied.
+
+        It proposes again after a while, because a leader may drop a proposal if too much is waiting.
+        """
         node, store = self._node, self._store
         again_at = 0.0
         while not node.flushes_keep_up:
@@ -169,7 +178,10 @@ class _ShardSweeper:
             yield _WORKED if is_due else _WAITED
 
     def _readable(self, sweep: Sweep) -> Sweep:
-        """A lone node refuses a sweep that needs a damaged file. The other channels must not wait for that."""
+        """Returns the sweep without the channels that need a damaged file.
+
+        A lone node refuses a sweep that needs a damaged file. The other channels must not wait for that.
+        """
         if not damage_of(self._shard):
             return sweep
         singles = [sweep._replace(names=(name,)) for name in sweep.names]
@@ -193,7 +205,7 @@ class _ShardSweeper:
                 yield from self._carry_out(Sweep(names, room_ms))
 
     def _tidy(self, ages: Ages | None = None) -> Task[None]:
-        """Applies the rules. `ages` gets all channels that are no streams."""
+        """Sweeps the disk channels that hold more than their rules allow. `ages` gets all that are no streams."""
         store, replica = self._store, self._shard.replica
         if store.past_cuts.changes and store.past_cuts.changes[-1].time_ms == replica.machine.time_ms:
             index = replica.applied_index  # a scan covers only the changes of rules before its millisecond
@@ -223,6 +235,7 @@ class _ShardSweeper:
             self._rest(_REST_S)
 
     def _is_overdue(self, channel: Channel, now_ms: int) -> bool:
+        """True if a channel needs a sweep: it is well past its rule's age, or does not fit a changed rule."""
         store = self._store
         window = store.window_for(channel.name)
         if _oldest_ms(channel) <= store.cut_ms(channel, now_ms - window.age_ms // _SLACK_PARTS):
@@ -233,7 +246,10 @@ class _ShardSweeper:
         return is_over and bool(store.past_cuts.changes)  # under unchanged rules, appends trim
 
     def _make_room(self) -> Task[None]:
-        """One scan frees what nobody misses, and finds how far history must be cut. A second one cuts."""
+        """Frees disk space until the shard is within its share.
+
+        One scan frees what nobody misses, and finds how far history must be cut. A second one cuts.
+        """
         store, ages, began = self._store, Ages(self._now_ms), self._node.timers.now
         yield from self._tidy(ages)
         if store.has_deleted or not is_short(store):
@@ -260,6 +276,7 @@ class _ShardSweeper:
     # --- memory channels ----------------------------------------------------------------------------------------------
 
     def _may_have_misplaced(self) -> bool:
+        """True if channels in memory may belong on disk. It also puts off the next such check."""
         store = self._store
         self._move_at = self._node.timers.now + _MOVE_AGAIN_S
         classes = {window.rule.storage for window in store.windows}
@@ -267,7 +284,10 @@ class _ShardSweeper:
         return store.channels > store.catalog.channels and (DISK in classes or (has_streams and classes != {MEMORY}))
 
     def _move(self) -> Task[None]:
-        """Channels stay in memory if they would fill over 3/4 of the disk's budget: a move must cut nothing."""
+        """Moves the channels to the disk that are in memory against their rules.
+
+        Channels stay in memory if they would fill over 3/4 of the disk's budget: a move must cut nothing.
+        """
         node, store = self._node, self._store
         partitions = iter(store.partitions)
         waiting = deque[Channel]()
@@ -300,7 +320,7 @@ class _ShardSweeper:
 
 
 def _batches(channels: Iterable[Channel]) -> Iterator[tuple[bytes, ...]]:
-    """The names of each `Sweep`. What its cuts read from disk has to fit into the prefetch."""
+    """Yields the channels' names in groups, one for each `Sweep`. What its cuts read has to fit into the prefetch."""
     names, size = [], 0
     for channel in channels:
         names.append(channel.name)
@@ -334,7 +354,10 @@ class Ages:
         return age >> shift << shift
 
     def cut_ms(self, size: int) -> int:
-        """About `size` bytes are of this time or before. If there are fewer, it is the time of the newest; or 0."""
+        """Returns the time up to which about `size` bytes were stored.
+
+        If there are fewer, it is the time of the newest; or 0.
+        """
         ages, rate, left = sorted(self._steps, reverse=True), 0.0, float(max(1, size))
         for older, newer in pairwise(ages):
             rate += self._steps[older]

@@ -40,7 +40,7 @@ class Flusher:
     """
 
     def __init__(self, shard: Shard, storage: Storage, timers: Timers, wake: Callable[[], None]) -> None:
-        """`wake` asks for `step`."""
+        """Creates the flusher of a shard. It calls `wake` when `step` has work."""
         self.shard = shard
         self._start = partial(storage.run, lane="flush", done=wake)
         self._timers = timers
@@ -59,7 +59,7 @@ class Flusher:
         return not (self.catalog.is_flushing or self.catalog.store.is_midway) and self._timers.now >= self._retry_at
 
     def begin(self) -> None:
-        """Does nothing unless `may_begin`."""
+        """Begins to flush the shard's changed history to disk, if `may_begin`."""
         if self.may_begin:
             self.catalog.begin_flush(with_pinned=False)
             self._steps, self._index = self.catalog.finish_flush(self._start), self.shard.replica.applied_index
@@ -89,6 +89,8 @@ class Flusher:
 
 
 class Cache:
+    """Keeps the memory of all shards' disk channels within `limits.cache`."""
+
     def __init__(self, shards: Sequence[Shard], storage: Storage, timers: Timers, disk: DiskWatch) -> None:
         self.flushers = [Flusher(shard, storage, timers, self.wake) for shard in shards]
         self.has_turn = False
@@ -114,7 +116,7 @@ class Cache:
 
     @property
     def _pressure(self) -> float:
-        """At 1, what can't be evicted fills the cache."""
+        """Returns the share of the cache that can't be evicted, because it is not flushed yet. At 1 it is full."""
         return self.unwritten_bytes / max(self._resident_bytes_max, limits.UNFLUSHED_BYTES_MIN)
 
     def wake(self) -> None:
@@ -137,7 +139,10 @@ class Cache:
             each.catalog.archive.limit_cache(int(_PAGES_SHARE * self._storage.cache_bytes / len(self._shards)))
 
     def on_applied(self, replica: Replica, work: int) -> None:
-        """A replay applies much within one turn, so this can't wait for its end."""
+        """Evicts channels if an entry has grown the cache, and stalls a follower or a replay that has filled it.
+
+        A replay applies much within one turn, so this can't wait for its end.
+        """
         self._work += work
         if replica.machine.keyspace.store.resident_bytes > self._check_at[replica.shard]:
             self._evict(_EVICT_STEPS_MIN + _EVICT_STEPS_PER_WORK * work)
@@ -146,6 +151,7 @@ class Cache:
             self.wake()
 
     def on_turn(self) -> None:
+        """Advances and begins flushes, evicts channels, and updates the backpressure."""
         work, self._work, self.has_turn = self._work, 0, False
         for flusher in self.flushers:
             for _ in range(1 + work // _WORK_PER_FLUSH_STEP):
@@ -158,6 +164,7 @@ class Cache:
         self._push_back()
 
     def _maybe_flush(self) -> None:
+        """Flushes the shard with the most unflushed bytes when that is due, by a snapshot if that is worthwhile."""
         total = sum(each.catalog.unflushed_bytes for each in self.flushers)
         if total < max(_FLUSH_AT * self._resident_bytes_max, limits.FLUSH_BYTES_MIN):
             return
@@ -173,7 +180,7 @@ class Cache:
         flusher.shard.mark()
 
     def _evict(self, steps: int) -> bool:
-        """True if it has freed something."""
+        """Evicts channels of the fullest shard if the cache is above its target. True if it has freed something."""
         catalogs, before = [each.catalog for each in self.flushers], self.resident_bytes
         if (excess := before - int(_EVICT_TO * self._resident_bytes_max)) > 0:
             fullest = max(
@@ -185,6 +192,7 @@ class Cache:
         return self.resident_bytes < before
 
     def _push_back(self) -> None:
+        """Reports to `DiskWatch` whether flushes lag, and resumes replicas and proposals once there is room."""
         pressure, could_propose = self._pressure, self._disk.may_propose
         self._disk.on_flushes(self._timers.now, pressure >= _LAGGING_AT, self.failure)
         for shard in self._shards:

@@ -44,7 +44,10 @@ class Size(NamedTuple):
 
 
 def layers_to_merge(layers: Sequence[Size], room: float) -> slice | None:
-    """The newest ones, from the first that its successors outweigh. All, if most of their records are dead."""
+    """Returns the layers to merge, or None.
+
+    These are the newest, from the first that its successors outweigh, or all if most of their records are dead.
+    """
     live = [each.live for each in layers]
     if sum(live) <= room and sum(live) < sum(each.dead for each in layers):
         return slice(0, len(layers))
@@ -57,7 +60,11 @@ def layers_to_merge(layers: Sequence[Size], room: float) -> slice | None:
 
 
 def segments_to_merge(segments: Sequence[Size], room: float) -> slice | None:
-    """Those whose largest is the smallest share of the result: a rewrite gains most when it multiplies the size."""
+    """Returns the adjacent segments to merge if there are too many, or None.
+
+    It chooses those whose largest is the smallest share of the result: a rewrite gains most when it multiplies the
+    size.
+    """
     if len(segments) <= SEGMENTS_MAX:
         return None
     best, best_growth = None, 1.0
@@ -73,7 +80,7 @@ def segments_to_merge(segments: Sequence[Size], room: float) -> slice | None:
 
 
 def segment_to_shrink(segments: Sequence[Size], room: float, dead_share_max: float) -> slice | None:
-    """The emptiest one, if too much of all is dead, or nothing in it is live."""
+    """Returns the emptiest segment, to be rewritten, if too much of all is dead or nothing in it is live."""
     shares = [(each.live / each.bytes, at) for at, each in enumerate(segments) if each.dead and each.live <= room]
     if not shares:
         return None
@@ -87,6 +94,8 @@ def trees_of(*archives: Archive) -> dict[int, Tree]:
 
 
 class Compactor:
+    """Finds dead data in one shard's trees, and chooses and runs their compactions."""
+
     def __init__(self, flusher: Flusher, storage: Storage, timers: Timers) -> None:
         self.workers = {kind: Worker(storage, kind, timers) for kind in KINDS}
         self.compactions = 0
@@ -109,22 +118,23 @@ class Compactor:
 
     @property
     def retired_bytes(self) -> int:
-        """Of the trees that only snapshots still name."""
+        """Returns the size of the trees that only snapshots still name."""
         live, named = trees_of(self.archive), trees_of(*self._shard.keeper.archives.values())
         return sum(tree.bytes for tree in named.values() if tree.id not in live)
 
     @property
     def progress(self) -> tuple[int, int]:
-        """About how many bytes the running compactions have written, and will have written."""
+        """Returns about how many bytes the running compactions have written, and will have written."""
         jobs = [(each.job, self._expected_bytes[kind]) for kind, each in self.workers.items() if each.job is not None]
         return sum(min(job.bytes_done, size) for job, size in jobs), sum(size for _, size in jobs)
 
     @property
     def _basis(self) -> tuple[int, list[int]]:
-        """A sample holds until this changes."""
+        """Returns the last flush and the ids of the layers. A sample of dead data holds until they change."""
         return self.archive.manifest[0], [tree.id for tree in self.archive.layers]
 
     def find_dead(self, is_urgent: bool) -> None:
+        """Samples how much of each tree is dead when that is due, and flushes if the history has shrunk much."""
         now, stored = self._timers.now, self._shard.store.stored_bytes
         self._stored_peak = max(self._stored_peak, stored)
         if now < self._sample_at and not is_urgent:
@@ -144,6 +154,7 @@ class Compactor:
         return Size(tree.bytes, inf if tree.damage else self._live_shares.get(tree.id, 1.0) * tree.bytes)
 
     def choose(self, kind: Kind, room: float, is_urgent: bool) -> list[Tree]:
+        """Returns the trees of a kind to compact next, whose output fits into `room`. It may be none."""
         trees = self.archive.layers if kind == "layers" else self.archive.segments
         sizes = list(map(self.size_of, trees))
         total = sum(each.bytes for each in sizes)
@@ -226,7 +237,10 @@ class Erasure:
         return self._pass is not None and self._pass.doomed is not None
 
     def on_replaced(self) -> None:
-        """The new state's trees may be from a node that has not cleaned them yet."""
+        """Forgets all progress of erasures, because the shard's state was replaced.
+
+        The new state's trees may be from a node that has not cleaned them yet.
+        """
         self._pass = None
         if self._cleaned:
             self._record(0)
@@ -236,7 +250,10 @@ class Erasure:
         self._log.put_meta(self._replica.shard, _META_KEY, b"%d" % erased)
 
     def go_on(self, unused: Set[int]) -> None:
-        """Call it while `is_waiting`. `unused`: the trees on the disk that no shard's present state has."""
+        """Advances the erasure: begins its flush, and records it as done once the replaced trees are gone.
+
+        Call it while `is_waiting`. `unused`: the trees on the disk that no shard's present state has.
+        """
         this = self._pass = self._pass or _Pass(self._replica.machine.keyspace.erased)
         if this.last_flush is None:
             if self._flusher.flushed_index < this.erased:

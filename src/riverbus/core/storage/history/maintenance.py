@@ -25,6 +25,8 @@ _RESUME_S = 30.0  # after a start, the trees of an interrupted transfer wait so 
 
 
 class HistoryMaintenance:
+    """Drives the cache, compactions, erasures and scrub of all shards' history on disk."""
+
     def __init__(self, shards: Sequence[Shard], storage: Storage, timers: Timers, disk: DiskWatch) -> None:
         self.cache = Cache(shards, storage, timers, disk)
         self.scrub = Scrub(storage, timers)
@@ -53,10 +55,11 @@ class HistoryMaintenance:
         return trees_of(*(each.archive for each in self._compactors))
 
     def _named(self) -> dict[int, Tree]:
+        """Returns the trees that snapshots name, by id."""
         return trees_of(*(archive for shard in self._shards for archive in shard.keeper.archives.values()))
 
     def _unused(self) -> set[int]:
-        """Raises OSError."""
+        """Returns the ids of the trees on disk that no shard's present state has. Raises OSError."""
         return set(self._storage.volume.ids()).difference(self._live())
 
     def on_replaced(self, shard: int, old: StateMachine) -> None:
@@ -82,6 +85,7 @@ class HistoryMaintenance:
                 self._compact(kind)
 
     def _poll(self) -> None:
+        """Advances the scrub, and asks for snapshots that release replaced trees."""
         self.scrub.poll(self._live())
         is_tight = self._disk.spare_bytes < sum(each.retired_bytes for each in self._compactors)
         is_urgent = self._disk.is_full or is_tight or any(each.awaits_removal for each in self._erasures)
@@ -89,6 +93,7 @@ class HistoryMaintenance:
             compactor.release(is_urgent)
 
     def _remove(self, unused: set[int]) -> None:
+        """Advances the erasures, and starts to delete the trees that nobody holds."""
         for erasure in self._erasures:
             if erasure.is_waiting:
                 erasure.go_on(unused)
@@ -96,7 +101,10 @@ class HistoryMaintenance:
             self._collector.run(self._storage.volume.collect())
 
     def _may_collect(self) -> bool:
-        """A fetch holds its trees only while it runs, and a little longer. After a start, it has to find them first."""
+        """True if unused trees may be deleted now, because no snapshot transfer is about to need them.
+
+        A fetch holds its trees only while it runs, and a little longer. After a start, it has to find them first.
+        """
         now = self._timers.now
         if self._disk.is_full or all(shard.replica.has_committed_in_term for shard in self._shards):
             self._collect_from = now
@@ -105,6 +113,7 @@ class HistoryMaintenance:
         return now >= self._collect_from and not any(shard.install.is_restoring for shard in self._shards)
 
     def _compact(self, kind: Kind) -> None:
+        """Starts a compaction of this kind in the next shard that needs one, unless one is running."""
         if any(each.workers[kind].job is not None for each in self._compactors):
             return
         promised = sum(expected - written for written, expected in (each.progress for each in self._compactors))
@@ -124,6 +133,7 @@ class HistoryMaintenance:
                 worker.failure = None  # what failed is no longer needed
 
     def room(self) -> HistoryRoom:
+        """Returns the free space that the next flushes and compactions need."""
         archives = [each.archive for each in self._compactors]
         layers = max(sum(tree.bytes for tree in each.layers) for each in archives)
         segment = max((tree.bytes for each in archives for tree in each.segments), default=0)

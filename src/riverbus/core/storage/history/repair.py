@@ -32,6 +32,8 @@ _WARNING_S = 600.0  # after a repair, which may be too quick for anyone to see t
 
 
 class Scrub:
+    """Verifies each tree once a day, and at once after a read has found it damaged."""
+
     def __init__(self, storage: Storage, timers: Timers) -> None:
         self._worker = Worker(storage, "scrub", timers)
         self._timers = timers
@@ -39,6 +41,7 @@ class Scrub:
         self._confirmed: set[int] = set()  # the damaged trees that it has verified
 
     def poll(self, trees: Mapping[int, Tree]) -> None:
+        """Updates when each tree is due, and starts to verify the one that is most overdue."""
         now, wall_s = self._timers.now, self._timers.wall_ms / 1000
         due_at = {each: self._due_at.get(each) or now + (crc32(b"%d" % each) - wall_s) % SCRUB_S for each in trees}
         damaged = [each for each, tree in trees.items() if tree.damage]
@@ -65,13 +68,18 @@ class Scrub:
 
 
 def damage_of(shard: Shard) -> str:
-    """Names a file. Empty if none is known to be damaged, and the state is that of the other replicas."""
+    """Returns a description of a shard's damage, which names a file.
+
+    Empty if none is known to be damaged, and the state is that of the other replicas.
+    """
     catalog = shard.store.catalog
     known = shard.replica.prefetcher.halt or ("" if catalog.quarantine is None else catalog.quarantine.damage)
     return known or next(filter(None, (tree.damage for tree in trees_of(catalog.archive).values())), "")
 
 
 class Repair:
+    """Asks peers for a copy of each damaged shard, and serves their requests for one."""
+
     def __init__(self, shards: Sequence[Shard], members: Members, links: Links, timers: Timers) -> None:
         self._shards = shards
         self._members = members
@@ -101,6 +109,7 @@ class Repair:
                 self._maybe_ask(shard)
 
     def _maybe_ask(self, shard: Shard) -> None:
+        """Asks the next linked peer for a copy of the shard, if the pause since the last request is over."""
         peers = sorted(filter(self._links.is_up, shard.replica.electorate.peers - {self._members.node}))
         count, due_at = self._asked.get(shard.number, (0, 0.0))
         if peers and self._timers.now >= due_at:
@@ -109,6 +118,7 @@ class Repair:
             self._asked[shard.number] = count + 1, self._timers.now + pause_s
 
     def on_message(self, peer: int, shard: Shard, index: int) -> None:
+        """Handles a peer's request for a copy if `index` is 0, and else its offer of the snapshot at `index`."""
         if not index:
             self._on_request(peer, shard)
         elif index > shard.keeper.last_index and not shard.keeper.is_replacing and damage_of(shard):
@@ -116,7 +126,10 @@ class Repair:
         shard.mark()
 
     def _on_request(self, peer: int, shard: Shard) -> None:
-        """A snapshot is named by its index. After a new entry, that is above the index of the peer's own snapshot."""
+        """Logs an empty sweep, takes a snapshot and offers it to a damaged peer, unless this replica is damaged too.
+
+        A snapshot is named by its index. After a new entry, that is above the index of the peer's own snapshot.
+        """
 
         def offer(failure: str | None) -> None:
             if failure is None:
