@@ -16,7 +16,7 @@ from riverbus._native import BadMessage, Connection
 from riverbus.core.cluster.interest import CountSender, CountWatcher
 from riverbus.core.delivery.remote import cost_of
 from riverbus.core.delivery.subscriber import SPACES, Delivery
-from riverbus.core.model.levels import CLUSTER_COUNTS
+from riverbus.core.model.levels import LEVEL
 from riverbus.messages import PUBLISH, SPUBLISH, XADD
 from riverbus.messages.peer import Piece, SubscriberCounts, Watch, WatchCounts
 from riverbus.wire.peers.frames import LINK, FrameDecoder, FrameError, encode
@@ -60,7 +60,7 @@ class Node:
 class Mesh:
     """Three nodes. Frames stay in `flying` until a test lets them arrive."""
 
-    def __init__(self, level=CLUSTER_COUNTS):
+    def __init__(self, level=LEVEL):
         self.now, self.membership = 0.0, SimpleNamespace(level=level)
         self.nodes = {number: Node(self, number) for number in NODES}
         self.one, self.two, self.three = self.nodes.values()

@@ -100,12 +100,3 @@ def test_a_worker_counts_them_and_monitor_shows_them(home):
     client.do("SET k 2")
     [line] = monitor.read()
     assert line.endswith(b'"SET" "k" "2"')
-
-
-def test_below_their_level_they_are_forwarded(home, monkeypatch):
-    monkeypatch.setattr("riverbus.core.gateway.gateway.KEYS_AT_GATEWAYS", home.engine.view.level + 1)
-    linked = home.add_gateway()
-    clients = [linked.connect() for _ in range(3)]
-    for client, command in zip(clients, ("SET k 1", "XADD s * a b", "XREAD BLOCK 0 STREAMS s $"), strict=True):
-        client.do(command)
-    assert proxies(home) == 3

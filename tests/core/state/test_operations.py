@@ -28,7 +28,7 @@ from riverbus.commands import (
     XRange,
     XReadGroup,
 )
-from riverbus.core.model.levels import DATABASES_AND_SCRIPTS, WEB_STATE
+from riverbus.core.model.levels import DATABASES_AND_SCRIPTS
 from riverbus.core.state import execute
 from riverbus.core.state import operations as codes
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_batch, encode_entry
@@ -154,8 +154,8 @@ def test_what_a_newer_node_wrote_is_told_apart_from_damage() -> None:
 
 
 def test_until_an_upgrade_is_finished_the_log_takes_what_the_release_before_knows_and_no_more() -> None:
-    assert codes.refusal_at(WEB_STATE, HooksSent((1,))) is None
-    assert codes.refusal_at(WEB_STATE, FlushDatabase()) is not None
+    assert codes.refusal_at(DATABASES_AND_SCRIPTS - 1, HooksSent((1,))) is None
+    assert codes.refusal_at(DATABASES_AND_SCRIPTS - 1, FlushDatabase()) is not None
     assert codes.refusal_at(DATABASES_AND_SCRIPTS, FlushDatabase()) is None
 
 

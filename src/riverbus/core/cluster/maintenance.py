@@ -143,6 +143,7 @@ class Maintenance:
             self._rules_proposed[shard.number] = term
             self._maybe_raise_level(shard)
             self._maybe_mark_restore(shard)
+            self.disk_budget.maybe_begin(shard)
             self._maybe_propose_rules(shard)
             self.retention.on_leader(shard)
 
@@ -169,10 +170,9 @@ class Maintenance:
             shard.propose(rules)
 
     def _maybe_raise_level(self, shard: Shard) -> None:
-        """Proposes the membership's level and a first share of the disk, if the shard lacks them."""
+        """Proposes the membership's level, if the shard is below it."""
         if shard.replica.machine.level < (level := self._settings.members.membership.level):
             shard.propose(LevelSet(level))
-        self.disk_budget.maybe_begin(shard)
 
     def _maybe_mark_restore(self, shard: Shard) -> None:
         if shard.replica.machine.store.restore_gaps.is_due:
@@ -255,6 +255,7 @@ class Maintenance:
         if self._may_propose(shard) and not shard.replica.has_submitted:
             self._maybe_raise_level(shard)
             self._maybe_mark_restore(shard)
+            self.disk_budget.maybe_begin(shard)
             self._maybe_propose_rules(shard)
             self._maybe_copy_rules(shard)
 

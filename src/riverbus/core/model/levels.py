@@ -7,6 +7,8 @@ or sent. So until an operator raises the level (`riverbus upgrade finalize`), ev
 before.
 
 Code that needs a new level checks first: `members.membership.level` for frames, `machine.level` for a shard's log.
+A node serves only at the newest level and the one before, so nothing above the state machine asks for an older one.
+tests/test_levels.py checks that.
 """
 
 from __future__ import annotations
@@ -19,59 +21,53 @@ RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3", 11: "0.4"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
 SERVED_MIN = 10  # the last release's level. Below it a node serves nobody (core/cluster/level_gate.py)
-MEMBERSHIP = 2  # from this level on, the members can change, and nodes say which stage they are in
-WEB_STATE = 2  # from this level on, the log has the members of channels, and hooks for webhooks
+
+# --- what holds from an older level on. Only code that replays or reads old data asks for these -----------------------
+
+MEMBERSHIP = 2  # the membership is stored, and can change
 DATABASES_AND_SCRIPTS = 3  # adds what Redis' applications need: databases, scripts, settings of the whole cluster
-AT_HOME = DATABASES_AND_SCRIPTS  # only for sim/listeners.py
-LINKS = 3  # from this level on, nodes say which other nodes they are linked to
-SHARED_TOMBSTONES = 4  # from this level on, the shards of a node divide the memory for tombstones among them
+SHARED_TOMBSTONES = 4  # the shards of a node divide the memory for tombstones among them
 # Level 5 added XAddCapped and PublishRuns, which are only read from old logs.
-ALL_OR_NOTHING = 6  # from this level on, a transaction or a script is admitted as a whole, before its first write
-LARGEST_FIRST = 6  # from this level on, a lack of memory cuts the largest channels, and not the oldest messages
-FITTED_BUDGET = 6  # from this level on, nodes say how much they can retain, and the default budget follows that
-STREAM_ORIGINS = 6  # from this level on, a stream remembers whether it began as a channel or with XADD
-KNOWN_GUARDS = 6  # from this level on, backups and data directories say which settings kept strangers out
-DERIVED_NODES = 7  # from this level on, a trim with `~` derives the size of a node from the stream
-STAMPS = 7  # from this level on, stamps validate a script, and a conflict reserves its keys
-DISTINCT_SOCKETS = 7  # from this level on, a resume position lists each socket once
+ALL_OR_NOTHING = 6  # a transaction or a script is admitted as a whole, before its first write
+LARGEST_FIRST = 6  # a lack of memory cuts the largest channels, and not the oldest messages
+STREAM_ORIGINS = 6  # a stream remembers whether it began as a channel or with XADD
+KNOWN_GUARDS = 6  # backups and data directories say which settings kept strangers out
+DERIVED_NODES = 7  # a trim with `~` derives the size of a node from the stream
+STAMPS = 7  # stamps validate a script, and a conflict reserves its keys
+DISTINCT_SOCKETS = 7  # a resume position lists each socket once
 COLLECTIONS = 8  # adds hashes, sets, sorted sets and lists
-STREAMS_OF_8_8 = 8  # from this level on, lag, ENTRIESREAD, trims with ACKED and a repeated XNACK follow Redis 8.8
-LONG_NAMES = 8  # from this level on, the log has names of more than SHORT_NAME_BYTES_MAX
-CLUSTER_COUNTS = 8  # from this level on, nodes exchange their subscriber counts
+STREAMS_OF_8_8 = 8  # lag, ENTRIESREAD, trims with ACKED and a repeated XNACK follow Redis 8.8
 # From level 8 on, a rule can keep a stream and the channel of its name apart
-ON_DISK = 9  # from this level on, streams and channels can keep their history on disk
-RESENDS = 9  # from this level on, every leader takes a batch only once, however often it is sent
-LOST_EDGES = 10  # from this level on, an edge says that it stops on purpose, and nodes exchange lists of their edges
-GATEWAY_RELEASES = 10  # from this level on, a gateway reports its release
-USER_VERSIONS = 10  # from this level on, a user has the index of its creation, and a count of its changes
-ORDERED_FEED = 10  # a gateway that knows this level is fed changes of users in order, and no erased messages
-KEYS_AT_GATEWAYS = 10  # from this level on, gateways submit all plain writes, and follow the tails of streams
-CHECKED_WRITES = 10  # from this level on, a forwarded batch says which changes of users its sender knows
+ON_DISK = 9  # streams and channels can keep their history on disk
+USER_VERSIONS = 10  # a user has the index of its creation, and a count of its changes
 HTTP_STREAMS = 10  # adds closed streams, what HTTP knows of a stream, and the index of each stream's creation
 BITS_AND_ALGEBRA = 10  # adds SETRANGE, bitmaps, HyperLogLogs, and the algebra of sets and sorted sets
-UNREAD_ATTEMPTS = 10  # from this level on, XAUTOCLAIM need not read a large entry from disk to know that it exists
+UNREAD_ATTEMPTS = 10  # XAUTOCLAIM need not read a large entry from disk to know that it exists
 TOKENS = 10  # adds revocations of tokens, in the log and in the feed
-PRESENCE_BYTES = 10  # from this level on, the bytes of a shard's presence members are limited too
+PRESENCE_BYTES = 10  # the bytes of a shard's presence members are limited too
 ADDED_APPS = 10  # adds the table of apps, and the rule for their cache channels
 REPAIRS = 10  # adds a peer's copy of the state for a damaged replica, and refusals in a lone node's log
-LAZY_FLUSHDB = 10  # from this level on, FLUSHDB hides the keys of a large shard, and later entries free them
-NAMED_DELETIONS = 10  # from this level on, deletions of other keys do not abort the WATCH of a missing key
+LAZY_FLUSHDB = 10  # FLUSHDB hides the keys of a large shard, and later entries free them
+NAMED_DELETIONS = 10  # deletions of other keys do not abort the WATCH of a missing key
 LARGE_WRITES = 10  # adds transactions that are applied in steps, and raises limits (core/model/sizes.py)
+
+# --- what holds from the newest level on ------------------------------------------------------------------------------
+
 LOADED_SCRIPTS = 11  # adds the table of the scripts of SCRIPT LOAD
-MARKED_OFFSETS = 11  # from this level on, an HTTP offset names its stream if an earlier one may have had its id
-LATE_STARTS = 11  # from this level on, a read over HTTP may begin with the last entries, or at the id of one
-LONG_APPENDS = 11  # from this level on, an append over HTTP may have more than OLD_STREAM_MESSAGES_MAX messages
-LASTING_PRODUCERS = 11  # from this level on, producers over HTTP, of XADD IDMP and of runs don't push each other out
-LAPSED_CURSORS = 11  # from this level on, a durable cursor that expires or is evicted leaves its id, for a gap
-NEWEST_HOOKS = 11  # from this level on, a new hook for a client event or a cache miss evicts the oldest
-MEASURED_WORK = 11  # from this level on, replicas bound commands and refuse transactions by their real work and replies
-DRAFTS = 11  # from this level on, scripts travel in batches, and the leader runs them on a draft
-OVERDRAFTS = 11  # from this level on, a script that has freed memory may exceed a full shard's memory a little
-GATEWAY_BUDGETS = 11  # from this level on, a gateway reports how full its budgets are
-ROOMS_IN_PARTS = 11  # from this level on, gateways fetch presence members in parts, also after skipped entries
-WATCH_TURNS = 11  # from this level on, a WATCH of a contended key reserves it for a moment
-PRESENCE_BY_MEMORY = 11  # from this level on, a shard takes presence members for as long as they fit its memory
-SCALED_TABLES = 11  # from this level on, memory bounds the offsets of web clients, revocations, app ids and hooks
+MARKED_OFFSETS = 11  # an HTTP offset names its stream if an earlier one may have had its id
+LATE_STARTS = 11  # a read over HTTP may begin with the last entries, or at the id of one
+LONG_APPENDS = 11  # an append over HTTP may have more than OLD_STREAM_MESSAGES_MAX messages
+LASTING_PRODUCERS = 11  # producers over HTTP, of XADD IDMP and of runs don't push each other out
+LAPSED_CURSORS = 11  # a durable cursor that expires or is evicted leaves its id, for a gap
+NEWEST_HOOKS = 11  # a new hook for a client event or a cache miss evicts the oldest
+MEASURED_WORK = 11  # replicas bound commands and refuse transactions by their real work and replies
+DRAFTS = 11  # scripts travel in batches, and the leader runs them on a draft
+OVERDRAFTS = 11  # a script that has freed memory may exceed a full shard's memory a little
+GATEWAY_BUDGETS = 11  # a gateway reports how full its budgets are
+ROOMS_IN_PARTS = 11  # gateways fetch presence members in parts, also after skipped entries
+WATCH_TURNS = 11  # a WATCH of a contended key reserves it for a moment
+PRESENCE_BY_MEMORY = 11  # a shard takes presence members for as long as they fit its memory
+SCALED_TABLES = 11  # memory bounds the offsets of web clients, revocations, app ids and hooks
 CHANGED_APPS = 11  # a gateway that knows this level gets only the apps that have changed
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
@@ -88,7 +84,7 @@ OURS = Levels(LEVEL_MIN, LEVEL)
 
 
 def fault_of(level: int, newer: str = "the release that the other nodes run") -> str | None:
-    """Why this release can't work at a level, and what to install. None if it can."""
+    """Returns why this release can't work at a level, and what to install. None if it can."""
     if level > LEVEL:
         return f"level {level} is in force, and this release knows levels up to {LEVEL}: install {newer}"
     if level < LEVEL_MIN:
