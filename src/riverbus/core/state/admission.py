@@ -4,9 +4,10 @@ If memory or a limit of the bus would refuse one of its commands, none is carrie
 concern only their command, as in Redis. The size of all replies has a limit too, beyond which they would be lost.
 So has the work, for which all clients of the shard wait.
 
-A cheap bound shows that most transactions are far from every limit. The others are rehearsed on copies of their
-keys, so memory that one command frees counts for the next. Once admitted, no command is refused for memory: a bound
-that is too low lets the shard exceed its memory a little, but never leaves a transaction half done.
+Cheap bounds show that most transactions are far from every limit (write_bounds.py, reply_bounds.py). The others are
+rehearsed on copies of their keys, so memory that one command frees counts for the next. Once admitted, no command is
+refused for memory: a bound that is too low lets the shard exceed its memory a little, but never leaves a transaction
+half done.
 
 A script is a conflict if one of its stamps has changed (drafts/stamps.py). Where no stamps vouch for its writes to
 streams, as at level 6, it is rehearsed. They must then have the results that it saw (`Transaction.expected`).
@@ -21,11 +22,9 @@ from types import GeneratorType
 from xxhash import xxh3_64_intdigest
 
 from riverbus import commands, limits
-from riverbus._native import reply_work, size_of
-from riverbus.commands import FACTS, Transaction, split_name, touched_by
+from riverbus._native import reply_work
+from riverbus.commands import Transaction, split_name, touched_by
 from riverbus.core.model.levels import (
-    COLLECTIONS,
-    LASTING_PRODUCERS,
     LAZY_FLUSHDB,
     MEASURED_WORK,
     OVERDRAFTS,
@@ -33,45 +32,41 @@ from riverbus.core.model.levels import (
 )
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.model.rules import UNLIMITED
-from riverbus.core.model.sizes import value_bytes_max
-from riverbus.core.state import execute, legacy, replies
+from riverbus.core.state import execute, replies
 from riverbus.core.state.drafts.draft import Draft
 from riverbus.core.state.drafts.stamps import stamp_of
-from riverbus.core.state.idempotency.keys import PRODUCER_COST
 from riverbus.core.state.keys.flushing import memory_by_partition
-from riverbus.core.state.keys.key import ELEMENT_COST_MIN, CollectionKey, Key, StreamKey, StringKey
+from riverbus.core.state.keys.key import Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.pubsub import refuses_producer
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.reply_bounds import may_reply_too_much
 from riverbus.core.state.work import NO_LOOKUPS, Lookups, pause, with_pauses
-from riverbus.messages import NULL_ARRAY, XADD, ErrorReply, Reply, reply_bytes
+from riverbus.core.state.write_bounds import needs_rehearsal
+from riverbus.messages import NULL_ARRAY, ErrorReply, Reply, reply_bytes
 
 ANY_RESULT = 0  # in place of a digest: any result but an error will do
 
-_WRITE_COST = 4096  # more than a write takes beside its value: a name, a key, a channel, a group or a producer
-_ITEM_COST = 256  # the same for each field of a command, and for each item of a field
 _FREED_PER_STEP = 8192
 _CONSUMERS_PER_WRITE = 4  # to copy so many takes as long as a small write
-_MAKE_CONSUMERS = (commands.XAutoClaim, commands.XClaim, commands.XGroupCreateConsumer, commands.XReadGroup)
 _IDLE_FIELDS: dict[type, str] = {
     commands.XAutoClaim: "min_idle_ms",
     commands.XClaim: "min_idle_ms",
     commands.XReadGroup: "claim_ms",
 }
-_LIMITED = frozenset(kind for kind, facts in FACTS.items() if facts.has_limit)
-_EXPANDING = frozenset(kind for kind, facts in FACTS.items() if facts.is_expanding)
 
 
 def execute_whole(space: Keyspace, command: Transaction) -> Lookups[Outcome]:
     """Carries out all commands of a transaction, or none."""
-    if command.stamps:
+    is_script = bool(command.stamps)
+    if is_script:
         if is_stale(space, command):
             return NULL_ARRAY
         command = delayed(command, space.time_ms - command.time_ms)
-    is_measured = space.store.level >= MEASURED_WORK and owes_replies(command, bool(command.stamps))
-    refusal = yield from refusal_of(space, command, limits.TRANSACTION_WORK_MAX if is_measured else None)
+    is_measured = space.store.level >= MEASURED_WORK and owes_replies(command, is_script)
+    work_max = limits.TRANSACTION_WORK_MAX if is_measured else None
+    refusal = yield from refusal_of(space, command, work_max)
     if refusal is not None:
         return refusal
     space.is_admitted = True
@@ -101,7 +96,10 @@ def delayed(script: Transaction, delay_ms: int) -> Transaction:
 
 def _delayed(command: AnyCommand, delay_ms: int) -> AnyCommand:
     field = _IDLE_FIELDS.get(type(command))
-    if field is None or not (idle_ms := getattr(command, field)):
+    if field is None:
+        return command
+    idle_ms = getattr(command, field)
+    if not idle_ms:
         return command
     return command._replace(**{field: max(0, idle_ms + delay_ms)})
 
@@ -120,7 +118,7 @@ def refusal_of(space: Keyspace, transaction: Transaction, work_max: int | None) 
         return None
     if execute.has_conflict(space, transaction):
         return NULL_ARRAY
-    return (yield from rehearse(space, transaction, [transaction], work_max, bool(transaction.stamps)))
+    return (yield from rehearse(space, transaction, [transaction], work_max, is_script=bool(transaction.stamps)))
 
 
 def _taken_by_entry(space: Keyspace, transaction: Transaction) -> int:
@@ -142,7 +140,9 @@ def owes_replies(transaction: Transaction, is_script: bool) -> bool:
     A script has had its replies already. So has the later part of one, which `ignores_memory`. The later part of an
     EXEC differs from that by its `earlier_reply_bytes`.
     """
-    return transaction.earlier_reply_bytes > 0 or not (is_script or transaction.ignores_memory)
+    continues_exec = transaction.earlier_reply_bytes > 0
+    is_answered = is_script or transaction.ignores_memory
+    return continues_exec or not is_answered
 
 
 def rehearse(
@@ -161,7 +161,8 @@ def rehearse(
     draft = Draft(space)
     draft.work_max = UNLIMITED if work_max is None else work_max
     draft.pause_at = min(space.pause_at - space.work, limits.STEP_WORK)
-    refusal = yield from _run_on(draft, space, transaction, parts, work_max is not None, is_script, reply_sizes)
+    counts_replies = work_max is not None
+    refusal = yield from _run_on(draft, space, transaction, parts, counts_replies, is_script, reply_sizes)
     space.work += draft.work
     while len(parts) > 1 and draft.free_some(_FREED_PER_STEP):  # to free all at once would be a long step
         yield NO_LOOKUPS
@@ -173,7 +174,8 @@ def _borrow_all(draft: Draft, space: Keyspace, queued: Sequence[AnyCommand]) -> 
     for name in [name for command in queued for name in touched_by(command)]:
         if name in draft.store.sources:
             continue
-        if isinstance(key := space.find(name), StreamKey):
+        key = space.find(name)
+        if isinstance(key, StreamKey):  # the consumers are the only part of a key that is costly to copy
             draft.work += sum([1 + len(group.consumers) // _CONSUMERS_PER_WRITE for group in key.groups.values()])
         if draft.work > draft.work_max:
             return
@@ -197,20 +199,18 @@ def _run_on(
     if is_measured:
         room -= reply_bytes([])  # of the array itself
     taken_by_entry = _taken_by_entry(space, transaction) if is_measured else -UNLIMITED
-    skipped = () if counts_replies else execute.READS
+    skipped = () if counts_replies else execute.READS  # a read matters only for its reply and its work
+
     for part in parts:
         if part is not transaction:
             yield pause(draft, part)
         yield from _borrow_all(draft, space, [each for each in part.commands if type(each) not in skipped])
         if draft.work > draft.work_max:
             return replies.TOO_MUCH_WORK
-    if not transaction.ignores_memory:
-        draft.limit_memory()
-    if is_script and space.level >= OVERDRAFTS:
-        draft.bytes_before_script = draft.store.explicit_bytes
-    if space.store.database_flushes:
-        draft.freeable = memory_by_partition(space, lambda key: space.store.flush_of(key) is not None)
-    expected, unflushed = iter(transaction.expected), {None, *range(limits.DATABASES)}
+    _set_memory_limits(draft, space, transaction, is_script)
+
+    expected = iter(transaction.expected)
+    unflushed = {None, *range(limits.DATABASES)}
     for part in parts:
         if part is not transaction:
             yield pause(draft, part)
@@ -223,21 +223,36 @@ def _run_on(
             if is_flush and unflushed and not transaction.ignores_memory:
                 _count_flush(space, draft, command, unflushed)
             read = execute.READS.get(type(command))
-            outcome = _try(space, draft, command) if read is None else read(draft, command, space.time_ms)
+            outcome = _rehearse_write(space, draft, command) if read is None else read(draft, command, space.time_ms)
             draft.work += 1 + reply_work(outcome)
             if type(outcome) is GeneratorType:
                 outcome = yield from with_pauses(draft, outcome, draft.work_max)
-            if read is None and (refusal := _judge(space, draft, outcome, next(expected, None))) is not None:
-                return refusal
+
+            if read is None:
+                refusal = _refusal_after_write(space, draft, outcome, next(expected, None))
+                if refusal is not None:
+                    return refusal
             if outcome is replies.TOO_MUCH_WORK or draft.work > draft.work_max:
                 return replies.TOO_MUCH_WORK
-            if counts_replies and (room := room - _counted_bytes(outcome, is_measured)) < 0:
-                return REPLY_TOO_LARGE
+            if counts_replies:
+                room -= _counted_bytes(outcome, is_measured)
+                if room < 0:
+                    return REPLY_TOO_LARGE
             if room < taken_by_entry:
                 return replies.NO_ROOM_FOR_REPLIES
     if reply_sizes is not None:
         reply_sizes.append(limits.OUTBOX_REPLIES_BYTES_MAX - room)
     return None
+
+
+def _set_memory_limits(draft: Draft, space: Keyspace, transaction: Transaction, is_script: bool) -> None:
+    """Gives a draft the room that the transaction would have in the shard. Its keys must be borrowed already."""
+    if not transaction.ignores_memory:
+        draft.limit_memory()
+    if is_script and space.level >= OVERDRAFTS:
+        draft.bytes_before_script = draft.store.explicit_bytes
+    if space.store.database_flushes:
+        draft.freeable = memory_by_partition(space, lambda key: space.store.flush_of(key) is not None)
 
 
 def _counted_bytes(outcome: Outcome, is_counted_fully: bool) -> int:
@@ -249,7 +264,7 @@ def _counted_bytes(outcome: Outcome, is_counted_fully: bool) -> int:
     return reply_bytes(outcome)
 
 
-def _try(space: Keyspace, draft: Draft, command: AnyCommand) -> Outcome:
+def _rehearse_write(space: Keyspace, draft: Draft, command: AnyCommand) -> Outcome:
     """Carries a write out on the copies. A long one returns its task."""
     if type(command) is commands.PublishRun and refuses_producer(space, command.producer):
         return replies.TOO_MANY_PRODUCERS  # the draft has no copy of the shard's producers
@@ -257,12 +272,13 @@ def _try(space: Keyspace, draft: Draft, command: AnyCommand) -> Outcome:
         draft.take(command.channel)  # an expired key of that name frees its memory
     write = Transaction((), (command,)) if type(command) is commands.Publish else command
     outcome = execute.WRITES[type(write)](draft, write)
-    if isinstance(command, commands.FlushAll) and command.command == "flushall" and space.level < STAMPS:
+    is_flushall = isinstance(command, commands.FlushAll) and command.command == "flushall"
+    if is_flushall and space.level < STAMPS:
         draft.store.memory_max = space.store.rules.shard_bytes_max  # level 6 forgets the shard's share here
     return outcome
 
 
-def _judge(space: Keyspace, draft: Draft, outcome: Outcome, digest: int | None) -> Reply:
+def _refusal_after_write(space: Keyspace, draft: Draft, outcome: Outcome, digest: int | None) -> Reply:
     """Returns the refusal that a rehearsed write means for its transaction, or None if that may go on."""
     if draft.store.cut.refused:
         space.store.cut.refuse()
@@ -272,7 +288,8 @@ def _judge(space: Keyspace, draft: Draft, outcome: Outcome, digest: int | None) 
         return replies.STORED_FULL
     if type(outcome) is ErrorReply and (outcome in replies.LIMIT_ERRORS or digest == ANY_RESULT):
         return outcome
-    return None if digest in (None, ANY_RESULT) or digest == digest_of(outcome) else NULL_ARRAY
+    is_as_expected = digest in (None, ANY_RESULT) or digest == digest_of(outcome)
+    return None if is_as_expected else NULL_ARRAY
 
 
 def _count_flush(space: Keyspace, draft: Draft, command: AnyCommand, unflushed: set[int | None]) -> None:
@@ -305,84 +322,5 @@ def digest_of(outcome: Outcome) -> int:
     """
     if isinstance(outcome, commands.Pairs):  # XREADGROUP with CLAIM
         outcome = [[entry[0] for entry in entries] for _, entries in outcome.items if isinstance(entries, list)]
-    return 1 + xxh3_64_intdigest(b" ".join(b"%d" % number for number in replies.effect_of(outcome))) // 4
-
-
-def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
-    """True unless cheap bounds prove that no write of the transaction can be refused."""
-    if transaction.expected or space.store.stored_bytes >= space.store.stored_max > 0:
-        return True
-    if not _EXPANDING.isdisjoint(map(type, transaction.commands)):
-        return True
-    store, converted = space.store, set[bytes]()  # names whose channel may become a stream
-    if store.level < STAMPS:
-        growth = sum([legacy.growth_at_level_6(space, command, converted) for command in transaction.commands])
-    else:
-        growth = size_of(transaction.commands, _ITEM_COST) + _WRITE_COST * len(transaction.commands)
-        if store.memory_bytes + growth > store.memory_max:
-            for command in transaction.commands:
-                if type(command) is not commands.Publish or command.kind == XADD:
-                    converted.update(FACTS[type(command)].keys_of(command))
-    for channel in map(store.get, converted):
-        if channel is not None and not channel.is_explicit:
-            growth += channel.memory()
-    if growth and not transaction.ignores_memory and store.explicit_bytes + growth > store.memory_max:
-        return True
-    may_have_many_producers = store.key_bytes + growth >= PRODUCER_COST * limits.IDMP_PRODUCERS_MAX
-    if (may_have_many_producers or space.sequences.count) and _may_refuse_a_producer(space, transaction):
-        return True
-    has_limit = not _LIMITED.isdisjoint(map(type, transaction.commands))
-    if has_limit and _is_near_a_limit(space, transaction, growth):
-        return True
-    may_be_full = store.key_bytes + growth >= ELEMENT_COST_MIN * limits.COLLECTION_ELEMENTS_MAX
-    return (
-        (has_limit or may_be_full)
-        and store.level >= COLLECTIONS
-        and _has_large_collection(space, transaction, growth, has_limit)
-    )
-
-
-def _may_refuse_a_producer(space: Keyspace, transaction: Transaction) -> bool:
-    """True if a run, or an XADD with IDMP, might find no room for its producer. Streams may be renamed on the way."""
-    if space.level < LASTING_PRODUCERS:
-        return False
-    added = 0
-    for command in transaction.commands:
-        if type(command) is commands.PublishRun and refuses_producer(space, command.producer):
-            return True
-        added += type(command) is commands.XAdd and command.producer is not None
-    if not added:
-        return False
-    keys = map(space.find, {name for command in transaction.commands for name in touched_by(command)})
-    most = max((len(key.producers.by_name) for key in keys if isinstance(key, StreamKey)), default=0)
-    return most + added > limits.IDMP_PRODUCERS_MAX
-
-
-def _has_large_collection(space: Keyspace, transaction: Transaction, growth: int, may_pop: bool) -> bool:
-    """True if one of the transaction's collections might be too long to grow, or too large to be popped."""
-    keys = map(space.find, {name for command in transaction.commands for name in touched_by(command)})
-    stored = [key.items for key in keys if isinstance(key, CollectionKey)]
-    length = max(map(len, stored), default=0) + growth // _ITEM_COST
-    size = sum(items.size for items in stored) + growth
-    is_too_much = length > limits.PICKED_ELEMENTS_MAX or size > limits.POPPED_BYTES_MAX
-    return length >= limits.COLLECTION_ELEMENTS_MAX or (may_pop and is_too_much)
-
-
-def _is_near_a_limit(space: Keyspace, transaction: Transaction, growth: int) -> bool:
-    """True if the transaction might exceed the limit of a string's size, of groups, or of consumers.
-
-    All keys count, since they may be renamed on the way.
-    """
-    keys = [space.find(name) for name in {name for command in transaction.commands for name in touched_by(command)}]
-    streams = [key.groups for key in keys if isinstance(key, StreamKey)]
-    joined = {command.group for command in transaction.commands if isinstance(command, _MAKE_CONSUMERS)}
-    longest = max((key.size for key in keys if isinstance(key, StringKey)), default=0)
-    consumers = max((len(groups[name].consumers) for groups in streams for name in groups.keys() & joined), default=0)
-    new_groups = sum(
-        isinstance(command, commands.XGroupCreate | commands.ChannelGroupCreate) for command in transaction.commands
-    )
-    return (
-        longest + growth > value_bytes_max(space.level)
-        or max(map(len, streams), default=0) + new_groups > limits.GROUPS_PER_STREAM_MAX
-        or consumers + len(transaction.commands) > limits.CONSUMERS_PER_GROUP_MAX
-    )
+    effect = b" ".join(b"%d" % number for number in replies.effect_of(outcome))
+    return 1 + xxh3_64_intdigest(effect) // 4

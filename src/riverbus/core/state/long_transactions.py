@@ -2,7 +2,7 @@
 
 The first part has all fields but the stamps and the commands. The others have some of those each, about STEP_WORK.
 A replica decodes the parts, compares the stamps, rehearses the commands, and then carries them out. The rehearsal is
-never left out, because the bound that spares it (admission.py) takes one long step.
+never left out, because the bound that spares it (write_bounds.py) takes one long step.
 
 The log has the parts, and pauses change nothing. So a replica that takes all steps at once gets the same state.
 Between two steps the store refuses lookups (`StateMachine.step`), so nobody sees a part of the writes.
@@ -60,7 +60,8 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
     """Carries out all commands of a long transaction, or none, with pauses between its parts."""
     if not parts:
         return MALFORMED
-    head, is_script = parts[0], any(part.stamps for part in parts)
+    head = parts[0]
+    is_script = any(part.stamps for part in parts)
     for part in parts:
         if part.watched or part.stamps:
             yield pause(space, part)
@@ -101,8 +102,11 @@ def _carry_out(space: Keyspace, steps: list[Transaction], rests: set[int]) -> Lo
     for at, step in enumerate(steps):
         yield pause(space, step)
         room = yield from execute_each(space, step.commands, outcomes, room)
-        if at in rests and isinstance(more := outcomes.pop(), int) and isinstance(count := outcomes[-1], int):
-            outcomes[-1] = count + more
+        if at in rests:
+            more = outcomes.pop()
+            count = outcomes[-1]
+            if isinstance(more, int) and isinstance(count, int):
+                outcomes[-1] = count + more
     space.is_admitted = False
     space.reply_bytes += limits.OUTBOX_REPLIES_BYTES_MAX - room
     return outcomes

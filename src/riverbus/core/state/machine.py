@@ -162,7 +162,8 @@ class StateMachine:
 
     def _go_on(self, ops: list[AnyCommand], outcomes: list[Any], is_last: bool) -> Lookups[None]:
         """Completes the operation at which a batch has stopped. A long transaction is replaced by its `Transaction`."""
-        keyspace, at = self.keyspace, len(outcomes) - 1
+        keyspace = self.keyspace
+        at = len(outcomes) - 1
         if type(ops[at]) is LongTransaction:
             parts = yield from outcomes[at]
             outcomes[at] = yield from long_transactions.execute_in_steps(keyspace, parts)
@@ -219,7 +220,8 @@ class StateMachine:
         flushes = self.store.database_flushes
         if self.keyspace.has_flushed or (flushes and not all(flush.is_only_on_disk for flush in flushes.values())):
             return self.time_ms
-        due_ms, key_ms = self.store.next_due_ms(self.time_ms), self.keyspace.next_expiry_ms
+        due_ms = self.store.next_due_ms(self.time_ms)
+        key_ms = self.keyspace.next_expiry_ms
         return due_ms if key_ms is None else key_ms if due_ms is None else min(due_ms, key_ms)
 
     # --- keys ---------------------------------------------------------------------------------------------------------

@@ -38,7 +38,9 @@ def mended(
     `restore` has got all slices, and has the volume `target`. Raises DamagedSnapshot, OSError.
     """
     assert restore.archive is not None
-    (_, _, layers, segments), mending, copies = restore.archive.manifest, Mending(), []
+    _, _, layers, segments = restore.archive.manifest
+    mending = Mending()
+    copies = []
     for is_segment, named in ((False, layers), (True, segments)):
         for id_, flushes in named:
             blocks = watched(mending.readable(source, is_segment, id_, flushes))
@@ -110,7 +112,9 @@ class _Recount:
 
     def _mend(self, channel: Channel) -> None:
         """Recounts a channel's messages. A loss is reported, and becomes a gap for readers."""
-        length, last_id, ranges = channel.length, channel.last_id, self._mending.lost_ids(channel)
+        length = channel.length
+        last_id = channel.last_id
+        ranges = self._mending.lost_ids(channel)
         self._mending.recount(channel)
         if is_outdated := channel.last_id > last_id:  # then its length says nothing about a loss
             ranges = sorted(dict([*ranges, *self._mending.lost_ids(channel)]).items())

@@ -135,7 +135,8 @@ class PresenceState:
         """Returns the names of the hooks to queue for a member that joins or leaves."""
         if not room.hooks:
             return ()
-        is_alone, has_come = room.size == 1, occupancy == "channel_occupied"
+        is_alone = room.size == 1
+        has_come = occupancy == "channel_occupied"
         names = [occupancy] if is_alone and room.hooks & OCCUPANCY else []
         if member and room.hooks & MEMBERS:
             names.insert(len(names) if has_come else 0, "member_added" if has_come else "member_removed")

@@ -84,7 +84,8 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0,
     With `time_ms`, it includes the keys that expire at the end of an entry.
     `now_ms` is the time of a command that is in no entry yet.
     """
-    store, needed = space.store, dict(uses)
+    store = space.store
+    needed = dict(uses)
     unknown: list[bytes] = []
     store.catalog.archive.begin_probe()
     try:
@@ -117,7 +118,8 @@ class Reader:
 
     def damage_for(self, op: Any) -> str:
         """Does the reads of the next operation, and returns the damage that they meet, or an empty string."""
-        store, uses = self._space.store, [use for use in uses_of([op]) if self._may_need_log(*use)]
+        store = self._space.store
+        uses = [use for use in uses_of([op]) if self._may_need_log(*use)]
         if store.may_have_apart:
             uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
         for name, each in uses:
@@ -214,7 +216,8 @@ class _Probe:
 
     def apply_rule(self, channel: Channel) -> None:
         """Trims a channel's copy by its rule, leaving room for the noted appends."""
-        copy, (count, size) = self.copy(channel), self.added.get(channel.name, (0, 0))
+        copy = self.copy(channel)
+        count, size = self.added.get(channel.name, (0, 0))
         window = copy.rule = Window(self.space.store.window_for(channel.name).rule, 0)
         window.count, window.bytes = max(1, window.count - count), max(1, window.bytes - size)
         self.scratch.trim(copy, copy.length, copy.retained_bytes)
@@ -310,7 +313,8 @@ def _xsetid(probe: _Probe, command: commands.XSetId, channel: Channel) -> None:
 def _xreadgroup(probe: _Probe, command: commands.XReadGroup, channel: Channel) -> None:
     if (key := channel.stream) is None or key.name not in command.keys:
         return
-    after, log_and_group = command.after[command.keys.index(key.name)], (channel.name, command.group)
+    after = command.after[command.keys.index(key.name)]
+    log_and_group = (channel.name, command.group)
     group = key.groups.get(command.group)
     if group is not None and (after is not None or command.claim_ms is not None):
         measure(channel, sorted(candidates(group, command, after)))
@@ -349,7 +353,8 @@ def _bus_ack(probe: _Probe, command: commands.BusAck, channel: Channel) -> None:
 @_register
 def _sweep(probe: _Probe, command: commands.Sweep, channel: Channel) -> None:
     if not channel.is_explicit:
-        store, copy = probe.space.store, probe.copy(channel)
+        store = probe.space.store
+        copy = probe.copy(channel)
         probe.scratch.expire(copy, store.cut_ms(channel, probe.time_ms))
         probe.apply_rule(channel)
         if command.cut_ms:

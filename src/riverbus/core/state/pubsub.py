@@ -35,7 +35,8 @@ def publish(space: Keyspace, command: commands.Publish) -> list[Reply]:
 def publish_once(space: Keyspace, command: commands.PublishOnce) -> Reply:
     """Publishes a message unless its idempotency key is known, and returns its id either way."""
     channel, kind, payload, key = command
-    digest, window_ms = PublishKeys.digest(channel, key), space.store.window_for(channel).rule.window_ms
+    digest = PublishKeys.digest(channel, key)
+    window_ms = space.store.window_for(channel).rule.window_ms
     if (known := space.publish_keys.find(digest, space.time_ms, window_ms)) is not None:
         return known.to_bytes()
     first = append(space, channel, kind, (payload,))

@@ -170,10 +170,12 @@ class Quarantine:
 
     def _or_skipped(self, op: AnyCommand, damage: str) -> AnyCommand:
         """Returns the operation if it can run. Otherwise it quarantines its names, and returns an `Unreadable`."""
-        logged, op = op, opened(op)
+        logged = op
+        op = opened(op)
         if not (damage := damage or self._quarantined(op)):
             return logged
-        names, had_any = [name.removeprefix(APART_PREFIX) for name, _ in uses_of([op])], bool(self.lacking)
+        names = [name.removeprefix(APART_PREFIX) for name, _ in uses_of([op])]
+        had_any = bool(self.lacking)
         parts = op.commands if type(op) is Transaction else (op,)
         if any(type(each) in (Erase, FlushAll, FlushDatabase) for each in parts):
             self._everything = damage
@@ -186,7 +188,8 @@ class Quarantine:
 
 def note_failure(failures: Failures, machine: StateMachine, index: int, error: HistoryDamaged) -> bool:
     """Records the operation at which damage has broken off an entry. False if it has failed at that point before."""
-    known, position = failures.setdefault(index, {}), machine.store.operation
+    known = failures.setdefault(index, {})
+    position = machine.store.operation
     is_new = position not in known
     known[position] = str(error)
     return is_new

@@ -134,7 +134,8 @@ def all_keys(source: Source, now_ms: int, command: Keys, room: int) -> Task[tupl
 
     It gives up below 0. Keys that are simply listed are one page.
     """
-    glob, scanner = Glob(command.pattern), Scanner(source, Page.keys)
+    glob = Glob(command.pattern)
+    scanner = Scanner(source, Page.keys)
     found: list[bytes] = []
     while scanner.has_more and room >= 0:
         is_costly = source().cataloged or source().store.database_flushes
@@ -153,7 +154,8 @@ def some_keys(source: Source, now_ms: int, command: Scan) -> Task[tuple[int, lis
     It reads whole partitions, because a cursor has no room for a name.
     """
     wanted = None if command.type is None else command.type.decode("utf-8", "replace")
-    scanner, left = Scanner(source, Page.keys, command.cursor), command.limit
+    scanner = Scanner(source, Page.keys, command.cursor)
+    left = command.limit
     found: list[bytes] = []
     while scanner.has_more and (left > 0 or scanner.position[1]):
         keys = yield from scanner.next_page(min(max(1, left // 2), limits.SCAN_NAMES_PER_STEP) if left > 0 else 0)

@@ -175,7 +175,8 @@ class Catalog:
 
         Never call it within an entry.
         """
-        store, flushing = self.store, () if self._flush is None else self._flush.names
+        store = self.store
+        flushing = () if self._flush is None else self._flush.names
         if (resident := store.resident) is None or not self._may_evict or store.is_midway:
             return
         start, before = self._hand + 1, store.resident_bytes
@@ -232,7 +233,8 @@ class Catalog:
     def begin_flush(self, with_pinned: bool = True) -> None:
         """Starts a flush of the dirty channels. A snapshot needs `with_pinned`, which adds all pinned ones."""
         assert self._flush is None, "one flush at a time"
-        store, pinned = self.store, self.pinned.copy() if with_pinned else {}
+        store = self.store
+        pinned = self.pinned.copy() if with_pinned else {}
         store.epoch += 1
         self._released += store.take_released()
         self._flush = _Flush(Flush(self.archive, self._released), self.dirty, pinned, store.unflushed_bytes)
@@ -240,7 +242,8 @@ class Catalog:
 
     def _capture(self, flush: _Flush, name: bytes) -> None:
         """Adds a channel's present state to the flush, if the flush needs it and lacks it."""
-        is_dirty, is_pinned = name in flush.names, name in flush.pinned
+        is_dirty = name in flush.names
+        is_pinned = name in flush.pinned
         names = flush.names if is_dirty else flush.pinned
         if not (is_dirty or is_pinned) or names[name]:
             return

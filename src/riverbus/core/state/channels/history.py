@@ -77,14 +77,16 @@ class View(msgspec.Struct, frozen=True, gc=False):
         A number is a step of `fetching`, which the caller must yield.
         """
         most = entries_per_quantum(self.body_bytes)
-        view, cold_most = self, max(1, most // _COLD_SHARE)
+        view = self
+        cold_most = max(1, most // _COLD_SHARE)
         while first <= last:
             try:
                 found = without_blocking(volume, partial(view.range, first, last, min(most, limit), reverse))
             except NotYet:
                 found = None
             if found is None:
-                view, most = self.frozen() if view is self else view, cold_most
+                view = self.frozen() if view is self else view
+                most = cold_most
                 found = yield from fetching(volume, partial(view.range, first, last, min(most, limit), reverse))
             limit -= len(found)
             if not limit or len(found) < most or (end := found[-1].id) == (first if reverse else last):
@@ -150,7 +152,8 @@ def read_after(
     cursor = max(after, gone)
     runs: list[tuple[int, MessageId, list[bytes]]] = []
     if cursor < channel.last_id and (count is None or count > 0):
-        room, mask = I64_MAX if bytes_max is None else bytes_max, 0xFF if kinds is None else kinds
+        room = I64_MAX if bytes_max is None else bytes_max
+        mask = 0xFF if kinds is None else kinds
         runs, cursor = _native.read_after(channel, cursor, count or SEQ_MAX, room, mask)
     return ReadResult(gap_until, runs, cursor, cursor < channel.last_id)
 

@@ -69,7 +69,8 @@ class Ranking:
             channel = partition.get(name)
             if channel is None or channel.is_explicit or number >= len(self.heaps):
                 continue
-            heap, rank = self.heaps[number], rank_of(channel)
+            heap = self.heaps[number]
+            rank = rank_of(channel)
             heappush(heap, rank)
             # The threshold differs by partition, so that an even load does not rebuild all of them in one entry.
             if len(heap) > _SLACK + len(partition) * (1.5 + number / len(self._partitions)):

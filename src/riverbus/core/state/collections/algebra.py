@@ -225,7 +225,8 @@ def zrangestore(space: Keyspace, command: ZRangeStore) -> Reply:
     if (key := space.take(source)) is not None and not isinstance(key, SortedSetKey):
         return replies.WRONG_TYPE
     scores = common.EMPTY[SortedSetKey] if key is None else key.items
-    ranks, result = sorted_sets.selected(scores, command), SortedSetKey.new_items()
+    ranks = sorted_sets.selected(scores, command)
+    result = SortedSetKey.new_items()
     stop = min(ranks.stop, ranks.start + limits.COMBINED_ELEMENTS_MAX + 1)
     if (visited := _Extent(*scores.measure(ranks.start, stop, limits.COMBINED_BYTES_MAX + 1))).is_too_large:
         return replies.STORE_TOO_LARGE

@@ -83,7 +83,8 @@ def for_adding(space: Keyspace, name: bytes, kind: type[KeyT], strings: tuple[ob
 
     None: there is no key, but room to `create` it.
     """
-    key, store = space.take(name), space.store
+    key = space.take(name)
+    store = space.store
     memory = size_of(strings) + ELEMENT_COST_MAX * len(strings)
     if key is None:
         memory += COLLECTION_COST + len(name)
@@ -188,7 +189,9 @@ def random_picks(
     space: Keyspace, command: commands.HRandField | commands.SRandMember | commands.ZRandMember, now_ms: int
 ) -> Reply:
     """Answers HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. Without `picks` the reply is one name, and no array."""
-    key, picks, seed = for_reading(space, command.key, _KINDS[type(command)], now_ms), command.picks, command.seed
+    key = for_reading(space, command.key, _KINDS[type(command)], now_ms)
+    picks = command.picks
+    seed = command.seed
     with_values = not isinstance(command, commands.SRandMember) and command[2]
     if not isinstance(key, CollectionKey):
         return key or (None if picks is None else [])
@@ -226,7 +229,9 @@ def chunks_of(items: Items, read: Read, start: int, stop: int, is_reversed: bool
     """Yields a range of a frozen container, in lists of bounded length and size."""
     step = -1 if is_reversed else 1
     for at in range(start, stop, CHUNK_ELEMENTS)[::step]:
-        first, end, ranges = at, min(at + CHUNK_ELEMENTS, stop), []
+        first = at
+        end = min(at + CHUNK_ELEMENTS, stop)
+        ranges = []
         while count := items.measure(first, end, ELEMENT_CHUNK_BYTES)[0]:
             ranges.append((first, first + count))
             first += count
@@ -237,7 +242,8 @@ def chunks_of(items: Items, read: Read, start: int, stop: int, is_reversed: bool
 def gathered(found: Iterable[Reply], wrap: Wrap = None, each_us: int = 0) -> Reply:
     """Returns an array of elements that are read one by one from a frozen container, or a task for many."""
     rest = iter(found)
-    first, second = _chunk(rest), _chunk(rest)
+    first = _chunk(rest)
+    second = _chunk(rest)
     if not second:
         reply = first if wrap is None else wrap(first)
         return costing(reply, each_us * len(first)) if each_us else reply

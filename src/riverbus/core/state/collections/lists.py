@@ -48,7 +48,8 @@ def push(space: Keyspace, command: ListPush) -> Reply:
 
 def take(space: Keyspace, key: ListKey, count: int, is_left: bool) -> list[bytes] | ErrorReply:
     """Pops up to `count` elements, unless they are too many for one step or one reply."""
-    items, count = key.items, min(count, len(key.items))
+    items = key.items
+    count = min(count, len(key.items))
     first = 0 if is_left else len(items) - count
     if count > 1 and common.is_too_much_to_pop(space, items, first, count):
         return replies.pop_too_large(space.level)
@@ -75,7 +76,8 @@ def move(space: Keyspace, command: ListMove) -> Reply:
     target = common.for_adding(space, command.new_key, ListKey, ()) or common.create(space, command.new_key, ListKey)
     if not isinstance(target, ListKey):
         return target
-    from_left, to_left = command.from_end == "left", command.to_end == "left"
+    from_left = command.from_end == "left"
+    to_left = command.to_end == "left"
     [element] = source.items.pop(1, from_left)
     target.items.push((element,), to_left)
     common.changed(space, target, "lpush" if to_left else "rpush")
@@ -166,7 +168,9 @@ def lpos(space: Keyspace, command: LPos, now_ms: int) -> Reply:
 
 def _positions(items: Deque, command: LPos, compared: int) -> Iterator[list[Reply] | int]:
     """Yields the chunks of a long LPOS and their costs. It cuts what it has searched off `items`, which is a copy."""
-    from_right, skipped, wanted = command.rank < 0, max(0, abs(command.rank) - 1), command.limit or compared
+    from_right = command.rank < 0
+    skipped = max(0, abs(command.rank) - 1)
+    wanted = command.limit or compared
     for searched in range(0, compared, _SEARCHED_PER_STEP):
         count = min(_SEARCHED_PER_STEP, compared - searched)
         found = items.find(command.element, from_right, 0, 0, count)

@@ -18,7 +18,8 @@ def pop_first(space: Keyspace, command: PopFirst) -> Reply:
     name = next((name for name in command.keys if space.take(name) is not None), None)
     if name is None:
         return NULL_ARRAY
-    count, is_single = command.limit or 1, command.limit is None
+    count = command.limit or 1
+    is_single = command.limit is None
     if command.key_type == "zset":
         pairs = sorted_sets.pop(space, name, count, command.end == "max")
         if not isinstance(pairs, list):

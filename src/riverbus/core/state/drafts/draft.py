@@ -76,7 +76,8 @@ class Draft(Keyspace):
         self._keys: dict[bytes, Key] = {}
         self.partitions = [self._keys] * PARTITIONS
         self.others = {}
-        self.flushed, self.changes = [], []
+        self.flushed = []
+        self.changes = []
         self.is_admitted = self.wants_events = False
         self.count = self.expired = self.digest = 0
         self._expiries = Expiries()
@@ -111,7 +112,8 @@ class Draft(Keyspace):
     def run(self, command: AnyCommand, names: Sequence[bytes]) -> Reply | Steps:
         """Carries out a command that touches these names, and counts its work. A long one returns a task."""
         size = _COMMAND_BYTES + size_of(command, _ITEM_BYTES)
-        if size <= _SMALL_BYTES and self.work < self.work_max and self.size + size <= self.size_max:
+        is_within_limits = self.work < self.work_max and self.size + size <= self.size_max
+        if size <= _SMALL_BYTES and is_within_limits:
             self.size += size
             self.work += 1
         elif (refusal := self.charge(command)) is not None:
@@ -119,25 +121,30 @@ class Draft(Keyspace):
 
         kind = type(command)
         has_copies = kind in ON_VALUES and self.values.issuperset(names)
-        if (write := WRITES.get(kind)) is None:
+        write = WRITES.get(kind)
+        if write is None:
             space = self if has_copies else self._space_to_read(command, names)
             outcome = READS[kind](space, command, self.time_ms)
         else:
             self.effects.append(command)
-            outcome = self.outcome = write(self, command) if has_copies else self._borrow_and_write(command, names)
+            outcome = write(self, command) if has_copies else self._borrow_and_write(command, names)
+            self.outcome = outcome
         is_small = type(outcome) in _SCALARS or (type(outcome) is bytes and len(outcome) <= _SMALL_BYTES)
         return outcome if is_small else self._charge_reply(outcome, is_read=write is None)
 
     def publish(self, command: Publish) -> ErrorReply | None:
         """Adds a message to the effects. Returns the error if its channel is a stream, or on a full disk."""
-        name, real = command.channel, self._real.store
+        name = command.channel
+        real = self._real.store
         channel = real.get(name)
         self.effects.append(command)
         is_stream = channel is not None and channel.is_explicit
         is_disk_full = self.store.stored_bytes >= self.store.stored_max > 0
-        if not (is_stream or is_disk_full or name in self.store.sources):
+        can_be_put_off = not (is_stream or is_disk_full or name in self.store.sources)
+        if can_be_put_off:  # `_need` carries it out if a later command uses the name
             self.log_writes.append(command)
-            self._partial.setdefault(name, (KEY_ONLY, []))[1].append(command)
+            _, writes = self._partial.setdefault(name, (KEY_ONLY, []))
+            writes.append(command)
             return None
         separates_stream = is_stream and real.keeps_apart(name)
         self._need(name, WHOLE if separates_stream else KEY_ONLY)
@@ -181,7 +188,8 @@ class Draft(Keyspace):
         """Returns the keyspace for a read: the shard's if possible, or else the draft with the needed copies."""
         parts = parts_for(command) if type(command) in ON_STREAMS else KEY_ONLY
         first = names[0]
-        if len(names) == 1 and first not in self.store.sources and first not in self._partial:
+        is_untouched = first not in self.store.sources and first not in self._partial
+        if len(names) == 1 and is_untouched:
             real = self._real if self._source_of is None else self._source_of(first, parts)
             reads_channel = parts and real.find(first) is None  # its history ages, and the shard's time is behind
             if not reads_channel:
@@ -211,7 +219,8 @@ class Draft(Keyspace):
         """Carries out a write that the shard will execute again. So it must not count for what is installed."""
         self.log_writes.append(command)
         if name in self._partial:
-            self._partial[name][1].append(command)
+            _, writes = self._partial[name]
+            writes.append(command)
         installed = self.digest, self.expired
         outcome = _LOG_WRITES[type(command)](self, command)
         self.digest, self.expired = installed
@@ -228,9 +237,12 @@ class Draft(Keyspace):
                 self._borrow_to_run(name, parts, [])
             return
         had, writes = self._partial[name]
-        if is_borrowed and parts <= had and len(writes) < _REPLAYED_MAX:
+        is_replay_long = len(writes) >= _REPLAYED_MAX
+        if is_borrowed and parts <= had and not is_replay_long:
             return
-        parts = WHOLE if len(had) >= _PARTS_MAX or len(writes) >= _REPLAYED_MAX else had | parts
+        parts = WHOLE if len(had) >= _PARTS_MAX or is_replay_long else had | parts
+
+        # Replace the copy by a larger one, and replay its writes. They must be neither refused nor counted again.
         counts = store.explicit_bytes, store.stored_bytes, self.digest, self.expired
         del self._partial[name]
         self._give_back(name)
@@ -285,12 +297,14 @@ class Draft(Keyspace):
         else:
             copy = channel.frozen()
             copy.rule = channel.rule if store.applies_rules else store.window_for(channel.name)
-            copy.home, copy.epoch = None, COPY_EPOCH
+            copy.home = None
+            copy.epoch = COPY_EPOCH
             copy.wipes = store.wipes if channel.wipes == real.wipes else UNLIMITED
         store.partitions[0][channel.name] = copy
         if stream is not None:
             stream.flushes = 0
-            copy.stream, copy.is_explicit = stream, True
+            copy.stream = stream
+            copy.is_explicit = True
         elif real.is_deleted(channel):
             copy.stream = channel.stream
             make_implicit(store, copy, self.time_ms)
@@ -321,7 +335,8 @@ class Draft(Keyspace):
         return () if number else self._keys.values()
 
     def add(self, key: Key, is_new: bool = True) -> None:
-        if not (type(key) is StreamKey and key.is_on_disk and self._enters_catalog(key)):
+        is_cataloged = type(key) is StreamKey and key.is_on_disk and self._enters_catalog(key)
+        if not is_cataloged:
             self._keys[key.name] = key
             self.store.charge_keys(key.memory)
         self.count += 1
@@ -329,7 +344,8 @@ class Draft(Keyspace):
             self.count_in_database(key.name, 1, 0)
 
     def leave(self, key: Key) -> None:
-        if not (type(key) is StreamKey and key.is_on_disk and self._leaves_catalog(key)):
+        was_cataloged = type(key) is StreamKey and key.is_on_disk and self._leaves_catalog(key)
+        if not was_cataloged:
             del self._keys[key.name]
             self.store.charge_keys(-key.memory)
         self.count -= 1
@@ -342,7 +358,8 @@ class Draft(Keyspace):
 
         No entry ends on a draft, so it neither counts nor orders expiries.
         """
-        key.version, key.expire_ms = self.index, expire_ms
+        key.version = self.index
+        key.expire_ms = expire_ms
 
     def expiry_event(self, event: str, key: StreamKey) -> None:
         """Does nothing, because no client reads a copy."""

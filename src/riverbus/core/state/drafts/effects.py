@@ -40,7 +40,8 @@ def effects_of(draft: Draft) -> Transaction:
 def keep_for_install(space: Keyspace, draft: Draft) -> None:
     """Leaves a draft with its keyspace until its effects are applied, if it can be installed."""
     frees_flushed_keys = space.flushed or space.store.hidden or space.store.database_flushes  # any write may do so
-    space.install_draft = partial(_install, draft) if draft.is_installable and not frees_flushed_keys else None
+    can_install = draft.is_installable and not frees_flushed_keys
+    space.install_draft = partial(_install, draft) if can_install else None
 
 
 def apply_effects(space: Keyspace, effects: Transaction) -> int:
@@ -69,7 +70,8 @@ def _install(draft: Draft, space: Keyspace) -> None:
     """Moves a draft's values into the shard, and executes its writes to logs again."""
     values = draft.values
     for name in filter(values.__contains__, draft.store.sources):  # the order of a set would vary from run to run
-        old, new = space.find(name), draft.find(name)
+        old = space.find(name)
+        new = draft.find(name)
         if name in draft.deleted:
             if old is not None:
                 space.remove(old)
@@ -80,7 +82,8 @@ def _install(draft: Draft, space: Keyspace) -> None:
         elif new is not None:
             new.epoch = space.store.epoch
             space.adopt(new)
-    space.changes += [each for each in dict.fromkeys(draft.changes) if each[1] == CREATED and each[2] in values]
+    changes = dict.fromkeys(draft.changes)
+    space.changes += [(kind, event, name) for kind, event, name in changes if event == CREATED and name in values]
     space.digest += draft.digest
     space.expired += draft.expired
     space.work += len(values)

@@ -27,9 +27,11 @@ def stamp_of(space: Keyspace, name: bytes, now_ms: int) -> bytes:
     Unlike the version that WATCH compares, it covers a channel without a key, and other names never change it. It
     matches by prefix. Its end covers the groups and settings of a stream, and a script that used neither leaves it out.
     """
-    key, store = space.see(name, now_ms), space.store
+    key = space.see(name, now_ms)
+    store = space.store
     version = 0 if key is None else key.version + 1
-    if not store.may_have_apart or (log_name := store.log_name(name)) == name:
+    log_name = store.log_name(name) if store.may_have_apart else name
+    if log_name == name:
         return _stamp(store, name, key, version)
     stamp = _stamp(store, log_name, key, version | _IS_APART)
     # Without the rule, a script that deletes the stream goes on with the channel.
@@ -83,7 +85,9 @@ class Stamps:
     @property
     def are_of_one_state(self) -> bool:
         """True if all reads saw one state of one name, or of one shard. Later changes then do them no harm."""
-        return NEVER not in self.by_name.values() and (len(self.by_name) <= 1 or len(self._states) <= 1)
+        if NEVER in self.by_name.values():
+            return False
+        return len(self.by_name) <= 1 or len(self._states) <= 1
 
     def is_current(self, name: bytes) -> bool:
         """True if the name is unchanged, as far as this node knows."""

@@ -24,28 +24,37 @@ class DraftStore(Store):
     def __init__(self, real: Store) -> None:
         self.sources: dict[bytes, Store] = {}  # by borrowed name
         self.volume = real.volume
-        self.partitions, self.database_flushes = [{}], {}
-        self.epoch, self.applies_rules, self.memory_max = COPY_EPOCH, False, UNLIMITED
-        self.level, self.restore_gaps, self.window_ms_max = real.level, real.restore_gaps, real.window_ms_max
-        self.archive, self.stored_max = real.catalog.archive, real.stored_max and UNLIMITED
+        self.partitions = [{}]
+        self.database_flushes = {}
+        self.epoch = COPY_EPOCH
+        self.applies_rules = False
+        self.memory_max = UNLIMITED
+        self.level = real.level
+        self.restore_gaps = real.restore_gaps
+        self.window_ms_max = real.window_ms_max
+        self.archive = real.catalog.archive
+        self.stored_max = UNLIMITED if real.stored_max else 0  # 0 means that nothing is kept on disk
 
     def window_for(self, name: bytes) -> Window:
         return self.sources[name].window_for(name)
 
     def last_id(self, name: bytes, time_ms: int) -> MessageId:
-        return Store.last_id(self.sources[name] if self.get(name) is None else self, name, time_ms)
+        holder = self.sources[name] if self.get(name) is None else self
+        return Store.last_id(holder, name, time_ms)
 
     def dropped_id(self, log_name: bytes) -> MessageId:
         return self.sources[log_name.removeprefix(APART_PREFIX)].dropped_id(log_name)
 
     def create(self, name: bytes, time_ms: int, on_disk: bool = False) -> Channel:
-        window, last = self.window_for(name), self.sources[name].last_id(name, time_ms)
+        window = self.window_for(name)
+        last = self.sources[name].last_id(name, time_ms)
         channel = self.partitions[0].setdefault(name, Channel(time_ms, name, window, window, COPY_EPOCH, last))
         return self.to_disk(channel) if on_disk else channel
 
     def to_disk(self, old: Channel) -> Channel:
         old.set_archive(self.archive)
-        old.wipes, old.home = self.wipes, None
+        old.wipes = self.wipes
+        old.home = None
         self.stored_bytes += old.stored()
         return old
 
@@ -66,4 +75,5 @@ class DraftStore(Store):
         self.wipes += 1
         for channel in self.partitions[0].values():
             channel.rule = Window(channel.rule.rule, 0)
-            channel.rule.is_retired, channel.rule.cut_ms = True, UNLIMITED
+            channel.rule.is_retired = True
+            channel.rule.cut_ms = UNLIMITED

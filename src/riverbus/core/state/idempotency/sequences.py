@@ -88,7 +88,9 @@ class Sequences:
         if producer is None:
             dormant = self.dormant.get(name)
             return [(0, count, None)] if dormant is None else _unknown(0, count, first, dormant.below)
-        if producer.below <= first >= (last := producer.stretches[-1]).first + last.count:
+        last = producer.stretches[-1]
+        is_all_new = first >= producer.below and first >= last.first + last.count
+        if is_all_new:
             return [(0, count, None)]
         spans: list[Span] = []
         firsts, stretches = producer.firsts, producer.stretches
@@ -130,7 +132,8 @@ class Sequences:
         self, name: bytes, first: int, count: int, id_: MessageId, time_ms: int, window_ms: int, epoch: int, level: int
     ) -> int:
         """Remembers the ids of a new part, and forgets what is older than `window_ms`. Returns how `memory` grew."""
-        producer, before = self.producers.get(name), self.memory
+        producer = self.producers.get(name)
+        before = self.memory
         if producer is None:
             below = 0 if self.dormant.get(name) is None else self._pop_dormant(name).below
             producer = self.producers[name] = RunProducer(epoch, [], [], 0, below)

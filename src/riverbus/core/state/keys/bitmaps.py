@@ -170,7 +170,8 @@ def bitcount(space: Keyspace, command: BitCount, now_ms: int) -> Reply:
         return replies.WRONG_TYPE
     if command.end < command.start < 0:
         return 0
-    frozen, bits = key.frozen(), _bits_of(command, key.size)
+    frozen = key.frozen()
+    bits = _bits_of(command, key.size)
 
     def task() -> Steps:
         count = 0
@@ -185,7 +186,8 @@ def bitcount(space: Keyspace, command: BitCount, now_ms: int) -> Reply:
 def bitpos(space: Keyspace, command: BitPos, now_ms: int) -> Reply:
     if not isinstance(key := space.see(command.key, now_ms), StringKey):
         return -command.bit if key is None else replies.WRONG_TYPE
-    frozen, bits = key.frozen(), _bits_of(command, key.size)
+    frozen = key.frozen()
+    bits = _bits_of(command, key.size)
 
     def task() -> Steps:
         for at, part in _parts(frozen, bits):
@@ -200,7 +202,8 @@ def bitpos(space: Keyspace, command: BitPos, now_ms: int) -> Reply:
 def _bits_of(command: BitCount | BitPos, size: int) -> range:
     """Returns the positions of the bits that the command examines in a string of this size."""
     unit = 1 if command.in_bits else 8
-    length, ends = 8 * size // unit, (command.start, -1 if command.end is None else command.end)
+    length = 8 * size // unit
+    ends = (command.start, -1 if command.end is None else command.end)
     start, end = (max(0, at + length) if at < 0 else at for at in ends)
     return range(unit * min(start, length), unit * min(end + 1, length))
 

@@ -137,7 +137,8 @@ def flushall(space: Keyspace, command: commands.FlushAll) -> Reply:
 def flush_database(space: Keyspace, command: commands.FlushDatabase) -> Reply:
     """Carries out FLUSHDB, or one part of it. If the shard has keys of this database alone, all go at once."""
     space.work += argument_work((command,))
-    size, cursor = space.sizes(command.database)[0], 0
+    size = space.sizes(command.database)[0]
+    cursor = 0
     if size and size == space.count:
         space.flush()
     elif size and command.is_whole and space.level >= LAZY_FLUSHDB and not space.is_small:
@@ -289,12 +290,14 @@ def set_(space: Keyspace, command: commands.SetString) -> Reply:
         expire_ms = ms if is_absolute else space.time_ms + ms
         if ms <= 0 or expire_ms > I64_MAX:
             return replies.invalid_expire(verb)
-    key, old = space.take(name), None
+    key = space.take(name)
+    old = None
     if wants_old and key is not None:
         if not isinstance(key, StringKey):
             return replies.WRONG_TYPE
         old = key.value
-    if xx if key is None else nx:
+    fails_condition = xx if key is None else nx
+    if fails_condition:
         return 0 if verb == "setnx" else old
     if keep_ttl and key is not None:
         expire_ms = key.expire_ms
@@ -355,7 +358,10 @@ def increase(space: Keyspace, command: commands.Increase) -> Reply:
     key = space.take(command.key)
     if key is not None and type(key) is not StringKey:
         return replies.WRONG_TYPE
-    if (value := 0 if key is None else None if key.appended else parse_integer(key.first)) is None:
+    value: int | None = 0
+    if key is not None:
+        value = None if key.appended else parse_integer(key.first)  # a string in pieces is too long for a number
+    if value is None:
         return replies.NOT_AN_INTEGER
     value += command.by
     if not I64_MIN <= value <= I64_MAX:

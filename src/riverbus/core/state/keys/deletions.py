@@ -38,7 +38,8 @@ class Deletions:
             return
         if number not in self._recent:
             self._recent[number] = array("Q"), bytearray()
-        (versions, digests), digest = self._recent[number], xxh3_64_digest(name)
+        versions, digests = self._recent[number]
+        digest = xxh3_64_digest(name)
         if (at := _position(digests, digest)) is not None:
             version = max(version, versions.pop(at))
             del digests[at * _DIGEST_BYTES : (at + 1) * _DIGEST_BYTES]

@@ -134,7 +134,9 @@ class DiskKeys:
             if due_ms > time_ms or not count:
                 self.next_due = due_ms, name
                 return
-            count -= (key := self._store.cataloged_key(name)) is not None and key.expire_ms == due_ms
+            key = self._store.cataloged_key(name)
+            if key is not None and key.expire_ms == due_ms:  # otherwise the index is out of date
+                count -= 1
         assert not self.absent_expiring, "every key that expires is in the index"
         self.next_due = _NEVER
 
@@ -148,5 +150,8 @@ class DiskKeys:
                 if due_ms > time_ms or not count:
                     return
                 yield name
-                key, (unknown, _) = self.peek(name), self._store.survey((name,))
-                count -= name not in changing and (bool(unknown) if key is None else key.expire_ms == due_ms)
+                key = self.peek(name)
+                unknown, _ = self._store.survey((name,))
+                is_due = bool(unknown) if key is None else key.expire_ms == due_ms
+                if is_due and name not in changing:
+                    count -= 1

@@ -130,7 +130,8 @@ class Expiries:
 
     def invariants(self, expiring: list[Key]) -> None:
         assert len(expiring) == self.count
-        heap, old = set(self.heap), set(self.old)
+        heap = set(self.heap)
+        old = set(self.old)
         for key in expiring:
             assert (key.queued_ms, key.name) in (heap if key.queued_in == self._number else old)
         assert self.old or len(self.heap) <= 2 * self.count + SLACK + 1

@@ -366,7 +366,8 @@ class Keyspace:
     def new_stream_key(self, channel: Channel, floor: MessageId) -> StreamKey:
         """Makes the key of a channel that is a stream already. A snapshot has its copy of the channel."""
         name = channel.name.removeprefix(APART_PREFIX)
-        store, memory = self.store, KEY_COST + STREAM_COST + len(name)
+        store = self.store
+        memory = KEY_COST + STREAM_COST + len(name)
         key = StreamKey(name, store.epoch, self.index, store.flushes, {}, Producers(), memory, floor=floor)
         channel.stream, key.log_name, key.is_on_disk = key, channel.name, channel.is_on_disk
         key.created = self.index if store.level >= HTTP_STREAMS else 0

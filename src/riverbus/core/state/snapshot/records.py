@@ -190,7 +190,8 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
     What may be long is frozen here, and encoded as it is read.
     """
     forgotten = tuple((number, index) for number, index in enumerate(space.deletions.forgotten) if index)
-    cluster, flushes = _Cluster(space.level, space.membership), space.store.database_flushes
+    cluster = _Cluster(space.level, space.membership)
+    flushes = space.store.database_flushes
     hooks, web_clients = space.hooks, space.web_clients
     floors = tuple([(origin, *floor) for origin, floor in web_clients.floors.items()])
     offsets = _row_parts(web_clients.offsets.frozen().items(), at_least_one=web_clients.opened > 0)

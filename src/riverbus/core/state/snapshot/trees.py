@@ -27,12 +27,17 @@ def manifest_of(slices: Iterable[bytes]) -> Manifest:
         if not is_intact(framed):
             break
         data += framed[FRAME.size :]
-        if len(data) >= RECORD.size and len(data) >= (start := 2 * RECORD.size + RECORD.unpack_from(data)[1]):
-            kind, size = RECORD.unpack_from(data, start - RECORD.size)
-            if kind != ARCHIVE:
-                return _NO_TREES
-            if len(data) >= start + size:
-                return decode_archive(data[start : start + size])[0]
+        if len(data) < RECORD.size:
+            continue
+        _, head_size = RECORD.unpack_from(data)
+        start = 2 * RECORD.size + head_size  # of the second record's payload
+        if len(data) < start:
+            continue
+        kind, size = RECORD.unpack_from(data, start - RECORD.size)
+        if kind != ARCHIVE:
+            return _NO_TREES
+        if len(data) >= start + size:
+            return decode_archive(data[start : start + size])[0]
     raise OSError("the snapshot is damaged on this node's disk")
 
 
@@ -66,7 +71,8 @@ def import_live_rows(restore: ArchiveRestore, rows: LiveRows, volume: Volume | N
     """
     _, _, layers, segments = restore.manifest
     expected = [(False, (layers[0][1][0], layers[-1][1][1])), *((True, each) for _, each in segments)] if layers else []
-    taking, rest = Import(volume), iter(rows)
+    taking = Import(volume)
+    rest = iter(rows)
     try:
         trees = [(is_segment, taking.tree(is_segment, flushes, next(rest, ()))) for is_segment, flushes in expected]
     except ValueError as error:

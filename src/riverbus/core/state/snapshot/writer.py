@@ -222,7 +222,8 @@ class SnapshotWriter:
 
     def _stream(self) -> Iterator[bytes]:
         """Yields all records of the snapshot, after empty steps while the flush runs."""
-        digest, chunks = xxh3_128(), 0
+        digest = xxh3_128()
+        chunks = 0
         pinned = yield from self._store.catalog.finish_flush(self._start)
         self._is_flushing = False
         if self._totals.stored_max:

@@ -79,7 +79,8 @@ def _open_stream(
 
     A client's own `floor` replaces that of the key.
     """
-    store, http = space.store, None if key is None else key.http
+    store = space.store
+    http = None if key is None else key.http
     if http is not None and http.is_closed:
         return replies.STREAM_CLOSED
     if key is None or channel is None or not store.is_ready(channel, key.epoch, floor or key.floor, count, memory):
@@ -95,7 +96,8 @@ def _open_stream(
     key.version = space.index
     if http is not None and http.ttl_s is not None:
         renew(space, key, http.ttl_s)
-    if key.is_channel is (kind == XADD):
+    mixes_xadd_and_publish = key.is_channel is (kind == XADD)
+    if mixes_xadd_and_publish:
         note_mixed(space, key)
     if space.wants_events and kind == XADD:
         for _ in range(count):
@@ -143,10 +145,14 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
             return replies.TOO_MANY_PRODUCERS
         if not space.admits(COST_MAX):  # producers are in memory, also those of a disk stream
             return replies.OUT_OF_MEMORY
-    memory, floor = COST_MAX + len(name) + 4 + len(body), None
-    if given is not None and (floor := _id_before(given, is_seq_auto, top := _top(space, channel))) is None:
-        refusal = replies.EXHAUSTED if top == ID_MAX else replies.ID_TOO_SMALL
-        return lack_of_room(space, name, channel, memory) or refusal
+    memory = COST_MAX + len(name) + 4 + len(body)
+    floor = None
+    if given is not None:
+        top = _top(space, channel)
+        floor = _id_before(given, is_seq_auto, top)
+        if floor is None:
+            refusal = replies.EXHAUSTED if top == ID_MAX else replies.ID_TOO_SMALL
+            return lack_of_room(space, name, channel, memory) or refusal
     opened = _open_stream(space, name, key, channel, XADD, 1, memory, floor)
     if isinstance(opened, ErrorReply):
         return opened

@@ -369,7 +369,8 @@ def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
     if space.level >= MEASURED_WORK and history.is_bulky(target.channel):
         command = command._replace(limit=foresee(space, target.channel, command, now_ms).limit)
     budget = _Budget(space, min(max(command.limit, 1), READ_GROUP_PENDING_MAX))
-    attempts, must_read = _attempts(group, command), _must_read(space, target.channel, command, now_ms)
+    attempts = _attempts(group, command)
+    must_read = _must_read(space, target.channel, command, now_ms)
     messages = history.read_ids(target.channel, [entry.id for entry in attempts if must_read(entry)])
     found: list[Reply] = []
     deleted: list[Reply] = []
@@ -429,7 +430,8 @@ def measure(
 
     A bulky stream is read only until the sum exceeds `bytes_max`, where commands stop too. The rest counts as 0.
     """
-    sizes, fields = [0] * len(ids), [0] * len(ids)
+    sizes = [0] * len(ids)
+    fields = [0] * len(ids)
     if channel is None:
         return sizes, fields
     room = bytes_max if history.is_bulky(channel) else inf
@@ -458,12 +460,15 @@ def foresee(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: int)
     attempts = [] if group is None else _attempts(group, command)
     if not history.is_bulky(channel) or not attempts:
         return Foreseen([], [entry.id for entry in attempts], command.limit)
-    now_ms, first_id = max(now_ms, space.time_ms), channel.first_id
+    now_ms = max(now_ms, space.time_ms)
+    first_id = channel.first_id
     must_read = _must_read(space, channel, command, now_ms)
     checked_max = limits.PREFETCH_BYTES_MAX * channel.length // channel.retained_bytes  # results depend on it
-    found, taken = Foreseen([], [], command.limit), 0
+    found = Foreseen([], [], command.limit)
+    taken = 0
     for at, entry in enumerate(attempts):
-        is_idle, is_trimmed = now_ms - entry.time_ms >= command.min_idle_ms, entry.id < first_id
+        is_idle = now_ms - entry.time_ms >= command.min_idle_ms
+        is_trimmed = entry.id < first_id
         if is_idle and not command.just_id:
             found.returned.append(entry.id)
         elif not is_trimmed and must_read(entry):

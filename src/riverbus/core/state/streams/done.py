@@ -72,7 +72,8 @@ def read_done(store: Store, channel: Channel, command: BusAck, time_ms: int) -> 
         history.read_range(channel, -1, ID_MIN, channel.dropped_id, LEFT_BEHIND_EXAMINED)
     elif not channel.length or not _may_drop(store, window, store.restore_gaps.cut_ms(time_ms, window.age_ms), channel):
         return
-    chunks, (count, size) = ack_chunks_max(command) + 1, DISK_CHUNK
+    chunks = ack_chunks_max(command) + 1
+    count, size = DISK_CHUNK
     Excerpt(channel, channel.dropped_id, chunks * count, chunks * max(size, channel.retained_bytes // channel.length))
 
 

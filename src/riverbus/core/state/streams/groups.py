@@ -51,7 +51,8 @@ def find_group(space: Keyspace, name: bytes, group_name: bytes) -> FoundGroup | 
     key = space.take(name)
     if type(key) is not StreamKey:
         return None if key is None else replies.WRONG_TYPE
-    group, channel = key.groups.get(group_name), space.store.get(key.log_name)
+    group = key.groups.get(group_name)
+    channel = space.store.get(key.log_name)
     assert channel is not None, "a stream has a channel"
     return None if group is None else FoundGroup(key, channel, group)
 
@@ -238,7 +239,9 @@ def advance(target: FoundGroup, new: Excerpt) -> None:
     It estimates until it can count the rest.
     """
     key, channel, group = target.key, target.channel, target.group
-    first_id, left, ids = channel.first_id, len(new), None
+    first_id = channel.first_id
+    left = len(new)
+    ids = None
     while left and not (group.entries_read != UNKNOWN and first_id <= group.last_id > key.max_deleted):
         ids = ids or new.ids()
         group.last_id, left = ids[-left], left - 1

@@ -28,7 +28,8 @@ def read_page(space: Keyspace, query: ReadStream, now_ms: int) -> StreamPage:
         return StreamPage("absent" if key is None else "other")
     channel = space.store.get(key.log_name)
     assert channel is not None
-    facts, start = facts_of(key, channel), query.after
+    facts = facts_of(key, channel)
+    start = query.after
     after = start.id if isinstance(start, AtEntry) else start
     if query.incarnation is not None and query.incarnation != key.created:
         return StreamPage("gone", facts)
@@ -53,7 +54,8 @@ def read_page(space: Keyspace, query: ReadStream, now_ms: int) -> StreamPage:
 
 
 def facts_of(key: StreamKey, channel: Channel) -> StreamFacts:
-    state, expire_ms = key.http or OF_XADD, None if key.expire_ms == NO_EXPIRY else key.expire_ms
+    state = key.http or OF_XADD
+    expire_ms = None if key.expire_ms == NO_EXPIRY else key.expire_ms
     ends = channel.dropped_id, channel.last_id
     return StreamFacts(key.created, state.content_type, *ends, state.is_closed, state.ttl_s, expire_ms, key.marking)
 

@@ -86,7 +86,8 @@ def _create(space: Keyspace, command: StreamWrite) -> Reply:
 
     Checks the room for the key and its messages together, so that no stream is left without its first messages.
     """
-    name, size = command.key, sum(map(len, command.bodies))
+    name = command.key
+    size = sum(map(len, command.bodies))
     if size > command.bytes_max > 0:
         return _verdict_alone(Verdict.TOO_LARGE)
     state = HttpState(command.content_type, ttl_s=command.ttl_s, is_default_ttl=command.is_default_ttl)

@@ -69,7 +69,8 @@ def log_to_read(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorRep
 def _pages(space: Keyspace, channel: Channel, wanted: XRange) -> Iterator[list[Message]]:
     """Yields the messages of a range in short lists."""
     _, first, last, limit, is_reverse = wanted
-    left, cut_ms = SEQ_MAX if limit is None else limit, space.store.cut_ms(channel, space.time_ms)
+    left = SEQ_MAX if limit is None else limit
+    cut_ms = space.store.cut_ms(channel, space.time_ms)
     step = _PAGE_OF_RANGE * (4 if channel.retained_bytes <= OUTBOX_REPLIES_BYTES_MAX else 1)
     while first <= last and left > 0:
         page = history.read_range(channel, cut_ms, first, last, min(step, left), is_reverse)
@@ -310,7 +311,8 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
-    reply, key = _stream_head(space, channel), channel.stream
+    reply = _stream_head(space, channel)
+    key = channel.stream
     view = View(channel, space.store.cut_ms(channel, space.time_ms))
     if not command.full:
         reply[b"groups"] = len(key.groups) if key is not None else 0

@@ -67,7 +67,8 @@ def lack_of_room(space: Keyspace, name: bytes, channel: Channel | None, memory: 
 def create(space: Keyspace, name: bytes, is_for_group: bool = False, is_shared: bool = False) -> Found | ErrorReply:
     """Makes a stream of a name without a key. Unless it is apart, the channel's messages are its first entries."""
     store = space.store
-    log_name, on_disk = name if is_shared else store.log_name(name), store.keeps_on_disk(name, True)
+    log_name = name if is_shared else store.log_name(name)
+    on_disk = store.keeps_on_disk(name, True)
     channel = store.get(log_name)
     memory = COST_MAX + len(log_name) + (channel.memory() if channel is not None else 0)
     if (refusal := lack_of_room(space, name, channel, memory)) is not None:
