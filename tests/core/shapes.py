@@ -12,5 +12,4 @@ def name_of(shape):
 
 
 several_shards = pytest.mark.parametrize("shape", [SHARDED, SHARDED_OLD], ids=name_of)
-oldest_level = pytest.mark.parametrize("shape", [OLD, SHARDED_OLD], ids=name_of)
 newest_level = pytest.mark.parametrize("shape", [SHIPPED], ids=name_of)

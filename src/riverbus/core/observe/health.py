@@ -270,7 +270,9 @@ def why_unready(engine: Reporting) -> list[str]:
     rules = engine.maintenance.agreement.expected_rules
     is_fitted = engine.maintenance.agreement.is_budget_fitted
     reasons = unready_reasons(engine.settings, engine.shards, engine.links, rules, is_fitted)
-    reasons += engine.level_gate.unready()
+    is_level_a_cause = not reasons or not engine.members.membership.is_served  # else it only follows from the others
+    if is_level_a_cause:
+        reasons += engine.level_gate.unready()
     return [*engine.drain.unready(), *engine.regrouping.unready(), *engine.disk.unready(), *reasons]
 
 
