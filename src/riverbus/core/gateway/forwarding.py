@@ -7,7 +7,6 @@ whose proxy was busy or pinned end.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -17,6 +16,7 @@ from riverbus.commands.fields import decode_fields
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.feeds.proxies import adopt, state_of
 from riverbus.core.gateway.placement import bare, is_repeatable, may_block
+from riverbus.core.gateway.send_window import SendWindow
 from riverbus.core.model.counters import HOME_LOST
 from riverbus.messages import XADD, ErrorReply
 from riverbus.messages.feed import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, Unparsed
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 _IDLE_S = 2.0
-_COUNTED_TICKS = 20  # far above the time that the home needs for a full window
 
 
 @dataclass(eq=False, slots=True)
@@ -51,12 +50,16 @@ class Forwarder:
 
     def begin(self, batch: list[Command], moves_subscriptions: bool) -> None:
         """A subscriber gets the messages that its batch causes after the replies, as at a node."""
-        session, commands, self.is_busy = self.session, list(map(bare, batch)), True
+        session = self.session
+        commands = list(map(bare, batch))
+        self.is_busy = True
         if moves_subscriptions:
             return
         if not self.is_pinned and all(map(is_repeatable, commands)):
             self.repeatable = batch
-            self._gathered = None if len(batch) == 1 or any(map(may_block, commands)) else bytearray()
+            # Once the client has a part of the replies, no other home can repeat the batch.
+            gathers_replies = len(batch) > 1 and not any(map(may_block, commands))
+            self._gathered = bytearray() if gathers_replies else None
         elif session.is_subscriber and not may_block(commands[0]):
             self._slot = session.reserve()
             session.begin(Order.FREE, 1, 0, ())
@@ -67,15 +70,24 @@ class Forwarder:
             self._gathered += data
             if not is_last and len(self._gathered) < limits.OUTBOX_HIGH_BYTES:
                 return
-            data, self._gathered = bytes(self._gathered), None
+            data = bytes(self._gathered)
+            self._gathered = None
         if data and not self.session.is_closed:
-            session, self.repeatable = self.session, []
+            session = self.session
+            self.repeatable = []
             self.received_bytes += len(data)
-            session.add_reply(data) if self._slot is None else session.add_ahead(data)
+            if self._slot is None:
+                session.add_reply(data)
+            else:
+                session.add_ahead(data)
 
     def end_batch(self) -> None:
-        session, slot = self.session, self._slot
-        self.is_busy, self.repeatable, self._gathered, self._slot = False, [], None, None
+        session = self.session
+        slot = self._slot
+        self.is_busy = False
+        self.repeatable = []
+        self._gathered = None
+        self._slot = None
         if slot is not None and not session.is_closed:
             session.end(Order.FREE, 1, 0, ())
             session.fill(slot, b"")
@@ -121,15 +133,18 @@ class Forwarding:
             self.send_receipt(forwarder)
         state = state_of(session)
         forwarded = [each for command in commands for each in _as_sent(command)]
-        self._home.send(Commands(session.id, forwarded, None if state == forwarder.known else state, subscriptions))
+        changed_state = None if state == forwarder.known else state
+        self._home.send(Commands(session.id, forwarded, changed_state, subscriptions))
         forwarder.known = state
         forwarder.begin(commands, bool(subscriptions))
 
     def send_receipt(self, forwarder: Forwarder) -> None:
         """A closed session has dropped its unwritten output, which would count as arrived."""
-        if (session := forwarder.session).is_closed:
+        session = forwarder.session
+        if session.is_closed:
             return
-        forwarder.acknowledged = max(forwarder.acknowledged, forwarder.received_bytes - session.unconfirmed_bytes)
+        arrived_bytes = forwarder.received_bytes - session.unconfirmed_bytes
+        forwarder.acknowledged = max(forwarder.acknowledged, arrived_bytes)
         self._home.send(Receipt(session.id, forwarder.acknowledged, session.is_blocked))
 
     def end(self, session: Session, how: Literal["hang_up", "drain", "release"]) -> None:
@@ -153,7 +168,8 @@ class Forwarding:
         if replies.is_settled:
             forwarder.end_batch()
             self.window.on_settled(session.id)
-            forwarder.is_pinned, forwarder.used_at = replies.is_pinned, session.backend.time()
+            forwarder.is_pinned = replies.is_pinned
+            forwarder.used_at = session.backend.time()
             if replies.state is not None and not session.is_closed:
                 forwarder.known = replies.state
                 adopt(session, replies.state)
@@ -176,7 +192,10 @@ class Forwarding:
         if (forwarder := self.by_client.get(closed.client)) is not None:
             forwarder.on_output(b"", is_last=True)
             forwarder.end_batch()
-            forwarder.session.disconnect(None) if closed.is_aborted else forwarder.session.close_when_answered()
+            if closed.is_aborted:
+                forwarder.session.disconnect(None)
+            else:
+                forwarder.session.close_when_answered()
 
     def on_attached(self) -> None:
         self.is_held = False
@@ -197,26 +216,38 @@ class Forwarding:
 
     def expire(self, too_old: float) -> None:
         """Fails the commands that have waited for a home since this time."""
-        for waiter in [waiter for waiter, since in self._homeless.items() if since <= too_old]:
+        late = [waiter for waiter, since in self._homeless.items() if since <= too_old]
+        for waiter in late:
             del self._homeless[waiter]
             waiter.on_homeless()
 
     def on_tick(self, now: float) -> None:
-        if (link := self._home.link) is not None and link.backlog_bytes() < limits.FEED_BACKLOG_BYTES:
+        link = self._home.link
+        is_link_free = link is not None and link.backlog_bytes() < limits.FEED_BACKLOG_BYTES
+        if is_link_free:
             self.window.on_tick()
-        for forwarder in list(self._unconfirmed):
-            self.send_receipt(forwarder)
-            if forwarder.acknowledged >= forwarder.received_bytes or not forwarder.is_pinned:
-                del self._unconfirmed[forwarder]
+        self._send_receipts()
         if now >= self._poll_at:
             self._poll_at = now + _IDLE_S
-            for each in list(self.by_client.values()):
-                if not each.is_busy and not each.is_pinned and now - each.used_at >= _IDLE_S:
-                    self.end(each.session, "release")
+            self._release_idle_proxies(now)
+
+    def _send_receipts(self) -> None:
+        """Reports to each pinned proxy with unconfirmed output how much of that has reached its client."""
+        for forwarder in list(self._unconfirmed):
+            self.send_receipt(forwarder)
+            has_all_arrived = forwarder.acknowledged >= forwarder.received_bytes
+            if has_all_arrived or not forwarder.is_pinned:
+                del self._unconfirmed[forwarder]
+
+    def _release_idle_proxies(self, now: float) -> None:
+        for forwarder in list(self.by_client.values()):
+            is_in_use = forwarder.is_busy or forwarder.is_pinned
+            if not is_in_use and now - forwarder.used_at >= _IDLE_S:
+                self.end(forwarder.session, "release")
 
 
 def _as_sent(command: Command) -> list[list[bytes] | Unparsed]:
-    """The parser keeps the arguments of all commands but publishes and errors. A read from tails.py has new ones."""
+    """The parser keeps the arguments of all commands but publishes and errors. A read from xread.py has new ones."""
     if type(command) is Publish:
         name = PUBLISH_NAMES[command.kind, command.style].encode()
         if command.kind == XADD:
@@ -232,50 +263,3 @@ def _as_sent(command: Command) -> list[list[bytes] | Unparsed]:
         return [Unparsed(bytes_of(command.reply.text), command.command, command.is_over_limit)]
     assert type(command) is Traced
     return [command.arguments]
-
-
-class SendWindow:
-    """Bounds the bytes of forwarded commands that are under way, so that neither link nor home is flooded.
-
-    A large batch waits in its session until there is room, in order of arrival. Its socket is not read meanwhile. A
-    small batch always passes, as a connection has only one at a time. A batch that takes long stops counting: it may be
-    blocked, or its client may not read.
-    """
-
-    def __init__(self) -> None:
-        self.waiting: OrderedDict[int, Session] = OrderedDict()  # by client
-        self._sent: dict[int, tuple[int, int]] = {}  # by client: the size and the tick of its batch
-        self._bytes = self._ticks = 0
-
-    def admits(self, session: Session, size: int) -> bool:
-        """If so, the batch counts from now on. If not, the session goes on in its turn."""
-        if size < limits.CLIENT_MEMORY_SMALL_BYTES:
-            return True
-        if self._bytes >= limits.GATEWAY_FORWARDED_BYTES or next(iter(self.waiting), session.id) != session.id:
-            self.waiting[session.id] = session
-            return False
-        self.waiting.pop(session.id, None)
-        self._sent[session.id] = size, self._ticks
-        self._bytes += size
-        return True
-
-    def let_in(self) -> None:
-        """Call it at the end of a turn."""
-        while self.waiting and self._bytes < limits.GATEWAY_FORWARDED_BYTES:
-            client, session = next(iter(self.waiting.items()))
-            session.go_on()
-            self.waiting.pop(client, None)
-
-    def on_settled(self, client: int) -> None:
-        self._bytes -= self._sent.pop(client, (0, 0))[0]
-
-    def on_tick(self) -> None:
-        """Call it only while the link is not congested."""
-        self._ticks += 1
-        for client in [client for client, (_, tick) in self._sent.items() if self._ticks - tick > _COUNTED_TICKS]:
-            self.on_settled(client)
-
-    def clear(self) -> None:
-        """The home is lost."""
-        self._sent.clear()
-        self._bytes = 0

@@ -283,11 +283,13 @@ class Gateway(CoreBase):
 
     def _on_position(self, position: feed.Position) -> None:
         self.follower.positions[position.shard] = position
-        if (route := self.routes[position.shard]).on_entry(position.index, position.term):
+        route = self.routes[position.shard]
+        if route.on_entry(position.index, position.term):
             self._dirty.add(route.shard)
 
     def _on_outcome(self, outcome: feed.Outcome) -> None:
-        (route := self.routes[outcome.shard]).on_outcome(outcome)
+        route = self.routes[outcome.shard]
+        route.on_outcome(outcome)
         if route.is_waiting:
             self._dirty.add(route.shard)
 
@@ -322,7 +324,9 @@ class Gateway(CoreBase):
             self._send_writes()
         if self.registry.tails.gathered and not self._dirty:  # with the writes that linger: it saves the home a turn
             self.registry.tails.begin_index_request()
-        if (full := self.view.full_shards) and (freed := [shard for shard in full if not self.routes[shard].is_full]):
+        full = self.view.full_shards
+        freed = [shard for shard in full if not self.routes[shard].is_full] if full else []
+        if freed:
             full.difference_update(freed)
             self._touch()
         self._home.flush()

@@ -16,7 +16,8 @@ from riverbus.core.gateway.forwarding import Forwarding
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.gateway.placement import KEY_WRITES, OWN_COMMANDS
 from riverbus.core.gateway.session import GatewaySession
-from riverbus.core.gateway.tails import Tails, xread
+from riverbus.core.gateway.tails import Tails
+from riverbus.core.gateway.xread import xread
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.model.budgets import Fill
@@ -68,6 +69,7 @@ class GatewayRegistry(Registry):
         """What does not start at once keeps its arguments, as it may have to be forwarded."""
         given = dict(zip(sessions, inputs, strict=True))
         if not self.monitors.are_on:
+            # An XREAD without BLOCK stays `Traced`, so that the crate leaves it for the proxy.
             unwrapped = [
                 [it[1] if type(it) is Traced and getattr(it[1], "block_ms", 0) is not None else it for it in commands]
                 for commands in inputs

@@ -85,15 +85,21 @@ class GatewayRoute(BaseRoute):
         """
         results: list[Result] = []
         messages: list[int] = []
-        at, run, offset = -1, None, 0
-        outcomes, duplicates = applied.results, set(applied.duplicates)
+        at = -1
+        run = None
+        offset = 0
+        outcomes = applied.results
+        duplicates = set(applied.duplicates)
         for command in commands:
             if type(command) is not Publish:
-                at, run = at + 1, None
-                results.append(result := self._result(command, outcomes[at]))
+                at = at + 1
+                run = None
+                result = self._result(command, outcomes[at])
+                results.append(result)
                 if type(command) is StreamWrite:
                     written = written_of(result) if type(result) is bytes else None
-                    messages.append(count := len(command.bodies) if written and written.has_appended else 0)
+                    count = len(command.bodies) if written and written.has_appended else 0
+                    messages.append(count)
                     if runs is not None and written and count:
                         runs.append(RUN.pack(hash(command.key), *written.tail.plus(1 - count), count, 0, XADD))
                     continue
@@ -104,8 +110,11 @@ class GatewayRoute(BaseRoute):
                 continue
             channel, kind, payloads, style = command
             if run != (channel, kind):
-                at, run, offset = at + 1, (channel, kind), 0
-            outcome, count = outcomes[at], len(payloads)
+                at = at + 1
+                run = (channel, kind)
+                offset = 0
+            outcome = outcomes[at]
+            count = len(payloads)
             if type(outcome) is str:
                 results.append(refusal_of(ErrorReply(outcome)))
                 count = 0
@@ -137,7 +146,8 @@ def _runs_of(channel: bytes, kind: int, result: object) -> Iterator[bytes]:
     A refused message has the id 0-0.
     """
     ids = result if type(result) is list else [result]
-    first, last = _id_of(ids[0]), _id_of(ids[-1])
+    first = _id_of(ids[0])
+    last = _id_of(ids[-1])
     if first[0] and last == (first[0], first[1] + len(ids) - 1):
         yield RUN.pack(hash(channel), *first, len(ids), 0, kind)
     else:

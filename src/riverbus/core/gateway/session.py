@@ -3,14 +3,15 @@
 Only one of the two works at a time, so replies keep their order. Commands wait in a backlog meanwhile. A subscription
 also waits there until the home feeds its names: nothing that is published after its confirmation can be missed.
 A subscriber's PING or UNSUBSCRIBE waits for the feed too, so it follows what another gateway has acknowledged.
-Nothing leaves the backlog while an XREAD BLOCK is here, because the proxy may have to go on with that (tails.py).
+Nothing leaves the backlog while an XREAD BLOCK is here, because the proxy may have to go on with that (xread.py).
 Subscriptions stay here while the proxy works, unless a command needs them there (placement.py).
+
+These waits are the rows `proxy` and `feed` of the start rule (core/sessions/pipeline.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import takewhile
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +23,6 @@ from riverbus.commands import (
     Command,
     Hello,
     Malformed,
-    Publish,
     Subscribe,
     Traced,
     XRead,
@@ -49,7 +49,6 @@ if TYPE_CHECKING:
     from riverbus.core.gateway.forwarding import Forwarder
     from riverbus.core.gateway.registry import GatewayRegistry
 
-_PUBLISHES = frozenset((Publish,))
 _NAMES_AT_ONCE = 4096  # of pipelined subscriptions
 _TOO_MANY_NAMES = ErrorReply("ERR the subscriptions are too large to move to a node: send this command before them")
 _TOO_MANY_PROXIES = ErrorReply(
@@ -71,7 +70,8 @@ class GatewaySession(Session):
     registry: GatewayRegistry
 
     def __init__(self, registry: GatewayRegistry, *known: Any) -> None:
-        self.home, self.forwarding = registry.home, registry.forwarding
+        self.home = registry.home
+        self.forwarding = registry.forwarding
         self._backlog: list[Command] = []
         self._backlog_bytes = 0
         self._held: list[Name] = []  # watched for the subscriptions that are about to begin
@@ -85,25 +85,30 @@ class GatewaySession(Session):
 
     @property
     def is_pinned(self) -> bool:
-        return (forwarder := self._forwarder) is not None and forwarder.is_pinned
+        forwarder = self._forwarder
+        return forwarder is not None and forwarder.is_pinned
+
+    @property
+    def _is_proxy_busy(self) -> bool:
+        forwarder = self.forwarding.by_client.get(self.id)
+        return forwarder is not None and forwarder.is_busy
 
     @property
     def _is_away(self) -> bool:
         """Some of its commands wait in the backlog, or for the proxy."""
-        return bool(self._backlog) or ((forwarder := self._forwarder) is not None and forwarder.is_busy)
+        return bool(self._backlog) or self._is_proxy_busy
 
     @property
     def may_be_direct(self) -> bool:  # type: ignore[override]
         forwarder = self._forwarder
-        return not self._backlog and (forwarder is None or not (forwarder.is_busy or forwarder.is_pinned))
+        needs_proxy = forwarder is not None and (forwarder.is_busy or forwarder.is_pinned)
+        return not self._backlog and not needs_proxy
 
     # --- commands ---------------------------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
-        is_free = self.may_be_direct and not self.is_reading
-        if is_free and _PUBLISHES.issuperset(map(type, commands)):
-            Session.handle(self, commands)
-        elif commands and not self.is_closed and not self.is_closing:
+        """Adds commands to the backlog, and starts or forwards those that need not wait."""
+        if commands and not self.is_closed and not self.is_closing:
             self.active_at = self.backend.time()
             self._backlog += commands
             self._backlog_bytes += sum(map(command_bytes, commands))
@@ -111,61 +116,94 @@ class GatewaySession(Session):
             self._route()
 
     def _route(self) -> None:
-        self._take_backlog()
+        """Starts or forwards the commands of the backlog, until one has to wait."""
+        if self.is_closed:
+            return
+        self.pipeline.is_awaited = False
+        while self._backlog:
+            is_stopped = self._is_syncing or self.is_closing or self.is_closed
+            if is_stopped or not self._route_next():
+                break
         if not self.is_closed:
             self.pipeline.update_direct()
 
-    def _take_backlog(self) -> None:
-        if not self.is_closed:
-            self.pipeline.is_awaited = False
-        while self._backlog and not (self._is_syncing or self.is_closing or self.is_closed):
-            forwarder, command = self._forwarder, bare(self._backlog[0])
-            if forwarder is not None and forwarder.is_busy:
-                return
-            is_pinned = forwarder is not None and forwarder.is_pinned and type(command) is not Malformed
-            self.is_reading = self.is_reading and not self.pipeline.is_idle
-            if not is_pinned and not self.is_reading and self._starts_at_once(command):
-                self._run_here(self._count_of(self._starts_at_once))
-            elif not (self.pipeline.is_idle and self.is_settled):
-                self.pipeline.is_awaited = True
-                return
-            elif not is_pinned and type(command) in SUBSCRIBING:
-                self._watch()
-            elif not is_pinned and runs_at_gateway(command):
-                self._run_when_fed(self._count_of(self._needs_no_names), self.backend.time() + limits.GATEWAY_ANSWER_S)
-            elif not is_pinned and self._refuses(command):
-                self._run_here(1)
-            elif not is_pinned and self._may_read_here(self._backlog[0]):
-                self.is_reading = True
-                self._run_here(1)
-            elif not self._forward(is_pinned):
-                return
+    def _route_next(self) -> bool:
+        """Starts or forwards the first command of the backlog, and those that go with it. False if it has to wait."""
+        forwarder = self._forwarder
+        if forwarder is not None and forwarder.is_busy:
+            return False
+        command = bare(self._backlog[0])
+        is_pinned = forwarder is not None and forwarder.is_pinned and type(command) is not Malformed
+        if self.is_reading and self.pipeline.is_idle:
+            self.is_reading = False
+
+        may_join_pipeline = not is_pinned and not self.is_reading
+        if may_join_pipeline and self._starts_at_once(command):
+            self._run_here(self._count_of(self._starts_at_once))
+            return True
+
+        is_all_answered = self.pipeline.is_idle and self.is_settled
+        if not is_all_answered:
+            self.pipeline.is_awaited = True
+            return False
+        if is_pinned:
+            return self._forward(is_pinned=True)
+
+        if type(command) in SUBSCRIBING:
+            self._watch()
+        elif runs_at_gateway(command):
+            deadline = self.backend.time() + limits.GATEWAY_ANSWER_S
+            self._run_when_fed(self._count_of(self._needs_no_names), deadline)
+        elif self._refuses(command):
+            self._run_here(1)
+        elif self._may_read_here(self._backlog[0]):
+            self.is_reading = True
+            self._run_here(1)
+        else:
+            return self._forward(is_pinned=False)
+        return True
 
     def _starts_at_once(self, command: Command) -> bool:
-        is_barrier = type(command) in AFTER_MESSAGES and self.is_subscriber and self.home.is_attached
-        return not is_barrier and self._needs_no_names(command)
+        """True if the gateway runs the command itself, and need not wait for the feed first."""
+        waits_for_feed = type(command) in AFTER_MESSAGES and self.is_subscriber and self.home.is_attached
+        return not waits_for_feed and self._needs_no_names(command)
 
     def _needs_no_names(self, command: Command) -> bool:
+        """True if the gateway runs the command itself, and the home need not feed further names for it."""
         return runs_at_gateway(command) and type(command) not in SUBSCRIBING
 
     def _may_read_here(self, traced: Command) -> bool:
-        """One that was handed over has no arguments. MONITOR is to show it once, so it leaves that to the proxy."""
+        """True for a new XREAD BLOCK, which may begin at the gateway.
+
+        One that was handed over is not `Traced`. While a MONITOR is on, all go to the proxy, so that they show once.
+        """
         is_blocking = type(traced) is Traced and type(traced.command) is XRead and traced.command.block_ms is not None
         return is_blocking and not self.registry.monitors.are_on
 
     def _count_of(self, test: Callable[[Command], bool]) -> int:
-        """How many commands at the head of the backlog pass the test."""
-        return len(list(takewhile(test, map(bare, self._backlog))))
+        """Returns how many commands at the head of the backlog are plain writes, or pass the test."""
+        for count, command in enumerate(map(bare, self._backlog)):
+            is_always_plain = FACTS[type(command)].is_plain is True  # spares a deep pipeline the test
+            if not is_always_plain and not test(command):
+                return count
+        return len(self._backlog)
 
     def _take(self, count: int) -> list[Command]:
+        """Removes so many commands from the head of the backlog, and returns them."""
         taken = self._backlog[:count]
         del self._backlog[:count]
-        self._backlog_bytes = self._backlog_bytes - sum(map(command_bytes, taken)) if self._backlog else 0
+        if self._backlog:
+            self._backlog_bytes -= sum(map(command_bytes, taken))
+        else:
+            self._backlog_bytes = 0
         return taken
 
     def _run_here(self, count: int) -> None:
-        is_shown = self.registry.monitors.are_on
-        Session.handle(self, [each if is_shown and _may_be_shown(each) else bare(each) for each in self._take(count)])
+        """Moves so many commands from the backlog to the gateway's own pipeline."""
+        is_monitored = self.registry.monitors.are_on
+        taken = self._take(count)
+        commands = [each if is_monitored and _may_be_shown(each) else bare(each) for each in taken]
+        Session.handle(self, commands)
 
     def _refuses(self, command: Command) -> bool:
         """The pipeline refuses it in the client's present state."""
@@ -176,15 +214,21 @@ class GatewaySession(Session):
     def _watch(self) -> None:
         """Runs the subscriptions at the head of the backlog, once the home has confirmed their new names."""
         self._release_held()
-        count, names = 0, dict[Name, None]()
-        for command in takewhile(lambda each: type(each) in SUBSCRIBING, map(bare, self._backlog)):
+        count = 0
+        names = dict[Name, None]()
+        for command in map(bare, self._backlog):
+            if type(command) not in SUBSCRIBING:
+                break
             count += 1
             names |= dict.fromkeys(self._new_names(command))
             if len(names) >= _NAMES_AT_ONCE:
                 break
         self._held = list(names)
         self.home.hold(names)
-        self._run_when_fed(count) if names else self._run_here(count)
+        if names:
+            self._run_when_fed(count)
+        else:
+            self._run_here(count)
 
     def _run_when_fed(self, count: int, deadline: float = inf) -> None:
         """Runs so many commands once the feed has brought all that the home has now, or at the deadline."""
@@ -212,17 +256,18 @@ class GatewaySession(Session):
         self.home.release(held)
 
     def _forward(self, is_pinned: bool) -> bool:
-        """False if it has to wait."""
-        moves = self.is_subscriber and needs_subscriptions(bare(self._backlog[0]))
-        if moves and self.catch_up is not None and self.catch_up.has_work:
+        """Sends the next batch of the backlog to the proxy. False if it has to wait, or is refused."""
+        moves_subscriptions = self.is_subscriber and needs_subscriptions(bare(self._backlog[0]))
+        if moves_subscriptions and self.catch_up is not None and self.catch_up.has_work:
             return False
         if not self.forwarding.has_room_for(self):
             self._fail(_TOO_MANY_PROXIES)
             return False
         if not self.forwarding.may_send(self, self.backend.time()):
             return False
-        batch, size = next_batch(map(bare, self._backlog), is_pinned, self.is_subscriber and not moves)
-        subscriptions = self._subscriptions() if moves else []
+        keeps_subscriptions = self.is_subscriber and not moves_subscriptions
+        batch, size = next_batch(map(bare, self._backlog), is_pinned, keeps_subscriptions)
+        subscriptions = self._subscriptions() if moves_subscriptions else []
         size += sum([len(name) for _, name, _ in subscriptions])
         if size > limits.FEED_RECORD_BYTES_MAX:
             self.refuse(CLIENTS_MEMORY, _TOO_MANY_NAMES)
@@ -243,7 +288,8 @@ class GatewaySession(Session):
     def repeat(self, commands: list[Command]) -> None:
         """Their home is lost, or a read needs it after all. They are forwarded before all that waits."""
         if not self.is_closing:
-            self._backlog[:0], self.is_direct = commands, False
+            self._backlog[:0] = commands
+            self.is_direct = False
             self._backlog_bytes += sum(map(command_bytes, commands))
             self.want_turn()
 
@@ -262,7 +308,8 @@ class GatewaySession(Session):
     def go_on(self) -> None:
         if not self.is_closed:
             self.pipeline.resume()
-        if self._held and not self._is_syncing and not self.is_closed and self.pipeline.is_idle:
+        has_subscribed = self._held and not self._is_syncing and not self.is_closed and self.pipeline.is_idle
+        if has_subscribed:  # the subscriptions keep their names watched from now on
             self._release_held()
         self._route()
 
@@ -322,7 +369,8 @@ class GatewaySession(Session):
         super().on_end()
 
     def note_refusal(self, reason: str, context: str, what: bytes, user: str) -> None:
-        self.home.send(Denied(reason, context, what, bytes_of(user), bytes_of(client_line(self, self.last_command))))
+        client = client_line(self, self.last_command)
+        self.home.send(Denied(reason, context, what, bytes_of(user), bytes_of(client)))
 
     @property
     def is_done(self) -> bool:
@@ -334,7 +382,7 @@ class GatewaySession(Session):
 
     @property
     def is_writing(self) -> bool:
-        return ((forwarder := self._forwarder) is not None and forwarder.is_busy) or super().is_writing
+        return self._is_proxy_busy or super().is_writing
 
     @property
     def held_bytes(self) -> int:
@@ -343,5 +391,5 @@ class GatewaySession(Session):
 
 def _may_be_shown(traced: Command) -> bool:
     command = bare(traced)
-    is_hidden = type(command) is Hello or (type(command) is Answered and command[1] == "")
+    is_hidden = type(command) is Hello or (type(command) is Answered and not command.command)
     return runs_at_gateway(command) and not is_hidden

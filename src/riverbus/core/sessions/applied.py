@@ -70,7 +70,8 @@ class Applied:
             delivered = 0
             for at, op in enumerate(batch.ops):
                 if at in events or type(op) in _FOLLOWED:
-                    self._fanout.on_runs(runs.between(delivered, delivered := at + 1))
+                    self._fanout.on_runs(runs.between(delivered, at + 1))
+                    delivered = at + 1
                     self._follow(op, batch.outcomes[at])
                     self._notify(events.get(at, ()))
             runs = runs.between(delivered, len(batch.ops))

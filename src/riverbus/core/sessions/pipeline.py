@@ -1,12 +1,31 @@
-"""Decides when each command of a connection is carried out.
+"""Decides when each command of a connection starts. core/handlers/ carries it out.
 
-A command starts at once if the commands that it must follow (`Order`) are done. Otherwise it and all behind it go to
-the backlog, which resumes at the end of a turn, never while an entry is being applied. Writes don't wait for each
-other: many are in flight, and their slots keep the replies in order. The connection's state (not logged in, a RESP2
-subscriber, in MULTI, CLIENT REPLY OFF) is checked only while `_is_ordinary` is false. An ordinary connection without
-a backlog `is_direct`: the crate then sees which of its writes and reads may start (`Registry.receive`).
+**The start rule.** A command starts as soon as no row makes it wait. The rows are asked in this order.
 
-core/handlers/ carries the commands out. long_replies.py makes the replies that take more than one quantum.
+| row      | who waits                   | while                                                                       |
+|----------|-----------------------------|-----------------------------------------------------------------------------|
+| backlog  | any command                 | an earlier command of its connection has not started                        |
+| proxy    | any command at a gateway    | its proxy is busy; one for the proxy, while the gateway owes a reply        |
+| feed     | some commands at a gateway  | the feed is behind: SUBSCRIBE, and a subscriber's PING or UNSUBSCRIBE       |
+| alone    | any command                 | an EXEC, a script or a blocking command runs; scripts may follow a script   |
+| output   | any command                 | more than OUTBOX_HIGH_BYTES of replies are unwritten                        |
+| unread   | all but plain writes        | the client has more than OUTBOX_UNREAD_BYTES to read                        |
+| fetch    | any command                 | data for its checks is fetched from the disk, or from a gateway's home      |
+| pause    | any command, or only writes | CLIENT PAUSE is on                                                          |
+| socket   | a read                      | the socket is full                                                          |
+| work     | a write that is not plain   | the connection has much work in flight (work_window.py)                     |
+| order    | as its `Order` says         | earlier commands are in flight; a read and a write of other keys don't wait |
+| shard    | a write behind others       | its shard is full (backpressure.py)                                         |
+| pops     | a read or a script          | a blocked client's pop of one of its keys is under way                      |
+| turn     | any command                 | the turn's budget is used up                                                |
+
+A command that the connection's state refuses, or that MULTI queues, is answered after the row `pause`. A command that
+waits goes to the backlog, which resumes at the end of a turn, never while an entry is being applied. Writes don't wait
+for each other: their slots keep the replies in order.
+
+`GatewaySession` applies `proxy` and `feed`, and `Pipeline._try_start` the rows below. Inside EXEC, `Execution` applies
+`order`, `shard` and `turn`. A connection is *ordinary* if its state refuses, queues and mutes nothing, and *direct* if
+it also has no backlog. `Registry.receive` starts its commands in batches, and in any doubt leaves them to the pipeline.
 """
 
 from __future__ import annotations
@@ -172,9 +191,14 @@ class Pipeline:
     # --- commands in ------------------------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
-        session, at, end = self._session, 0, len(commands)
-        while at < end and not self._backlog and (count := self._start(commands[at], commands, at + 1)):
-            at += count
+        session = self._session
+        at = 0
+        end = len(commands)
+        while at < end and not self._backlog:
+            started = self._try_start(commands[at], commands, at + 1)
+            if not started:
+                break
+            at += started
         if at < end and not session.is_closing:
             self._backlog += commands[at:]
             self._backlog_bytes += sum(map(command_bytes, commands[at:]))
@@ -182,91 +206,163 @@ class Pipeline:
         if not session.is_direct:
             session.mark_dirty()
 
-    def _start(self, asked: Command, behind: Sequence[Command], at: int) -> int:
-        """Carries out a command, perhaps with some from `behind[at]` on. Returns how many; 0 if it must wait."""
+    def _try_start(self, asked: Command, behind: Sequence[Command], at: int) -> int:
+        """Starts a command unless the start rule makes it wait, perhaps with some from `behind[at]` on.
+
+        Returns how many commands it took: 0 if this one has to wait. Cheap tests spare most commands the questions.
+        """
         session = self._session
+        registry = session.registry
+        facts = FACTS[type(asked)]
         if session.is_closing:
+            return 1  # it is dropped
+
+        is_occupied = session.is_alone or session.reply_bytes or session.unread_bytes
+        if is_occupied and self._waits_for_connection(asked):
+            return 0
+
+        if type(asked) is Multi:
+            taken = self._try_short_transaction(behind, at)
+            if taken is not None:
+                return taken
+
+        is_restricted = self._rights is not None
+        may_need_data = is_restricted or facts.is_plain is not True
+        if may_need_data and self._warming is None and registry.warming is not None:
+            self._warming = registry.warming.for_command(session, asked, behind, at)
+        try:
+            if self._warming is not None and self._waits_for_fetch(self._warming):
+                return 0
+        except DiskStuck:
+            self._refuse_as_stuck(asked)
             return 1
-        if session.is_alone and (self.execution is None or not self.execution.admits(asked)):
-            return 0
-        if session.reply_bytes > limits.OUTBOX_HIGH_BYTES:
-            session.wants_room = True
-            return 0
-        if session.unread_bytes > limits.OUTBOX_UNREAD_BYTES and not is_plain(asked):
-            return 0  # until `on_writable`
-        facts, registry, queued = FACTS[type(asked)], session.registry, session.transaction
-        if type(asked) is Multi and (taken := self._start_short_transaction(behind, at)) is not None:
-            return taken
-        if registry.warming is not None and (self._rights is not None or facts.is_plain is not True):
-            self._warming = self._warming or registry.warming.for_command(session, asked, behind, at)
-        if self._warming is not None:
-            try:
-                if next(self._warming, None) is not None:
-                    return 0
-            except DiskStuck:
-                self._warming, self.command_name = None, ""
-                _answer_by_mode(self, refuse(session, asked, STUCK_REPLY))
-                return 1
-            self._warming = None
-        if self._rights is not None or not self._is_ordinary:
-            if registry.pause.is_on and registry.pause.holds(facts.order, may_write(session, asked)):
+
+        if is_restricted or not self._is_ordinary:
+            is_paused = registry.pause.is_on and registry.pause.holds(facts.order, may_write(session, asked))
+            if is_paused:
                 return 0
-            if (reply := _reply_by_state(session, asked, facts)) is not None:
-                _answer_by_mode(self, reply)
-                return 1 if queued is None else 1 + queued.queue_writes(session, asked, behind, at)
+            if answered := _answer_by_state(session, asked, behind, at):
+                return answered
+
         command = in_database(asked, session.database) if session.database else asked
-        order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
-        if (session.commands_in_flight or session.writes_in_flight or session.is_blocked) and self.execution is None:
-            names = touched_by(command)
-            if type(command) is Exec and (names := names_of_exec(session)):
-                order = _WRITE
-            if not session.may_start(order, names) or (order is _READ and session.is_blocked):
-                return 0
-            if order is _WRITE and self.window.in_flight >= limits.SESSION_INFLIGHT_WORK and not is_plain(command):
-                return 0
-            if order is _WRITE and session.commands_in_flight and self.is_held_back(names):
-                return 0
-        if self._claims and (order is _READ or type(command) is Eval) and self._defers_to_pops(asked, command):
+        is_busy = session.commands_in_flight or session.writes_in_flight or session.is_blocked
+        if is_busy and self.execution is None and self._waits_for_earlier(facts, command):
+            return 0
+        if self._claims and self._waits_for_pops(facts, asked, command):
             return 0
         if self._queue.left <= 0:
             session.want_turn()
             return 0
-        tracking, names_read = session.tracking, None
-        if tracking is not None and session.protocol == 3:
-            names_read = tracking.read_by(asked, () if queued is None else queued.commands, session.database)
-        if facts.is_plain and self._is_ordinary and (count := start_batch(session, asked, behind, at)):
-            self._queue.left -= facts.cost_us + count
-            return count
-        if self.reply_mode == "on":
-            self.run(facts, command)
-        else:
-            _run_muted(self, facts, command)
-        if names_read and tracking is not None and tracking is session.tracking:
-            tracking.cache(names_read)
-        return 1
+        return self._start(asked, command, behind, at)
 
-    def _start_short_transaction(self, behind: Sequence[Command], at: int) -> int | None:
-        """Like `_start`, for a MULTI. None if its transaction is not short."""
-        begin_batch = self._session.registry.short_transactions
-        if begin_batch is None or not self._is_ordinary or self._session.tracking is not None or self._queue.left <= 0:
-            return None
-        transactions = begin_batch()
-        taken = transactions.take_all(self._session, behind, at)
-        transactions.submit()
-        return taken
+    # --- why a command waits ----------------------------------------------------------------------------------------
 
-    def _defers_to_pops(self, read: Command, in_its_database: Command) -> bool:
-        """True if a read or a script has to wait for the pops of blocked clients, which it would overtake."""
-        if self._deferred is None or self._deferred.read is not read:
-            names = declared_names(in_its_database)
+    def _waits_for_connection(self, command: Command) -> bool:
+        """True if a command has to wait behind one that runs alone, or for the client to read its replies."""
+        session = self._session
+        if session.is_alone:
+            may_follow = self.execution is not None and self.execution.admits(command)
+            if not may_follow:
+                return True
+        if session.reply_bytes > limits.OUTBOX_HIGH_BYTES:
+            session.wants_room = True
+            return True
+        return session.unread_bytes > limits.OUTBOX_UNREAD_BYTES and not is_plain(command)  # until `on_writable`
+
+    def _waits_for_fetch(self, warming: Task[None]) -> bool:
+        """Advances the fetch of the next command's data. True if it is not done yet. Raises DiskStuck."""
+        if next(warming, None) is not None:
+            return True
+        self._warming = None
+        return False
+
+    def _waits_for_earlier(self, facts: Facts, command: Command) -> bool:
+        """True if a command has to wait for what its connection has under way: the rows from `socket` to `shard`."""
+        session = self._session
+        order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
+        names = names_of_exec(session) if type(command) is Exec else touched_by(command)
+        if type(command) is Exec and names:
+            order = _WRITE
+        if order is _READ and session.is_blocked:
+            return True
+        has_much_work = self.window.in_flight >= limits.SESSION_INFLIGHT_WORK
+        if order is _WRITE and has_much_work and not is_plain(command):
+            return True
+        return self.waits_by_order(order, names)
+
+    def waits_by_order(self, order: Order, names: tuple[bytes, ...]) -> bool:
+        """True if a command with this order and these keys has to wait for earlier ones, or for a full shard."""
+        session = self._session
+        if not session.may_start(order, names):
+            return True
+        is_pipelined_write = order is _WRITE and session.commands_in_flight > 0
+        if is_pipelined_write and self._backend.view.full_shards:
+            return self._backpressure.holds_back(session, names)
+        return False
+
+    def _waits_for_pops(self, facts: Facts, asked: Command, command: Command) -> bool:
+        """True for a read or a script that has to wait for the pops of blocked clients, which it would overtake."""
+        order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
+        if order is not _READ and type(command) is not Eval:
+            return False
+        if self._deferred is None or self._deferred.read is not asked:
+            names = declared_names(command)
             if self._claims.keys().isdisjoint(names):
                 return False
-            self._deferred = DeferredRead(read, names, self._claims, self._backend, self._session.want_turn)
+            self._deferred = DeferredRead(asked, names, self._claims, self._backend, self._session.want_turn)
         return self._deferred.must_wait()
 
     def is_held_back(self, names: tuple[bytes, ...]) -> bool:
         """Must a write wait, behind others of the connection, because its shard has no room for it?"""
         return bool(self._backend.view.full_shards) and self._backpressure.holds_back(self._session, names)
+
+    # --- starting ---------------------------------------------------------------------------------------------------
+
+    def _start(self, asked: Command, command: Command, behind: Sequence[Command], at: int) -> int:
+        """Carries out a command that need not wait, and the plain writes that join it. Returns how many in all.
+
+        `asked` is the command as the client sent it, and `command` has the stored names of its database.
+        """
+        session = self._session
+        facts = FACTS[type(asked)]
+        tracking = session.tracking
+        names_read = None
+        if tracking is not None and session.protocol == 3:
+            queued = () if session.transaction is None else session.transaction.commands
+            names_read = tracking.read_by(asked, queued, session.database)
+        if facts.is_plain and self._is_ordinary:
+            count = start_batch(session, asked, behind, at)
+            if count:
+                self._queue.left -= facts.cost_us + count
+                return count
+        if self.reply_mode == "on":
+            self.run(facts, command)
+        else:
+            _run_muted(self, facts, command)
+        if names_read and tracking is not None and tracking is session.tracking:  # an EXEC may have turned it off
+            tracking.cache(names_read)
+        return 1
+
+    def _try_short_transaction(self, behind: Sequence[Command], at: int) -> int | None:
+        """Submits the short transactions that begin with the MULTI before `behind[at]`.
+
+        Returns the number of their commands: 0 if the first has to wait, None if it is not short.
+        """
+        session = self._session
+        begin_batch = session.registry.short_transactions
+        may_skip_queueing = self._is_ordinary and session.tracking is None
+        if begin_batch is None or not may_skip_queueing or self._queue.left <= 0:
+            return None
+        transactions = begin_batch()
+        taken = transactions.take_all(session, behind, at)
+        transactions.submit()
+        return taken
+
+    def _refuse_as_stuck(self, command: Command) -> None:
+        """Refuses a command whose data the disk does not deliver."""
+        self._warming = None
+        self.command_name = ""
+        _answer_by_mode(self, refuse(self._session, command, STUCK_REPLY))
 
     def run(self, facts: Facts, command: Command) -> None:
         """Calls the command's handler, on behalf of the present owner."""
@@ -286,7 +382,8 @@ class Pipeline:
             if type(reply) is ErrorReply:
                 self._session.note_error(command, reply)
             self.answer(reply)
-            if not self._session.registry.settings.slow_usec:  # it took no time: SLOWLOG has it if it has everything
+            logs_every_command = self._session.registry.settings.slow_usec == 0
+            if logs_every_command:  # even this one, which took no time
                 self._session.registry.slowlog.add(command, 0, self._session)
         elif self._exclusive is not None:
             self._waiting = command
@@ -318,7 +415,8 @@ class Pipeline:
             command = backlog.popleft()
             size = command_bytes(command)
             self._backlog_bytes -= size
-            if not (count := self._start(command, backlog, 0)):
+            count = self._try_start(command, backlog, 0)
+            if not count:
                 backlog.appendleft(command)
                 self._backlog_bytes += size
                 break
@@ -330,7 +428,9 @@ class Pipeline:
 
     def on_taken(self) -> None:
         """The output was written. What waited for that goes on, unless too much is held behind some reply."""
-        if self._long.may_advance() if self._long.tasks else self._session.reply_bytes <= limits.OUTBOX_HIGH_BYTES:
+        has_room = self._session.reply_bytes <= limits.OUTBOX_HIGH_BYTES
+        may_go_on = self._long.may_advance() if self._long.tasks else has_room
+        if may_go_on:
             self._session.wants_room = False
             self._session.want_turn()
 
@@ -352,7 +452,8 @@ class Pipeline:
         if error is not None:
             pending.resolve(error_reply(error))
             return
-        if self._long.tasks or self._queue.left <= 0 or session.is_congested:
+        must_queue = self._long.tasks or self._queue.left <= 0 or session.is_congested
+        if must_queue:
             self._long.add(pending, produce, pending.asked)
             return
         volume = self._queue.reads.volume
@@ -363,10 +464,12 @@ class Pipeline:
             reply = NOTHING
         finally:
             volume.may_block = True
-        if reply is not NOTHING and type(reply) is not GeneratorType:
-            pending.resolve(reply)
+        if reply is NOTHING:  # it needs the disk
+            self._long.start(pending, produce)
+        elif type(reply) is GeneratorType:
+            self._long.start(pending, lambda: reply)
         else:
-            self._long.start(pending, produce if reply is NOTHING else lambda: reply)
+            pending.resolve(reply)
 
     def close(self) -> None:
         """Nothing behind the present command is carried out."""
@@ -395,13 +498,18 @@ class Pipeline:
 
         With `is_alone`, nothing behind it is carried out before it is resolved. In EXEC that is so anyway.
         """
-        session, asked = self._session, self._asked
-        pending.name, pending.asked, pending.began = self.command_name, asked, session.active_at
+        session = self._session
+        asked = self._asked
+        pending.name = self.command_name
+        pending.asked = asked
+        pending.began = session.active_at
         if self.execution is not None and pending.owner is self.execution:
             self.execution.reserve(pending)
             return
         if is_alone and self.execution is None:
-            pending.asked, self._exclusive, session.is_alone = None, pending, True
+            pending.asked = None
+            self._exclusive = pending
+            session.is_alone = True
         elif pending.writes:
             each = list(map(touched_by, pending.writes))
             pending.names = list(chain.from_iterable(each)) if all(each) else ()
@@ -409,7 +517,8 @@ class Pipeline:
             pending.names = FACTS[type(asked)].keys_of(asked)
         elif asked is not None and pending.order is _WRITE:
             pending.names = touched_by(asked)
-        pending.slot, pending.is_muted = session.reserve(), self.is_muted
+        pending.slot = session.reserve()
+        pending.is_muted = self.is_muted
         session.begin(pending.order, pending.count, pending.charge_bytes, pending.names)
         may_be_heavy = pending.order is _WRITE and asked is not None and not is_plain(asked)
         self._pending[pending] = self.window.enter(type(asked)) if may_be_heavy else None
@@ -418,11 +527,14 @@ class Pipeline:
         """Takes over the slot of a batched command, unless it has done so before. The connection is not closed."""
         if (pending := batched.pending) is None:
             pending = batched.pending = PendingReply(self, batched.order, 1, 0, batched.name, slot=batched.slot)
-            pending.began, self._pending[pending] = batched.began, None
+            pending.began = batched.began
+            self._pending[pending] = None
             if batched.is_alone:
-                self._exclusive, self._waiting = pending, batched.command
+                self._exclusive = pending
+                self._waiting = batched.command
             else:
-                pending.asked, pending.names = batched.command, batched.channels
+                pending.asked = batched.command
+                pending.names = batched.channels
         return pending
 
     def answer(self, reply: Reply) -> None:
@@ -465,21 +577,24 @@ class Pipeline:
         session.fill(pending.slot, encoded)
         session.count_reply(pending, reply)
         if pending is self._exclusive:
-            self._exclusive, session.is_alone = None, False
+            self._exclusive = None
+            session.is_alone = False
         if not session.is_direct or session.is_lagging:
             self.on_answered()
 
     def on_answered(self) -> None:
         """What waits for a reply goes on. A backlog that is held back has its turn, or waits until all is answered."""
         session = self._session
-        may_go_on = self._backlog and not (session.commands_in_flight and session in self._backpressure.waiting)
+        waits_for_shard = session.commands_in_flight and session in self._backpressure.waiting
+        may_go_on = self._backlog and not waits_for_shard
         if may_go_on or session.is_lagging or self.is_awaited:
             session.want_resume()
 
     def unanswered(self) -> list[tuple[PendingReply, Command, bool]]:
         """The commands under way that are not refused. The flag says that all behind the command wait for it."""
         found = []
-        for each in (*self._pending, *(() if self.execution is None else self.execution.slots)):
+        in_exec = () if self.execution is None else self.execution.slots
+        for each in (*self._pending, *in_exec):
             command = self._waiting if each is self._exclusive else each.asked
             if command is not None and each.owner is not None and each.refusal is None:
                 found.append((each, command, each is self._exclusive))
@@ -506,7 +621,9 @@ class Pipeline:
             assert session.has_long_replies == bool(self._long.tasks)
             assert self.execution is None or session.is_alone
             assert self._backlog_bytes == sum(map(command_bytes, self._backlog))
-            was_ordinary, had_rights, was_direct = self._is_ordinary, self._rights, session.is_direct
+            was_ordinary = self._is_ordinary
+            had_rights = self._rights
+            was_direct = session.is_direct
             self.update_ordinary()
             assert was_direct <= session.is_direct, "a change of state without update_direct"
             session.is_direct = was_direct
@@ -522,16 +639,27 @@ def _is_push(reply: Reply) -> bool:
 # --- a connection that is not ordinary: its state refuses commands, queues them for EXEC, or mutes their replies ------
 
 
-def _reply_by_state(session: Session, command: Command, facts: Facts) -> Reply | None:
-    """The reply if the command is refused, or queued by MULTI. None if it is to be carried out."""
+def _answer_by_state(session: Session, command: Command, behind: Sequence[Command], at: int) -> int:
+    """Answers a command that is refused, or queued by MULTI, perhaps with the writes from `behind[at]` on.
+
+    Returns how many commands it has answered: 0 if this one is to be carried out.
+    """
+    facts = FACTS[type(command)]
+    pipeline = session.pipeline
     transaction = session.transaction
     session.last_command = name_of(command)
-    if (refusal := _refusal(session, command, facts)) is not None:
-        session.pipeline.command_name = ""
-        return refuse(session, command, refusal)
-    if transaction is not None and not facts.is_immediate:
-        return transaction.queue(command, command_bytes(command))
-    return None
+    refusal = _refusal(session, command, facts)
+    if refusal is not None:
+        pipeline.command_name = ""
+        reply = refuse(session, command, refusal)
+    elif transaction is not None and not facts.is_immediate:
+        reply = transaction.queue(command, command_bytes(command))
+    else:
+        return 0
+    _answer_by_mode(pipeline, reply)
+    if transaction is None:
+        return 1
+    return 1 + transaction.queue_writes(session, command, behind, at)
 
 
 def _refusal(session: Session, command: Command, facts: Facts) -> ErrorReply | None:
@@ -540,7 +668,8 @@ def _refusal(session: Session, command: Command, facts: Facts) -> ErrorReply | N
         return None  # not a valid command: the parser's error comes before any check of state
     if not session.is_authenticated and not (facts.needs_no_auth or _is_bad_log_in(command)):
         return NO_AUTH
-    if session.rights is not None and (denial := session.rights.denial(command)) is not None:
+    denial = None if session.rights is None else session.rights.denial(command)
+    if denial is not None:
         context = "toplevel" if session.transaction is None else "multi"
         session.on_denied(denial, context)
         return denial.reply(session.user)

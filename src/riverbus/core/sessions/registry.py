@@ -61,7 +61,8 @@ class Batched(ReadBase):
 
     __slots__ = ()
     session: Session
-    order, is_alone = Order.READ, False
+    order = Order.READ
+    is_alone = False
     takes: ClassVar[Callable[..., bool] | None] = None  # of a session and a command of its types. None: it takes all
 
     @classmethod
@@ -135,10 +136,12 @@ class Registry(Delivery):
 
     def take_directly(self, types: Iterable[type], kinds: Mapping[type, type[Batched]]) -> None:
         """Lets the crate start the plain writes and the reads among these types of commands, and those of `kinds`."""
-        facts, self._kinds = {each: FACTS[each] for each in types}, kinds
+        self._kinds = kinds
+        facts = {each: FACTS[each] for each in types}
         writes = [(each, it.is_plain, it.name) for each, it in facts.items() if it.is_plain]
         reads = [each for each, it in facts.items() if it.order is _READ and it.order_of is None]
-        self.connections.set_kinds(writes, reads, [each for each in kinds if each not in reads], Publish, PUBLISH_NAMES)
+        blocking_writes = [each for each in kinds if each not in reads]
+        self.connections.set_kinds(writes, reads, blocking_writes, Publish, PUBLISH_NAMES)
 
     def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
         """Carries out the commands that each of these different sessions has sent.
@@ -146,7 +149,8 @@ class Registry(Delivery):
         Returns the sessions whose pipelines took part: all others still want to be read, and are logged in.
         """
         left = self._start_directly(sessions, inputs)
-        if left and self.short_transactions and Multi in [type(commands[0]) for commands in left.values()]:
+        has_multi = left and Multi in [type(commands[0]) for commands in left.values()]
+        if has_multi and self.short_transactions:
             transactions = self.short_transactions()
             transactions.take_inputs(left)
             transactions.submit()
@@ -156,7 +160,9 @@ class Registry(Delivery):
 
     def _start_directly(self, sessions: list[Session], inputs: list[list[Command]]) -> dict[Session, list[Command]]:
         """Returns the rest of each input that has one."""
-        now, queue = self.backend.time(), self.queue
+        now = self.backend.time()
+        queue = self.queue
+        # Of the start rule (pipeline.py), `sort` applies the rows that the connection itself decides, and `turn`.
         writers, writes, readers, reads, rest, queue.left = self.connections.sort(sessions, inputs, now, queue.left)
         left = start_all(self, writers, writes) if writes else {}
         if reads:
@@ -168,29 +174,42 @@ class Registry(Delivery):
     def _start_batched(
         self, senders: list[Session], commands: list[Command], left: dict[Session, list[Command]]
     ) -> None:
-        """Starts reads and blocking writes. Adds those that are refused or have to wait to `left`."""
+        """Starts reads, scripts and blocking writes. Adds those that are refused or may have to wait to `left`.
+
+        Of the start rule (pipeline.py), the crate has left the rows `shard` and `pops` to it.
+        """
         batches: dict[type[Batched], list[Batched]] = defaultdict(list)
-        counts, claimed, last = self.counters.commands, self.blocked.claims.newest, None
+        counts = self.counters.commands
+        claimed = self.blocked.claims.newest
+        last_batched = None
         for session, asked in zip(senders, commands, strict=True):
-            kind, facts = self._kinds.get(type(asked)), FACTS[type(asked)]
+            facts = FACTS[type(asked)]
             command = in_database(asked, session.database) if session.database else asked
+            kind = self._kinds.get(type(asked))
             if kind is not None and kind.takes is not None and not kind.takes(session, command):
                 kind = None
-            if facts.order is not _READ:
-                must_wait = kind is None or bool(self.backend.view.full_shards)
-            elif claimed and not claimed.keys().isdisjoint(touched_by(command)):
-                must_wait = True  # for a pop that is under way
+
+            if facts.order is _READ:
+                would_overtake_pop = bool(claimed) and not claimed.keys().isdisjoint(touched_by(command))
+                would_overtake_batch = kind is None and session is last_batched  # batches start after this loop
+                needs_pipeline = would_overtake_pop or would_overtake_batch
             else:
-                must_wait = kind is None and session is last  # it would overtake the batched reads of its connection
-            must_wait = must_wait or not session.is_direct or session.is_alone or session in left
-            if must_wait or (session.rights is not None and not is_allowed_now(session, asked)):
+                needs_pipeline = kind is None or bool(self.backend.view.full_shards)
+            # An earlier command of this input may have changed what the crate saw.
+            is_behind_another = not session.is_direct or session.is_alone or session in left
+            may_start = not needs_pipeline and not is_behind_another
+            if may_start and session.rights is not None:
+                may_start = is_allowed_now(session, asked)
+
+            if not may_start:
                 left.setdefault(session, []).append(asked)
             elif kind is None:
                 session.pipeline.run(facts, command)
             else:
-                name, last = facts.name if isinstance(facts.name, str) else facts.name(command), session
+                name = facts.name if isinstance(facts.name, str) else facts.name(command)
                 counts[name] += 1
                 batches[kind].append(kind(session, command, name, facts.keys_of(command)))
+                last_batched = session
         for kind, batch in batches.items():
             kind.start_all(self, batch)
 
@@ -278,8 +297,10 @@ class Registry(Delivery):
         if self.backpressure.waiting:
             self.backpressure.wake()
         queue = self.queue
-        if (queue.new or queue.preempted) and queue.run():
-            self.ask_for_turn()
+        if queue.new or queue.preempted:
+            has_work_left = queue.run()
+            if has_work_left:
+                self.ask_for_turn()
         queue.left = limits.TURN_BUDGET_US  # for the next turn's input
         self.fanout.pattern_room = limits.PATTERN_BYTES_PER_TURN
 
@@ -305,7 +326,8 @@ class Registry(Delivery):
                 self.ask_for_turn()
         if self.client_memory.bytes:
             for session in self.client_memory.settle(self.backend.time()):
-                session.refuse(CLIENTS_MEMORY, PIPELINE_TOO_LARGE if session.has_waiting_input else CLIENTS_MEMORY_FULL)
+                error = PIPELINE_TOO_LARGE if session.has_waiting_input else CLIENTS_MEMORY_FULL
+                session.refuse(CLIENTS_MEMORY, error)
 
     def _write_some(self, of_receivers: bool) -> None:
         outputs, pieces, size, closing = self.connections.take_output(of_receivers)
@@ -323,7 +345,11 @@ class Registry(Delivery):
 
     def ask_cluster(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
         """The answers of this node, which comes first, and of all others in reach."""
-        self.answer(question, lambda own: self.backend.ask_peers(question, lambda others: done([own, *others])))
+
+        def ask_others(own: bytes) -> None:
+            self.backend.ask_peers(question, lambda others: done([own, *others]))
+
+        self.answer(question, ask_others)
         self.ask_for_turn()
 
     def ask_all(self, report_name: str, given: Mapping[str, str], done: Callable[[list[NodeReport]], None]) -> None:
@@ -337,7 +363,8 @@ class Registry(Delivery):
         self.answer(question, lambda own: done(cluster_query.decode_answers([own], NodeReport)))
 
     def _answer(self, question: bytes, reply: Callable[[bytes], None]) -> Task[None]:
-        reply((yield from cluster_query.answer_bytes(self, question)))
+        answer = yield from cluster_query.answer_bytes(self, question)
+        reply(answer)
         yield 5
 
     def on_state_replaced(self, shard: int, missed: Mapping[bytes, MessageId]) -> None:

@@ -179,7 +179,9 @@ class Session(Subscriber):
     def take_user(self, name: str) -> None:
         users = self.registry.users
         user = users.get(name) or User(name)
-        self.user, self.user_created, self.user_version = name, user.created, user.version
+        self.user = name
+        self.user_created = user.created
+        self.user_version = user.version
         self.rights: Rights | None = users.rights_of(user)  # None: everything
         self.registry.by_user = {}
 
@@ -198,7 +200,8 @@ class Session(Subscriber):
             self.user_created = -1  # no later user of this name is its own
             self._revoke()
             return
-        has_skipped, self.user_version = user.version > self.user_version + 1, user.version
+        has_skipped = user.version > self.user_version + 1
+        self.user_version = user.version
         rights = self.registry.users.rights_of(user)
         if rights is self.rights and not (is_forced or has_skipped):
             return
@@ -211,7 +214,8 @@ class Session(Subscriber):
     def _take_rights(self, rights: Rights | None) -> None:
         if self.tracking is not None and rights is not self.rights:
             self.tracking.forget_all()  # invalidations would show when a key changes
-        self.rights, self.rights_changed_at = rights, self.backend.time()
+        self.rights = rights
+        self.rights_changed_at = self.backend.time()
         self.pipeline.update_ordinary()
 
     def refusal_of(self, command: Command) -> ErrorReply | None:
@@ -219,7 +223,10 @@ class Session(Subscriber):
         if isinstance(command, Transaction):
             refusals = () if command.ignores_memory else map(self.refusal_of, command.commands)
             return next(filter(None, refusals), None)
-        if self.rights is None or not name_of(command) or not (denial := self.rights.denial(without_database(command))):
+        if self.rights is None or not name_of(command):
+            return None
+        denial = self.rights.denial(without_database(command))
+        if denial is None:
             return None
         self.on_denied(denial, "toplevel")
         return denial.reply(self.user)
@@ -268,7 +275,9 @@ class Session(Subscriber):
 
     def note_refusal(self, reason: str, context: str, what: bytes, user: str) -> None:
         """Notes a refusal for ACL LOG."""
-        now, wall_ms, line = self.backend.time(), self.backend.wall_ms(), client_line(self, self.last_command)
+        now = self.backend.time()
+        wall_ms = self.backend.wall_ms()
+        line = client_line(self, self.last_command)
         self.registry.users.log.add(reason, context, what, user, line, now, wall_ms)
 
     def note_error(self, command: Command, error: ErrorReply) -> None:
@@ -276,9 +285,11 @@ class Session(Subscriber):
         journal = self.registry.journal
         if journal.is_on:
             _, channels, patterns = FACTS[type(command)].subjects_of(command)
-            names, count = (*channels, *patterns), 1
+            names = (*channels, *patterns)
+            count = 1
             if isinstance(command, Publish):  # perhaps to a stream, whose name is no channel for ACLs
-                names, count = (command.channel,), len(command.payloads)
+                names = (command.channel,)
+                count = len(command.payloads)
             journal.refuse(self.id, name_of(command), names, error.text, count)
 
     def unsubscribe_all(self) -> bool:
@@ -362,10 +373,11 @@ class Session(Subscriber):
         """Counts how long its commands have waited. The errors within a batch are counted by writing.py."""
         usec = (self.backend.time() - pending.began) * 1e6
         self.counters.latencies[pending.name].observe(usec, pending.count)
-        if 0 <= (slow_usec := self.registry.settings.slow_usec) <= usec and pending.asked is not None:
-            for command in (
-                pending.writes if pending.writes and pending.count > 1 and not slow_usec else (pending.asked,)
-            ):
+        slow_usec = self.registry.settings.slow_usec
+        if 0 <= slow_usec <= usec and pending.asked is not None:
+            logs_each_write = slow_usec == 0 and pending.count > 1
+            logged = pending.writes if pending.writes and logs_each_write else (pending.asked,)
+            for command in logged:
                 self.registry.slowlog.add(command, usec, self)
         if type(reply) is ErrorReply:
             self.counters.count_error(reply)

@@ -105,15 +105,19 @@ class QueuedTransaction:
 
         It stops before one that pipeline.py would refuse.
         """
-        queued, rights = self.commands, session.rights
+        queued = self.commands
+        rights = session.rights
         if not queued or queued[-1] is not before or not is_plain(before) or session.pipeline.reply_mode != "on":
             return 0
-        end, answered = at, self.command_count
+        end = at
+        answered = self.command_count
         while end < len(commands) and FACTS[type(each := commands[end])].is_plain:
-            count, size = self.command_count + count_of(each), self.bytes + command_bytes(each)
+            count = self.command_count + count_of(each)
+            size = self.bytes + command_bytes(each)
             if self._is_too_large(count, size) or (rights is not None and not is_allowed_now(session, each)):
                 break
-            self.command_count, self.bytes = count, size
+            self.command_count = count
+            self.bytes = size
             queued.append(each)
             end += 1
         if end > at:
@@ -172,8 +176,12 @@ class Execution:
         return False
 
     def advance(self) -> None:
-        """Carry out what can be, a bounded part in a turn. Never called in the middle of applying an entry."""
+        """Starts queued commands until one has to wait, and replies once all are answered.
+
+        It is never called while an entry is being applied.
+        """
         session = self._session
+        run_queue = session.registry.queue
         while self._queue and self.is_ready and not session.is_closed:
             command = self._queue[0]
             if type(command) is Answered and not command.command:
@@ -181,41 +189,62 @@ class Execution:
                 size = reply_bytes(command.reply)
                 self._reply_bytes += size
                 self._items.append(command.reply)  # its shard has bounded it, and it may have data that is gone there
-                session.registry.queue.spend(2 + size // _WEIGHED_BYTES_PER_US)
-                if session.registry.queue.left <= 0 and self._queue:
+                run_queue.spend(2 + size // _WEIGHED_BYTES_PER_US)
+                if run_queue.left <= 0 and self._queue:
                     session.want_turn()
                     return
-                continue
-            order = FACTS[type(command)].order
-            if not self._may_start(order):
+            elif self._must_wait(command):
                 return
-            if order is Order.WRITE and self.slots and session.pipeline.is_held_back(touched_by(command)):
-                return
-            if session.registry.queue.left <= 0:
-                session.want_turn()
-                return
-            if order is not Order.WRITE and session.rights is not None and type(command) is not Answered:
-                [judged_now] = judged(session, [without_database(command)])  # the rights may have changed since EXEC
-                command = judged_now if type(judged_now) is Answered else command
-            count = self._start_batch(command)
-            session.registry.queue.spend(5 * count)
-            for _ in range(count or 1):
-                self._queue.popleft()
-            if not count:
-                session.pipeline.run_for(self, command)
+            else:
+                self._start(command)
         self._maybe_finish()
 
+    def _must_wait(self, command: Command) -> bool:
+        """True if a queued command has to wait, by the rows `order`, `shard` and `turn` of pipeline.py's start rule."""
+        session = self._session
+        order = FACTS[type(command)].order
+        if not self._may_start(order):
+            return True
+        is_pipelined_write = order is Order.WRITE and self.slots
+        if is_pipelined_write and session.pipeline.is_held_back(touched_by(command)):
+            return True
+        if session.registry.queue.left <= 0:
+            session.want_turn()
+            return True
+        return False
+
+    def _start(self, command: Command) -> None:
+        """Takes the first command from the queue and carries it out, with the plain writes that join it."""
+        session = self._session
+        may_show_data = FACTS[type(command)].order is not Order.WRITE and type(command) is not Answered
+        if may_show_data and session.rights is not None:
+            [judged_now] = judged(session, [without_database(command)])  # the rights may have changed since EXEC
+            if type(judged_now) is Answered:
+                command = judged_now
+        count = self._start_batch(command)
+        session.registry.queue.spend(5 * count)
+        for _ in range(count or 1):
+            self._queue.popleft()
+        if not count:
+            session.pipeline.run_for(self, command)
+
     def _may_start(self, order: Order) -> bool:
-        reads, writes = self._orders[Order.READ], self._orders[Order.WRITE]
-        if order is Order.FREE or order is Order.ALONE:
-            return order is Order.FREE or not self.slots
+        """True if no unanswered command of this EXEC has to end before one of this order."""
+        reads = self._orders[Order.READ]
+        writes = self._orders[Order.WRITE]
+        if order is Order.FREE:
+            return True
+        if order is Order.ALONE:
+            return not self.slots
         if order is Order.WRITE:
             return not reads
         return not writes and (order is Order.AFTER_WRITES or reads < limits.SESSION_READS_PENDING_MAX)
 
     def _start_batch(self, first: Command) -> int:
         """Submits the plain writes of one name and ack at the head of the queue. Returns how many."""
-        session, name, ack = self._session, name_of(first), QUORUM
+        session = self._session
+        name = name_of(first)
+        ack = QUORUM
         batch: list[Command] = []
         for command in session.registry.connections.plain_writes(first, self._queue, 1):
             admitted = admit(session, command)
@@ -224,9 +253,11 @@ class Execution:
             batch.append(admitted[0])
             ack = admitted[1]
         if batch:
-            count, size = sum(map(count_of, batch)), sum(map(size_of, batch))
+            count = sum(map(count_of, batch))
+            size = sum(map(size_of, batch))
             session.counters.commands[name] += count
-            self.reserve(pending := PendingReply(self, Order.WRITE, count, size, name, first, session.active_at, batch))
+            pending = PendingReply(self, Order.WRITE, count, size, name, first, session.active_at, batch)
+            self.reserve(pending)
             ack = QUORUM if ack == MEMORY else ack
             session.backend.submit(Write(batch, on_written, session, pending, ack, count, size))
         return len(batch)

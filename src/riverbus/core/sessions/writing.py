@@ -68,7 +68,8 @@ class TransactionBatch(Protocol):
 
 def is_allowed_now(session: Session, command: Command) -> bool:
     """For a restricted user. False also if it would take a read from the disk to know."""
-    warming, rights = session.registry.warming, session.rights
+    warming = session.registry.warming
+    rights = session.rights
     assert rights is not None
     return not (warming is not None and warming.lacks_for_rights(session, command)) and rights.denial(command) is None
 
@@ -104,21 +105,26 @@ def start_all(
             left.setdefault(session, []).append(command)
             continue
         logged = in_database(command, session.database) if session.database else command
-        if (admitted := admit(session, logged) if is_checked else (logged, QUORUM)) is None:
+        admitted = admit(session, logged) if is_checked else (logged, QUORUM)
+        if admitted is None:
             left[session] = [command]
             continue
-        if admitted[1] != ack:
+        logged, its_ack = admitted
+        if its_ack != ack:  # a batch has one ack
             _submit(registry, sessions, batch, ack)
-            sessions, batch, ack = [], [], admitted[1]
+            sessions = []
+            batch = []
+            ack = its_ack
         sessions.append(session)
-        batch.append(admitted[0])
+        batch.append(logged)
     _submit(registry, sessions, batch, ack)
     return left
 
 
 def admit(session: Session, command: Command) -> tuple[Command, str] | None:
     """A plain write as the log takes it, and its ack. None if it is refused, or has to wait."""
-    backend, view = session.backend, session.backend.view
+    backend = session.backend
+    view = session.backend.view
     if session.reads_in_flight and not session.may_start(_WRITE, keys_of(command)):
         return None
     if view.full_shards and backend.shard_of(keys_of(command)[0]) in view.full_shards:
@@ -133,13 +139,16 @@ def _submit(registry: Registry, writers: list[Session], writes: list[Command], a
         for name, count in tickets.counts_by_name():
             counts[name] += count
         since = registry, writers[0].active_at
-        client, count, size = tickets.only_connection, tickets.count, tickets.size
+        client = tickets.only_connection
+        count = tickets.count
+        size = tickets.size
         registry.backend.submit(Write(commands, _on_batch, client, since, ack, count, size, tickets=tickets))
 
 
 def _on_batch(write: Write) -> None:
     """Plain writes have their results. They may be a part of their batch, such as those of one shard."""
-    (registry, began), tickets = write.slot, write.tickets
+    (registry, began) = write.slot
+    tickets = write.tickets
     counters = registry.counters
     assert tickets is not None
     if write.is_held and write.is_final:
@@ -149,11 +158,15 @@ def _on_batch(write: Write) -> None:
     usec = (registry.backend.time() - began) * 1e6
     for name, count in tickets.counts_by_name():
         counters.latencies[name].observe(usec, count)
-    if 0 <= (slow_usec := registry.settings.slow_usec) <= usec:
+    slow_usec = registry.settings.slow_usec
+    if 0 <= slow_usec <= usec:
         slow = list(zip(tickets.connections(), write.commands, strict=True))
-        for session, command in dict(reversed(slow)).items() if slow_usec else slow:  # a pipeline's first command
+        if slow_usec:
+            slow = list(dict(reversed(slow)).items())  # only the first command of each connection
+        for session, command in slow:
             registry.slowlog.add(command, usec, session)
-    answered = tickets.reply(_with_errors(counters, write) if write.may_have_errors else write.results, write.is_final)
+    replies = _with_errors(counters, write) if write.may_have_errors else write.results
+    answered = tickets.reply(replies, write.is_final)
     if not write.is_final:
         counters.early_answers += answered
 
@@ -176,7 +189,8 @@ def with_node_size(registry: Registry, command: Command) -> Command:
 
 def write_to(session: Session, shard: int | None, command: Command) -> Reply:
     """For a handler: submits a batch of one, whose result is the reply. Without a `shard`, its key decides."""
-    pipeline, backend = session.pipeline, session.backend
+    pipeline = session.pipeline
+    backend = session.backend
     ack = ack_of(command, backend.view.rule_of) if backend.view.has_special_rules else QUORUM
     if isinstance(ack, ErrorReply):
         return ack
@@ -192,7 +206,8 @@ def write_to(session: Session, shard: int | None, command: Command) -> Reply:
 def on_written(write: Write) -> None:
     """For a write of one session, whose `slot` is a `PendingReply`."""
     session: Session = write.client  # type: ignore[assignment]
-    pending, results = write.slot, write.results
+    pending = write.slot
+    results = write.results
     if write.is_held and write.is_final:
         _count_unconfirmed(session.counters, write)
         if not session.is_closed:
@@ -218,7 +233,8 @@ def _with_errors(counters: Counters, write: Write, name: str = "") -> list[Reply
     for at, result in enumerate(replies):
         if isinstance(result, BusError | ErrorReply):
             command = write.commands[at]
-            error, times = error_reply(result) if isinstance(result, BusError) else result, count_of(command)
+            error = error_reply(result) if isinstance(result, BusError) else result
+            times = count_of(command)
             counters.count_error(error, times)
             counters.failed[name_of(command) or name] += times
             replies[at] = Several([error] * times)

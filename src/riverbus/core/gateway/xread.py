@@ -1,0 +1,123 @@
+"""Serves XREAD BLOCK at a gateway, from the tails of its streams (tails.py).
+
+The gateway gives no errors of its own. An XREAD below a tail's floor, or in any other doubt, goes to its proxy with the
+ids and the time that it has left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable
+from math import ceil
+from typing import TYPE_CHECKING, Any, Self
+
+from riverbus.commands import Pairs, XRead, without_database
+from riverbus.core.handlers.blocking import BlockingCommand
+from riverbus.core.loop.steps import NOTHING
+from riverbus.messages import NULL_ARRAY, SEQ_MAX, Encoded, Entries, Reply
+
+if TYPE_CHECKING:
+    from riverbus.core.delivery.replies import PendingReply
+    from riverbus.core.gateway.session import GatewaySession
+    from riverbus.core.sessions.registry import Registry
+
+_new = tuple.__new__  # makes a named tuple in half the time
+
+
+def xread(session: GatewaySession, command: XRead) -> Reply:
+    """It counts where it is answered."""
+    session.counters.commands["xread"] -= 1
+    if session.registry.tails.may_serve(command):
+        session.is_reading = True
+        FedReader.start_all(session.registry, [FedReader.of(session, command)])
+    else:
+        session.repeat([without_database(command)])
+    return NOTHING
+
+
+class FedReader(BlockingCommand):
+    """An XREAD BLOCK."""
+
+    __slots__ = ()
+    session: GatewaySession
+    command: XRead
+    pending: PendingReply
+
+    @classmethod
+    def start_all(cls, registry: Registry, batch: list[Self]) -> None:
+        for reader in batch:
+            reader.session.pipeline.adopt(reader)
+            reader.session.registry.tails.gathered.append(reader)
+
+    def on_read_index(self, fetched: Collection[bytes], expiring: list[int]) -> None:
+        session = self.session
+        command = self.command
+        if session.is_closed:
+            return
+        tails = list(map(session.registry.tails.by_name.get, self.channels))
+        for name, tail in zip(self.channels, tails, strict=True):
+            kind = "unknown" if tail is None else tail.kind
+            is_current = kind == "stream" or (kind == "absent" and name in fetched)
+            if not is_current:
+                self.hand_over()
+                return
+        if None in command.after:  # each `$` becomes an id
+            starts = [after or tail.last for after, tail in zip(command.after, tails, strict=True) if tail is not None]
+            self.command = command._replace(after=tuple(starts))
+        reply = self._read(tails)
+        if reply is NULL_ARRAY and not session.is_closing:
+            self.block()
+            return
+        may_have_expired = expiring and any(session.backend.shard_of(name) in expiring for name in self.channels)
+        if reply is NOTHING or may_have_expired:
+            self.hand_over()
+        else:
+            self.unblock(reply)
+
+    def wake(self, shared: dict[Hashable, Reply] | None) -> None:
+        session = self.session
+        request = self.command[:3], session.encoder
+        reply = None if shared is None else shared.get(request)
+        if reply is None:
+            tails = list(map(session.registry.tails.by_name.__getitem__, self.channels))
+            kinds = {tail.kind for tail in tails}
+            reply = NULL_ARRAY if "unknown" in kinds else self._read(tails)
+            if type(reply) is Pairs and kinds != {"stream"}:
+                reply = NOTHING
+            elif type(reply) is Pairs and shared is not None:
+                shared.clear()  # readers that wait together nearly always ask alike
+                reply = shared[request] = _new(Encoded, (session.encoder.encode(reply),))
+        if reply is NOTHING:
+            self.hand_over()
+        elif reply is not NULL_ARRAY:
+            self.unblock(reply)
+
+    def _read(self, tails: list[Any]) -> Reply:
+        """The entries, or NULL_ARRAY. NOTHING if only the home knows."""
+        items = []
+        limit = self.command.limit or SEQ_MAX
+        for name, tail, start in zip(self.channels, tails, self.command.after, strict=True):
+            if (runs := tail.after(start, limit)) is None:
+                return NOTHING
+            if runs:
+                items.append((name, _new(Entries, (tuple(runs),))))
+        return _new(Pairs, (tuple(items),)) if items else NULL_ARRAY
+
+    def unblock(self, reply: Reply = NULL_ARRAY) -> None:
+        is_handed_over = self.pending.is_muted
+        if not is_handed_over:
+            self.session.counters.commands["xread"] += 1
+        BlockingCommand.unblock(self, reply)
+
+    def hand_over(self) -> None:
+        """The proxy goes on with it."""
+        session = self.session
+        pending = self.pending
+        if session.is_closed:
+            return
+        if pending.refusal is None and not session.is_closing:
+            if block_ms := self.command.block_ms:
+                waited_ms = (session.backend.time() - self.began) * 1000
+                block_ms = max(1, ceil(block_ms - waited_ms))
+            session.repeat([without_database(self.command._replace(block_ms=block_ms))])
+            pending.is_muted = True
+        self.unblock()
