@@ -39,6 +39,8 @@ _WAKE_US = 500  # a woken reader goes on at once: it may confirm a subscription,
 
 @dataclass(eq=False)
 class Leases:
+    """Keeps names watched at the home until some seconds after their last use."""
+
     _space: str
     home: HomeLink
     clock: Clock
@@ -93,6 +95,7 @@ class Remote:
         return msgspec.structs.replace(request, number=self._request.number) == self._request
 
     def start(self, done: Callable[[], None] = lambda: None) -> None:
+        """Sends the request unless that was done before, and calls `done` when it is answered or has failed."""
         if self.is_over:  # `done` starts the next queued reader, and thousands may have waited for this answer
             clock = self._leases.clock
             clock.schedule(clock.time(), done)
@@ -120,7 +123,7 @@ class Remote:
 
 
 class _RemoteJob:
-    """What `ColdReads` needs of a native `Job`."""
+    """A request to the home in the shape of a native `Job`, so that `ColdReads` can wait for it."""
 
     bytes_done = 0
 
@@ -128,14 +131,17 @@ class _RemoteJob:
         self._reads, self.remote = reads, remote
 
     def finish(self) -> None:
-        """The reader that has waited tries again right after this."""
+        """Makes the answer available to its reader, which tries again right after this. Raises OSError if it failed."""
         if self.remote.error:
             raise OSError(self.remote.error)
         self._reads.awaited = self.remote
 
 
 class HomeReads(ColdReads):
-    """A gateway that is cut off counts as a disk that is stuck."""
+    """Lets reads wait for the home as they wait for the disk at a node.
+
+    A gateway that is cut off counts as a disk that is stuck.
+    """
 
     fetches_max = limits.GATEWAY_FETCHES_MAX
     registry: Delivery
@@ -158,7 +164,7 @@ class HomeReads(ColdReads):
             self.registry.spawn(_waking(done))
 
     def take_awaited(self) -> Remote | None:
-        """What the present reader has waited for. It is handed out once."""
+        """Returns the request that the present reader has waited for, only once."""
         awaited, self.awaited = self.awaited, None
         return awaited
 
@@ -167,7 +173,7 @@ class HomeReads(ColdReads):
             super().on_tick()
 
     def miss(self, remote: Remote) -> Exception:
-        """What a read has to raise."""
+        """Returns the exception for a read that needs this request: NotYet, or DiskStuck if the read can't wait."""
         return DiskStuck(NO_HOME) if self.volume.may_block else NotYet(_RemoteJob(self, remote))
 
     def report(self, error: OSError) -> ErrorReply:
@@ -188,6 +194,7 @@ class _Copy(msgspec.Struct, gc=False):
     is_complete: bool = False
 
     def come(self, origin: int, joining: PresenceMember) -> list[MemberChange]:
+        """Adds a member's presence at `origin`. Returns the change to announce, if the member is new."""
         channel, member, info, _ = joining
         present = self.members.get(member)
         if present is None and self.is_complete:
@@ -198,6 +205,7 @@ class _Copy(msgspec.Struct, gc=False):
         return []
 
     def leave(self, origin: int, channel: bytes, member: bytes) -> list[MemberChange]:
+        """Removes a member's presence at `origin`. Returns the change to announce, if that was its last."""
         present = self.members.get(member)
         if present is None:
             return []
@@ -226,7 +234,10 @@ class Rooms:
         self._full_until: dict[int, float] = {}  # by shard
 
     def is_full(self, shard: int) -> bool:
-        """True if the feed has just said so. It reports no room that others make, so only a write finds that."""
+        """True if the feed has just said that the shard takes no more presence members.
+
+        It reports no room that others make, so only a write finds that.
+        """
         return shard in self._full_until and self._backend.time() < self._full_until[shard]
 
     def members(self, channel: bytes) -> Mapping[bytes, Present]:
@@ -268,6 +279,7 @@ class Rooms:
             self._fetch(channel, max(0, len(copy.members) - request.count // 4))
 
     def on_attended(self, attended: PresenceUpdated) -> None:
+        """Applies joins and leaves from the feed to the copies, and announces them to web clients."""
         if attended.is_full:
             self._full_until[attended.shard] = self._backend.time() + limits.PRESENCE_RETRY_S / 2
         else:
@@ -307,7 +319,7 @@ class KnownStreams:
         self._age_at = 0.0
 
     def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
-        """In doubt it is one, which takes more rights."""
+        """True if the channel is a stream. An unknown one counts as a stream, which takes more rights."""
         return self._young.get(channel, self._old.get(channel, True))
 
     def on_tick(self, now: float) -> None:
@@ -315,6 +327,7 @@ class KnownStreams:
             self._old, self._young, self._age_at = self._young, {}, now + limits.GATEWAY_STREAMS_S
 
     def lacks_for_rights(self, session: Session, command: Command) -> bool:
+        """True if the right to this publish depends on whether its channel is a stream, and that is not known."""
         if (rights := session.rights) is None or not isinstance(command, Publish | PublishOnce | PublishRun):
             return False
         is_known = command.channel in self._young or command.channel in self._old
@@ -326,6 +339,7 @@ class KnownStreams:
         return self._find(session, command, [command, *islice(behind, at, at + _AHEAD)])
 
     def _find(self, session: Session, command: Command, commands: list[Command]) -> Task[None]:
+        """Asks the home which channels of `commands` are streams, until that is known for `command`."""
         while self.lacks_for_rights(session, command):
             channels = list({each[0]: None for each in commands if self.lacks_for_rights(session, each)})
             answers: list[list[bool]] = []
@@ -342,5 +356,5 @@ class KnownStreams:
     def then(
         self, uses: list[tuple[bytes, Any]], done: Callable[[], object], refused: Callable[[BusError], object]
     ) -> None:
-        """A gateway runs no command that reads keys."""
+        """Calls `done` at once, because a gateway runs no command that reads keys."""
         done()

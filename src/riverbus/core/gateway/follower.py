@@ -37,17 +37,22 @@ class Follower:
         self._registry.fanout.deliver_listed(fed.runs)
 
     def on_withheld(self, withheld: Withheld) -> None:
+        """Sends subscribers to the history for messages that the home has left out of the feed."""
         for channel, first, last in withheld.runs:
             self._on_last_id(channel, last)
             self._history.on_withheld(channel, last)
             self._registry.on_missed({channel: first.previous()})
 
     def on_passed(self, passed: Passed) -> None:
+        """Notes the last ids of channels at the feed's position, from which subscribers catch up after a skip."""
         last_runs = self._last_runs.setdefault(passed.shard, {})
         last_runs.update({name: (name, 0, last_id, [b""]) for name, last_id in passed.last_ids})
 
     def _on_last_id(self, channel: bytes, last_id: MessageId) -> None:
-        """`Passed` lacks what is older than the home's ring. A client that resumes by an id may have that already."""
+        """Notes a channel's last id at the feed's position.
+
+        `Passed` lacks what is older than the home's ring. A client that resumes by an id may have that already.
+        """
         self.on_passed(Passed(self._registry.backend.shard_of(channel), [(channel, last_id)]))
 
     def on_ephemeral(self, record: Ephemeral) -> None:
@@ -55,7 +60,7 @@ class Follower:
         self._registry.fanout.deliver_now(record.channel, record.kind, record.payloads, unread)
 
     def on_skipped(self, skipped: Skipped) -> None:
-        """Subscribers read what the feed has left out from history, as at a node that has installed a snapshot."""
+        """Makes subscribers read from history what the feed has left out, as after a snapshot at a node."""
         shard, registry = skipped.position.shard, self._registry
         known, last_runs = before(self.positions[shard]), self._last_runs.pop(shard, {})
         self.positions[shard] = skipped.position
@@ -93,7 +98,10 @@ class HomeAccess:
         self.change(UsersChanged(view.users, [], is_whole=True), registry)
 
     def change(self, change: UsersChanged, registry: Registry) -> None:
-        """Sessions follow at once, before the next record brings messages. Raises BadMessage."""
+        """Applies the home's change of users.
+
+        Sessions follow at once, before the next record brings messages. Raises BadMessage.
+        """
         if change.is_whole and change.users == self._encoded:
             return
         state = AclState()

@@ -46,10 +46,14 @@ class Forwarder:
 
     @property
     def needs_home(self) -> bool:
+        """True if the connection would end with the link, because no other home could go on with it."""
         return self.is_pinned or (self.is_busy and not self.repeatable)
 
     def begin(self, batch: list[Command], moves_subscriptions: bool) -> None:
-        """A subscriber gets the messages that its batch causes after the replies, as at a node."""
+        """Marks the proxy as busy with a batch, and decides how its replies are passed on.
+
+        A subscriber gets the messages that its batch causes after the replies, as at a node.
+        """
         session = self.session
         commands = list(map(bare, batch))
         self.is_busy = True
@@ -66,6 +70,7 @@ class Forwarder:
             session.hold_behind(self._slot)
 
     def on_output(self, data: bytes, is_last: bool) -> None:
+        """Passes the proxy's output on to the client. That of a repeatable batch may be gathered first."""
         if self._gathered is not None:
             self._gathered += data
             if not is_last and len(self._gathered) < limits.OUTBOX_HIGH_BYTES:
@@ -95,6 +100,8 @@ class Forwarder:
 
 
 class Forwarding:
+    """Sends the commands of a gateway's clients to their proxies, and passes the replies on."""
+
     def __init__(self, home: HomeLink) -> None:
         self._home = home
         self.by_client: dict[int, Forwarder] = {}
@@ -110,7 +117,7 @@ class Forwarding:
 
     @property
     def needs_home(self) -> bool:
-        """Some connection would end with the link."""
+        """True if some connection would end with the link to the home."""
         return any(each.needs_home for each in self.by_client.values())
 
     def has_room_for(self, session: GatewaySession) -> bool:
@@ -118,13 +125,14 @@ class Forwarding:
         return session.id in self.by_client or len(self.by_client) < limits.FEED_PROXIES_MAX
 
     def may_send(self, waiter: GatewaySession, now: float) -> bool:
-        """If not, the waiter gets a turn when there is a home."""
+        """True if there is a home to forward to. If not, the waiter gets a turn when there is one."""
         if self._home.is_attached and not self.is_held:
             return True
         self._homeless.setdefault(waiter, now)
         return False
 
     def send(self, session: GatewaySession, commands: list[Command], subscriptions: list[Any]) -> None:
+        """Sends a batch to the session's proxy, which is opened if there is none."""
         if (forwarder := self.by_client.get(session.id)) is None:
             forwarder = self.by_client[session.id] = Forwarder(session)
             age_s = max(0.0, session.backend.time() - session.opened_at)
@@ -139,7 +147,10 @@ class Forwarding:
         forwarder.begin(commands, bool(subscriptions))
 
     def send_receipt(self, forwarder: Forwarder) -> None:
-        """A closed session has dropped its unwritten output, which would count as arrived."""
+        """Reports to the proxy how much of its output has reached the client, unless the session is closed.
+
+        A closed session has dropped its unwritten output, which would count as arrived.
+        """
         session = forwarder.session
         if session.is_closed:
             return
@@ -159,6 +170,7 @@ class Forwarding:
     # --- records from the home ----------------------------------------------------------------------------------------
 
     def on_replies(self, replies: Replies) -> None:
+        """Passes a proxy's output on. At the end of its batch, the session takes its state and goes on."""
         if (forwarder := self.by_client.get(replies.client)) is None:
             return
         session = forwarder.session
@@ -178,6 +190,7 @@ class Forwarding:
             self._unconfirmed[forwarder] = None
 
     def on_taken_over(self, client: int) -> None:
+        """Drops a client's subscriptions at the gateway, because its proxy has them now."""
         if (forwarder := self.by_client.get(client)) is None:
             return
         session = forwarder.session
@@ -204,6 +217,7 @@ class Forwarding:
             waiter.want_turn()
 
     def on_home_lost(self) -> None:
+        """Forgets all proxies. Repeatable batches wait for the next home, and connections that needed this one end."""
         forwarders, self.by_client, self._unconfirmed = self.by_client, {}, {}
         self.window.clear()
         for forwarder in forwarders.values():
@@ -247,7 +261,10 @@ class Forwarding:
 
 
 def _as_sent(command: Command) -> list[list[bytes] | Unparsed]:
-    """The parser keeps the arguments of all commands but publishes and errors. A read from xread.py has new ones."""
+    """Returns the arguments of each command that this one stands for, for the proxy to parse again.
+
+    The parser keeps the arguments of all commands but publishes and errors. A read from xread.py has new ones.
+    """
     if type(command) is Publish:
         name = PUBLISH_NAMES[command.kind, command.style].encode()
         if command.kind == XADD:

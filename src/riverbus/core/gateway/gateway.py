@@ -58,6 +58,8 @@ _STAY_TICKS = 10  # ... and it stays at least so long at one that was unfit from
 
 
 class Gateway(CoreBase):
+    """The core of a worker or an edge: it serves clients from the feed of its home."""
+
     registry: GatewayRegistry
     routes: list[GatewayRoute]
     _access: HomeAccess
@@ -70,7 +72,10 @@ class Gateway(CoreBase):
         touch: Callable[[], None],
         journal_bytes: int = 0,
     ) -> None:
-        """`origin` is a random number of 64 bits, not 0: the gateway's boot id in the log."""
+        """Builds a gateway that has no home yet.
+
+        `origin` is a random number of 64 bits, not 0: the gateway's boot id in the log.
+        """
         super().__init__(touch)
         self.origin = origin
         self.deadline = Deadline(limits.EDGE_CUT_OFF_S)
@@ -113,7 +118,10 @@ class Gateway(CoreBase):
     # --- inputs -----------------------------------------------------------------------------------------------------
 
     def on_tick(self) -> None:
-        """Call it every TICK_S; and only once after a stall, however long that was."""
+        """Expires what has waited too long, sends heartbeats, and leaves a home that is unfit.
+
+        Call it every TICK_S; and only once after a stall, however long that was.
+        """
         now, deadline = self.timers.now, self.deadline
         deadline.cut_off_s = limits.CUT_OFF_S if self.is_worker else limits.EDGE_CUT_OFF_S
         deadline.on_tick(now, not self._pulse.is_cut_off)
@@ -176,6 +184,7 @@ class Gateway(CoreBase):
             link.close(reason)
 
     def on_frame(self, frame: bytes) -> None:
+        """Handles the records of a frame from the home. A bad frame ends the link."""
         self._stay.silent_ticks, link = 0, self._home.link
         self._reads.awaited = None  # its reader had no more use for it
         try:
@@ -236,6 +245,7 @@ class Gateway(CoreBase):
             self._leave(f"this home is of cluster {welcome.cluster_id}, and the earlier ones of {self._cluster_id}")
 
     def _on_view(self, update: feed.View) -> None:
+        """Takes over the home's rules, levels, users, settings and apps. A link's first view attaches the gateway."""
         view, registry = self.view, self.registry
         try:
             for shard, rules in zip(view.shards, map(rules_from_bytes, update.rules), strict=True):
@@ -332,7 +342,10 @@ class Gateway(CoreBase):
         self._home.flush()
 
     def _send_writes(self) -> None:
-        """They wait for each other as at a leader: a batch costs both ends nearly the same, however small it is."""
+        """Sends the queued writes to the home, unless group commit waits for more.
+
+        A batch costs both ends nearly the same, however small it is.
+        """
         now, routes = self.timers.now, [route for route in self.routes if route.shard in self._dirty]
         is_settled = not sum([route.flying_bytes for route in routes])
         queued_bytes = sum([route.pending_bytes - route.flying_bytes for route in routes])
@@ -370,7 +383,7 @@ class Gateway(CoreBase):
         self._home.request(request, None, done, lambda reason: done(NotAccepted(reason)), waits_since=self.timers.now)
 
     def query(self, shard: int, query: Any) -> Any:
-        """Only the queries of the commands that a gateway runs, and those of web clients."""
+        """Answers a query from what the gateway knows. It serves only those of its own commands and of web clients."""
         match query:
             case queries.PresenceMembers(channel):
                 return self.rooms.members(channel)
@@ -410,13 +423,17 @@ class Gateway(CoreBase):
     # --- calls from the runtime and the simulator ---------------------------------------------------------------------
 
     def unready(self) -> list[str]:
+        """Returns the reasons why the gateway is not ready, if any."""
         if not self._home.is_attached:
             return [NO_HOME if self._home.link is None else "this gateway waits for its home to catch up"]
         leaderless = [shard for shard, route in enumerate(self.routes) if not route.term]
         return [f"no leader in contact for shards {leaderless}"] if leaderless else []
 
     def is_unfit(self) -> bool:
-        """For load balancers. It ignores elections and a change of home, which are over in a moment."""
+        """True if load balancers should send clients elsewhere.
+
+        It ignores elections and a change of home, which are over in a moment.
+        """
         return not self.is_started or self.pusher.is_alone or (self._pulse.is_unfit and not self.has_other_homes)
 
     def invariants(self) -> None:
@@ -444,13 +461,16 @@ class Stay:
         self._leaderless_ticks = 0
 
     def check_only_home(self) -> str | None:
+        """Counts a tick at an edge that has no other home. Returns a reason to leave only after a long silence."""
         self.silent_ticks += 1
         return self._silence(limits.ONLY_HOME_SILENT_S)
 
     def poll(
         self, is_led: bool, is_unfit: bool, is_hurried: bool, is_behind: bool, is_writing: bool, unsent_names: int
     ) -> str | None:
-        """`is_behind`: a new home says that it is catching up. `unsent_names`: the interests it may be learning.
+        """Counts a tick, and returns the reason to leave the home, or None.
+
+        `is_behind`: a new home says that it is catching up. `unsent_names`: the interests it may be learning.
 
         `is_hurried`: the home has no majority, and commands still wait for the edge to find one that has.
         """

@@ -72,7 +72,10 @@ class RemoteHistory:
         return page._replace(more=page.more or self.known[channel].last > page.cursor)
 
     def newest(self, channel: bytes, count: int) -> list[Message]:
-        """Only the first has its body. Later messages may have come since the home has answered."""
+        """Returns a channel's newest messages, fetched from the home.
+
+        Only the first has its body. Later messages may have come since the home has answered.
+        """
         return list(self._fetched((channel, None, 0, count)).newest)
 
     def last_id(self, channel: bytes) -> MessageId:
@@ -88,7 +91,7 @@ class RemoteHistory:
         return self.known[channel]
 
     def _fetched(self, key: _Key) -> _Fetched:
-        """Raises NotYet, unless the present reader has just waited for this."""
+        """Returns the home's answer if the present reader has just waited for it. Else raises NotYet, to fetch it."""
         channel, request, awaited = key[0], ReadHistory(0, *key), self._reads.take_awaited()
         if awaited is not None and awaited.is_for(request) and channel in self.known:
             self.leases.renew(channel)
@@ -135,6 +138,7 @@ class RemoteHistory:
 
 
 def _read_tail(tail: list[FedRun], after: MessageId, bytes_max: int, kinds: int) -> ReadResult:
+    """Returns the messages of these kinds after an id from fed runs, up to about `bytes_max`."""
     runs: list[tuple[int, MessageId, list[bytes]]] = []
     for at in range(bisect_right(tail, after, key=lambda run: run[2].plus(len(run[3]) - 1)), len(tail)):
         if bytes_max <= 0 and runs:

@@ -60,7 +60,7 @@ class HomeLink:
         self._unintroduced: Iterator[Name] = iter(())  # the interests that a new home has yet to get
 
     def watch_for(self, fanout: Fanout) -> None:
-        """The home is to feed all that these subscribers want."""
+        """Makes the home feed all that the subscribers of this fan-out want."""
         self._fanout, fanout.changed = fanout, self._changed
 
     def on_up(self, link: FeedLink, positions: list[feed.Position], revoked: list[Row]) -> None:
@@ -91,7 +91,7 @@ class HomeLink:
         self._fail([each for each in self._open.values() if type(each.request) in _OF_ONE_LINK])
 
     def send(self, record: feed.Record) -> None:
-        """It is dropped if there is no link."""
+        """Adds a record to the next frame for the home, or drops it if there is no link."""
         if self.link is not None:
             if self._changed:
                 self._send_interests()
@@ -110,7 +110,7 @@ class HomeLink:
     # --- interests --------------------------------------------------------------------------------------------------
 
     def hold(self, names: Iterable[Name]) -> None:
-        """Each counts as one more subscriber, until `release`."""
+        """Makes the home feed these names. Each counts as one more subscriber, until `release`."""
         for space, name in names:
             held = self._held[space]
             held[name] = held.get(name, 0) + 1
@@ -125,6 +125,7 @@ class HomeLink:
             self._changed[space, name] = None
 
     def _send_interests(self) -> None:
+        """Sends the home the present number of subscribers of each name for which that has changed."""
         self.interests_sent += 1
         changed = list(self._changed) if self.link is not None else []
         self._changed.clear()
@@ -146,7 +147,9 @@ class HomeLink:
         deadline: float = inf,
         waits_since: float = inf,
     ) -> None:
-        """`done` gets the answer, decoded as `kind`. This sets the request's number.
+        """Sends the home a request, as soon as there is a link with room for it.
+
+        `done` gets the answer, decoded as `kind`. This sets the request's number.
 
         It fails at a fixed `deadline`; or with `waits_since`, when a command of that time would (see `Deadline`).
         """

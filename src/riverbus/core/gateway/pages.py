@@ -99,7 +99,10 @@ class RemoteSource:
             del self._gathering[key]
 
     def wait_longer(self, group: _Reads) -> None:
-        """The shared request gives up early. This one takes as long as a command may, but says nothing about expiry."""
+        """Serves reads after a read index of their own, because the shared request has failed or is slow.
+
+        This one takes as long as a command may, but says nothing about expiry.
+        """
         self._backend.await_read_index((self.shard_of(group.channels[0]),), partial(self.serve, group, True))
 
     def serve(self, group: _Reads, may_have_expired: bool, error: BusError | None) -> None:
@@ -109,6 +112,7 @@ class RemoteSource:
             self._fail([done for waiting in group.reads.values() for done in waiting], error)
 
     def _serve(self, group: _Reads, may_have_expired: bool) -> Task[None]:
+        """Answers each read of the group from its tail, or else asks the home."""
         for wanted, waiting in group.reads.items():
             page = self.peek(ReadStream(*wanted[:-1]))
             if page is not None and not (may_have_expired and page.facts and page.facts.expire_ms is not None):
@@ -146,20 +150,26 @@ class RemoteSource:
         self._registry.spawn(self._show(wanted[0], self._end(wanted), page))
 
     def _show(self, key: bytes, waiting: list[OnPage], page: StreamPage) -> Task[None]:
-        """The feed goes on meanwhile. A reader that gets its page only after a change must be woken again."""
+        """Hands a page to the readers that wait for it.
+
+        The feed goes on meanwhile. A reader that gets its page only after a change must be woken again.
+        """
         yield from _hand_out(waiting, page)
         if page.status == "found" and not self._tails.is_shown_by(key, page):
             self._registry.blocked.on_run(key)
 
     def _on_error(self, wanted: _Wanted, text: str) -> None:
-        """`text` is that of the home's error reply, or says that the link is lost."""
+        """Fails the readers of a request to the home.
+
+        `text` is that of the home's error reply, or says that the link is lost.
+        """
         if text.startswith("ERR "):
             self._fail(self._end(wanted), BusError(text.removeprefix("ERR ")))
         else:
             self._fail(self._end(wanted), NotAccepted(text.removeprefix(f"{NotAccepted.code} ")))
 
     def _end(self, wanted: _Wanted) -> list[OnPage]:
-        """Returns those who wait for it."""
+        """Closes a request to the home, and sends the next ones. Returns the readers that wait for it."""
         key, *_, follows = wanted
         if follows:
             self._tails.unpin((key,))
@@ -168,7 +178,10 @@ class RemoteSource:
         return fetch.waiting
 
     def on_tick(self, too_old: float) -> None:
-        """A request that was sent stays open, because the home follows its stream whenever it answers."""
+        """Fails the reads that have waited too long for the home.
+
+        A request that was sent stays open, because the home follows its stream whenever it answers.
+        """
         late = [fetch for fetch in self._sent.values() if fetch.began <= too_old and fetch.waiting]
         while self._unsent and next(iter(self._unsent.values())).began <= too_old:
             late.append(self._unsent.popitem(last=False)[1])

@@ -67,11 +67,15 @@ _REPEATABLE = (_ALWAYS - STAYING - {commands.PublishOnce, commands.PublishRun}) 
 
 
 def bare(command: Command) -> Command:
+    """Returns a command without its `Traced` wrapper, if it has one."""
     return command.command if type(command) is commands.Traced else command
 
 
 def runs_at_gateway(command: Command) -> bool:
-    """Whatever the state is. An XREAD BLOCK may begin here too, and still end at the proxy (tails.py)."""
+    """True if a gateway can run this command itself, whatever is stored.
+
+    An XREAD BLOCK may begin here too, and still end at the proxy (xread.py).
+    """
     if type(command) is commands.Publish:
         return True
     if type(command) in KEY_WRITES:
@@ -90,7 +94,7 @@ def _is_durable(command: Command) -> bool:
 
 
 def needs_subscriptions(command: Command) -> bool:
-    """A proxy has to take its client's subscriptions over before it runs this. Else the gateway goes on delivering."""
+    """True if a proxy has to take its client's subscriptions over before it runs this command."""
     if type(command) is commands.ClientTracking:
         return command.on
     if type(command) is commands.Hello and command.version == 2:
@@ -103,7 +107,7 @@ def may_block(command: Command) -> bool:
 
 
 def is_repeatable(command: Command) -> bool:
-    """It may run again at another home, if it began on a connection that was not pinned."""
+    """True if the command may run again at another home, given that its connection was not pinned."""
     if type(command) is commands.XRead:  # a new `$` would skip what has come meanwhile
         return command.block_ms is None or None not in command.after
     if type(command) is commands.Eval:
@@ -112,7 +116,7 @@ def is_repeatable(command: Command) -> bool:
 
 
 def next_batch(backlog: Iterable[Command], is_pinned: bool, is_subscriber: bool) -> tuple[list[Command], int]:
-    """The commands at the head of the backlog that go to the proxy together, and their size.
+    """Returns the commands at the head of the backlog that go to the proxy together, and their size.
 
     `is_subscriber`: the client's subscriptions stay at the gateway.
     """
@@ -127,7 +131,10 @@ def next_batch(backlog: Iterable[Command], is_pinned: bool, is_subscriber: bool)
 
 
 def _separates(last: Command, command: Command, is_pinned: bool, is_subscriber: bool) -> bool:
-    """The command is placed anew once the proxy has settled, because the connection may not be pinned by then."""
+    """True if `command` may not be forwarded in one batch with `last`.
+
+    The command is placed anew once the proxy has settled, because the connection may not be pinned by then.
+    """
     if type(command) is commands.Malformed or (type(command) in STAYING and type(command) is not type(last)):
         return True
     if not is_subscriber:

@@ -66,7 +66,12 @@ class GatewayRegistry(Registry):
         return min(self.client_memory.budget_bytes, limits.GATEWAY_SUBSCRIPTIONS_BYTES_MAX)
 
     def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
-        """What does not start at once keeps its arguments, as it may have to be forwarded."""
+        """Starts or forwards each session's commands.
+
+        Returns the sessions whose commands did not all start directly.
+
+        What does not start at once keeps its arguments, as it may have to be forwarded.
+        """
         given = dict(zip(sessions, inputs, strict=True))
         if not self.monitors.are_on:
             # An XREAD without BLOCK stays `Traced`, so that the crate leaves it for the proxy.
@@ -91,30 +96,39 @@ class GatewayRegistry(Registry):
         self.tails.on_tick(self.backend.time())
 
     def ask_cluster(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
-        """The home's answer comes first, and includes this gateway. There are none if it is out of reach."""
+        """Asks all nodes a question through the home, and gives `done` their answers.
+
+        The home's answer comes first, and includes this gateway. There are none if it is out of reach.
+        """
         deadline = self.backend.time() + limits.COMMAND_DEADLINE_S + limits.TICK_S
         self.home.request(AskCluster(0, question), list[bytes], done, lambda _: done([]), deadline)
 
 
 def _write(session: Session, command: Command) -> Reply:
-    """For a plain write that joins no batch: a rule refuses it, or its shard is full."""
+    """Submits or refuses a plain write that has joined no batch, because of a rule or a full shard."""
     return write_to(session, None, with_node_size(session.registry, command)) if is_plain(command) else _CHANGED
 
 
 def _not_here(_: Session, __: Command) -> Reply:
-    """A command for the home gets into the pipeline only to be refused, but the reason may have passed since."""
+    """Returns an error that asks the client to retry a command that only the home can run.
+
+    A command for the home gets into the pipeline only to be refused, but the reason may have passed since.
+    """
     return _CHANGED
 
 
 class _RemoteMonitors(Monitors):
-    """The monitors are at the home, which says whether there are any."""
+    """Sends a gateway's output for MONITOR to its home.
+
+    The monitors are at the home, which says whether there are any.
+    """
 
     def __init__(self, home: HomeLink) -> None:
         super().__init__()
         self._home = home
 
     def remove(self, session: Subscriber) -> None:
-        """No session is one."""
+        """Does nothing, because no session of a gateway is a monitor."""
 
     def broadcast(self, line: Status) -> None:
         self._home.send(Monitored(line.text))
@@ -163,7 +177,7 @@ class Reporter:
         pusher.registry.reports.add(REPORT_NOW, self._send)
 
     def on_stop(self) -> None:
-        """The gateway stops on purpose, so its home is not to report it as lost."""
+        """Reports to the home that the gateway stops on purpose, so that it does not count as lost."""
         self._is_stopping = True
         self._send({})
 
@@ -173,6 +187,7 @@ class Reporter:
             self._home.send(Reported(int(given.get("round", 0)), msgspec.msgpack.encode(self._report())))
 
     def _report(self) -> Report:
+        """Returns the present gauges, and what was counted since the last call."""
         registry, counters, now = self._registry, self._registry.counters, self._registry.backend.time()
         counted, traffic = counters.totals(), self._pusher.traffic
         changed = {app: copy(each) for app, each in traffic.items() if each != self._traffic.get(app)}
@@ -205,7 +220,10 @@ class Reporter:
         return report
 
     def _count_subscribers(self) -> int:
-        """It scans all Redis clients, but only after a subscription has begun or ended."""
+        """Returns the number of Redis clients that have a subscription.
+
+        It scans all Redis clients, but only after a subscription has begun or ended.
+        """
         registry = self._registry
         if self._subscribers_of != self._home.interests_sent:
             self._subscribers_of = self._home.interests_sent

@@ -53,13 +53,16 @@ class GatewayRoute(BaseRoute):
             self._home.send(Submit(self.shard, self.term, self.is_first(seq), data, self.users_index(seq)))
 
     def on_term(self, term: int) -> None:
-        """0: no leader is in reach."""
+        """Notes the leader's term, or 0 if none is in reach. After a change, the batches in flight are sent again."""
         if term != self.term:
             self.term = term
             self.send_again()
 
     def check_progress(self) -> None:
-        """Call it at each tick, after `on_tick`."""
+        """Sends the batches in flight again if they have had no outcome for a while.
+
+        Call it at each tick, after `on_tick`.
+        """
         link = self._home.link
         if self._backend.time() - self._sent_at >= _RESEND_S and link is not None and not link.backlog_bytes():
             self.send_again()
@@ -79,7 +82,9 @@ class GatewayRoute(BaseRoute):
     def _results(
         self, commands: Sequence[Command], applied: Outcome, runs: list[bytes] | None
     ) -> tuple[list[Result], list[int]]:
-        """For each command its result and its messages. Consecutive publishes to one channel share an outcome.
+        """Returns for each command its result and its messages.
+
+        Consecutive publishes to one channel share an outcome.
 
         `runs` gets the journal's records of these messages.
         """
@@ -130,6 +135,7 @@ class GatewayRoute(BaseRoute):
         return results, messages
 
     def _result(self, command: Command, outcome: object) -> Result:
+        """Converts a command's outcome from its form in the feed to its result."""
         if type(outcome) is str:
             return ErrorReply(outcome)
         if type(command) is WebClientOpen:
@@ -141,7 +147,7 @@ class GatewayRoute(BaseRoute):
 
 
 def _runs_of(channel: bytes, kind: int, result: object) -> Iterator[bytes]:
-    """The journal records of the ids in the result of XADD, BUS.PUBLISH or BUS.PUBLISHRUN, for `riverbus explain`.
+    """Returns the journal records of the ids in the result of XADD, BUS.PUBLISH or BUS.PUBLISHRUN, for `riverbus explain`.
 
     A refused message has the id 0-0.
     """

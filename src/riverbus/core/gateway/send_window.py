@@ -24,7 +24,7 @@ class SendWindow:
         self._bytes = self._ticks = 0
 
     def admits(self, session: Session, size: int) -> bool:
-        """If so, the batch counts from now on. If not, the session goes on in its turn."""
+        """True if a batch of this size may be sent now, and then counts it. If not, the session is queued."""
         if size < limits.CLIENT_MEMORY_SMALL_BYTES:
             return True
         is_full = self._bytes >= limits.GATEWAY_FORWARDED_BYTES
@@ -38,24 +38,25 @@ class SendWindow:
         return True
 
     def let_in(self) -> None:
-        """Call it at the end of a turn."""
+        """Resumes waiting sessions in order, while there is room. Call it at the end of a turn."""
         while self.waiting and self._bytes < limits.GATEWAY_FORWARDED_BYTES:
             client, session = next(iter(self.waiting.items()))
             session.go_on()
             self.waiting.pop(client, None)
 
     def on_settled(self, client: int) -> None:
+        """Stops counting a client's batch."""
         size, _ = self._sent.pop(client, (0, 0))
         self._bytes -= size
 
     def on_tick(self) -> None:
-        """Call it only while the link is not congested."""
+        """Stops counting the batches that take long. Call it only while the link is not congested."""
         self._ticks += 1
         slow = [client for client, (_, tick) in self._sent.items() if self._ticks - tick > _COUNTED_TICKS]
         for client in slow:
             self.on_settled(client)
 
     def clear(self) -> None:
-        """The home is lost."""
+        """Stops counting all batches, because the home is lost."""
         self._sent.clear()
         self._bytes = 0

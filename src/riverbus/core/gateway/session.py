@@ -57,6 +57,8 @@ _TOO_MANY_PROXIES = ErrorReply(
 
 
 class GatewaySession(Session):
+    """A Redis client at a gateway. It sends each command to its own pipeline, or to its proxy at the home."""
+
     __slots__ = (
         "_backlog",
         "_backlog_bytes",
@@ -95,7 +97,7 @@ class GatewaySession(Session):
 
     @property
     def _is_away(self) -> bool:
-        """Some of its commands wait in the backlog, or for the proxy."""
+        """True if some of its commands wait in the backlog, or for the proxy."""
         return bool(self._backlog) or self._is_proxy_busy
 
     @property
@@ -206,7 +208,7 @@ class GatewaySession(Session):
         Session.handle(self, commands)
 
     def _refuses(self, command: Command) -> bool:
-        """The pipeline refuses it in the client's present state."""
+        """True if the pipeline refuses the command, because the client is not logged in or is a RESP2 subscriber."""
         if not self.is_authenticated:
             return not FACTS[type(command)].needs_no_auth
         return self.protocol == 2 and self.is_subscriber
@@ -244,6 +246,7 @@ class GatewaySession(Session):
         self.home.request(Sync(0), None, go_on, go_on, deadline)
 
     def _new_names(self, command: Command) -> list[Name]:
+        """Returns the names that a command would add to the subscriptions. There are none if it will be refused."""
         assert isinstance(command, Subscribe | BusSubscribe)
         space, names = command if isinstance(command, Subscribe) else ("bus", (command.channel,))
         is_denied = not self.is_authenticated or (self.rights is not None and self.rights.denial(command) is not None)
@@ -281,12 +284,13 @@ class GatewaySession(Session):
         return True
 
     def _subscriptions(self) -> list[Any]:
+        """Returns each subscription's space, name and catch-up cursor, for the proxy to take over."""
         offsets = {} if self.catch_up is None else dict(self.catch_up.cursors())
         held = self.subscribed.items()
         return [(space, name, offsets.get((space, name, None))) for space, names in held for name in names]
 
     def repeat(self, commands: list[Command]) -> None:
-        """Their home is lost, or a read needs it after all. They are forwarded before all that waits."""
+        """Puts commands back at the head of the backlog: their home is lost, or a read needs the home after all."""
         if not self.is_closing:
             self._backlog[:0] = commands
             self.is_direct = False
@@ -294,7 +298,7 @@ class GatewaySession(Session):
             self.want_turn()
 
     def on_homeless(self) -> None:
-        """Its command has found no home in time."""
+        """Refuses the next command and ends the connection, because no home was found in time."""
         if self._backlog and not self.is_closed:
             self._fail(ErrorReply(str(NotAccepted(NO_HOME))))
 
@@ -338,12 +342,15 @@ class GatewaySession(Session):
             self.forwarding.send_receipt(forwarder)
 
     def hang_up(self) -> None:
-        """The client sends nothing more, so a command that blocks has to end."""
+        """Notifies the proxy that the client sends nothing more, so that a command that blocks ends."""
         self._is_hung_up = True
         self.forwarding.end(self, "hang_up")
 
     def count_reply(self, pending: PendingReply, reply: Reply) -> None:
-        """A read that was handed over is muted, and counts at the home."""
+        """Counts an answered command in the statistics, unless it is muted.
+
+        A read that was handed over is muted, and counts at the home.
+        """
         if not pending.is_muted:
             super().count_reply(pending, reply)
 
@@ -390,6 +397,7 @@ class GatewaySession(Session):
 
 
 def _may_be_shown(traced: Command) -> bool:
+    """True if it is the gateway that shows this command to MONITOR."""
     command = bare(traced)
     is_hidden = type(command) is Hello or (type(command) is Answered and not command.command)
     return runs_at_gateway(command) and not is_hidden

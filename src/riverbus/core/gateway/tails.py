@@ -40,6 +40,8 @@ _new = tuple.__new__  # makes a named tuple in half the time
 
 
 class Tail(msgspec.Struct, eq=False):
+    """The newest entries of one stream, as the feed has brought them."""
+
     kind: str = "unknown"  # or that of `TailState`
     last: MessageId = ID_MAX
     floor: MessageId = ID_MAX
@@ -48,7 +50,7 @@ class Tail(msgspec.Struct, eq=False):
     facts: StreamFacts | None = None  # of the last page since it was reset, with the present expiry
 
     def after(self, start: MessageId, limit: int) -> list[EntryRun] | None:
-        """The first entries above `start`. None if only the home knows them, or if they are many."""
+        """Returns the first entries above `start`. None if only the home knows them, or if they are many."""
         if start < self.floor:
             return None
         found = []
@@ -72,7 +74,10 @@ class Tail(msgspec.Struct, eq=False):
         return taken
 
     def page(self, query: ReadStream) -> StreamPage | None:
-        """What the home would answer at the feed's position, but for the facts' floor. None if only the home knows."""
+        """Returns what the home would answer at the feed's position, but for the facts' floor.
+
+        None if only the home knows.
+        """
         facts = self.facts
         after = self.last if query.after == NOW else query.after
         if facts is None or not isinstance(after, tuple):
@@ -91,7 +96,10 @@ class Tail(msgspec.Struct, eq=False):
         return StreamPage("found", replace(facts, tail=self.last), found, cursor)
 
     def _has_offset(self, offset: MessageId, facts: StreamFacts) -> bool:
-        """An id between two entries may be lost by a restore. A new stream's floor is the end of the former one."""
+        """True if the tail can vouch that this offset is one of the present stream.
+
+        An id between two entries may be lost by a restore. A new stream's floor is the end of the former one.
+        """
         if facts.tail == ID_MIN or offset < facts.floor:
             return False
         is_an_end = offset in (self.last, facts.tail)
@@ -105,16 +113,19 @@ class Tail(msgspec.Struct, eq=False):
 
 
 class IndexReader(Protocol):
-    """It gets one of the two calls."""
+    """A reader that waits for a read index from the home. It gets one of the two calls."""
 
     @property
     def channels(self) -> tuple[bytes, ...]: ...
 
     def on_read_index(self, fetched: Collection[bytes], expiring: list[int]) -> None:
-        """In the `expiring` shards, a stream's time may be over, though no entry of the log has removed it yet."""
+        """Goes on with the read, now that the feed has passed its read index.
+
+        In the `expiring` shards, a stream's time may be over, though no entry of the log has removed it yet.
+        """
 
     def hand_over(self) -> None:
-        """The read-index request has failed, or takes too long."""
+        """Leaves the read to the home, because the request for a read index has failed or takes too long."""
 
 
 class _IndexRequest(msgspec.Struct, eq=False):
@@ -126,6 +137,8 @@ class _IndexRequest(msgspec.Struct, eq=False):
 
 
 class Tails:
+    """Keeps the tails that a gateway follows, and gets read indexes for their readers."""
+
     def __init__(self, registry: GatewayRegistry) -> None:
         self._backend = registry.backend
         self._home = registry.home
@@ -145,7 +158,7 @@ class Tails:
     # --- readers ----------------------------------------------------------------------------------------------------
 
     def may_serve(self, command: XRead) -> bool:
-        """False if it is known at once that the command needs the home."""
+        """True unless it is known at once that an XREAD needs the home. It adds the tails that are missing."""
         if len(command.channels) > _STREAMS_MAX or NEWEST in command.after:
             return False
         for name, after in zip(command.channels, command.after, strict=True):
@@ -164,7 +177,7 @@ class Tails:
         return True
 
     def _add(self, name: bytes) -> bool:
-        """False if there is no room."""
+        """Adds an empty tail with a lease. False if there is no room."""
         if self._names_bytes >= limits.GATEWAY_TAIL_NAMES_BYTES:
             return False
         self.by_name[name] = Tail()
@@ -186,14 +199,17 @@ class Tails:
                 self._asking[name] = left
 
     def is_shown_by(self, name: bytes, page: StreamPage) -> bool:
-        """The stream has not changed since this page was read."""
+        """True if the stream has not changed since this page was read."""
         tail = self.by_name.get(name)
         if tail is None or tail.facts is None or page.facts is None:
             return False
         return page.facts == replace(tail.facts, floor=page.facts.floor, tail=tail.last)
 
     def begin_index_request(self) -> None:
-        """Call it at the end of a turn. One read-index request is under way at a time, so a busy home gets few."""
+        """Asks the home for one read index for the gathered readers.
+
+        Call it at the end of a turn. One request is under way at a time, so a busy home gets few.
+        """
         if self._index_request is not None:
             return
         request = _IndexRequest([], {}, self._backend.time())
@@ -213,7 +229,7 @@ class Tails:
         self._ask(sorted(shards), list(request.names), partial(self._end_index_request, request))
 
     def _end_index_request(self, request: _IndexRequest, expiring: list[int] | None) -> None:
-        """`expiring` is None if there is no answer."""
+        """Lets the readers of a request go on, or hands them over if it has failed, which `expiring` of None says."""
         if self._index_request is request:
             self._index_request = None
             for reader in request.readers:
@@ -223,6 +239,11 @@ class Tails:
                     reader.on_read_index(request.names, expiring)
 
     def _ask(self, shards: list[int], names: list[bytes], done: Callable[[list[int] | None], None]) -> None:
+        """Asks the home for a read index of these shards, and for the state of these tails.
+
+        `done` gets the expiring shards, or None after a failure.
+        """
+
         def end(expiring: list[int] | None) -> None:
             self.unpin(names)
             done(expiring)
@@ -238,6 +259,7 @@ class Tails:
     # --- records from the home ----------------------------------------------------------------------------------------
 
     def on_fed(self, fed: TailsFed) -> None:
+        """Applies new entries, states and expiries to the tails, and wakes their readers."""
         until = self._backend.time() + limits.GATEWAY_TAIL_S
         waiting = self._blocked.waiting
         for name, first, bodies, gone_until in fed.runs:
@@ -263,7 +285,7 @@ class Tails:
             self._drop_entries()
 
     def on_page(self, name: bytes, page: StreamPage, state: TailState | None) -> None:
-        """The answer to `ReadPage`."""
+        """Updates a stream's tail from the home's answer to `ReadPage`."""
         if state is not None and self._kind_of(name) != "stream":
             self._take([state])
         tail = self.by_name.get(name)
@@ -274,6 +296,7 @@ class Tails:
         return self.by_name[name].kind if name in self.by_name else "unknown"
 
     def _take(self, states: list[TailState]) -> None:
+        """Resets tails to these states from the home, and wakes their readers."""
         for name, kind, last, floor in states:
             if name in self.by_name:
                 self._replace(name, Tail(kind, last, floor))
@@ -285,7 +308,7 @@ class Tails:
         tail.is_used = old.is_used
 
     def on_lost(self, shard: int | None = None) -> None:
-        """The feed has left out changes in this shard, or in all."""
+        """Resets the tails of a shard, or of all, because the feed has left out changes."""
         for name, tail in self.by_name.items():
             if tail.kind != "unknown" and (shard is None or self._backend.shard_of(name) == shard):
                 self._replace(name, Tail())
@@ -353,6 +376,7 @@ class Tails:
             self._home.send(ForgetTails(forgotten))
 
     def _drop_entries(self) -> None:
+        """Drops the entries that are too old or exceed the budget, and raises the floors of their tails."""
         held = self._held
         now = self._backend.time()
         counts = Counter[Tail]()

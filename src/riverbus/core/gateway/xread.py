@@ -24,7 +24,7 @@ _new = tuple.__new__  # makes a named tuple in half the time
 
 
 def xread(session: GatewaySession, command: XRead) -> Reply:
-    """It counts where it is answered."""
+    """Starts an XREAD BLOCK at the gateway, or forwards it. The process that answers it counts it in the statistics."""
     session.counters.commands["xread"] -= 1
     if session.registry.tails.may_serve(command):
         session.is_reading = True
@@ -35,7 +35,7 @@ def xread(session: GatewaySession, command: XRead) -> Reply:
 
 
 class FedReader(BlockingCommand):
-    """An XREAD BLOCK."""
+    """An XREAD BLOCK that a gateway serves from its tails."""
 
     __slots__ = ()
     session: GatewaySession
@@ -49,6 +49,7 @@ class FedReader(BlockingCommand):
             reader.session.registry.tails.gathered.append(reader)
 
     def on_read_index(self, fetched: Collection[bytes], expiring: list[int]) -> None:
+        """Makes the first attempt: answers from the tails, blocks, or hands the read to the proxy."""
         session = self.session
         command = self.command
         if session.is_closed:
@@ -74,6 +75,7 @@ class FedReader(BlockingCommand):
             self.unblock(reply)
 
     def wake(self, shared: dict[Hashable, Reply] | None) -> None:
+        """Tries again after a stream has changed. Readers that ask alike share one encoded reply in `shared`."""
         session = self.session
         request = self.command[:3], session.encoder
         reply = None if shared is None else shared.get(request)
@@ -92,7 +94,7 @@ class FedReader(BlockingCommand):
             self.unblock(reply)
 
     def _read(self, tails: list[Any]) -> Reply:
-        """The entries, or NULL_ARRAY. NOTHING if only the home knows."""
+        """Returns the new entries of these tails, or NULL_ARRAY if there are none. NOTHING if only the home knows."""
         items = []
         limit = self.command.limit or SEQ_MAX
         for name, tail, start in zip(self.channels, tails, self.command.after, strict=True):
@@ -109,7 +111,7 @@ class FedReader(BlockingCommand):
         BlockingCommand.unblock(self, reply)
 
     def hand_over(self) -> None:
-        """The proxy goes on with it."""
+        """Ends the read here, and forwards it to the proxy with the time that it has left."""
         session = self.session
         pending = self.pending
         if session.is_closed:

@@ -45,6 +45,8 @@ class WebClients(Protocol):
 
 @dataclass(eq=False)
 class Applied:
+    """Passes the results of applied entries on to subscribers, blocked readers and gateways."""
+
     _delivery: Delivery
     _durable: DurableNames
     _settings: NodeSettings
@@ -58,11 +60,14 @@ class Applied:
 
     @property
     def wants_events(self) -> bool:
-        """Must the state record every keyspace event?"""
+        """True if the state has to record every keyspace event, for notifications or for CLIENT TRACKING."""
         return bool(self._settings.event_flags or self._blocked.tracked)
 
     def on_batch(self, batch: BatchResult) -> None:
-        """Its replies are sent already. Messages, events, presence and changes of rights follow the batch's order."""
+        """Delivers an applied batch's messages, events, presence and changes of rights, in the batch's order.
+
+        Its replies are sent already.
+        """
         runs, events = batch.appended, batch.events
         if self._delivery.watcher is not None:
             self._delivery.watcher.on_batch(batch)
@@ -79,7 +84,10 @@ class Applied:
             self._fanout.on_runs(runs)
 
     def on_entry(self, applied: AppliedEntry) -> None:
-        """Follows `on_batch` of each batch."""
+        """Wakes the readers of the keys that an entry has changed, and announces expired keys.
+
+        Call it after `on_batch` of each batch.
+        """
         if self._delivery.watcher is not None:
             self._delivery.watcher.on_entry(applied)
         if applied.has_flushed:
@@ -91,6 +99,7 @@ class Applied:
             self._notify(applied.events)
 
     def _follow(self, command: Command, outcome: object) -> None:
+        """Updates the durable cursors, users, settings or web clients that an applied command concerns."""
         if type(command) is DurableSave:
             self._durable.on_saves_applied(command)
         elif isinstance(command, AclSetUser | AclDelUser):
@@ -110,6 +119,7 @@ class Applied:
                     self.tap.on_user_changed(name, user)
 
     def _notify(self, events: Sequence[Event]) -> None:
+        """Publishes keyspace events to local subscribers, as far as notify-keyspace-events asks for them."""
         flags = self._settings.event_flags
         for kind, event, stored in events:
             if kind not in flags:

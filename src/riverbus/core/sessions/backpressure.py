@@ -19,14 +19,20 @@ from riverbus.core.ports.interfaces import Backend, Cancellable
 
 
 class Backpressure:
-    """`waiting`: the sessions that are held back, in order, each with the shard that it waits for."""
+    """Holds pipelined writes back while their shard is full.
+
+    `waiting`: the sessions that are held back, in order, each with the shard that it waits for.
+    """
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self.waiting: dict[Subscriber, int] = {}
 
     def holds_back(self, session: Subscriber, names: tuple[bytes, ...]) -> bool:
-        """Must a write of these names wait? Ask only for a session with commands under way."""
+        """True if a write of these names has to wait for a full shard, and then queues the session.
+
+        Ask only for a session with commands under way.
+        """
         backend = self._backend
         for key in names:
             if (shard := backend.shard_of(key)) in backend.view.full_shards:
@@ -43,13 +49,13 @@ class Backpressure:
                 session.want_resume()
 
     def let_in(self, session: Subscriber) -> None:
-        """The session runs. It keeps its position if those before it have filled the shard again."""
+        """Takes a session out of the waiting ones, unless those before it have filled its shard again."""
         if session in self.waiting and self.waiting[session] not in self._backend.view.full_shards:
             del self.waiting[session]
 
 
 class Pause:
-    """CLIENT PAUSE. `is_on` is checked before each command that is not a plain publish.
+    """The state of CLIENT PAUSE. While it `is_on`, pipelines ask `holds` before each command.
 
     While only writes are paused, reads go on, unless they are behind a write of the same connection.
     """
@@ -63,7 +69,10 @@ class Pause:
         self.is_on = False
 
     def begin(self, seconds: float, writes_only: bool) -> None:
-        """A longer or stricter pause that is on stays as it is, as in Redis."""
+        """Pauses all commands, or only writes, for so many seconds.
+
+        A longer or stricter pause that is on stays as it is, as in Redis.
+        """
         backend = self._backend
         self.until = max(self.until if self.is_on else 0.0, backend.time() + seconds)
         self.writes_only = writes_only and (self.writes_only or not self.is_on)
@@ -81,4 +90,5 @@ class Pause:
             self._on_change()
 
     def holds(self, order: Order, is_writing_exec: bool) -> bool:
+        """True if the pause, which is on, makes a command of this order wait."""
         return not self.writes_only or order is Order.WRITE or is_writing_exec

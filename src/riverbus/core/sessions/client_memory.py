@@ -33,12 +33,15 @@ from riverbus.limits import (
 
 
 def command_bytes(command: Command) -> int:
-    """About how much memory a command that waits to be carried out holds."""
+    """Returns about how much memory a command that waits to be carried out holds."""
     return 256 + size_of(command, 32)
 
 
 class ClientMemory:
-    """Call `weigh` when a session may hold more than before, and `settle` at the end of each turn."""
+    """Adds up the memory of large clients, and decides which of them wait or are disconnected.
+
+    Call `weigh` when a session may hold more than before, and `settle` at the end of each turn.
+    """
 
     def __init__(self) -> None:
         self.budget_bytes = CLIENT_MEMORY_BYTES_DEFAULT
@@ -58,6 +61,7 @@ class ClientMemory:
         return len(self._waiting)
 
     def weigh(self, session: Subscriber) -> None:
+        """Updates the session's size, and holds it back if memory is short and it has more than its share."""
         size = 0 if session.is_closed else session.held_bytes
         if size < CLIENT_MEMORY_SMALL_BYTES:
             self.forget(session)
@@ -76,7 +80,7 @@ class ClientMemory:
             self._finishing[session] = now + CLIENT_MEMORY_FINISH_S
 
     def forget(self, session: Subscriber) -> None:
-        """The session holds little, or is gone."""
+        """Stops counting a session that holds little or is gone, and lets it go on."""
         self.bytes -= self._sizes.pop(session, 0)
         self._let_go_on(session)
 
@@ -104,6 +108,7 @@ class ClientMemory:
         return given_up
 
     def _let_finish(self, now: float) -> list[Subscriber]:
+        """Lets waiting sessions finish their commands, as far as there is room. Returns those that took too long."""
         wanting = [session for session in self._waiting if session.is_unfinished]
         if not wanting:
             return []
@@ -121,7 +126,7 @@ class ClientMemory:
         return session
 
     def shortage(self, now: float) -> str | None:
-        """A warning for the operator. None if all is well, and was so for a while."""
+        """Returns a warning for the operator. None if all is well, and was so for a while."""
         given_up = (
             "; some are disconnected, and the log names them"
             if now < self._given_up_at + CLIENT_MEMORY_WARNING_S

@@ -54,7 +54,10 @@ class Lateness(msgspec.Struct, frozen=True):
 
 
 class ClientReport(msgspec.Struct, frozen=True):
-    """Rates are amounts a second. What a client gets includes replies."""
+    """One client's identity, subscriptions and traffic, as operators see them.
+
+    Rates are amounts a second. What a client gets includes replies.
+    """
 
     id: str  # the id for CLIENT KILL ID; for a web client, its socket id
     kind: str  # "redis", or "page" for a web client
@@ -80,7 +83,10 @@ class BusyChannel(msgspec.Struct, frozen=True):
 
 
 class Busiest(msgspec.Struct, frozen=True):
-    """`messages` and `bytes` are those of all channels in a second."""
+    """The channels, publishers and subscribers with the most traffic.
+
+    `messages` and `bytes` are those of all channels in a second.
+    """
 
     messages: float
     bytes: float
@@ -90,7 +96,7 @@ class Busiest(msgspec.Struct, frozen=True):
 
 
 class GapReport(msgspec.Struct, frozen=True):
-    """A subscriber was sent a gap: messages had left the history before it got them."""
+    """A gap that a subscriber was sent, because messages had left the history before it got them."""
 
     ago_s: float
     channel: str
@@ -124,7 +130,7 @@ class _Row(msgspec.Struct, rename={"lag": "place"}):
 
 
 class _Wanted(msgspec.Struct):
-    """The first `limit` clients of each of `lists`: by a key of _SORTS, or `late`, `publishers` or `subscribers`."""
+    """A request for the first `limit` clients of each of `lists`, which are keys of `_LISTS`."""
 
     lists: list[str]
     limit: int
@@ -173,6 +179,8 @@ class Connected(Protocol):
 
 
 class Clients:
+    """Makes the reports about a node's clients."""
+
     def __init__(self, node: Delivery, connected: Connected) -> None:
         self._node = node
         self._backend = node.backend
@@ -197,7 +205,7 @@ class Clients:
     # --- the reports --------------------------------------------------------------------------------------------------
 
     def report_clients(self, given: Given) -> Task[dict[str, object]]:
-        """The report `clients`: `count`, and `clients`, a list of `ClientReport`.
+        """Lists the clients of this node and its gateways: returns `count`, and a `ClientReport` each in `clients`.
 
         `sort`: by which rate, the highest first. `late`: only those that are behind, first the one that has least time
         left. `match`: a part of the name, user or address, or a channel. `limit`: at most so many.
@@ -214,7 +222,10 @@ class Clients:
         return {"count": found.count, "clients": (yield from self._shown(found.rows[:limit]))}
 
     def report_busiest(self, given: Given) -> Task[Busiest]:
-        """The report `busiest`. All nodes see the traffic of all channels, but each only its own clients."""
+        """Returns the channels and clients with the most traffic.
+
+        All nodes see the traffic of all channels, but each only its own clients.
+        """
         limit = limit_of(given)
         whole, channels = self._node.fanout.traffic.busiest(self._backend.time(), limit)
         publishers, subscribers = yield from self._find(_Wanted(["publishers", "subscribers"], limit))
@@ -227,7 +238,7 @@ class Clients:
         )
 
     def disconnect(self, given: Given) -> Task[bool]:
-        """The report `disconnect`: `node`, `id`. True: it was connected to this node, and is not any more."""
+        """Disconnects the client with the given `node` and `id`. True if it was at this node or one of its gateways."""
         if given.get("node") != name_of(self._backend.topology().node):
             return False
         if self._disconnect_here(given):
@@ -243,7 +254,7 @@ class Clients:
         return True
 
     def report_gaps(self, given: Given) -> list[GapReport]:
-        """The report `gaps`: the last subscribers that came too late for the history, the newest first."""
+        """Returns the last subscribers that came too late for the history, the newest first."""
         now, view, found = self._backend.time(), self._backend.view, []
         for gap in reversed(self._node.counters.gaps):
             rule = view.rules[self._backend.shard_of(gap.channel)].stated(view.rule_of(gap.channel))
@@ -255,6 +266,7 @@ class Clients:
     # --- rates --------------------------------------------------------------------------------------------------------
 
     def _rated(self) -> Task[list[_Rated]]:
+        """Returns each connected client with its rates, measured since an earlier call."""
         now = self._backend.time()
         self._marks = [mark for mark in self._marks if now - mark[0] <= _RATES_S_MAX]
         at, before = next((mark for mark in reversed(self._marks) if now - mark[0] >= _RATES_S_MIN), (now, {}))
@@ -290,7 +302,7 @@ class Clients:
     # --- rows ---------------------------------------------------------------------------------------------------------
 
     def _find(self, wanted: _Wanted) -> Task[list[_Found]]:
-        """Each list with the first rows of this node and of each gateway, in order."""
+        """Returns each list with the first rows of this node and of each gateway, in order."""
         rated = yield from self._rated()
         proxies = [each for each in self._connected.by_id.values() if each.is_proxy]
         spared, hidden = {it.id for it in proxies if it.is_pinned}, {it for it in proxies if not it.is_pinned}
@@ -309,6 +321,7 @@ class Clients:
         return lists
 
     def _clients_here(self, given: Given) -> Task[list[_Found]]:
+        """Returns the lists of this gateway's clients that its home has asked for."""
         wanted, rated = from_given(given, _Wanted), []
         for each in (yield from self._rated()):
             is_redis = self._connected.by_id.get(each.client.id) is each.client
@@ -319,6 +332,7 @@ class Clients:
         return (yield from self._lists(rated, wanted))
 
     def _lists(self, rated: list[_Rated], wanted: _Wanted) -> Task[list[_Found]]:
+        """Filters and sorts the clients for each wanted list, and returns the first rows of each."""
         if wanted.match:
             rated = [each for each in rated if _matches(each.client, wanted.match)]
         lists = []
@@ -333,6 +347,7 @@ class Clients:
         return lists
 
     def _shown(self, rows: list[_Row]) -> Task[list[ClientReport]]:
+        """Returns the reports of these rows, completed by how late each client is."""
         found = []
         for row in rows:
             late = row.lag and (yield from fetching(self._node.reads.volume, partial(self._lateness, *row.lag)))
@@ -366,13 +381,13 @@ class Clients:
         return _Row(report, (channel, after, catch_up.channel_count))
 
     def _lateness(self, channel: bytes, after: MessageId, channels: int) -> Lateness | None:
-        """None for one that is not behind."""
+        """Returns how far behind a subscriber at this id of the channel is, or None if it is not behind."""
         lag = self._backend.query(self._backend.shard_of(channel), SubscriberLag(channel, after))
         return None if lag is None else Lateness(text_of(channel), *lag, channels)
 
 
 def listeners_of(node: Delivery, channel: bytes) -> Task[Listeners]:
-    """Who is subscribed to a channel at this node and its gateways."""
+    """Returns who is subscribed to a channel at this node and its gateways."""
     found = _listeners_here(node, channel)
     for _, gateway, more in (yield from ask_gateways("listeners here", {"channel": text_of(channel)}, Listeners)):
         found.count += more.count
@@ -396,6 +411,7 @@ def _left_s(client: ClientReport) -> float:
 
 
 def _matches(client: Subscriber, text: str) -> bool:
+    """True if the text is a part of the client's name, user, address or id, or one of its subscriptions."""
     if text in f"{text_of(client.name)} {client.user} {client.address} {client.id}":
         return True
     name = name_of_text(text)

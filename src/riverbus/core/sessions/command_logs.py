@@ -72,7 +72,7 @@ class Monitors:
 
 
 class Slow(NamedTuple):
-    """An entry without its number."""
+    """An entry of SLOWLOG, without its number."""
 
     at_s: int
     usec: int
@@ -91,7 +91,7 @@ class Slowlog:
         return len(self._entries)
 
     def newest(self, count: int) -> list[Reply]:
-        """The newest `count` entries. -1 means all of them."""
+        """Returns the newest `count` entries. -1 means all of them."""
         entries = list(self._entries)[: None if count < 0 else count]
         return [[self._count - 1 - at, *entry] for at, entry in enumerate(entries)]
 
@@ -105,6 +105,7 @@ class Slowlog:
         return entries[::-1]
 
     def add(self, command: Command, usec: float, client: Subscriber) -> None:
+        """Logs a slow command with its keys and channels, but no other arguments."""
         subjects = FACTS[type(command)].subjects_of(command)
         names = [*(name_in_database(key) for key, _ in subjects.keys), *subjects.channels, *subjects.patterns]
         words = [*name_of(command).upper().encode().split(b"|"), *map(_shortened, names[:_NAMES_MAX])]

@@ -40,7 +40,7 @@ Ask = Callable[[bytes, Collection[int], float, Answered], None]  # takes a quest
 
 
 class Gauges(msgspec.Struct):
-    """What a gateway has now."""
+    """A gateway's present numbers of clients, and the resources that it uses."""
 
     connected: int = 0
     subscribers: int = 0  # of those
@@ -55,7 +55,10 @@ class Gauges(msgspec.Struct):
 
 
 class Report(msgspec.Struct):
-    """All but `gauges` is what has been added since the last report."""
+    """The statistics that a gateway sends to its home.
+
+    All but `gauges` is what has been added since the last report.
+    """
 
     gauges: Gauges
     counted: Totals = {}
@@ -103,6 +106,8 @@ class _Rates:
 
 
 class Linked(msgspec.Struct):
+    """What a node knows of a gateway that is linked to it."""
+
     feed: Fed
     since: float
     poll: int  # the last one in which it has reported
@@ -146,7 +151,7 @@ class LostEdges:
             del self._losses[next(iter(self._losses))]
 
     def on_alive(self, origin: int, name: str) -> None:
-        """Some node has this edge. Each start of an edge has another origin."""
+        """Notes that some node has this edge: it has only moved, or with another origin it has restarted."""
         if (loss := self._losses.get(name)) is None:
             return
         if loss.origin == origin:
@@ -163,7 +168,10 @@ class LostEdges:
 
 
 class Gateways:
-    """core/feeds/ sets `ask`, and calls the methods that begin with `on_`."""
+    """Keeps the statistics of a node's gateways, and sends them questions.
+
+    core/feeds/ sets `ask`, and calls the methods that begin with `on_`.
+    """
 
     def __init__(self, node: Delivery, slowlog: Slowlog) -> None:
         self._node = node
@@ -192,7 +200,10 @@ class Gateways:
             self.lost_edges.on_alive(feed.origin, feed.name)
 
     def on_ended(self, feed: Fed) -> None:
-        """It may have ended before it was linked."""
+        """Records the end of a gateway's feed, and notes an edge as lost unless it has stopped on purpose.
+
+        It may have ended before it was linked.
+        """
         now = self._backend.time()
         since = now
         if (linked := self.linked.get(feed.origin)) is not None and linked.feed is feed:
@@ -205,7 +216,7 @@ class Gateways:
         self._totals.workers_ended += feed.is_worker
 
     def on_report(self, feed: Fed, poll: int, data: bytes) -> None:
-        """Raises msgspec.DecodeError."""
+        """Adds a gateway's encoded `Report` to the node's statistics. Raises msgspec.DecodeError."""
         report, linked, now = _decode(data), self.linked[feed.origin], self._backend.time()
         counters = self._node.counters if feed.is_worker or self.at_edges is None else self.at_edges
         counters.add(report.counted)
@@ -235,14 +246,17 @@ class Gateways:
             self.ask_for_reports()
 
     def ask_for_reports(self) -> None:
-        """Call it with each sample of the status, so that one poll lies between any two samples."""
+        """Asks all gateways for their statistics.
+
+        Call it with each sample of the status, so that one poll lies between any two samples.
+        """
         self._poll, self._poll_at = self._poll + 1, self._backend.time()
         if self.linked:
             question = cluster_query.encode(cluster_query.About(REPORT_NOW, {"round": str(self._poll)}))
             self.ask(question, list(self.linked), self._poll_at + _POLL_S, lambda _: None)
 
     def run(self, task: Task[None]) -> Task[None]:
-        """The same task for the run queue, which it leaves while it waits for gateways."""
+        """Wraps a task, so that it leaves the run queue while it waits for the answers of gateways."""
         for cost in task:
             if type(cost) is Inquiry and self.linked:
                 self._inquire(cost, lambda: self._node.spawn(self.run(task)))
@@ -250,6 +264,7 @@ class Gateways:
             yield cost
 
     def _inquire(self, inquiry: Inquiry, done: Callable[[], None]) -> None:
+        """Asks gateways for a report, puts their answers into the inquiry, and calls `done`."""
         wanted = self.linked.keys() if inquiry.origins is None else self.linked.keys() & inquiry.origins
         titles = {origin: title_of(each.feed) for origin, each in self.linked.items() if origin in wanted}
 
@@ -283,7 +298,7 @@ class Gateways:
             self.ask(question, heard, self._backend.time() + _REFRESH_S, lambda _: self._next_round(waiting))
 
     def _report_when_refreshed(self, _: object) -> Task[None]:
-        """The report `refresh`. It is complete when the workers have sent their figures."""
+        """Asks the workers for fresh figures, and waits for them. It is the report `refresh`."""
         workers = [origin for origin, each in self.linked.items() if each.feed.is_worker]
         yield from ask_gateways(REPORT_NOW, {}, object, workers, _REFRESH_S)
 
@@ -293,7 +308,10 @@ class Gateways:
         return [each.gauges for each in self.linked.values() if each.feed.is_worker == is_worker]
 
     def _silent_s(self, linked: Linked) -> float:
-        """It counts polls: a gateway is not to blame if this node has stood still."""
+        """Returns for how many seconds a gateway has not reported.
+
+        That goes by the requests that it has missed: it is not to blame if this node has stood still.
+        """
         return max(0, self._poll - linked.poll - 1) * _POLL_S
 
     @property
@@ -302,12 +320,12 @@ class Gateways:
 
     @property
     def blocking(self) -> tuple[int, int]:
-        """The clients that block at gateways, and their keys. A key counts at each gateway."""
+        """Returns the clients that block at gateways, and their keys. A key counts at each gateway."""
         gauges = [each.gauges for each in self.linked.values()]
         return sum(each.blocked for each in gauges), sum(each.blocking_keys for each in gauges)
 
     def sessions(self, is_worker: bool) -> SessionsStatus:
-        """The figures of workers or edges that are in no `Counters`."""
+        """Returns the figures of workers or edges that are in no `Counters`."""
         gauges = self._gauges(is_worker)
         return SessionsStatus(
             connected=sum(each.connected for each in gauges),
@@ -327,7 +345,7 @@ class Gateways:
         }
 
     def status(self) -> GatewaysStatus:
-        """Without `at_edges`."""
+        """Returns the status of the linked gateways and the lost edges, without `at_edges`."""
         linked = sorted(
             map(self._status, self.linked.values()), key=lambda it: (not it.is_worker, len(it.name), it.name)
         )

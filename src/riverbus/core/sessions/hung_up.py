@@ -25,16 +25,18 @@ class _Progress(NamedTuple):
 
 
 class HungUp:
+    """Keeps the sessions of clients that have hung up, until their commands are carried out."""
+
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self.sessions: dict[Subscriber, _Progress | None] = {}  # None: the client may still read
 
     def on_half_closed(self, session: Subscriber) -> None:
-        """The client sends nothing more. Its socket is closed once all is answered."""
+        """Notes a client that sends nothing more, so that its socket is closed once all is answered."""
         self.sessions[session] = None
 
     def on_lost(self, session: Subscriber) -> None:
-        """The socket is gone. A client that only listens ends at once; others at the end of the turn, or later."""
+        """Ends a session whose socket is gone: at once if it only listens, else when its commands are done."""
         if session.is_subscriber:
             if session.is_done:
                 session.on_closed()

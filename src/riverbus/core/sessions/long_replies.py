@@ -51,18 +51,21 @@ class BoundedEncoder(Protocol):
     def encode(self, reply: Reply) -> bytes: ...
 
     def encode_within(self, reply: Reply, bytes_max: int) -> bytes | None:
-        """None if the reply takes more bytes."""
+        """Encodes a reply, or returns None if it takes more than `bytes_max`."""
 
 
 class KeyFetcher(Protocol):
     def then(
         self, uses: list[tuple[bytes, Any]], done: Callable[[], object], refused: Callable[[BusError], object]
     ) -> None:
-        """Each name comes with a command, or with None if only its key is needed. It may call back at once."""
+        """Fetches these keys from the disk, and then calls `done`, or `refused` with the error.
+
+        Each name comes with a command, or with None if only its key is needed. It may call back at once.
+        """
 
 
 class ReplyHost(Protocol):
-    """The registry of all sessions."""
+    """What long replies need of the registry of sessions."""
 
     client_memory: ClientMemory
 
@@ -71,7 +74,7 @@ class ReplyHost(Protocol):
 
 
 class ReplyRoom(Protocol):
-    """A connection's pipeline."""
+    """What long replies need of their connection's pipeline."""
 
     @property
     def room_bytes(self) -> int: ...
@@ -111,6 +114,7 @@ class LongReplies:
         self._timer: Cancellable | None = None  # it sets `_overdue`
 
     def may_advance(self) -> bool:
+        """True if the first reply waits neither for the disk nor for room in the socket."""
         return not self._is_parked and (self._overdue > 0 or not self._session.is_congested)
 
     def add(self, pending: PendingReply, produce: Callable[[], Reply], read: Command | None = None) -> None:
@@ -139,7 +143,7 @@ class LongReplies:
             self._session.want_resume()
 
     def clear(self) -> None:
-        """The connection is gone."""
+        """Drops the unfinished replies of a connection that is gone."""
         self.tasks.clear()
         if self._timer is not None:
             self._timer.cancel()
@@ -154,7 +158,10 @@ class LongReplies:
             self._set_timer()
 
     def _on_fetched(self) -> None:
-        """The keys of the next reads are looked up together. Else each miss would take a turn of its own."""
+        """Resumes after a read from the disk, but first fetches the keys of all waiting reads together.
+
+        Else each miss would take a turn of its own.
+        """
         keys, self._unfetched = self._unfetched, []
         if len(keys) > 1 and (warming := self._host.warming) is not None:
             warming.then([(key, None) for key in keys], self._on_fetched, lambda _: self._on_fetched())
@@ -175,6 +182,7 @@ class LongReplies:
             self._set_timer()
 
     def _make(self, pending: PendingReply, produce: Callable[[], Reply]) -> Task[None]:
+        """Produces a reply, encodes it in steps, and resolves `pending` with it."""
         reads = self._queue.reads
         try:
             reply = yield from fetching(reads.volume, produce, lookups(self._backend, pending.asked))
@@ -207,7 +215,7 @@ class LongReplies:
 
 
 def lookups(backend: Backend, command: Command | None) -> Iterator[Callable[[], object]]:
-    """The parts of a read (loop/cold_reads.py): each looks up one of its keys."""
+    """Yields a lookup for each key of a command that has several, to fetch them together (loop/cold_reads.py)."""
     keys = () if command is None else touched_by(command)
     for key in keys if len(keys) > 1 else ():
         yield partial(backend.query, backend.shard_of(key), LookUp(key))
@@ -227,7 +235,7 @@ class StreamingEncoder:
         self._size = 0
 
     def encode(self, reply: Reply) -> Steps:
-        """Returns `Encoded`, or an error."""
+        """Encodes a reply in steps. Returns `Encoded`, or an error reply, as for one that is too large."""
         if type(reply) is ErrorReply:
             return reply
         try:
@@ -236,7 +244,7 @@ class StreamingEncoder:
             return REPLY_TOO_LARGE
 
     def _reduce(self, reply: Reply) -> Steps:
-        """An equal reply, whose arrays are bytes."""
+        """Returns an equal reply, whose arrays are bytes."""
         if type(reply) is LazyArray:
             return (yield from self._array(reply.chunks, reply.wrap, is_limited=True))
         if type(reply) is Pairs:
@@ -262,6 +270,7 @@ class StreamingEncoder:
         return (yield from self._array([reply])) if type(reply) is list else reply
 
     def _array(self, chunks: Iterable[list[Any] | int], wrap: Wrap = None, *, is_limited: bool = False) -> Steps:
+        """Encodes the items of these chunks as one array, some at a time. A number among them is a cost to yield."""
         parts: list[bytes] = []
         length, count = 0, QUANTUM_US
         is_flat = wrap is Couples and self._encoder.key == "resp2"

@@ -62,7 +62,10 @@ class _Run(msgspec.Struct, eq=False):
 
 
 class LuaInterpreter:
-    """Implements `Interpreter`. Scripts are charged to `queue`, and `seed` decides what `math.random` returns."""
+    """Runs scripts on a pool of Lua machines.
+
+    Implements `Interpreter`. Scripts are charged to `queue`, and `seed` decides what `math.random` returns.
+    """
 
     def __init__(self, queue: RunQueue, codec: Codec, seed: int, budget: RequestBudget | None = None) -> None:
         self._budget = budget or RequestBudget()
@@ -76,6 +79,7 @@ class LuaInterpreter:
         self._queued: deque[Gate] = deque()  # of the scripts that wait until fewer are running
 
     def run(self, script: Script, caller: Caller) -> Task[Encoded | ErrorReply]:
+        """Runs a script in slices, passes its commands to `caller`, and returns its reply. Raises ScriptAborted."""
         queue, meter, call = self._queue, caller.draft, caller.call
         encoders = self._encoders
         if queue.left <= 0:
@@ -148,6 +152,7 @@ class LuaInterpreter:
         return machine.start(script.text, script.digest, keys, arguments, script.protocol, self._seed >> 16, parse)
 
     def _end(self, run: _Run, machine: LuaMachine, kind: str, words: list[bytes]) -> Encoded | ErrorReply:
+        """Returns the reply of a script that has ended, and keeps its machine for reuse if that is small."""
         [data] = words
         if len(data) > limits.OUTBOX_REPLIES_BYTES_MAX:
             raise ScriptAborted(SCRIPT_RESULT_TOO_LARGE)

@@ -38,7 +38,7 @@ class Masters:
         return True
 
     def poll(self, master: NodeAddress) -> None:
-        """Call it at each tick. It notifies subscribers if the master has changed."""
+        """Notifies subscribers if the master has changed. Call it at each tick."""
         before, self._master = self._master, master
         if before is None or before == self._master:
             return

@@ -82,7 +82,7 @@ _UNBOUNDED = frozenset((bytes, list, dict, Couples, Members, Pairs, GeneratorTyp
 
 
 class Pipeline:
-    """A session's commands. It is the `Owner` of their reply slots, except for those inside EXEC."""
+    """Starts a session's commands in order. It is the `Owner` of their reply slots, except for those inside EXEC."""
 
     __slots__ = (
         "_asked",
@@ -140,7 +140,7 @@ class Pipeline:
         self.reply_mode = "on"  # on | off | skip (the next reply)
 
     def has_room(self) -> bool:
-        """True if it takes more commands."""
+        """True if the connection may send more commands: few enough are under way, and no full shard holds it back."""
         return (
             self._session.commands_in_flight + len(self._backlog) < limits.SESSION_INFLIGHT_COMMANDS_MAX
             and self._session.bytes_in_flight + self._backlog_bytes < limits.SESSION_INFLIGHT_BYTES_MAX
@@ -149,17 +149,17 @@ class Pipeline:
 
     @property
     def is_idle(self) -> bool:
-        """No command waits to be carried out, and none keeps the others waiting."""
+        """True if no command waits to be carried out, and none keeps the others waiting."""
         return not self._backlog and not self._session.is_alone
 
     @property
     def has_backlog(self) -> bool:
-        """Commands wait to be carried out."""
+        """True if commands wait to be carried out."""
         return bool(self._backlog)
 
     @property
     def is_in_blocking_read(self) -> bool:
-        """All later commands wait for an XREAD BLOCK."""
+        """True while an XREAD BLOCK keeps all later commands waiting."""
         return type(self._waiting) is XRead and self._exclusive is not None
 
     @property
@@ -169,7 +169,10 @@ class Pipeline:
         return self._session.bytes_in_flight + self._backlog_bytes + executed + self._long.held_bytes
 
     def update_ordinary(self) -> None:
-        """Call it after any change that decides whether a command is carried out, queued or answered."""
+        """Works out again whether the connection is ordinary, and whether it is direct.
+
+        Call it after any change that decides whether a command is carried out, queued or answered.
+        """
         session = self._session
         self._rights = session.rights
         self._is_ordinary = (
@@ -183,6 +186,7 @@ class Pipeline:
         self.update_direct()
 
     def update_direct(self) -> None:
+        """Works out again whether the connection's commands may start without this pipeline."""
         session = self._session
         session.is_direct = (
             self._is_ordinary and not self._backlog and session.tracking is None and session.may_be_direct
@@ -191,6 +195,7 @@ class Pipeline:
     # --- commands in ------------------------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
+        """Starts commands in order. The first that has to wait goes to the backlog, with all behind it."""
         session = self._session
         at = 0
         end = len(commands)
@@ -313,7 +318,7 @@ class Pipeline:
         return self._deferred.must_wait()
 
     def is_held_back(self, names: tuple[bytes, ...]) -> bool:
-        """Must a write wait, behind others of the connection, because its shard has no room for it?"""
+        """True if a write of these names has to wait behind others of the connection, because its shard is full."""
         return bool(self._backend.view.full_shards) and self._backpressure.holds_back(self._session, names)
 
     # --- starting ---------------------------------------------------------------------------------------------------
@@ -392,7 +397,7 @@ class Pipeline:
     # --- waiting ----------------------------------------------------------------------------------------------------
 
     def go_on_with(self, parts: list[Command]) -> None:
-        """The present command has begun. These are the rest of it, and nothing behind it is carried out before them."""
+        """Queues the remaining parts of the present command before all commands that wait."""
         if self.execution is not None and self.owner is self.execution:
             self.execution.go_on_with(parts)
             return
@@ -427,7 +432,7 @@ class Pipeline:
         self.update_direct()
 
     def on_taken(self) -> None:
-        """The output was written. What waited for that goes on, unless too much is held behind some reply."""
+        """Resumes what waited for the output to be written, unless too much is still held behind some reply."""
         has_room = self._session.reply_bytes <= limits.OUTBOX_HIGH_BYTES
         may_go_on = self._long.may_advance() if self._long.tasks else has_room
         if may_go_on:
@@ -442,7 +447,9 @@ class Pipeline:
         return self._session.registry.request_budget.reply_bytes
 
     def answer_with(self, pending: PendingReply, produce: Callable[[], Reply], error: BusError | None = None) -> None:
-        """Calls `produce` once there is time and room, unless there is an `error`. It returns the reply, or a task.
+        """Answers `pending` with `error`, or else with the result of `produce`, once there is time and room.
+
+        That result is the reply, or a task.
 
         `produce` is a read (loop/cold_reads.py), and is repeated if it needs the disk. A task does its own fetching.
         """
@@ -472,14 +479,14 @@ class Pipeline:
             pending.resolve(reply)
 
     def close(self) -> None:
-        """Nothing behind the present command is carried out."""
+        """Marks the connection as closing, and drops all commands behind the present one."""
         self._session.is_closing = True
         self._backlog.clear()
         self._backlog_bytes = 0
         self.update_ordinary()
 
     def clear(self) -> None:
-        """The connection is gone."""
+        """Drops all waiting commands and unfinished replies of a connection that is gone."""
         self.close()
         self._pending.clear()
         self._long.clear()
@@ -538,7 +545,7 @@ class Pipeline:
         return pending
 
     def answer(self, reply: Reply) -> None:
-        """The reply to the present command."""
+        """Gives the present command's reply to the client, or to its EXEC. An error is counted."""
         session = self._session
         if session.is_closed:
             return
@@ -551,7 +558,7 @@ class Pipeline:
             session.add_reply(session.encoder.encode(reply))
 
     def on_resolved(self, pending: PendingReply, reply: Reply) -> None:
-        """A reply that was waited for is known (as `Owner`)."""
+        """Encodes a reply that was waited for into its slot, and resumes the commands that waited for it."""
         session = self._session
         if session.is_closed:
             return
@@ -583,7 +590,10 @@ class Pipeline:
             self.on_answered()
 
     def on_answered(self) -> None:
-        """What waits for a reply goes on. A backlog that is held back has its turn, or waits until all is answered."""
+        """Resumes the session if anything waits for a reply.
+
+        A backlog that is held back has its turn, or waits until all is answered.
+        """
         session = self._session
         waits_for_shard = session.commands_in_flight and session in self._backpressure.waiting
         may_go_on = self._backlog and not waits_for_shard
@@ -591,7 +601,10 @@ class Pipeline:
             session.want_resume()
 
     def unanswered(self) -> list[tuple[PendingReply, Command, bool]]:
-        """The commands under way that are not refused. The flag says that all behind the command wait for it."""
+        """Returns the commands under way that are not refused.
+
+        The flag says that all behind the command wait for it.
+        """
         found = []
         in_exec = () if self.execution is None else self.execution.slots
         for each in (*self._pending, *in_exec):
@@ -603,13 +616,13 @@ class Pipeline:
     # --- EXEC -------------------------------------------------------------------------------------------------------
 
     def begin_execution(self, execution: Execution, whole: PendingReply) -> None:
-        """`whole` is the slot of EXEC's reply. Nothing else is carried out, or delivered, before it."""
+        """Begins an EXEC, and reserves `whole` for its reply. Nothing else is carried out or delivered before that."""
         self.expect(whole, is_alone=True)
         self.execution = execution
         self._session.hold_behind(whole.slot)
 
     def run_for(self, execution: Execution, command: Command) -> None:
-        """Carry out a command of a transaction: its reply goes to `execution`."""
+        """Carries out a command of a transaction. Its reply goes to `execution`."""
         self.owner = execution
         self.run(FACTS[type(command)], command)
         self.owner = self
@@ -632,7 +645,7 @@ class Pipeline:
 
 
 def _is_push(reply: Reply) -> bool:
-    """Subscription commands answer by pushes, which CLIENT REPLY does not turn off."""
+    """True if a reply consists of pushes, as that of SUBSCRIBE does. CLIENT REPLY does not turn those off."""
     return type(reply) is Push or (type(reply) is Several and type(reply.replies[0]) is Push)
 
 
@@ -663,7 +676,7 @@ def _answer_by_state(session: Session, command: Command, behind: Sequence[Comman
 
 
 def _refusal(session: Session, command: Command, facts: Facts) -> ErrorReply | None:
-    """Why the session may not run the command now. The checks are in Redis' order."""
+    """Returns why the session may not run the command now. The checks are in Redis' order."""
     if type(command) is Answered and not command.command:
         return None  # not a valid command: the parser's error comes before any check of state
     if not session.is_authenticated and not (facts.needs_no_auth or _is_bad_log_in(command)):
@@ -679,7 +692,7 @@ def _refusal(session: Session, command: Command, facts: Facts) -> ErrorReply | N
 
 
 def _is_bad_log_in(command: Command) -> bool:
-    """HELLO or AUTH in a form that the protocol has refused already."""
+    """True for a HELLO or AUTH that the parser has refused already."""
     return type(command) is Answered and command.command in ("hello", "auth")
 
 

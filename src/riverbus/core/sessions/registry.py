@@ -68,11 +68,14 @@ class Batched(ReadBase):
     @classmethod
     @abstractmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
-        """They are of different connections, or else reads in the order in which they came."""
+        """Starts a batch of commands of this kind.
+
+        They are of different connections, or else reads in the order in which they came.
+        """
 
 
 class Registry(Delivery):
-    """See the header of this file. `by_id` is in order of arrival."""
+    """Holds all sessions of a node, starts their commands and writes their output. `by_id` is in order of arrival."""
 
     session_type: type[Session] = Session
     is_sentinel = False  # it serves the Sentinel port (core/handlers/sentinel_port.py)
@@ -128,7 +131,7 @@ class Registry(Delivery):
         local_address: str,
         now: float,
     ) -> Session:
-        """A client has connected. Encoders are those of RESP2, which it begins with, and of RESP3."""
+        """Makes the session of a new client. The encoders are those of RESP2, which it begins with, and of RESP3."""
         session = self.session_type(self, self.next_id(), output, (encoder2, encoder3), address, local_address, now)
         self.by_id[session.id] = session
         self.counters.connections_opened += 1
@@ -159,7 +162,7 @@ class Registry(Delivery):
         return list(left)
 
     def _start_directly(self, sessions: list[Session], inputs: list[list[Command]]) -> dict[Session, list[Command]]:
-        """Returns the rest of each input that has one."""
+        """Starts the commands at the head of each input that need no pipeline. Returns the rest, by session."""
         now = self.backend.time()
         queue = self.queue
         # Of the start rule (pipeline.py), `sort` applies the rows that the connection itself decides, and `turn`.
@@ -229,11 +232,11 @@ class Registry(Delivery):
         return 0 if self._started_at is None else int(self.backend.time() - self._started_at)
 
     def forget(self, session: Session) -> None:
-        """Session.on_closed calls this."""
+        """Removes a closed session from the registry."""
         del self.by_id[session.id]
 
     def poll(self) -> None:
-        """Call it at each tick."""
+        """Makes a tick's checks: of stuck reads, of Sentinel's master, and whether clients' caches may be stale."""
         self.reads.on_tick()
         topology = self.backend.topology()
         self.masters.poll(topology.nodes[0])
@@ -251,7 +254,10 @@ class Registry(Delivery):
     # --- changes of users -------------------------------------------------------------------------------------------
 
     def on_user_changed(self, name: str, user: User | None) -> None:
-        """Call it at the change's position in the log: between the messages before it and those after it."""
+        """Updates the rights of the sessions of a user that was changed, or deleted if `user` is None.
+
+        Call it at the change's position in the log: between the messages before it and those after it.
+        """
         self.fanout.spill()
         if not self.by_user:
             for session in self.by_id.values():
@@ -262,7 +268,7 @@ class Registry(Delivery):
         self.users.is_stale = True
 
     def renew_rights(self) -> None:
-        """Any user may have changed, perhaps several times."""
+        """Updates the rights of all sessions. Any user may have changed, perhaps several times."""
         self.fanout.spill()
         self.users.renew()
         self.by_user = {}
@@ -274,7 +280,7 @@ class Registry(Delivery):
                 session.log_in(DEFAULT)
 
     def unbatch(self) -> None:
-        """Leaves all batched commands under way to their pipelines, where they can be judged."""
+        """Hands all batched commands under way to their pipelines, where their rights can be checked again."""
         for each in self.batched:
             if not each.session.is_closed:
                 each.session.pipeline.adopt(each)
@@ -305,13 +311,16 @@ class Registry(Delivery):
         self.fanout.pattern_room = limits.PATTERN_BYTES_PER_TURN
 
     def _count_delivery(self, channel: bytes, first: MessageId) -> None:
-        """An id has the time at which the shard's leader put the message into the log."""
+        """Records the latency of a message that was delivered.
+
+        An id has the time at which the shard's leader put the message into the log.
+        """
         self.fanout.first_out = None
         late_ms = self.backend.time_ms(self.backend.shard_of(channel)) - first.ms
         self.counters.deliveries.observe(max(0, late_ms) * 1000)
 
     def flush(self) -> None:
-        """Write the replies, and messages to some subscribers: the others wait for their turn.
+        """Writes the replies, and the messages of some subscribers: the others wait for their turn.
 
         Then, if clients hold too much, disconnect some of them.
         """
@@ -330,6 +339,7 @@ class Registry(Delivery):
                 session.refuse(CLIENTS_MEMORY, error)
 
     def _write_some(self, of_receivers: bool) -> None:
+        """Writes the output of some connections that have replies, or with `of_receivers` of some that have messages."""
         outputs, pieces, size, closing = self.connections.take_output(of_receivers)
         self.write_each(outputs, pieces)
         self.counters.bytes_written += size
@@ -340,11 +350,11 @@ class Registry(Delivery):
     # --- other nodes, other states ----------------------------------------------------------------------------------
 
     def answer(self, question: bytes, reply: Callable[[bytes], None]) -> None:
-        """Answer another node's question about this one, in this turn or a later one; by b"" if it can't be read."""
+        """Answers another node's question about this one, in this turn or a later one; by b"" if it can't be read."""
         self.queue.add(self.gateways.run(self._answer(question, reply)))
 
     def ask_cluster(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
-        """The answers of this node, which comes first, and of all others in reach."""
+        """Asks all nodes in reach a question, and gives `done` their answers, with this node's first."""
 
         def ask_others(own: bytes) -> None:
             self.backend.ask_peers(question, lambda others: done([own, *others]))
@@ -353,12 +363,12 @@ class Registry(Delivery):
         self.ask_for_turn()
 
     def ask_all(self, report_name: str, given: Mapping[str, str], done: Callable[[list[NodeReport]], None]) -> None:
-        """Like `ask_cluster`, for a named report (core/delivery/reports.py)."""
+        """Asks all nodes in reach for a named report (core/delivery/reports.py), and gives `done` their answers."""
         question = cluster_query.encode(cluster_query.About(report_name, dict(given)))
         self.ask_cluster(question, lambda answers: done(cluster_query.decode_answers(answers, NodeReport)))
 
     def ask_this(self, report_name: str, given: Mapping[str, str], done: Callable[[list[NodeReport]], None]) -> None:
-        """Like `ask_all`, but asks only this node."""
+        """Asks only this node for a named report, and gives `done` its answer."""
         question = cluster_query.encode(cluster_query.About(report_name, dict(given)))
         self.answer(question, lambda own: done(cluster_query.decode_answers([own], NodeReport)))
 
@@ -368,7 +378,10 @@ class Registry(Delivery):
         yield 5
 
     def on_state_replaced(self, shard: int, missed: Mapping[bytes, MessageId]) -> None:
-        """A snapshot has brought messages that were never fanned out: those after these ids. Subscribers catch up."""
+        """Brings rights, settings, subscribers and blocked readers up to date after a snapshot was installed.
+
+        It has brought messages that were never fanned out: those after the ids in `missed`.
+        """
         self.renew_rights()
         self.settings.follow(self.backend.view.settings)
         self.on_missed(missed)
@@ -379,7 +392,7 @@ class Registry(Delivery):
         self.ask_for_turn()
 
     def on_missed(self, missed: Mapping[bytes, MessageId]) -> None:
-        """The subscribers of these channels read the messages after these ids from history."""
+        """Makes the subscribers of these channels read the messages after these ids from history."""
         self.fanout.spill()
         for key, members in self.fanout.receiving(list(missed)):
             for session in members:

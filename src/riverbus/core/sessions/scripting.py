@@ -27,6 +27,7 @@ class Scripting:
         self.due: list[Any] = []  # the `ScriptQueue`s whose first scripts leave at the end of this turn
 
     def stays(self, digest: bytes) -> bool:
+        """True while this script is kept on the slow path, and not sent to leaders."""
         return digest in self._staying and self._clock.time() < self._staying[digest]
 
     def let_stay(self, digest: bytes) -> None:
@@ -65,7 +66,9 @@ class KeyLocks:
 
 
 class UserStamps:
-    """Two nodes judge a user's commands alike if they have the same stamp for it.
+    """Makes and caches a stamp of each user's version and rules.
+
+    Two nodes judge a user's commands alike if they have the same stamp for it.
 
     Its version is not enough, because a configured user has none, and the configuration may differ between nodes.
     """

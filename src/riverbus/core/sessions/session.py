@@ -42,7 +42,10 @@ if TYPE_CHECKING:
 
 
 class Session(Subscriber):
-    """Made by `Registry.open`. The socket's owner calls the methods down to `on_end`; the rest is for the core."""
+    """One connected Redis client, with its user, protocol, transaction and pipeline.
+
+    Made by `Registry.open`. The socket's owner calls the methods down to `on_end`; the rest is for the core.
+    """
 
     __slots__ = (
         "_encoders",
@@ -93,7 +96,7 @@ class Session(Subscriber):
         self.forget_client()
 
     def forget_client(self) -> None:
-        """RESET: gives the session the state of a new connection, but for its id, addresses and library.
+        """Gives the session the state of a new connection, but for its id, addresses and library, as RESET does.
 
         The session must have no subscriptions.
         """
@@ -119,7 +122,7 @@ class Session(Subscriber):
         self.registry.watch_turns.end(self)
 
     def track(self, mode: str | None) -> None:
-        """CLIENT TRACKING. None: off"""
+        """Turns CLIENT TRACKING on in this mode, or off for None. Keys that were tracked are forgotten."""
         if self.tracking is not None:
             self.tracking.clear()
         self.tracking = None if mode is None else Tracking(self, self.registry.blocked, mode)
@@ -128,7 +131,7 @@ class Session(Subscriber):
     # --- called by the socket's owner ---------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
-        """Carry out commands in order. `Registry.receive` does it for many sessions, and with less work."""
+        """Carries out commands in order. `Registry.receive` does it for many sessions, and with less work."""
         if commands and not self.is_closed:
             self.active_at = self.backend.time()
             if self.registry.monitors.are_on:
@@ -137,7 +140,7 @@ class Session(Subscriber):
 
     @property
     def wants_read(self) -> bool:
-        """False: pause reading the socket. A client that is not logged in goes on once it has read all its replies."""
+        """True if the socket should be read. A client that is not logged in must first read all its replies."""
         if self.is_held_back:
             return False
         return self.pipeline.has_room() if self.is_authenticated else self.pipeline.is_idle and not self.is_blocked
@@ -149,7 +152,10 @@ class Session(Subscriber):
         self.pipeline.on_taken()
 
     def on_answered(self) -> None:
-        """The crate calls it when plain writes have their outcome, unless the session `is_direct` and keeps up."""
+        """Resumes the commands that waited for a reply.
+
+        The crate calls it when plain writes have their outcome, unless the session `is_direct` and keeps up.
+        """
         self.mark_dirty()
         self.pipeline.on_answered()
 
@@ -189,7 +195,9 @@ class Session(Subscriber):
         self.follow_user(self.registry.users.get(self.user), is_forced)
 
     def follow_user(self, user: User | None, is_forced: bool = False) -> None:
-        """The connection ends if its user was deleted, or has lost the right to what the client listens to.
+        """Gives the session the rights of its changed user, or none if `user` is None.
+
+        The connection ends if its user was deleted, or has lost the right to what the client listens to.
 
         A snapshot may skip versions of the user. Those may have lacked that right, so a subscriber's ends then too.
         """
@@ -219,7 +227,10 @@ class Session(Subscriber):
         self.pipeline.update_ordinary()
 
     def refusal_of(self, command: Command) -> ErrorReply | None:
-        """For a write that is not in the log yet. The rest of a transaction that has begun in another shard goes on."""
+        """Returns the error if the user may no longer make a write that is not in the log yet, and else None.
+
+        The rest of a transaction that has begun in another shard goes on.
+        """
         if isinstance(command, Transaction):
             refusals = () if command.ignores_memory else map(self.refusal_of, command.commands)
             return next(filter(None, refusals), None)
@@ -232,12 +243,15 @@ class Session(Subscriber):
         return denial.reply(self.user)
 
     def _may_listen(self, rights: Rights) -> bool:
+        """True if these rights allow all of the client's subscriptions, and its MONITOR."""
         if self in self.registry.monitors and rights.denial(Monitor()) is not None:
             return False
         return all(rights.may_hear(space, name) for space, names in self.subscribed.items() for name in names)
 
     def _judge_unanswered(self) -> None:
-        """A command that waits for a read index, the disk or data would show what was written after the change.
+        """Refuses the commands under way that the user's new rights forbid.
+
+        A command that waits for a read index, the disk or data would show what was written after the change.
 
         So reads are refused after all, and so are commands that block. Its route judges a write that is submitted.
         """
@@ -301,7 +315,7 @@ class Session(Subscriber):
 
     @property
     def is_done(self) -> bool:
-        """Is all carried out?
+        """True if all commands of the client are carried out.
 
         Also true if it waits for a message, or only for a leader: the client may try elsewhere.
         """
@@ -312,12 +326,12 @@ class Session(Subscriber):
 
     @property
     def is_pinned(self) -> bool:
-        """All its commands have to run at a gateway's home, because it has state there."""
+        """True if all its commands have to run at a gateway's home, because it has state there."""
         return False
 
     @property
     def remote(self) -> RemoteClient | None:
-        """The client of a proxy."""
+        """The gateway's client for which this session is a proxy. None for any other session."""
         return None
 
     @property
@@ -342,6 +356,7 @@ class Session(Subscriber):
 
     @property
     def manner(self) -> tuple[str, float]:
+        """The client's library with its version, and the seconds for which it has been idle."""
         return " ".join([part.decode("utf-8", "replace") for part in self.library.values()]), self.idle_s
 
     @property
@@ -361,7 +376,7 @@ class Session(Subscriber):
         return self.transaction is not None or ((pipeline.is_idle or self.wants_room) and not self.is_blocked)
 
     def use_protocol(self, version: int) -> None:
-        """HELLO"""
+        """Switches the connection to RESP2 or RESP3, as HELLO asks."""
         if version != self.protocol:
             if self.tracking is not None:
                 self.tracking.clear()  # RESP2 has no pushes for invalidations
@@ -370,7 +385,10 @@ class Session(Subscriber):
             self.pipeline.update_ordinary()
 
     def count_reply(self, pending: PendingReply, reply: Reply) -> None:
-        """Counts how long its commands have waited. The errors within a batch are counted by writing.py."""
+        """Records an answered command's latency and error, also for SLOWLOG.
+
+        The errors within a batch are counted by writing.py.
+        """
         usec = (self.backend.time() - pending.began) * 1e6
         self.counters.latencies[pending.name].observe(usec, pending.count)
         slow_usec = self.registry.settings.slow_usec
@@ -394,7 +412,9 @@ class Session(Subscriber):
             self.add_reply(self.encoder.encode(Push(("MOVING", number, seconds, endpoint))))
 
     def let_go(self) -> None:
-        """The node stops: close the connection when all is answered. A blocked read ends as if its time were over.
+        """Closes the connection once all is answered, because the node stops.
+
+        A blocked read ends as if its time were over.
 
         Nothing happens while commands wait to be carried out, or in a transaction.
         """
@@ -404,6 +424,7 @@ class Session(Subscriber):
             self.close_when_answered()
 
     def finish(self) -> None:
+        """Closes the connection of a client that has hung up: once all is answered, or at once if it blocks."""
         if self.blocked_read is None:
             self.unsubscribe_all()
             self.close_when_answered()
@@ -413,7 +434,7 @@ class Session(Subscriber):
             self.output.close()
 
     def close_when_answered(self) -> None:
-        """QUIT and protocol errors: nothing behind this is carried out."""
+        """Drops the commands that wait, and closes the connection after the pending replies, as for QUIT."""
         self.pipeline.close()
         self.mark_dirty()
 
@@ -430,7 +451,10 @@ class Session(Subscriber):
 
 
 def client_line(session: Session, command: str) -> str:
-    """https://redis.io/commands/client-list. Sizes of Redis' own buffers, which don't exist here, are 0."""
+    """Returns the session's line of CLIENT LIST.
+
+    https://redis.io/commands/client-list. Sizes of Redis' own buffers, which don't exist here, are 0.
+    """
     now = session.backend.time()
     flags = (
         "O" * (session in session.registry.monitors)

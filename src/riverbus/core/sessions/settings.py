@@ -55,11 +55,11 @@ class NodeSettings:
         }
 
     def check(self, name: str, value: str) -> None:
-        """Raises BadSetting."""
+        """Raises BadSetting unless the value is valid for this setting."""
         _SETTINGS[name][1](value)
 
     def change(self, settings: Sequence[tuple[str, str]]) -> None:
-        """Settings that were checked."""
+        """Stores new values of settings, which have passed `check`."""
         for name, value in settings:
             attribute, read = _SETTINGS[name]
             if name in _PACKING:
@@ -68,7 +68,7 @@ class NodeSettings:
                 setattr(self, attribute, read(value))
 
     def follow(self, replicated: Mapping[bytes, bytes]) -> None:
-        """The cluster's settings are these. A newer node may have written what this one does not know."""
+        """Takes over the cluster's replicated settings. It skips those that only a newer node knows."""
         for name, value in replicated.items():
             with suppress(BadSetting, KeyError, UnicodeDecodeError):
                 self.change([(name.decode(), value.decode())])
@@ -81,6 +81,8 @@ def _read_names(text: str) -> tuple[str, ...]:
 
 
 def _integer(least: int, most: int) -> Callable[[str], int]:
+    """Returns a parser for a setting that is an integer within these bounds."""
+
     def read(text: str) -> int:
         digits = text.removeprefix("-")
         if not digits.isascii() or not digits.isdigit() or len(digits) > 19:
@@ -93,7 +95,7 @@ def _integer(least: int, most: int) -> Callable[[str], int]:
 
 
 def read_flags(text: str) -> frozenset[str]:
-    """The letters of notify-keyspace-events. Raises BadSetting."""
+    """Parses the letters of notify-keyspace-events. Raises BadSetting."""
     flags = frozenset(text.replace("A", EVENT_CLASSES))
     if not flags.issubset(_FLAGS):
         raise BadSetting("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")

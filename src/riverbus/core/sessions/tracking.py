@@ -34,7 +34,10 @@ class _CachedKey(BlockedRead):
 
 
 class Tracking:
-    """`mode`: "" (all reads), "optin" (reads behind CLIENT CACHING YES), "optout" (reads not behind CACHING NO)."""
+    """Remembers the keys that one client may have cached, and sends it their invalidations.
+
+    `mode`: "" (all reads), "optin" (reads behind CLIENT CACHING YES), "optout" (reads not behind CACHING NO).
+    """
 
     __slots__ = ("_blocked", "_client", "_keys", "_names_bytes", "is_asked", "mode")
 
@@ -51,7 +54,10 @@ class Tracking:
         return self._names_bytes + _KEY_COST * len(self._keys)
 
     def read_by(self, command: Command, queued: Sequence[Command], database: int) -> list[bytes]:
-        """The keys whose values the client may cache from the reply to this command. EXEC carries out `queued`."""
+        """Returns the keys whose values the client may cache from the reply to this command.
+
+        EXEC carries out `queued`.
+        """
         if isinstance(command, Multi) or name_of(command).startswith("client|"):
             return []
         is_asked, self.is_asked = self.is_asked, False
@@ -60,7 +66,7 @@ class Tracking:
         return list(_names(queued if isinstance(command, Exec) else [command], database))
 
     def cache(self, names: Sequence[bytes]) -> None:
-        """The client has these keys, or will: the command that reads them has its reply slot."""
+        """Begins to track these keys for the client. The command that reads them must have its reply slot already."""
         for name in names:
             if name not in self._keys:
                 key = self._keys[name] = _CachedKey(self, name)
@@ -97,6 +103,7 @@ class Tracking:
 
 
 def _names(commands: Sequence[Command], database: int) -> Iterator[bytes]:
+    """Yields the stored names of the keys that the reads and scripts among these commands use."""
     for command in commands:
         if isinstance(command, Select):
             database = command.number

@@ -86,6 +86,7 @@ class QueuedTransaction:
         return self.bytes if self.commands else 0
 
     def queue(self, command: Command, size: int) -> Reply:
+        """Queues a command for EXEC, and returns QUEUED. An invalid command, or one too many, fails the transaction."""
         if type(command) is Answered and not command.command:
             self.is_failed = True  # there is no such command, or not with so many arguments
             return command.reply
@@ -168,11 +169,11 @@ class Execution:
 
     @property
     def room_bytes(self) -> int:
-        """The bytes that further reads may add to the array."""
+        """Returns the bytes that further reads may add to the array."""
         return self._session.registry.request_budget.reply_bytes - self._reply_bytes
 
     def admits(self, command: Command) -> bool:
-        """May the connection's next command start before this has ended?"""
+        """True if the connection's next command may start before this has ended. Behind an EXEC, none may."""
         return False
 
     def advance(self) -> None:
@@ -263,7 +264,7 @@ class Execution:
         return len(batch)
 
     def go_on_with(self, parts: list[Command]) -> None:
-        """The rest of the present command."""
+        """Queues the remaining parts of the present command before all other commands."""
         self._queue.extendleft(reversed(parts))
 
     def reserve(self, pending: PendingReply) -> None:
@@ -290,6 +291,7 @@ class Execution:
             self._maybe_finish()
 
     def _bounded(self, reply: Reply) -> Reply:
+        """Counts a reply's size, and returns it, or errors instead once the array is too large."""
         self._reply_bytes += reply_bytes(reply)
         if self._reply_bytes <= limits.OUTBOX_REPLIES_BYTES_MAX:
             return reply
@@ -302,7 +304,7 @@ class Execution:
         self.end(_flattened(self._items))
 
     def go_on(self, rest: Reply) -> None:
-        """The operations are done. `rest` is the new queue, or else the reply to the whole EXEC."""
+        """Resumes EXEC after its operations of the log. `rest` is the new queue, or else the whole reply."""
         if not isinstance(rest, deque):
             self.end(rest)
             return
@@ -311,7 +313,7 @@ class Execution:
         self._session.want_resume()
 
     def on_closed(self) -> None:
-        """The connection is gone. Its unanswered commands would be reference cycles."""
+        """Forgets the unanswered commands of a closed connection, which would be reference cycles."""
         self.slots.clear()
 
     def end(self, reply: Reply) -> None:
@@ -320,7 +322,7 @@ class Execution:
 
 
 def _flattened(items: Sequence[Reply]) -> list[Reply]:
-    """One reply for each command as the client counts them."""
+    """Returns one reply for each command as the client counts them."""
     flat: list[Reply] = []
     if _RUNS.isdisjoint(map(type, items)):
         return list(items)
@@ -337,7 +339,7 @@ def _flattened(items: Sequence[Reply]) -> list[Reply]:
 
 
 def names_of_exec(session: Session) -> tuple[bytes, ...]:
-    """The keys that the queued commands write, if they are few, do nothing else, and are one write of one shard.
+    """Returns the keys that the queued commands write, if they are few, do nothing else, and are one write of one shard.
 
     Then EXEC has the order of any write, and others of the connection may be under way beside it.
     """
@@ -368,7 +370,7 @@ def refuse(session: Session, command: Command, refusal: ErrorReply) -> Reply:
 
 
 def exec_refused(session: Session, refusal: str) -> ErrorReply:
-    """EXEC itself is refused, in Redis' words: what was queued is forgotten, and no key is watched any more."""
+    """Discards the transaction and the watches of an EXEC that is refused. Returns its EXECABORT error."""
     session.transaction = None
     session.unwatch()
     session.pipeline.update_ordinary()
@@ -376,7 +378,7 @@ def exec_refused(session: Session, refusal: str) -> ErrorReply:
 
 
 def aborted(refusal: str) -> ErrorReply:
-    """The reply of an EXEC of which nothing was done."""
+    """Returns the reply of an EXEC of which nothing was done."""
     return ErrorReply(f"EXECABORT Transaction discarded because of: {refusal.removeprefix('ERR ')}")
 
 
@@ -400,7 +402,7 @@ def count_publishes(session: Session, count: int, began: float, result: Result) 
 
 
 def judged(session: Session, commands: list[Command]) -> list[Command]:
-    """The commands of a transaction, as the user's rights are at EXEC: what was revoked answers why."""
+    """Returns a transaction's commands, with a refusal instead of each that the user may no longer run."""
     if session.rights is None:
         return commands
     kept: list[Command] = []
@@ -415,7 +417,7 @@ def judged(session: Session, commands: list[Command]) -> list[Command]:
 
 
 def may_write(session: Session, command: Command) -> bool:
-    """A script, or the queued commands of an EXEC."""
+    """True for a script that is not read-only, and for an EXEC that has queued such a script or a write."""
     queued = session.transaction
     if type(command) is Exec and queued is not None:
         return any(FACTS[type(one)].order is Order.WRITE or may_write(session, one) for one in queued.commands)

@@ -46,7 +46,7 @@ class _Turn:
 
 
 class WatchTurns:
-    """The turns of one node's clients, with those of its gateways."""
+    """Gives clients that WATCH a contended key their turns: those of one node, and of its gateways."""
 
     def __init__(self, backend: Backend) -> None:
         self.peer_nodes: Callable[[], Sequence[int]] = tuple  # the engine sets it
@@ -62,7 +62,7 @@ class WatchTurns:
                 self._on_abort(command)
 
     def _on_abort(self, transaction: Transaction) -> None:
-        """Notes the time for each watched key. Aborts of one moment count once."""
+        """Notes the time of an abort for each key that the transaction has watched. Aborts of one moment count once."""
         if len(transaction.watched) > _KEYS_MAX:
             return
         now = self._backend.time()
@@ -117,6 +117,7 @@ class WatchTurns:
             self._submit(turn, WATCH_RESERVES, partial(self._on_logged, turn, passes))
 
     def _on_logged(self, turn: _Turn, passes_left: int, result: Result) -> None:
+        """Takes a turn's next step after a pass through the log: another pass, or the start of its WATCH."""
         if self._by_client.get(turn.client) is not turn:
             return
         if result is not NULL_ARRAY:

@@ -10,7 +10,10 @@ from riverbus import limits
 
 
 class WorkWindow:
-    """Further writes wait while `in_flight` is SESSION_INFLIGHT_WORK or more."""
+    """Estimates the work of the heavy writes that one connection has in flight.
+
+    Further writes wait while `in_flight` is SESSION_INFLIGHT_WORK or more.
+    """
 
     __slots__ = ("_work_by_kind", "in_flight", "measured")
 
@@ -26,7 +29,10 @@ class WorkWindow:
         return kind, work
 
     def leave(self, kind: type, work: int) -> None:
-        """Learns from a write that is answered. One light write only halves what a heavy one has shown."""
+        """Stops counting an answered write, and updates the estimate for its kind.
+
+        One light write only halves what a heavy one has shown.
+        """
         self.in_flight -= work
         self._work_by_kind[kind] = max(self.measured, self._work_by_kind.get(kind, 0) // 2, limits.MEASURED_WORK_MIN)
         self.measured = 0

@@ -50,7 +50,9 @@ class Warming(KeyFetcher, Protocol):
     def lacks_for_rights(self, session: Session, command: Command) -> bool: ...
 
     def for_command(self, session: Session, command: Command, behind: Sequence[Command], at: int) -> Task[None] | None:
-        """The command may start once the task has ended. The session gets a turn whenever that can go on.
+        """Returns a task that fetches what the command needs, or None if nothing is missing.
+
+        The command may start once the task has ended. The session gets a turn whenever that can go on.
 
         The task raises DiskStuck if the command has to be refused.
         """
@@ -67,7 +69,7 @@ class TransactionBatch(Protocol):
 
 
 def is_allowed_now(session: Session, command: Command) -> bool:
-    """For a restricted user. False also if it would take a read from the disk to know."""
+    """True if the session's restricted user may run the command. False also if it would take the disk to know."""
     warming = session.registry.warming
     rights = session.rights
     assert rights is not None
@@ -122,7 +124,7 @@ def start_all(
 
 
 def admit(session: Session, command: Command) -> tuple[Command, str] | None:
-    """A plain write as the log takes it, and its ack. None if it is refused, or has to wait."""
+    """Returns a plain write as the log takes it, and its ack. None if it is refused, or has to wait."""
     backend = session.backend
     view = session.backend.view
     if session.reads_in_flight and not session.may_start(_WRITE, keys_of(command)):
@@ -134,6 +136,7 @@ def admit(session: Session, command: Command) -> tuple[Command, str] | None:
 
 
 def _submit(registry: Registry, writers: list[Session], writes: list[Command], ack: str) -> None:
+    """Reserves a reply slot for each plain write, and submits them in batches of a bounded size."""
     counts = registry.counters.commands
     for commands, tickets in registry.connections.reserve(writers, writes):
         for name, count in tickets.counts_by_name():
@@ -146,7 +149,10 @@ def _submit(registry: Registry, writers: list[Session], writes: list[Command], a
 
 
 def _on_batch(write: Write) -> None:
-    """Plain writes have their results. They may be a part of their batch, such as those of one shard."""
+    """Answers plain writes with their results, and counts their latency.
+
+    With several shards, it is called once for each.
+    """
     (registry, began) = write.slot
     tickets = write.tickets
     counters = registry.counters
@@ -172,12 +178,14 @@ def _on_batch(write: Write) -> None:
 
 
 def needs_node_size(registry: Registry) -> bool:
-    """False if `with_node_size` changes nothing."""
+    """True if stream-node-max-entries is not the default, so that trims have to pass `with_node_size`."""
     return registry.settings.stream_node_entries != limits.STREAM_NODE_ENTRIES
 
 
 def with_node_size(registry: Registry, command: Command) -> Command:
-    """A trim with `~` keeps whole nodes, of at most the configured size. A setting of 0 asks for no limit.
+    """Returns the command with the configured size of stream nodes in its trim, if it has one.
+
+    A trim with `~` keeps whole nodes, of at most the configured size. A setting of 0 asks for no limit.
 
     Large entries make smaller nodes. The replicas derive that size from the stream.
     """
@@ -188,7 +196,7 @@ def with_node_size(registry: Registry, command: Command) -> Command:
 
 
 def write_to(session: Session, shard: int | None, command: Command) -> Reply:
-    """For a handler: submits a batch of one, whose result is the reply. Without a `shard`, its key decides."""
+    """Submits a handler's command as a batch of one, whose result is the reply. Without `shard`, its key decides."""
     pipeline = session.pipeline
     backend = session.backend
     ack = ack_of(command, backend.view.rule_of) if backend.view.has_special_rules else QUORUM
@@ -204,7 +212,7 @@ def write_to(session: Session, shard: int | None, command: Command) -> Reply:
 
 
 def on_written(write: Write) -> None:
-    """For a write of one session, whose `slot` is a `PendingReply`."""
+    """Answers a write of one session with its results. The write's `slot` is a `PendingReply`."""
     session: Session = write.client  # type: ignore[assignment]
     pending = write.slot
     results = write.results
@@ -228,7 +236,7 @@ def on_written(write: Write) -> None:
 
 
 def _with_errors(counters: Counters, write: Write, name: str = "") -> list[Reply]:
-    """Counts the errors of a batch, and repeats each for all publishes that its command stands for."""
+    """Returns a batch's replies, with each error counted, and repeated for all publishes of its command."""
     replies: list[Reply] = list(write.results)
     for at, result in enumerate(replies):
         if isinstance(result, BusError | ErrorReply):
@@ -242,7 +250,7 @@ def _with_errors(counters: Counters, write: Write, name: str = "") -> list[Reply
 
 
 def _count_unconfirmed(counters: Counters, write: Write) -> None:
-    """The outcome of a write that was answered early is known."""
+    """Counts the messages that were acknowledged early, and have then failed to commit."""
     if write.may_have_errors:
         for command, result in zip(write.commands, write.results, strict=True):
             if isinstance(result, BusError):
@@ -253,7 +261,7 @@ def _count_unconfirmed(counters: Counters, write: Write) -> None:
 
 
 def write_by_plan(session: Session, command: Command, plan: Plan, *, is_alone: bool = False) -> Reply:
-    """For a handler: what the plan returns is the reply. With `is_alone`, later commands wait for it."""
+    """Starts a write of several steps, whose plan returns the reply. With `is_alone`, later commands wait for it."""
     pipeline = session.pipeline
     pending = PendingReply(pipeline.owner, _WRITE, 1, size_of(command))
     pipeline.expect(pending, is_alone)
@@ -264,7 +272,7 @@ def write_by_plan(session: Session, command: Command, plan: Plan, *, is_alone: b
 def follow(
     session: Session, plan: Plan, done: Callable[[Reply], None], results: Sequence[Result] | None = None
 ) -> None:
-    """Submits one step after the other, as long as the client is there."""
+    """Submits a plan's steps one after the other while the client is there, and gives `done` its reply."""
 
     def go_on(write: Write) -> None:
         if not session.is_closed:
