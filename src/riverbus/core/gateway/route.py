@@ -147,7 +147,7 @@ class GatewayRoute(BaseRoute):
 
 
 def _runs_of(channel: bytes, kind: int, result: object) -> Iterator[bytes]:
-    """Returns the journal records of the ids in the result of XADD, BUS.PUBLISH or BUS.PUBLISHRUN, for `riverbus explain`.
+    """Returns the journal records of the ids in the result of XADD, BUS.PUBLISH or BUS.PUBLISHRUN.
 
     A refused message has the id 0-0.
     """

@@ -65,6 +65,7 @@ class ShortTransactions:
         for session, commands in list(inputs.items()):
             if type(commands[0]) is not Multi or queue.left <= 0:
                 continue
+            # Where the start rule (core/sessions/pipeline.py) may make it wait, the pipeline decides.
             if not session.is_direct or session.is_alone or session.is_held_back:
                 continue
             if session.reply_bytes > limits.OUTBOX_HIGH_BYTES or session.unread_bytes > limits.OUTBOX_UNREAD_BYTES:
@@ -116,9 +117,7 @@ class ShortTransactions:
             return None
         if session.commands_in_flight or session.writes_in_flight:
             order = _ALONE if has_publishes else _WRITE  # as by `names_of_exec`
-            if not session.may_start(order, names):
-                return 0
-            if session.commands_in_flight and session.pipeline.is_held_back(names):
+            if session.pipeline.waits_by_order(order, names):
                 return 0
         transaction = Transaction((), tuple(writes))
         size = size_of(transaction)

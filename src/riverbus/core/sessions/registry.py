@@ -339,7 +339,7 @@ class Registry(Delivery):
                 session.refuse(CLIENTS_MEMORY, error)
 
     def _write_some(self, of_receivers: bool) -> None:
-        """Writes the output of some connections that have replies, or with `of_receivers` of some that have messages."""
+        """Writes the output of some connections that have replies, or with `of_receivers` some that have messages."""
         outputs, pieces, size, closing = self.connections.take_output(of_receivers)
         self.write_each(outputs, pieces)
         self.counters.bytes_written += size

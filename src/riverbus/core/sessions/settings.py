@@ -1,8 +1,7 @@
 """The settings of CONFIG SET. They hold for the whole cluster and are replicated in shard 0, so they survive restarts.
 
-While an upgrade is under way, a change is this node's alone, and ends with it. Everything else is in the node's
-configuration file (runtime/config/config.py). The flags of keyspace events are kept as a set of letters and shown in
-Redis' order.
+Everything else is in the node's configuration file (runtime/config/config.py). The flags of keyspace events are kept as
+a set of letters and shown in Redis' order.
 """
 
 from __future__ import annotations

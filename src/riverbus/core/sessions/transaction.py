@@ -339,7 +339,7 @@ def _flattened(items: Sequence[Reply]) -> list[Reply]:
 
 
 def names_of_exec(session: Session) -> tuple[bytes, ...]:
-    """Returns the keys that the queued commands write, if they are few, do nothing else, and are one write of one shard.
+    """Returns the keys of the queued commands if those are a few writes to one shard, and else none.
 
     Then EXEC has the order of any write, and others of the connection may be under way beside it.
     """
