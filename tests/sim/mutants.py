@@ -19,11 +19,10 @@ from riverbus.commands import Publish
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.batch_numbers import SEQ_MASK
 from riverbus.core.consensus.clocks import Clocks
-from riverbus.core.consensus.group_commit import GroupCommit
+from riverbus.core.consensus.group_commit import GroupCommit, ShardTurns
 from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.route import Route, Target
-from riverbus.core.consensus.shard_turns import ShardTurns
 from riverbus.core.engine import Engine
 from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.results import BatchResult

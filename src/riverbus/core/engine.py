@@ -31,12 +31,12 @@ from riverbus.core.consensus.batch_numbers import RightsCheck, feed_of
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
+from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.memory_acks import FlushDelay
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings, Shard, bootstrap, open_shard
-from riverbus.core.consensus.shard_turns import ShardTurns
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.feeds.feeds import Feeds

@@ -20,8 +20,8 @@ from riverbus.core.consensus.batch_numbers import (
     feed_of,
 )
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.consensus.shard_turns import ShardTurns
 from riverbus.core.state.entries import BATCH, IN_MEMORY, DamagedEntry, UnknownEntry, check_batch
 from riverbus.messages import BusError
 from riverbus.messages.peer import CheckedForward, Forward

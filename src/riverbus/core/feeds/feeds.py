@@ -36,11 +36,11 @@ from riverbus.messages.peer import CheckedForward
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
+    from riverbus.core.consensus.group_commit import ShardTurns
     from riverbus.core.consensus.members import Members
     from riverbus.core.consensus.replica import Replica
     from riverbus.core.consensus.reservations import Reservations
     from riverbus.core.consensus.shard import Shard
-    from riverbus.core.consensus.shard_turns import ShardTurns
     from riverbus.core.delivery.reports import Given
     from riverbus.core.feeds.cursor import FeedCursor
     from riverbus.core.model.presence import MemberChange

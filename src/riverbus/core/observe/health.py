@@ -15,10 +15,10 @@ from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.consensus.shard import Settings, Shard
-from riverbus.core.consensus.shard_turns import ShardTurns
 from riverbus.core.delivery.reports import Given, ask_gateways
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import PUBLISHES, Counters, Totals

@@ -16,10 +16,10 @@ from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.batch_numbers import feed_of
 from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.consensus.shard_turns import ShardTurns
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.feeds.feeds import Feeds
 from riverbus.core.model.membership import name_of
