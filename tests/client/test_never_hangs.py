@@ -215,7 +215,7 @@ def test_one_bus_serves_one_event_loop_after_the_other_and_several_at_once() -> 
         bus = riverbus.connect(url_of(nodes))
         for _ in range(3):
             asyncio.run(use(bus))
-        assert bus._lines == {}
+        assert bus._loop_states == {}
         threads = [threading.Thread(target=lambda: asyncio.run(use(bus))) for _ in range(3)]
         for thread in threads:
             thread.start()

@@ -1,4 +1,4 @@
-"""More clients over real nodes, beside those of workload.py: paced, raw, restless; and probes of a healed cluster.
+"""More clients over real nodes, beside those of workload.py: paced, raw, restless; and checks of a healed cluster.
 
 A raw publisher writes RESP itself and has several bursts in flight on one connection; what was not answered when the
 connection ended, or within PATIENCE_S, is not known. It goes to the next address after any error. Half of them ask for

@@ -1,4 +1,4 @@
-"""Homes are killed, stopped and paused under load, and the plain clients of edges notice nothing.
+"""Homes are killed, stopped and paused under load, and the ordinary clients of edges notice nothing.
 
 Publishers number their messages, and never retry. In the end each subscriber must have exactly the channel's history,
 and the history each acknowledged message once. The figures are printed.

@@ -27,7 +27,7 @@ async def test_clients_of_other_nodes_see_no_error_when_a_leader_is_killed(shard
         longest_s = 0.0
 
         async def work(number: int) -> int:
-            """Plain commands, as redis-py sends them: it doesn't try again after an error. Returns how many."""
+            """Ordinary commands, as redis-py sends them: it doesn't try again after an error. Returns how many."""
             nonlocal longest_s
             loop, left = asyncio.get_running_loop(), AFTER
             async with Redis(port=others[number % 2].resp_port) as client:

@@ -59,7 +59,7 @@ _NEVER_ANSWERED = frozenset(  # the node answers them by pushes only, so a call 
 )
 
 
-class _Line(NamedTuple):
+class _LoopState(NamedTuple):
     """The part of a bus that belongs to one event loop."""
 
     commander: Commander
@@ -78,13 +78,13 @@ class Bus:
         self._dialer = dialer
         self._deadline = deadline
         self.observer = observer
-        self._lines: dict[asyncio.AbstractEventLoop, _Line] = {}
+        self._loop_states: dict[asyncio.AbstractEventLoop, _LoopState] = {}
         self._subscriptions: dict[Subscription[Any] | Group[Any], None] = {}  # some may be closed
         self._living = 0  # how many were not, when they were last counted
         self._is_closed = False
 
     def __repr__(self) -> str:
-        connections = [line.commander.usable for line in list(self._lines.values())]
+        connections = [state.commander.usable for state in list(self._loop_states.values())]
         nodes = ", ".join(sorted({each.node for each in connections if each is not None}))
         state = "closed" if self._is_closed else f"connected to {nodes}" if nodes else "not connected"
         return f"<Bus {self._dialer}: {state}>"
@@ -106,36 +106,36 @@ class Bus:
         for subscription in list(self._subscriptions):
             await subscription.close()
         here = asyncio.get_running_loop()
-        for loop, line in list(self._lines.items()):
+        for loop, state in list(self._loop_states.items()):
             if loop is here:
-                await line.lifetime.aclose()
+                await state.lifetime.aclose()
             else:
-                with suppress(RuntimeError):  # the loop has ended, and the line with it
-                    loop.call_soon_threadsafe(_close, line)
+                with suppress(RuntimeError):  # the loop has ended, and its state with it
+                    loop.call_soon_threadsafe(_close, state)
         await self._dialer.close()
         await asyncio.sleep(0)  # aborted transports close their sockets in the next turn
 
     @property
-    def _line(self) -> _Line:
+    def _loop_state(self) -> _LoopState:
         loop = asyncio.get_running_loop()
-        line = self._lines.get(loop)
-        if line is None:
+        state = self._loop_states.get(loop)
+        if state is None:
             if self._is_closed:
                 raise Unreachable("the bus is closed")
-            for other in list(self._lines):  # other threads may change the dictionary meanwhile
+            for other in list(self._loop_states):  # other threads may change the dictionary meanwhile
                 if other.is_closed():
-                    self._lines.pop(other, None)
+                    self._loop_states.pop(other, None)
             commander = self._new_commander()
 
             async def close() -> None:
-                _close(self._lines.pop(loop))
+                _close(self._loop_states.pop(loop))
 
-            line = self._lines[loop] = _Line(commander, Publisher(commander), until_loop_ends(close))
-        return line
+            state = self._loop_states[loop] = _LoopState(commander, Publisher(commander), until_loop_ends(close))
+        return state
 
     @property
     def _commander(self) -> Commander:
-        return self._line.commander
+        return self._loop_state.commander
 
     @overload
     async def publish(self, channel: Channel[T], payload: T, key: Name | None = None) -> MessageId: ...
@@ -159,9 +159,9 @@ class Bus:
         """
         name, body = name_of(channel), body_of(channel, payload)
         if key is None:
-            work = self._line.publisher.publish(name, body)
+            work = self._loop_state.publisher.publish(name, body)
         else:
-            work = self._line.publisher.publish_key(name, body, key_to_bytes(key))
+            work = self._loop_state.publisher.publish_key(name, body, key_to_bytes(key))
         return await (work if self.observer is None else self._observed(self.observer, name, 1, work))
 
     @overload
@@ -181,7 +181,7 @@ class Bus:
         name, bodies = name_of(channel), [body_of(channel, each) for each in payloads]
         if not bodies:
             return []
-        work = self._line.publisher.publish_many(name, bodies)
+        work = self._loop_state.publisher.publish_many(name, bodies)
         return await (work if self.observer is None else self._observed(self.observer, name, len(bodies), work))
 
     @staticmethod
@@ -403,9 +403,9 @@ def connect(
     return Bus(SocketDialer(replace(address, reply_timeout=silence_s), waits=wait), deadline, observer)
 
 
-def _close(line: _Line) -> None:
-    line.commander.close()
-    line.publisher.close()
+def _close(state: _LoopState) -> None:
+    state.commander.close()
+    state.publisher.close()
 
 
 def _positions(channels: list[bytes], since: Since) -> dict[bytes, MessageId | None]:

@@ -18,14 +18,14 @@ def test_a_turn_does_not_copy_a_large_message_for_every_pattern(
     monkeypatch.setattr(limits, "PATTERN_BYTES_PER_TURN", 3 * len(payload))
     monkeypatch.setattr(limits, "BEHIND_READ_BYTES", len(payload))
     node = make_node(Rules(default=ChannelRule(durability="quorum" if is_kept else "none")))
-    greedy, plain = node.connect(), node.connect()
+    greedy, by_name = node.connect(), node.connect()
     greedy.do(Subscribe("pattern", tuple(patterns)))
-    plain.do(Subscribe("channel", (b"a",)))
+    by_name.do(Subscribe("channel", (b"a",)))
     node.connect().session.handle([publish(b"a", payload)])
     node.commit()
     node.end_turn()
     assert len(greedy.output.data) < 5 * len(payload)
-    assert plain.read() == [[b"message", b"a", payload]]
+    assert by_name.read() == [[b"message", b"a", payload]]
     node.settle()
     assert greedy.read() == [[b"pmessage", pattern, b"a", payload] for pattern in patterns[: None if is_kept else 3]]
     assert node.registry.counters.dropped["fleeting_unread"] == (0 if is_kept else len(patterns) - 3)

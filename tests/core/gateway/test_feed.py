@@ -99,8 +99,8 @@ def test_lost_links_and_full_sockets_lose_and_double_nothing(monkeypatch, seed, 
     monkeypatch.setattr(limits, "FEED_BACKLOG_BYTES", 600)
     rng, home = random.Random(seed), Home(shards=shards)
     linked = home.add_gateway()
-    reference, plain, by_pattern, slow = home.connect(), linked.connect(), linked.connect(), linked.connect()
-    for each in (reference, plain, slow):
+    reference, by_name, by_pattern, slow = home.connect(), linked.connect(), linked.connect(), linked.connect()
+    for each in (reference, by_name, slow):
         each.do("SUBSCRIBE a b c")
     by_pattern.do("PSUBSCRIBE *")
     direct, through = home.connect(), linked.connect()
@@ -128,7 +128,7 @@ def test_lost_links_and_full_sockets_lose_and_double_nothing(monkeypatch, seed, 
     replies = [*direct.read(), *through.read()]
     assert all(isinstance(each, int) for each in replies)
     assert len(replies) == len(expected) == len({payload for _, payload in expected})
-    for client, keeps_order in ((plain, is_whole), (by_pattern, is_whole), (slow, False)):
+    for client, keeps_order in ((by_name, is_whole), (by_pattern, is_whole), (slow, False)):
         got = [push[-2:] for push in client.read()]
         assert sorted(got, key=lambda each: each[0]) == sorted(expected, key=lambda each: each[0])
         assert got == expected or not keeps_order

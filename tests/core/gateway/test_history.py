@@ -102,8 +102,8 @@ def test_readers_of_one_page_share_a_request_and_go_on_with_what_came_meanwhile(
 
 @pytest.mark.parametrize("is_in_transaction", [False, True])
 def test_an_edge_that_was_away_does_not_get_an_erased_message_from_the_ring(home, linked, is_in_transaction):
-    admin, plain, by_pattern = home.connect(), linked.connect(), linked.connect()
-    plain.do("SUBSCRIBE c")
+    admin, by_name, by_pattern = home.connect(), linked.connect(), linked.connect()
+    by_name.do("SUBSCRIBE c")
     by_pattern.do("PSUBSCRIBE c*")
     linked.cut()
     _, secret, _ = admin.do("BUS.PUBLISH c 1", "BUS.PUBLISH c secret", "BUS.PUBLISH c 2")
@@ -113,7 +113,7 @@ def test_an_edge_that_was_away_does_not_get_an_erased_message_from_the_ring(home
     linked.link()
     home.settle()
     admin.do("PUBLISH c 4")
-    assert plain.messages() == by_pattern.messages() == [b"1", b"2", b"3", b"4"]
+    assert by_name.messages() == by_pattern.messages() == [b"1", b"2", b"3", b"4"]
     home.advance(0.1)
     home.now += limits.FEED_KEEP_S
     admin.do("SET k v")

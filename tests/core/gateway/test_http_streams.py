@@ -154,7 +154,7 @@ def test_a_thousand_readers_share_their_requests(home, linked, writer, asked):
     writer.do("MULTI", "XADD s 2-2 data 3", "BUS.CLOSE s", "EXEC")
     assert all(each.got == [3, "end"] for each in polls)
     assert all(each.events == [1, 2, 3, "end"] for each in streams)
-    assert len(asked) < 40  # a round and a page for each turn that wakes readers
+    assert len(asked) < 40  # a read-index request and a page for each turn that wakes readers
     assert proxies(home) == 0
 
 
@@ -253,10 +253,10 @@ def test_followed_streams_are_bounded_and_forgotten(home, linked, writer, monkey
     writer.do("XADD t 1-1 data 1")
     Get(linked.gateway, live="long-poll")
     home.settle()
-    plain, refusals = Get(linked.gateway, OLDEST, key=b"t"), []
+    ordinary, refusals = Get(linked.gateway, OLDEST, key=b"t"), []
     linked.gateway.pages.read(ReadStream(b"t", OLDEST), True, refusals.append)
     writer.do("BUS.CLOSE s")
-    assert (plain.got, list(map(type, refusals))) == ([1], [Overloaded])
+    assert (ordinary.got, list(map(type, refusals))) == ([1], [Overloaded])
     home.advance(2 * limits.GATEWAY_LEASE_S + 0.5)
     watched = home.engine.feeds.tails
     assert (linked.registry.tails.by_name, watched.names, watched.paged) == ({}, {}, set())

@@ -113,7 +113,7 @@ def test_channels_are_shared(node: FakeNode, client: FakeClient) -> None:
     assert ask(other, "XLEN news") == 0, "the channel's history is read in database 0"
 
 
-def test_streams_and_groups_are_told_by_their_plain_names(node: FakeNode, client: FakeClient) -> None:
+def test_streams_and_groups_are_reported_by_their_names_in_the_database(node: FakeNode, client: FakeClient) -> None:
     for version in (2, 3):
         other = of_database(node, 1 + version, version)
         assert error_text(ask(other, "XREADGROUP GROUP g n STREAMS s >")) == (
@@ -163,7 +163,7 @@ def test_watch_looks_at_the_key_of_its_database(node: FakeNode, client: FakeClie
         assert ask(other, "EXEC") == outcome
 
 
-def test_users_rules_are_about_plain_names(node: FakeNode, client: FakeClient) -> None:
+def test_users_rules_are_about_names_in_the_database(node: FakeNode, client: FakeClient) -> None:
     ask(client, "ACL SETUSER u on >pw ~app:* &* +@all")
     other = node.connect()
     for line in ("AUTH u pw", "SELECT 1", "SET app:1 v", "XGROUP CREATE app:s g $ MKSTREAM"):

@@ -187,7 +187,7 @@ def test_a_fixed_setting_may_be_set_to_the_value_that_it_has(client: FakeClient)
 # --- events -----------------------------------------------------------------------------------------------------------
 
 
-def test_keyspace_events_reach_local_subscribers_as_plain_messages(node: FakeNode, client: FakeClient) -> None:
+def test_keyspace_events_reach_local_subscribers_as_ordinary_messages(node: FakeNode, client: FakeClient) -> None:
     listener = node.connect()
     listener.do(Subscribe("pattern", (b"__key*__:*",)))
     client.do(set_(b"k"))

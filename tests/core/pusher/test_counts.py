@@ -21,9 +21,9 @@ def test_pages_are_told_the_count_of_all_nodes_when_it_changes(make_node) -> Non
     node, other = make_node(), make_node()
     node.peers = [other]
     pusher, there = edge_of(node), edge_of(other)
-    page, plain = Page(pusher, COUNTED), Page(pusher)
+    page, ordinary = Page(pusher, COUNTED), Page(pusher)
     page.join("chat", "ann")
-    plain.join("other", "ann")
+    ordinary.join("other", "ann")
 
     def after_a_second() -> list[int]:
         for each in (node, other):
@@ -42,7 +42,7 @@ def test_pages_are_told_the_count_of_all_nodes_when_it_changes(make_node) -> Non
     assert after_a_second() == [1]
     page.quit("chat")
     assert after_a_second() == []
-    assert counts(plain) == []
+    assert counts(ordinary) == []
 
 
 def test_a_page_that_takes_the_place_of_another_is_told_the_count(make_node) -> None:

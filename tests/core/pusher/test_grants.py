@@ -75,7 +75,7 @@ class Place:
         return page.take() == [("said", "hello")]
 
     def end_of(self, page: Browser) -> str:
-        """Why its connection ends within one round of checks."""
+        """Why its connection ends within one pass of checks."""
         self.home.advance(LAPSE_S)
         *_, (_, error), code = self.tell(page)
         assert (error["code"], code, page.output.is_closed) == (4200, 4200, True)

@@ -262,10 +262,10 @@ def test_pages_that_come_together_with_one_name_are_all_greeted(node: FakeNode) 
 def test_the_log_has_nothing_of_a_client_without_a_name(node: FakeNode) -> None:
     pusher = attending.edge_of(node)
     index = node.machines[0].applied_index
-    plain = Browser(pusher)
-    plain.subscribe("news")
+    ordinary = Browser(pusher)
+    ordinary.subscribe("news")
     node.end_turn()
-    assert [message["event"] for message in plain.read()] == [SUCCEEDED]
+    assert [message["event"] for message in ordinary.read()] == [SUCCEEDED]
     assert (node.machines[0].applied_index, node.queues) == (index, [[]])
 
 

@@ -238,7 +238,7 @@ def test_rename_brings_groups_and_the_published_name_goes_on_with_rising_ids(sha
     assert shard.ask(XLen(b"s")) == 0
 
 
-def test_an_expired_stream_takes_publishes_as_a_plain_channel(shard: Shard) -> None:
+def test_an_expired_stream_takes_publishes_as_a_channel_without_a_key(shard: Shard) -> None:
     shard.add(b"s", "1")
     shard.do(Expire(b"s", 50, False))
     assert shard.machine.keyspace.next_expiry_ms == shard.at_ms + 50

@@ -106,10 +106,10 @@ async def test_tls_protects_the_link_and_all_ports_and_each_mistake_is_named(tmp
     homes = [home_of(node), f"127.0.0.1:{node.admin_port}"]
     edge = new_edge(tmp_path, 101, homes[:1], "--homes-ca", str(authority.ca), "--tls-cert", cert, "--tls-key", key)
     edge.environment |= {"RIVERBUS_HTTP_TLS_CERT": cert, "RIVERBUS_HTTP_TLS_KEY": key}
-    plain = new_edge(tmp_path, 102, homes)
+    without_tls = new_edge(tmp_path, 102, homes)
     wary = new_edge(tmp_path, 103, homes, "--homes-ca", str(Authority(tmp_path / "other").ca))
     async with supervised(Cluster([node, edge])) as all_:
-        all_.nodes += [plain, wary]
+        all_.nodes += [without_tls, wary]
         await all_.start()
         async with client_of(edge, ssl=True, ssl_ca_certs=str(authority.ca)) as client:
             large = os.urandom(1_000_000)
@@ -119,11 +119,11 @@ async def test_tls_protects_the_link_and_all_ports_and_each_mistake_is_named(tmp
         async with connect(url, ssl=authority.client(), proxy=None) as page:
             assert "connection_established" in await page.recv()
         await node.wait_says("it does not speak TLS")
-        await plain.wait_says("has it TLS?")
-        await plain.wait_says("the home speaks another protocol")
+        await without_tls.wait_says("has it TLS?")
+        await without_tls.wait_says("the home speaks another protocol")
         await wary.wait_says("its certificate is refused")
-        assert (await plain.get("/livez"))[0] == 200
-        assert await plain.stop() == 0
+        assert (await without_tls.get("/livez"))[0] == 200
+        assert await without_tls.stop() == 0
 
 
 async def test_an_edge_lets_no_stranger_use_what_its_home_offers_only_on_loopback(tmp_path):

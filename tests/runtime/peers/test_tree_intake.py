@@ -50,7 +50,7 @@ def trees_kept(node):
     return len(node.store.volume.ids())
 
 
-async def test_a_second_round_brings_only_new_trees(tmp_path):
+async def test_a_second_pass_brings_only_new_trees(tmp_path):
     async with fetching(tmp_path) as (machine, first, second):
         assert await fetch(second) is None
         assert trees_kept(second) == 6

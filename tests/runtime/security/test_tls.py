@@ -82,7 +82,7 @@ async def test_a_certificate_may_be_optional(authority: Authority, server: tuple
 @pytest.mark.parametrize(
     "said", [b"*1\r\n$4\r\nPING\r\n", b"PING\r\n", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x00" * 64]
 )
-async def test_a_plain_client_is_closed_and_the_log_says_why(
+async def test_a_client_without_tls_is_closed_and_the_log_says_why(
     authority: Authority, server: tuple[Path, Path], said: bytes
 ) -> None:
     async with serving(tls=Certificates("tls", ClientTls(cert=server[0], key=server[1]))) as front:
