@@ -63,6 +63,14 @@ def test_a_retired_word_is_found_unless_it_is_kept_or_plain_english(tmp_path, li
     assert [problem.split("'")[1] for problem in check_words.check(tmp_path)] == ([word] if word else [])
 
 
+def test_the_tests_are_checked_for_fewer_words(tmp_path):
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests" / "a.py").write_text("\n".join(["page = bytearray()", "class RosterSet: ..."]))
+    (problem,) = check_words.check(tmp_path)
+    assert problem.startswith("tests/a.py:2: ")
+    assert problem.endswith("write membership")
+
+
 def test_a_function_of_70_lines_is_fine() -> None:
     assert list(check_house.lengths(module("def f():\n" + "    x = 1\n" * 69))) == []
 

@@ -2,6 +2,7 @@
 
 Some have a plain meaning too, such as a page of a disk, and some are in public names. kept_words.txt lists those, by
 the beginning of a path. A string without spaces is a key, a label or a route, and is not checked.
+The tests are checked only for the words of `RETIRED_IN_TESTS`.
 
 `python -m tools.check_words [PATH ...]` checks only the files whose paths begin so.
 """
@@ -33,13 +34,13 @@ RETIRED = {
     "upkeep": "maintenance",
     "wish(?:es)?": "target role, flag",
 }
-CHECKED = ("src/**/*.py", "src/**/*.pyi", "native/src/**/*.rs", "docs/**/*.md", "*.md")
+RETIRED_IN_TESTS = {words: RETIRED[words] for words in ("nouns?", "rosters?", "tears?")}
+CHECKED = ("src/**/*.py", "src/**/*.pyi", "native/src/**/*.rs", "docs/**/*.md", "*.md", "tests/**/*.py")
 _PLAIN = re.compile(
     r"signs? of life|lives (?:in|on|as long)|look(?:s|ed|ing)? (?:\w+ ){0,2}?(?:up|ahead|like|for)|\.tell\(\)"
     r"|(?:in|out of|one|takes?|taken|took) (?:the |its |their )?place"
     r"|(?:tells?|told) (?:\w+ ){0,4}?apart|(?:this|web|html) page|page cache|/page/"
 )
-_WORD = re.compile(rf"\b(?:{'|'.join(f'({words})' for words in RETIRED)})\b")
 _KEY = re.compile(r'(?<!")"[^"\s]+"(?!")')
 _INSIDE_NAME = re.compile(r"_|(?<=[a-z])(?=[A-Z])")
 
@@ -62,11 +63,13 @@ def _as_words(text: str) -> str:
 
 
 def _retired_in(name: str, text: str, kept: list[str]) -> Iterator[str]:
+    retired = RETIRED_IN_TESTS if name.startswith("tests/") else RETIRED
+    any_word = re.compile(rf"\b(?:{'|'.join(f'({words})' for words in retired)})\b")
     allowed = re.compile("|".join([*(rf"\b{re.escape(phrase)}s?\b" for phrase in kept), _PLAIN.pattern]))
     for number, line in enumerate(text.splitlines(), start=1):
         words = _as_words(_KEY.sub("", line))
-        if _WORD.search(words) and (found := _WORD.search(allowed.sub("", words))):
-            instead = list(RETIRED.values())[(found.lastindex or 1) - 1]
+        if any_word.search(words) and (found := any_word.search(allowed.sub("", words))):
+            instead = list(retired.values())[(found.lastindex or 1) - 1]
             yield f"{name}:{number}: '{found[0]}' is retired: write {instead}"
 
 
