@@ -48,7 +48,7 @@ from riverbus.commands import (
     stored_name,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.model.levels import LARGE_WRITES, LEVEL
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.execute import execute
 from riverbus.core.state.keys.expiries import Expiries
@@ -167,7 +167,6 @@ class Heavy(NamedTuple):
     prepare: Callable[[FakeClient], None]
     command: Command | list[Command]
     items: int | None  # of the answer; None: it is refused, under the work limit of short transactions
-    is_long: bool = False  # below level 10 it is refused
 
 
 HEAVY = {
@@ -211,14 +210,13 @@ HEAVY = {
     "EXEC of entries with many fields and a write": Heavy(
         queued(XRange(b"s", ID_MIN, ID_MAX, None, False), SetString(b"s", b"v"), behind=wide_entries), Exec(), None
     ),
-    "EXEC of many writes": Heavy(queued(*[XAdd(b"s", ENTRY, trim=Trim(9))] * 15_000), Exec(), 15_000, True),
-    "EXEC of many commands of all kinds": Heavy(queued(*JOBS), Exec(), len(JOBS), True),
-    "EXEC of a DEL of many keys": Heavy(queued(Del(MANY_NAMES), behind=many_keys), Exec(), 1, True),
+    "EXEC of many writes": Heavy(queued(*[XAdd(b"s", ENTRY, trim=Trim(9))] * 15_000), Exec(), 15_000),
+    "EXEC of many commands of all kinds": Heavy(queued(*JOBS), Exec(), len(JOBS)),
+    "EXEC of a DEL of many keys": Heavy(queued(Del(MANY_NAMES), behind=many_keys), Exec(), 1),
     "EXEC of few commands that are heavy together": Heavy(
         queued(*[XAdd(b"s", ENTRY)] * 500, *[XRange(b"s", ID_MIN, ID_MAX, None, False)] * 30),
         Exec(),
         530,
-        True,
     ),
     "EXEC of reads of a group": Heavy(
         queued(*[XReadGroup(b"g", b"c", (b"s",), (ID_MIN,))] * 100, behind=group_with_pending), Exec(), 100
@@ -249,7 +247,7 @@ def ask(heavy, meter, **shape):
     work_max = limits.SHORT_WORK_MAX if heavy.items is None else limits.TRANSACTION_WORK_MAX
     with patch.object(limits, "TRANSACTION_WORK_MAX", work_max), node.measured(meter):
         reply = client.do(*(heavy.command if isinstance(heavy.command, list) else [heavy.command]))
-    if heavy.items is None or (heavy.is_long and node.view.level < LARGE_WRITES):
+    if heavy.items is None:
         assert isinstance(reply, hiredis.ReplyError)
     else:
         assert (reply if isinstance(reply, int) else len(reply)) == heavy.items
