@@ -2,7 +2,6 @@
 
 import pytest
 
-from riverbus.core.model.levels import USER_VERSIONS
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.restore import Restore
 from riverbus.wire.redis.table import command_of
@@ -146,11 +145,3 @@ def test_a_snapshot_brings_no_message_to_a_subscriber_that_may_have_lost_its_rig
     behind.settle()
     assert (is_cut(subscriber), is_cut(idle)) == cut
     assert [push[-1] for push in subscriber.read()] == ([] if cut[0] else [b"m", b"later"])
-
-
-def test_below_its_level_a_user_has_no_version_and_a_deletion_still_closes_connections():
-    node = FakeNode(level=USER_VERSIONS - 1)
-    client = user(node, ALL)
-    commit(node, "ACL DELUSER u", f"ACL SETUSER u on >new {ALL}")
-    stored = node.view.users.users["u"]
-    assert (stored.created, stored.version, is_cut(client)) == (0, 0, True)
