@@ -5,6 +5,7 @@ A point is an event at which any node writes or syncs its log, applies an entry,
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from random import Random
 from unittest.mock import patch
 
@@ -14,7 +15,8 @@ from riverbus.commands import SetString, XAdd
 from riverbus.commands.fields import encode_fields
 from riverbus.core.cluster import level_gate
 from riverbus.core.model import levels
-from riverbus.core.model.levels import OURS, SERVED_MIN, Levels
+from riverbus.core.model.levels import ON_DISK, OURS, SERVED_MIN, Levels
+from riverbus.core.storage.retention import DiskBudget
 from riverbus.messages import MessageId
 from riverbus.sim.world import Options, World
 from tests.core.scripted_clients import CALM, ScriptedClient, run_all
@@ -46,6 +48,18 @@ def store(world, names):
         assert world.clock.run_for(WAIT_S, lambda: keyspace.find(name.encode()) is not None)  # noqa: B023 - called here
 
 
+@contextmanager
+def as_release_of(level):
+    """Lets today's engine stand in for an old release. Checker M8 reports an entry that this level did not have."""
+    begin_disk = DiskBudget.maybe_begin if level >= ON_DISK else lambda *_: None
+    with (
+        patch.object(levels, "SERVED_MIN", level),
+        patch.object(level_gate, "SERVED_MIN", level),
+        patch.object(DiskBudget, "maybe_begin", begin_disk),
+    ):
+        yield
+
+
 def restarted_with_old_data(nodes, level):
     """Returns a world whose nodes have just started, on disks with a snapshot and a log of this level."""
     changes = {"nodes": nodes, "shards": len(TAGS), "is_memory": False, "stored_bytes": 10**8}
@@ -53,7 +67,7 @@ def restarted_with_old_data(nodes, level):
     for node in world.nodes:
         node.disk.identity.level = level
         node.levels = Levels(1, level)
-    with patch.object(levels, "SERVED_MIN", level), patch.object(level_gate, "SERVED_MIN", level):
+    with as_release_of(level):
         world.begin()
         assert world.clock.run_for(WAIT_S, lambda: is_serving(world))
         store(world, IN_SNAPSHOT)
