@@ -39,7 +39,7 @@ from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, SentBatch
 from riverbus.core.model.counters import Counters
-from riverbus.core.model.levels import LEVEL, UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import MEMORY
 from riverbus.core.ports.results import BatchResult
@@ -62,7 +62,7 @@ from riverbus.messages import (
 )
 
 _TOO_FAR_BEHIND = "the node was too far behind to see the outcome"
-_OVERTAKEN = f"the command was lost on its way to the leader, and retry is safe; {UPGRADE_IS_UNDER_WAY}"
+_OVERTAKEN = "the command was lost on its way to the leader, and retry is safe"
 _ERRORS = {error.code: error for error in (NotAccepted, DiskFull, Overloaded)}  # of a leader
 _REFUSALS = {error.code: error for error in (BusError, OutOfMemory, WrongType)}  # of the state
 
