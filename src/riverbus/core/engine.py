@@ -96,13 +96,7 @@ class Engine(CoreBase):
         self.query = self.local.query
         self.view = self.local.view
         self.registry = Registry(self, HANDLERS, self.local, settings.storage.reads)
-        self.registry.take_directly(HANDLERS, BATCHED)
-        self.registry.watch_turns.peer_nodes = self.peer_nodes
-        self.registry.short_transactions = partial(ShortTransactions, self.registry)
-        self.registry.reports.add("groups", Groups(self, self.local).report)
-        self.pusher = PusherService(self.registry, settings.origin)
-        self.pusher.add_reports()
-        self.streams = StreamService(self.pusher, LocalSource(self.registry))
+        self._open_services()
         self.fanout: Fanout = self.registry.fanout
         self.meter = self.registry.queue.meter
         self._journal = self.registry.journal
@@ -145,6 +139,16 @@ class Engine(CoreBase):
         self.on_peer_down = peers.on_peer_down
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
         self._cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
+
+    def _open_services(self) -> None:
+        """Sets up what serves the clients of each protocol."""
+        self.registry.take_directly(HANDLERS, BATCHED)
+        self.registry.watch_turns.peer_nodes = self.peer_nodes
+        self.registry.short_transactions = partial(ShortTransactions, self.registry)
+        self.registry.reports.add("groups", Groups(self, self.local).report)
+        self.pusher = PusherService(self.registry, self.settings.origin)
+        self.pusher.add_reports()
+        self.streams = StreamService(self.pusher, LocalSource(self.registry))
 
     def _new_maintenance(self) -> Maintenance:
         return Maintenance(
@@ -210,7 +214,7 @@ class Engine(CoreBase):
         self._touch()
 
     def on_log(self) -> None:
-        """Tells Raft which batches have reached the disk. Raises LogError if the disk failed.
+        """Reports to Raft which batches have reached the disk. Raises LogError if the disk failed.
 
         Call it when the log's descriptor is readable.
         """

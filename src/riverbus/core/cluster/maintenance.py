@@ -103,7 +103,7 @@ class Maintenance:
         self.successors.on_health(peer, health)
 
     def on_leave(self) -> None:
-        """Tells the other nodes that this one is about to stop, so that they hand no shard to it."""
+        """Notifies the other nodes that this one is about to stop, so that they hand no shard to it."""
         self._say(self._health._replace(stage=Stage.LEAVES))
 
     @property
@@ -228,7 +228,7 @@ class Maintenance:
                     self._maybe_propose_rules(shard)
 
     def _poll(self, is_well: bool) -> None:
-        """Reports this node's health and looks after the shards that it leads, once a second."""
+        """Reports this node's health and maintains the shards that it leads, once a second."""
         now = self._timers.now
         self._resting.clear()
         is_stalled = now - self._unstalled_at >= _STALLED_S

@@ -154,7 +154,7 @@ class PeerInbox:
                 engine.replicas.groups.touch(number)
 
     def _on_forward(self, peer: int, forward: kinds.Forward | kinds.CheckedForward) -> None:
-        """Takes a batch that a peer has forwarded, or tells the peer why it is refused."""
+        """Takes a batch that a peer has forwarded, or replies why it is refused."""
         engine = self._engine
         self._shard(forward.shard)  # it checks the number
         if (refusal := engine.intake.take(peer, forward)) is not None:
