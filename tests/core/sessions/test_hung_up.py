@@ -21,8 +21,6 @@ NAMES = [f"k{number}" for number in range(6)]  # of both shards
     ],
 )
 def test_all_of_it(node: FakeNode, client: FakeClient, lines: list[str]) -> None:
-    if lines[0].startswith("MSET"):  # level 1 has none
-        node.finish_upgrade()
     client.session.handle([command_of(words_of(line)) for line in lines])
     client.disconnect()
     assert not client.session.is_closed

@@ -60,7 +60,6 @@ def test_nothing_of_the_connection_overtakes_a_transaction(node: FakeNode, clien
 
 def test_transactions_that_only_write_are_under_way_together(node: FakeNode, client: FakeClient) -> None:
     """Many callers may share the connection."""
-    node.finish_upgrade()  # level 1 has no INCR
     pair = Increase(b"a", 1), Increase(b"b", 1)
     keys = [key for key in (b"a", b"b") if node.shard_of(key) == node.shard_of(b"a")]
     for _ in range(3):
