@@ -50,7 +50,7 @@ class GatewayRegistry(Registry):
         super().__init__(backend, handlers, None, reads)
         self.take_directly([*OWN_COMMANDS, *KEY_WRITES, XRead], {})
         self.home = home
-        self.tails = Tails(self)
+        self.tails = Tails(self, home)
         home.watch_for(self.fanout)
         self.forwarding = Forwarding(self.home)
         self.monitors = _RemoteMonitors(self.home)

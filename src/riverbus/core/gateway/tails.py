@@ -14,22 +14,21 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol, cast
 
 import msgspec
 from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.commands import NEWEST, XRead
-from riverbus.core.gateway.xread import FedReader
+from riverbus.core.delivery.subscriber import Delivery
+from riverbus.core.gateway.home import HomeLink
+from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
 from riverbus.messages import ID_MAX, ID_MIN, XADD, EntryRun, MessageId
 from riverbus.messages.feed import ForgetTails, ReadTails, TailsFed, TailState
 from riverbus.messages.http_streams import NOW, StreamFacts, StreamPage
-
-if TYPE_CHECKING:
-    from riverbus.core.gateway.registry import GatewayRegistry
 
 _Answer = tuple[list[TailState], list[int]]
 _STREAMS_MAX = 64  # of one reader
@@ -139,9 +138,9 @@ class _IndexRequest(msgspec.Struct, eq=False):
 class Tails:
     """Keeps the tails that a gateway follows, and gets read indexes for their readers."""
 
-    def __init__(self, registry: GatewayRegistry) -> None:
+    def __init__(self, registry: Delivery, home: HomeLink) -> None:
         self._backend = registry.backend
-        self._home = registry.home
+        self._home = home
         self._blocked = registry.blocked
         self.by_name: dict[bytes, Tail] = {}
         self.led: set[int] = set()  # the shards whose leader is in reach
@@ -344,8 +343,8 @@ class Tails:
     def _hand_over_blocked(self, names: list[bytes]) -> None:
         for name in names:
             for reader in self._blocked.waiting.waiters_of(name):
-                if isinstance(reader, FedReader):
-                    reader.hand_over()
+                if isinstance(reader, BlockingCommand):  # only XREAD blocks at a gateway
+                    cast(IndexReader, reader).hand_over()
             self._blocked.on_run(name)  # the others ask for a page
 
     # --- time -------------------------------------------------------------------------------------------------------
@@ -398,5 +397,5 @@ class Tails:
         assert self._held_bytes == sum(size for _, _, size in self._held) <= limits.GATEWAY_TAIL_ENTRIES_BYTES
         assert self._names_bytes == sum(_TAIL_COST + len(name) for name in self.by_name)
         assert len(self._leases) == len(self.by_name)
-        readers = [each for each in self._blocked.waiting.waiters() if isinstance(each, FedReader)]
+        readers = [each for each in self._blocked.waiting.waiters() if isinstance(each, BlockingCommand)]
         assert all(name in self.by_name for reader in readers for name in reader.channels)
