@@ -102,7 +102,7 @@ class Change:
         self._changed(self._unknown or NotAccepted("no leader has answered in time: nothing was changed, try again"))
 
     def _changed(self, outcome: Membership | Refusal | BusError) -> None:
-        """Reports the outcome, unless one was reported before."""
+        """Passes the outcome of the membership change to its callback, at most once, and cancels the timeout."""
         done, self._done = self._done, None
         self._timer.cancel()
         if done is not None:
@@ -138,5 +138,5 @@ class MemberFacts:
         return membership.correct(self._agreement.facts)
 
     def _on_changed(self, _: object) -> None:
-        """Allows the next change. A refused change is tried again in the next second."""
+        """Notes that a membership change has ended, so the next may begin. A refused one is retried in a second."""
         self._is_changing = False

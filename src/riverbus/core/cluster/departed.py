@@ -32,7 +32,7 @@ class Departed:
         self.ending: dict[int, int] = {}  # by shard: the origin that `go_on` is ending
 
     def poll(self, shard: Shard, living: Collection[int], now: float) -> None:
-        """Picks an origin that has been missing for DEPARTED_S, whose entries `go_on` then removes.
+        """Picks a process missing for DEPARTED_S, whose presence members and web clients `go_on` then removes.
 
         Call it once a second for each shard that this node leads. `living` are the origins in reach.
         """
@@ -52,7 +52,7 @@ class Departed:
                 return
 
     def go_on(self, shard: Shard) -> None:
-        """Removes the next entries of the origin that is ending. Call it every tick."""
+        """Proposes to remove more presence members, and then web clients, of a dead process. Call it every tick."""
         if (origin := self.ending.get(shard.number)) is None:
             return
         presence = shard.replica.machine.keyspace.presence
@@ -70,7 +70,7 @@ class Departed:
             del self.ending[shard.number]
 
     def _remove_members(self, shard: Shard) -> None:
-        """Proposes the removal of the next members, unless it is under way."""
+        """Proposes to remove the next presence members of a dead process, unless a removal is under way."""
         origin = self.ending.get(shard.number)
         if origin is None or not shard.replica.is_leader:
             return
@@ -90,7 +90,7 @@ class Departed:
             shard.propose(removal)
 
     def forget(self, shard: Shard) -> None:
-        """Drops what is known of a shard's missing origins, because another node leads it."""
+        """Stops tracking and cleaning up after dead processes in a shard, because another node leads it."""
         self.ending.pop(shard.number, None)
         for key in [key for key in self._missing_since if key[0] == shard.number]:
             del self._missing_since[key]

@@ -76,7 +76,7 @@ class Drain:
             self._maybe_leave()
 
     def _maybe_come_back(self, now: float) -> None:
-        """Takes this node out of `away` once it has been ready for READY_S."""
+        """Proposes to clear this node's `away` mark in the membership, once it has been ready for READY_S."""
         if self._members.node not in self._members.membership.away or self._unready():
             self._ready_since = None
         elif self._ready_since is None:
@@ -85,7 +85,10 @@ class Drain:
             self._change(lambda membership: membership.come_back(self._members.node))
 
     def _maybe_leave(self) -> None:
-        """Marks this node `away` if a majority stays. Otherwise it waits, unless that is useless."""
+        """Proposes to mark this stopping node `away` in the membership, if a majority of the voters stays.
+
+        If it is useless to wait for such a majority, the handover of its shards begins without the mark.
+        """
         voters = self._members.voters
         away = self._members.membership.away
         others = [peer for peer in voters if peer != self._members.node]
@@ -116,7 +119,10 @@ class Drain:
             self.has_begun = True
 
     def on_turn(self) -> None:
-        """Goes on with the handover, and reports its end. Call it in each turn, once this node `has_begun`."""
+        """Transfers the leadership of this stopping node's next shard, and calls `on_done` when that is all over.
+
+        Call it in each turn, once this node `has_begun`.
+        """
         is_over = self._has_handed_over() or self._is_useless_to_wait()  # but a shard may come back, if its leader dies
         if is_over and self._on_done is not None:
             on_done, self._on_done = self._on_done, None

@@ -46,7 +46,7 @@ class HeldScripts:
             yield _SEND_US
 
     def on_tick(self) -> None:
-        """Submits the next held scripts, if the level allows that and no write is under way."""
+        """Submits loaded scripts that are only in memory to the log, one write at a time, if the level allows that."""
         backend = self._backend
         if backend.time() < self._due_at or backend.view.levels[SCRIPTS_SHARD] < LOADED_SCRIPTS:
             return
@@ -57,7 +57,10 @@ class HeldScripts:
             self._due_at = backend.time() + _RETRY_S
 
     def _next_stores(self) -> list[ScriptStore]:
-        """Returns as many writes as fit into one entry. On the way it releases the scripts that are stored."""
+        """Returns about one entry of commands that store loaded scripts which the log does not have yet.
+
+        On the way it releases the scripts that are stored.
+        """
         held = self._scripts.held()
         loaded = self._scripts.loaded()
         if loaded.flushes < held.flushes:

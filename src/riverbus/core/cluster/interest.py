@@ -44,7 +44,7 @@ class CountSender:
         self._sent = Counter[int]()  # by peer; a resync goes on counting, or it could hide a gap
 
     def on_watch(self, peer: int, watch: WatchCounts) -> None:
-        """Answers a watcher with the next piece of the full table, or forgets a watcher that stops."""
+        """Sends a peer the next piece of this node's subscriber counts, or stops sending them if it asks for that."""
         self.flush()
         if watch.mode == Watch.STOP:
             self.forget(peer)
@@ -59,7 +59,7 @@ class CountSender:
         self._send(peer, (Piece.FIRST if is_first else 0) | (Piece.MORE if has_more else Piece.LAST), counts)
 
     def flush(self) -> None:
-        """Sends the counts that have changed."""
+        """Sends the changed subscriber counts of channels and patterns to the peers that watch them."""
         if not self._fanout.changed:
             return
         changed = iter(self._fanout.changed)
@@ -81,7 +81,7 @@ class CountSender:
         return self._links.backlog_bytes(peer) >= limits.ASK_BACKLOG_BYTES_MAX
 
     def _take(self, names: Iterator[tuple[str, bytes]]) -> tuple[bytes, bool]:
-        """Encodes the counts of as many names as fill a frame. Also returns whether it is full."""
+        """Encodes the subscriber counts of as many names as fill a frame. Also returns whether it is full."""
         counts = []
         room = limits.COUNTS_FRAME_COST
         for space, name in names:
@@ -118,7 +118,7 @@ class CountWatcher:
         self._watched: dict[int, _Watched] = {}
 
     def poll(self) -> None:
-        """Begins, renews and ends the watches of peers.
+        """Asks linked peers for their subscriber counts when that is due, and stops watching the other peers.
 
         Call it at each tick, and when a link has come up or the membership has changed.
         """
@@ -139,7 +139,7 @@ class CountWatcher:
         self._drop(peer)
 
     def on_counts(self, peer: int, frame: SubscriberCounts) -> None:
-        """Stores a peer's counts, and asks for the next piece. A gap leads to a resync. Raises BadMessage."""
+        """Stores a peer's subscriber counts, and asks for more. A lost frame leads to a resync. Raises BadMessage."""
         if (watched := self._watched.get(peer)) is None:
             self._links.send(peer, WatchCounts(Watch.STOP))
             return
@@ -159,7 +159,7 @@ class CountWatcher:
         self._registry.fanout.on_counts_changed()
 
     def _on_last_piece(self, peer: int, names: int) -> None:
-        """Asks for the names that were left out, if they are likely to fit now."""
+        """Asks a peer for all its subscriber counts again, if some were dropped for lack of memory and may fit now."""
         watched = self._watched[peer]
         remote = self._remote
         now = self._registry.backend.time()

@@ -44,13 +44,16 @@ class LevelGate:
         self.maybe_open()
 
     def maybe_open(self) -> None:
-        """Opens the gate if the membership and all shards are at a served level."""
+        """Lets this node take clients and gateways if the membership and all shards have reached level SERVED_MIN."""
         if self._members.membership.is_served:
             self._note_raised_shards()
             self.is_open = not self._shards_behind()
 
     def on_turn(self, now: float) -> None:
-        """Opens the gate, or begins to raise the membership, if possible. Call it in each turn until it is open."""
+        """Admits clients if the data has reached level SERVED_MIN, or proposes to raise an older membership's level.
+
+        Call it in each turn until `is_open`.
+        """
         if self._members.membership.is_served:
             self.maybe_open()
         elif not self._is_changing and now >= self._retry_at and not self._obstacles():
@@ -59,7 +62,7 @@ class LevelGate:
             self._change_members(self._raised, self._on_changed)
 
     def unready(self) -> list[str]:
-        """Returns why the gate is closed, or an empty list."""
+        """Returns why the data's format level keeps this node from taking clients, or an empty list."""
         if self.is_open:
             return []
         membership = self._members.membership

@@ -121,7 +121,10 @@ class Maintenance:
                 self._links.send(peer, message)
 
     def on_members(self) -> None:
-        """Follows a new membership. If it is the first at a served level, the leaders begin their work."""
+        """Recomputes the majority's channel rules for a new membership, and proposes them where this node leads.
+
+        If the membership is the first at a served level, the leaders also make their term's first proposals.
+        """
         self.agreement.on_members()
         for shard in self._shards:
             self._maybe_begin_term(shard)
@@ -137,7 +140,10 @@ class Maintenance:
         return shard.replica.is_leader and self._settings.members.membership.is_served
 
     def _maybe_begin_term(self, shard: Shard) -> None:
-        """Proposes once in a term what the shard lacks. The level is first, so the rest is applied at that level."""
+        """Proposes, once in a term, the level, restore mark, disk share and channel rules that a shard lacks.
+
+        The level is first, so the rest is applied at that level.
+        """
         term = shard.replica.term
         if self._may_propose(shard) and self._rules_proposed.get(shard.number) != term:
             self._rules_proposed[shard.number] = term
@@ -211,7 +217,7 @@ class Maintenance:
             self._poll(is_well)
 
     def _expire_and_trim(self) -> None:
-        """Proposes what time and the budgets ask for, in the shards that this node leads."""
+        """Proposes entries that expire data and keep it within the memory and disk budgets, where this node leads."""
         has_departed = bool(self._departed.ending)
         for shard in self._shards:
             if shard.replica.is_leader:
@@ -251,7 +257,10 @@ class Maintenance:
             self._maybe_send_snapshot_again(shard)
 
     def _propose_missing(self, shard: Shard) -> None:
-        """Proposes what the shard still lacks. An earlier proposal may have been refused, as too much was waiting."""
+        """Proposes the level, restore mark, disk share and channel rules that a shard still lacks.
+
+        An earlier proposal may have been refused, as too much was waiting.
+        """
         if self._may_propose(shard) and not shard.replica.has_submitted:
             self._maybe_raise_level(shard)
             self._maybe_mark_restore(shard)

@@ -65,12 +65,12 @@ class Successors:
         self._well_since.pop(peer, None)
 
     def on_lost(self, peer: int) -> None:
-        """Puts a peer on probation, twice as long as last time, because it has lost a shard unasked."""
+        """Delays handing shards back to a peer that has lost leadership unasked, twice as long as last time."""
         if self.is_trusted(peer):  # otherwise it is one of several shards that it has lost together
             self._lost[peer] = (self._timers.now, min(2 * self._probation_s(peer), _PROBATION_S_MAX) or SETTLED_S)
 
     def is_trusted(self, peer: int) -> bool:
-        """True if the peer is not on probation now."""
+        """True if the peer is not on probation: the wait to get shards back after it has lost leadership unasked."""
         return peer not in self._lost or self._timers.now - self._lost[peer][0] >= self._probation_s(peer)
 
     def _probation_s(self, peer: int) -> float:

@@ -66,7 +66,7 @@ class Agreement:
 
     @property
     def own_rules(self) -> Rules:
-        """Returns the rules that this node asks for."""
+        """Returns the channel rules in this node's own configuration, which may not be those in force."""
         return self._settings.rules
 
     @property
@@ -118,14 +118,14 @@ class Agreement:
             self.send_to(peer)
 
     def on_members(self) -> None:
-        """Forgets the statements of nodes that have left, and finds the agreed rules anew."""
+        """Forgets the configurations of nodes that have left, and recomputes which channel rules have a majority."""
         peers = self._settings.members.peers
         self._heard = {peer: statement for peer, statement in self._heard.items() if peer in peers}
         self._present.intersection_update(peers)
         self._count()
 
     def on_peer_up(self, peer: int) -> None:
-        """Exchanges statements with a newly linked peer, which may have restarted with another release."""
+        """Exchanges configurations with a newly linked peer, which may have restarted with another release."""
         self._present.discard(peer)
         self.send_to(peer)
 
@@ -150,13 +150,13 @@ class Agreement:
         self._ask((peer,), _encode(self._mine), partial(self._on_answers, peer))
 
     def send_to_silent(self) -> None:
-        """Repeats the statement to peers that have not answered: one that arrives while a node starts is lost."""
+        """Sends this node's configuration again to peers that have not answered: a starting node drops it."""
         for peer in self._settings.members.peers:
             if peer not in self._present:
                 self.send_to(peer)
 
     def on_question(self, peer: int, question: bytes) -> bytes | None:
-        """Records a peer's statement, and returns this node's as the answer. None if the question is no statement."""
+        """Records a peer's configuration, and returns this node's, encoded. None if `question` is something else."""
         theirs = _read(question)
         if theirs is None:
             return None
@@ -215,7 +215,7 @@ class Agreement:
             self._hear(peer, _read(answer))
 
     def _hear(self, peer: int, statement: Statement | None) -> None:
-        """Records a peer's statement, and finds the agreed rules anew if it has changed."""
+        """Records a peer's configuration. If it has changed, recomputes which channel rules have a majority."""
         self._present.add(peer)
         if peer not in self._heard or self._heard[peer] != statement:
             self._heard[peer] = statement
@@ -223,7 +223,7 @@ class Agreement:
             self._on_change()
 
     def _count(self) -> None:
-        """Derives the majority's rules, and the limit on requests, from the known statements."""
+        """Derives the majority's channel rules, and the size limit of requests, from the nodes' configurations."""
         sizes = [each.request_bytes for each in self._heard.values() if each is not None and each.request_bytes]
         self._request_budget.follow(min(sizes, default=REQUEST_BYTES_MAX))
         stated = Counter(each.rules for each in self._voters_statements if each is not None)
@@ -246,13 +246,13 @@ class Agreement:
 
     @property
     def _voters_statements(self) -> list[Statement | None]:
-        """Returns the known statements of the voters. A learner has no say, so nobody waits for one that is lost."""
+        """Returns the voters' known configurations. A learner has no say, so nobody waits for one that is lost."""
         heard = {**self._heard, self._settings.node: self._mine}
         return [heard[voter] for voter in self._settings.members.voters if voter in heard]
 
 
 def _read(data: bytes) -> Statement | None:
-    """Reads a statement. None for anything else, and for rules of a newer version."""
+    """Decodes a peer's statement of its configuration. None for anything else, and for rules of a newer version."""
     try:
         statement = _decoder.decode(data)
         rules_from_bytes(statement.rules)

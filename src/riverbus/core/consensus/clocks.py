@@ -228,7 +228,7 @@ class Clocks:
                 time.set_within(now, ms, ms + trip_ms)
 
     def _middle(self) -> tuple[float, float] | None:
-        """Returns the offsets of the two middle clocks, or twice that of the middle one.
+        """Returns the lower and the upper median of the offsets of the voters' wall clocks.
 
         None until a majority has answered.
         """

@@ -71,7 +71,10 @@ class Ripeness:
         self._polls: dict[int, int] = {}
 
     def poll(self, group: RaftGroup, fit: Set[int]) -> frozenset[int]:
-        """Returns the ripe peers. Call it once a second. `fit` are the peers that are linked and lack nothing else."""
+        """Returns the peers that have kept up with the leader's log for long enough to become voters.
+
+        Call it once a second. `fit` are the peers that are linked and lack nothing else.
+        """
         before = self._polls if group.term == self._term else {}
         self._term = group.term
         self._polls = {

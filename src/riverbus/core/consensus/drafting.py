@@ -60,7 +60,10 @@ class Drafter:
         self._proposal: Proposal | None = None
 
     def advance(self, time_ms: int) -> Proposal | None:
-        """Prepares the next entry, and returns it once it is ready. Call `reset` when that is proposed."""
+        """Goes on running the submitted scripts for the next entry. Returns what to propose, or None until then.
+
+        Call `reset` when that is proposed.
+        """
         if not self.is_busy:
             self.is_busy = True
             self._waits_until = self._timers.now + limits.DRAFT_WAIT_S
@@ -87,7 +90,7 @@ class Drafter:
         return self._proposal
 
     def reset(self) -> None:
-        """Forgets the present entry, because it is proposed or the leader has changed."""
+        """Discards the script run for the next entry, because that is proposed or the leader has changed."""
         self._drop_task()
         self._proposal = None
         self.is_busy = False
@@ -106,7 +109,10 @@ class Drafter:
         return count, [at for at in range(count) if submitted[at][2].startswith(SCRIPTS_OP, BATCH.size)]
 
     def _run(self, task: Task[None]) -> None:
-        """Gives the task the rest of the turn's budget. It is in no queue, because the shard's writes wait for it."""
+        """Runs the scripts' task until it ends, has to wait, or has used up this turn's budget of work.
+
+        It is in no queue, because the shard's writes wait for it.
+        """
         while not self._queue.advance(task):
             if self._queue.park(self._shard.mark):
                 return
@@ -115,7 +121,10 @@ class Drafter:
                 return
 
     def _draft(self, undrafted: Proposal, positions: list[int]) -> Task[None]:
-        """Runs the scripts. If that fails, the batches are proposed as they are, which sends all scripts back."""
+        """Runs the scripts of the submitted batches at `positions`, and prepares the proposal of their results.
+
+        If that fails, the batches are proposed as they are, which sends all scripts back.
+        """
         batches = {at: decode_batch(self._replica.submitted[at][2]) for at in positions}
         calls = [batch.ops for batch in batches.values()]
         drafted = None
@@ -129,7 +138,10 @@ class Drafter:
         self._proposal = Proposal(undrafted.time_ms, 1 + count)
 
     def _rewrite(self, batches: dict[int, Batch], drafted: Drafted) -> bool:
-        """Puts the effects and the answers among the submitted batches. False if the log can't take the effects."""
+        """Replaces the submitted scripts by their replies, and puts a batch with their writes in front.
+
+        False if the log can't take these writes.
+        """
         submitted = self._replica.submitted
         try:
             effects = encode_batch(self._shard.origin, 0, [effects_of(drafted.draft)])

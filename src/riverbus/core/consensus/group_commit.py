@@ -69,7 +69,7 @@ class GroupCommit:
         self._forwarded_bytes += forwarded_bytes
 
     def on_batch(self, count: int, size: int) -> None:
-        """Counts the writes of a gateway's batch towards the next commit. They have had their empty turn there."""
+        """Counts the writes of a gateway's batch towards the next commit. They have waited a turn for others there."""
         self._arrivals += count
         self._batched += count
         self._forwarded_bytes += size

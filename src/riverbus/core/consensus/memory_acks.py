@@ -60,7 +60,10 @@ class MemoryAcks:
         self._notified: dict[int, int] = {}  # by peer: the index of its last `Held`
 
     def on_rules(self) -> None:
-        """Turns the counting on or off by the rules in force, and writes the mark to the log when first needed."""
+        """Tracks which entries a majority has in memory if a channel rule has durability `memory`, or stops that.
+
+        When first needed, it stores MARK_KEY in the log: then a restarted node recovers its entries before it votes.
+        """
         if not self.is_on:
             self._on_since = self._replica.applied_index
             self._notified.clear()
@@ -88,7 +91,7 @@ class MemoryAcks:
         self._said = (0, 0)
 
     def on_turn(self) -> int | None:
-        """Counts the entries in memory as a leader, or reports them as a follower.
+        """Finds which entries a majority has in memory as a leader, or sends the log's end to the leader.
 
         Call it at the end of a turn, unless the node recovers.
 
@@ -125,7 +128,7 @@ class MemoryAcks:
         return self._partners_of[1]
 
     def _begin_term(self) -> None:
-        """Resets all counts if the replica is in a new term."""
+        """Forgets which entries the nodes have acknowledged from memory, if the replica is in a new term."""
         if self._term != self._replica.term:
             self._term = self._replica.term
             self._certain_from = max(self._certain_from, self._replica.awaits_batch)
@@ -161,7 +164,10 @@ class MemoryAcks:
             self._route.on_held(term, index)
 
     def _maybe_unmark(self) -> None:
-        """Removes the mark once no rule needs it, and all entries with which this node was counted are committed."""
+        """Deletes the log's flag that makes a restarted node recover lost entries before it votes, if that is safe.
+
+        Call it when no rule has durability `memory`. All entries acknowledged from memory have to be committed.
+        """
         if self.is_marked and self._counted is not None and self._replica.applied_index >= self._counted:
             self.is_marked = self.has_turn = False
             self._log.put_meta(self._replica.shard, MARK_KEY, None)
@@ -196,7 +202,7 @@ class EarlyApplier:
         self._is_hurried = True
 
     def on_turn(self, held: int | None) -> None:
-        """Applies the fit entries up to `held` early, and decides whether the log's flush may wait.
+        """Applies entries of durability `memory` up to `held` before their commit, and sets `may_flush_wait`.
 
         `held` is what `MemoryAcks.on_turn` has returned.
         """
@@ -217,7 +223,7 @@ class EarlyApplier:
                 fit.clear()
 
     def _read_fit(self, after: int) -> bool:
-        """Reads the next entries while they are fit. True if it has reached the end of the log.
+        """Queues the next log entries while they may be applied before their commit. True at the end of the log.
 
         It keeps only a few, because a follower that catches up gets thousands at once.
         """

@@ -21,7 +21,7 @@ class Pace:
         self._at = 0.0
 
     def on_tick(self, now: float, is_late: bool, bytes_max: float = inf) -> None:
-        """Adjusts `room_bytes` to how much was finished since the last tick.
+        """Adjusts the limit on bytes of writes in flight (`room_bytes`) to the throughput since the last tick.
 
         `is_late`: a write has been under way for so long that the known pace may be wrong.
         """

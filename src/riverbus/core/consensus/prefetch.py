@@ -46,7 +46,7 @@ class FetchAttempts:
     fetch: Missing | None = None  # its job runs, or its result has yet to be taken
 
     def begin(self, fetch: Missing, start: Callable[[Job], None], may_hold: bool = True) -> None:
-        """Begins a fetch attempt, unless a job runs.
+        """Starts the job that reads missing channel data from disk, and counts the attempt, unless a job runs.
 
         With `may_hold`, nothing that the work needs is evicted until `end`. A catalog has one such set at a time.
         """
@@ -58,7 +58,10 @@ class FetchAttempts:
             start(fetch.job)
 
     def take(self, fetch: Missing, catalog: Catalog) -> None:
-        """Takes the result of a job that has run, if it is for `catalog`: a snapshot may have replaced its own."""
+        """Puts the data of a finished disk read into `catalog`, and notes whether another attempt is allowed.
+
+        Data for another catalog is dropped: a snapshot may have replaced that one.
+        """
         self.fetch = None
         self.fetched_bytes += fetch.job.bytes_done
         if fetch.catalog is catalog and not fetch.finish():
@@ -71,7 +74,7 @@ class FetchAttempts:
         self.has_failed = self.are_over = False
 
     def end(self) -> None:
-        """Releases the channels that were held in memory, and resets the counts."""
+        """Lets the cache evict the prefetched channels again, and resets the counts of attempts and bytes."""
         if self.held is not None:
             self.held.hold((), 0)
         self.held = None
@@ -117,7 +120,7 @@ class Prefetcher:
 
     @property
     def is_advancing(self) -> bool:
-        """True if an entry has paused, and does not wait for the disk."""
+        """True if an entry is partly applied, and its next step does not wait for the disk."""
         fetch = self._attempts.fetch
         return self._machine.paused is not None and not (self._ahead and fetch is not None and not fetch.job.has_run)
 
@@ -242,8 +245,9 @@ class Prefetcher:
     # --- an entry that takes several turns ----------------------------------------------------------------------------
 
     def step(self, index: int, data: bytes, wants_events: bool) -> AppliedEntry | None:
-        """Takes the entry's next step, or starts a job for it. None: there are more. Raises BrokenState.
+        """Applies the next part of an entry, or starts to read from disk what that part needs.
 
+        Returns the entry's result after its last part, and else None. Raises BrokenState.
         If damage is known, the entry is applied at once.
         """
         machine = self._machine

@@ -114,14 +114,17 @@ class BusyTime:
         self._periods: list[tuple[float, float]] = []  # when each began and ended, the oldest first
 
     def on_busy(self, now: float) -> None:
-        """Begins or prolongs a period. It lasts a little longer, while the entries behind the long one are applied."""
+        """Records that a long entry is being applied now, so that this time does not count towards timeouts.
+
+        The busy period lasts a little longer, while the entries behind the long one are applied.
+        """
         is_prolonged = bool(self._periods) and self._periods[-1][1] >= now
         began = self._periods.pop()[0] if is_prolonged else now - limits.TICK_S
         self._periods.append((began, now + limits.COMMAND_DEADLINE_S))
         del self._periods[:-_BUSY_PERIODS_MAX]
 
     def extension_s(self, now: float, too_old: float) -> float:
-        """Returns by how much the busy periods move `Deadline.too_old` into the past."""
+        """Returns the seconds to add to the timeout of commands, for the time spent on applying long entries."""
         extension_s = 0.0
         for began, ended in reversed(self._periods):
             if ended <= too_old - extension_s:

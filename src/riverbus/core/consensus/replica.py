@@ -68,7 +68,7 @@ class Host(Batches, Protocol):
         """True if this turn has room to apply an entry. If not, `apply_rest` is called in the next one."""
 
     def apply_later(self, shard: int) -> None:
-        """Has `apply_rest` called at the end of a turn."""
+        """Schedules the shard's waiting committed entries to be applied at the end of a turn (`apply_rest`)."""
 
     def on_long_entry(self) -> None:
         """Notes that an entry takes several turns. What reads the state before it writes has to wait for it."""
@@ -107,8 +107,9 @@ class Replicas:
         self.resting: list[Replica] = []
 
     def end_rests(self) -> None:
-        """Lets resting replicas go on. Call it when the turn's tasks have run.
+        """Lets replicas that paused after a long entry apply entries again, unless a task still waits to read.
 
+        Call it when the turn's tasks have run.
         Some tasks need all gates open at once. And snapshots, flushes and sweeps begin only at a tick.
         """
         if any(replica.machine.store.gate.is_awaited for replica in self._replicas):
@@ -336,7 +337,7 @@ class Replica:
         return self in self._host.replicas.resting
 
     def wake(self) -> None:
-        """Has the entries applied that were committed while it rested."""
+        """Schedules applying the entries that were committed during the pause after a long entry."""
         if self._committed:
             self._host.apply_later(self.shard)
 
@@ -461,7 +462,7 @@ class Replica:
         self.raft.apply_conf(index, kind, data)
 
     def _begin_rest(self) -> None:
-        """Opens the gate after a long entry, and holds back the next entry until those who waited have run."""
+        """Unblocks reads of the state after a long entry, and holds back the next entry until they have run."""
         self._host.replicas.resting.append(self)
         self.machine.store.gate.open()
         self._host.mark(self.shard)

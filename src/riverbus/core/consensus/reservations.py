@@ -135,7 +135,10 @@ class Reservations:
         return [each for name in touched_by(command) for each in self._owners.get(name, {}).values()]
 
     def _ahead_of_transaction(self, transaction: Transaction) -> Iterable[_Reservation]:
-        """Returns the reservations of its keys. If this node has reserved for it, only the earlier ones count."""
+        """Returns the reservations of keys that a transaction has to wait for.
+
+        If this node has reserved keys for it, only the earlier reservations count.
+        """
         awaited = [name for name, stamp in transaction.stamps if stamp == WATCH_AWAITS]
         names = awaited or [name for each in transaction.commands for name in touched_by(each)]
         queues = [self._owners[name] for name in names if name in self._owners]

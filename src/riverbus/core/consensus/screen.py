@@ -35,7 +35,10 @@ class Screen:
         self._attempts = FetchAttempts()
 
     def passed(self, time_ms: int) -> int | None:
-        """Returns how many of the submitted batches may be proposed now. None: ask again when the shard is marked."""
+        """Checks a lone node's submitted batches for reads of damaged files, and returns how many may be proposed.
+
+        None while the check has to wait: ask again when the shard is marked.
+        """
         replica, fetch, attempts = self._replica, self._attempts.fetch, self._attempts
         if not replica.has_committed_in_term or (fetch is not None and not fetch.job.has_run):
             return None

@@ -115,7 +115,10 @@ class Shard:
         return kind == _MSG_SNAPSHOT
 
     def before_tick(self) -> bool:
-        """Prepares a tick, and returns True if Raft must skip it: a node that recovers begins no election."""
+        """Advances a recovery of lost entries, or else the countdown to a candidacy. True if Raft must skip the tick.
+
+        A node that recovers begins no election.
+        """
         if self.recovery.is_under_way:
             self.recovery.on_tick()
             return True
@@ -153,7 +156,10 @@ class Shard:
         return has_snapshot or counts_ticks or bool(self.route.pending_bytes) or self.barriers.is_waiting
 
     def end_turn_in_memory(self) -> bool:
-        """Ends a turn for durability `memory`, before the log is flushed. True if the next turn has work, too."""
+        """Acknowledges entries of durability `memory`, and applies those that a majority has, before the log's flush.
+
+        A recovering node only checks whether it has caught up. True if the next turn has work, too.
+        """
         if self.recovery.is_under_way:
             self.recovery.on_turn()
         else:

@@ -118,7 +118,7 @@ class SnapshotInstall:
         self._replica.is_early_paused |= self._restored is not None
 
     def on_turn(self) -> None:
-        """Takes one step in freeing an old state, and one in building the new one."""
+        """Restores the next part of the state from a peer's snapshot, and frees a part of a replaced state."""
         if self._replica.prefetcher.is_stepping:  # subscribers get what a new state has beyond the old one's last entry
             self.has_work = False
             return
@@ -130,7 +130,7 @@ class SnapshotInstall:
         self.has_work = has_fed or bool(self._freeing)
 
     def _build(self, slices: Iterator[bytes], restore: Restore) -> bool:
-        """Feeds one slice to the new state. False if there was none: not yet, or no more."""
+        """Restores the next slice of a fetched snapshot. False if there was none: not yet, or no more."""
         try:
             if framed := next(slices, None):
                 restore.feed(framed)
@@ -150,7 +150,10 @@ class SnapshotInstall:
         return bool(framed)
 
     def _catch_up(self, copy: StateMachine) -> bool:
-        """Applies some entries to the copy, or installs it. False if it has to wait."""
+        """Replays some of this node's log on a peer's copy of the state, and installs it once it has caught up.
+
+        True if more entries can be replayed right away.
+        """
         replica, work = self._replica, 0
         assert self._copied_from is not None
         if replica.logged_bytes - self._copied_from > limits.LOG_TRAILING_BYTES:

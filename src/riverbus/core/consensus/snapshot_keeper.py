@@ -90,14 +90,14 @@ class SnapshotKeeper:
 
     @property
     def is_busy(self) -> bool:
-        """True if `on_turn` can make a slice now."""
+        """True if a snapshot is being written, and its next slice need not wait for the disk."""
         if self.writer is None or self.writer.is_waiting:
             return False
         return self._file is not None and self._file.backlog_bytes < _BACKLOG_BYTES_MAX
 
     @property
     def is_wanted(self) -> bool:
-        """True if `on_tick` has something to do as soon as it may."""
+        """True if a snapshot is due, awaited or still replacing the last one, so that `on_tick` has work."""
         return bool(self._is_due or self._awaited or self.is_replacing or self._replica.is_early_paused)
 
     @property

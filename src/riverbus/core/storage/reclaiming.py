@@ -53,7 +53,7 @@ class Reclaiming:
         self._disk.on_reclaiming(now, self._is_busy)
 
     def _begin(self, now: float) -> bool:
-        """Begins a pass if it would free enough. True if snapshots are under way."""
+        """Begins to snapshot all shards, if cutting their logs would free enough. True if snapshots are under way."""
         shrunk_bytes = sum(max(0, -self._growth_bytes(shard)) for shard in self._shards)
         if now >= self._retry_at and self._log.statistics()["live_bytes"] + shrunk_bytes >= _GAIN_BYTES_MIN:
             self._due = sorted(self._shards, key=self._growth_bytes)  # those that shrank make room for the others
@@ -63,7 +63,7 @@ class Reclaiming:
         return shard.replica.machine.store.memory_bytes - self._disk.snapshot_bytes(shard.number)
 
     def _go_on(self, now: float) -> bool:
-        """Takes the pass's next step: cuts logs, begins snapshots, or deletes files. False if no pass is under way."""
+        """Goes on freeing the log's disk space: cuts logs, begins snapshots, or deletes files. False if all is done."""
         if [shard for shard in self._shards if shard.keeper.cut()]:
             self._is_cut = self._has_garbage = True
             return True  # the cuts have to reach the disk first

@@ -118,7 +118,10 @@ class _ShardSweeper:
         return self._node.clocks.time_ms(self._shard.number)
 
     def maybe_begin(self) -> bool:
-        """Begins the most urgent scan that is due, unless one runs or the sweeper rests. True if it began one."""
+        """Begins the most urgent due scan for channels to trim or to move to disk. True if it began one.
+
+        None begins while another runs, or during the pause after one.
+        """
         store, now = self._store, self._node.timers.now
         if self._task is not None or now < self._rests_until:
             return False
@@ -136,7 +139,7 @@ class _ShardSweeper:
         return self._task is not None
 
     def step(self) -> int | None:
-        """Advances the scan by one step. Returns that step's cost, or None if the scan has ended."""
+        """Takes one step of the scan for channels to trim or move. Returns its cost, or None if the scan has ended."""
         if self._store.is_midway and self.is_valid:
             return _WAITED
         reads, step = self._node.storage.reads, None

@@ -250,7 +250,7 @@ class Erasure:
         self._log.put_meta(self._replica.shard, _META_KEY, b"%d" % erased)
 
     def go_on(self, unused: Set[int]) -> None:
-        """Advances the erasure: begins its flush, and records it as done once the replaced trees are gone.
+        """Advances the removal of erased messages from disk: flushes, and records it once the old trees are gone.
 
         Call it while `is_waiting`. `unused`: the trees on the disk that no shard's present state has.
         """
@@ -273,7 +273,7 @@ class Erasure:
         return next((tree for tree in rest if tree.flushes[0] <= this.last_flush), None)
 
     def compact(self, room: float) -> None:
-        """Begins the next compaction, if there is one and it fits."""
+        """Begins to rewrite the next segment that may hold erased messages, if its live bytes fit into `room`."""
         this, tree = self._pass, self._next_segment()
         if this is None or tree is None or (live := self._compactor.size_of(tree).live) > room or live == inf:
             return

@@ -85,7 +85,7 @@ class HistoryMaintenance:
                 self._compact(kind)
 
     def _poll(self) -> None:
-        """Advances the scrub, and asks for snapshots that release replaced trees."""
+        """Advances the check of history files for damage, and asks for snapshots that let replaced ones be deleted."""
         self.scrub.poll(self._live())
         is_tight = self._disk.spare_bytes < sum(each.retired_bytes for each in self._compactors)
         is_urgent = self._disk.is_full or is_tight or any(each.awaits_removal for each in self._erasures)
