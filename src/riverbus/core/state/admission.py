@@ -170,7 +170,7 @@ def rehearse(
 
 
 def _borrow_all(draft: Draft, space: Keyspace, queued: Sequence[AnyCommand]) -> Lookups[None]:
-    """Copies the keys of these commands, until that is too much work."""
+    """Copies the keys that these commands touch into the draft, and stops once its work limit is exceeded."""
     for name in [name for command in queued for name in touched_by(command)]:
         if name in draft.store.sources:
             continue

@@ -113,7 +113,7 @@ class BackupWriter:
         return closing + _framed(End(self.bytes, self._digest.hexdigest(), failure))
 
     def _list(self, head: Section | TreeHead, frames: Iterable[bytes]) -> Iterator[bytes]:
-        """Yields the head, the frames, and the empty frame that ends them."""
+        """Yields the backup's bytes for one shard or tree: its head, its frames, and an empty frame that ends them."""
         self._is_in_list = True
         yield self._counted(_framed(head))
         yield from map(self._counted, frames)

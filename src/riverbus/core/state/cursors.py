@@ -159,12 +159,15 @@ class Cursors:
     # --- cursors that have lapsed -------------------------------------------------------------------------------------
 
     def _lapse(self, owner: Owner, target: DurableTarget, level: int) -> None:
-        """Removes a cursor that its subscriber has not given up."""
+        """Removes an expired or evicted cursor, and notes its id so that its subscriber gets a gap on return."""
         self._note_lapse(owner, target, level)
         self._remove(owner, target)
 
     def _note_lapse(self, owner: Owner, target: DurableTarget, level: int) -> None:
-        """Remembers the id of a cursor, unless an earlier gap is still to be reported."""
+        """Remembers the id at which a cursor expires or is evicted, to report a gap when its subscriber returns.
+
+        An earlier id stays if its gap is still to be reported.
+        """
         if level < LAPSED_CURSORS:
             return
         offsets = self.names[owner][target].offsets.values()
@@ -174,14 +177,14 @@ class Cursors:
             self.forgotten += 1
 
     def _maybe_forget_lapse(self, digest: bytes, reported: DurableOffset | None) -> None:
-        """Forgets a lapse if its subscriber has unsubscribed, or has come further."""
+        """Forgets the id kept of an expired or evicted cursor, once its subscriber is past it or has unsubscribed."""
         if digest in self.lapsed and (reported is None or reported.id > self.lapsed[digest]):
             del self.lapsed[digest]
 
     # --- the table ----------------------------------------------------------------------------------------------------
 
     def _put(self, owner: Owner, target: DurableTarget, cursor: Cursor) -> None:
-        """Sets a cursor, and moves it and its name to the end."""
+        """Stores a cursor, charges its user for the memory, and makes it and its owner the last to be evicted."""
         user = self._users.get(owner[0])
         if user is None:
             user = self._users[owner[0]] = UserCursors()

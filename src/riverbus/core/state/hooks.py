@@ -82,7 +82,7 @@ class HookQueue:
         return max(budget, min(limits.HOOKS_BYTES_MIN, average * limits.HOOKS_MIN))
 
     def _bytes_max(self, budget: int) -> int:
-        """Returns the bound for the next write. A budget that was lowered is reached in steps."""
+        """Returns how much memory queued hooks may take after the next write. A lowered budget is reached in steps."""
         return max(budget, self.memory - SHRINK_BYTES) if self._is_above_minimum() else budget
 
     def _is_above_minimum(self) -> bool:

@@ -161,7 +161,10 @@ class StateMachine:
         return self._finish(index, data, results, hashed, before)
 
     def _go_on(self, ops: list[AnyCommand], outcomes: list[Any], is_last: bool) -> Lookups[None]:
-        """Completes the operation at which a batch has stopped. A long transaction is replaced by its `Transaction`."""
+        """Runs the remaining steps of a batch's current operation, with pauses, and puts its result in `outcomes`.
+
+        A long transaction is replaced by its `Transaction`.
+        """
         keyspace = self.keyspace
         at = len(outcomes) - 1
         if type(ops[at]) is LongTransaction:

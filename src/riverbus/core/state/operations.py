@@ -109,7 +109,10 @@ def decode_transaction(data: bytes) -> Transaction:
 
 
 def explain(code: int | None, fields: bytes, error: BaseException) -> BaseException:
-    """Returns what to raise for the error of a decoder, or for the KeyError of a code that has none."""
+    """Turns a failure to decode a logged command into the DamagedEntry or UnknownEntry to raise.
+
+    A KeyError means that the code has no decoder. An error that bad data can't cause is returned as it is.
+    """
     if not isinstance(error, KeyError | ValueError | RecursionError):
         return error
     if code is None:

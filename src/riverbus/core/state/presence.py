@@ -94,7 +94,7 @@ class PresenceState:
         return new
 
     def _come(self, origin: int, joining: PresenceMember) -> list[MemberChange]:
-        """Lets an origin hold a member. Returns a change only if the member is new to its channel."""
+        """Records that a presence member is connected through `origin`. Returns a join if it is new to its channel."""
         channel, member, info, hooks = joining
         key = key_of((channel, member))
         row = self.rooms.rows.find(key)
@@ -111,7 +111,7 @@ class PresenceState:
         return [MemberChange(channel, member, info, True, self._wanted(channel, room, member, "channel_occupied"))]
 
     def _leave(self, origin: int, channel: bytes, member: bytes) -> list[MemberChange]:
-        """Takes a member from an origin. Returns a change only if no other origin holds it."""
+        """Records that a presence member has left `origin`. Returns a leave if no other origin has it."""
         key = key_of((channel, member))
         row = self.rooms.rows.find(key)
         if row is None or origin not in row.present.origins:
@@ -145,7 +145,7 @@ class PresenceState:
         return tuple(names)
 
     def _open(self, channel: bytes, hooks: int) -> Room:
-        """Returns the room for a member that comes, with these hooks added. The caller stores it."""
+        """Returns a presence channel's record, new if need be, with these webhooks enabled. The caller stores it."""
         room = self.rooms.room_for(channel)
         if not room.size:
             self.memory += ROOM_COST + len(channel)

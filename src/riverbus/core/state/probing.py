@@ -206,7 +206,7 @@ class _Probe:
             _read_lone(copy)
 
     def add(self, channel: Channel, count: int, size: int) -> None:
-        """Notes an append, and imitates the trim that the channel's rule then causes."""
+        """Counts a coming append, and does the disk reads of the trim that the channel's rule will then cause."""
         before = self.added.get(channel.name, (0, 0))
         count, size = self.added[channel.name] = before[0] + count, before[1] + size
         if not channel.is_explicit:
@@ -215,7 +215,7 @@ class _Probe:
                 self.apply_rule(channel)
 
     def apply_rule(self, channel: Channel) -> None:
-        """Trims a channel's copy by its rule, leaving room for the noted appends."""
+        """Trims a copy of a channel as its rule will after the coming appends, to find the disk reads needed."""
         copy = self.copy(channel)
         count, size = self.added.get(channel.name, (0, 0))
         window = copy.rule = Window(self.space.store.window_for(channel.name).rule, 0)

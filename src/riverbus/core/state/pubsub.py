@@ -166,7 +166,7 @@ def advance_web_offsets(space: Keyspace, command: commands.WebClientsAt) -> Repl
 
 
 def _charged(space: Keyspace, reply: Reply) -> Reply:
-    """Ends a change of a table: it charges the shard for the table's memory."""
+    """Recounts the shard's memory outside its keys, after a change there, and returns `reply` as it is."""
     space.recount()
     return reply
 

@@ -69,12 +69,12 @@ class Quarantine:
 
     @property
     def lacking(self) -> str:
-        """The damage for which the state lacks writes. Empty if it lacks none."""
+        """A description of the disk damage that made this replica skip writes. Empty if it has skipped none."""
         return self._everything or next(iter(self.names.values()), "")
 
     @property
     def damage(self) -> str:
-        """The damage for which the state differs from other replicas. Empty if it does not."""
+        """A description of the disk damage that made this replica skip writes or expiries. Empty if there is none."""
         return self.lacking or self._expiry
 
     # --- reads --------------------------------------------------------------------------------------------------------
@@ -204,5 +204,5 @@ def replay(machine: StateMachine, index: int, data: bytes, failures: Failures) -
 
 
 def _end_of(entry: Entry) -> int:
-    """Returns the position at which the entry frees what has expired."""
+    """Returns the position after the last operation of an entry's last batch, which stands for its expiry of keys."""
     return len(entry.batches[-1].ops) if entry.batches else 0

@@ -85,7 +85,7 @@ class RoomTable:
             del self.by_channel[channel]
 
     def first_rank(self, room: Room) -> int:
-        """Counts the members of all earlier rooms."""
+        """Returns the rank of a presence channel's first member among all members of the shard."""
         return self._order.rank_of_score(room.number, False)
 
     def keys(self, start: int, stop: int) -> list[bytes]:

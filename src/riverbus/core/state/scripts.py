@@ -30,7 +30,7 @@ def scripts_clear(space: Keyspace, command: commands.ScriptsClear) -> Reply:
 
 
 def pass_answers(space: Keyspace, command: commands.ScriptAnswers) -> Reply:
-    """Returns the answers to the scripts' node, unless their effects were left out."""
+    """Returns the replies of scripts that the leader ran for another node, or None if their writes were skipped."""
     return command if space.effects_index == space.index else None
 
 

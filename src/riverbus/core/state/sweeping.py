@@ -17,17 +17,17 @@ from riverbus.messages import OK, Reply
 
 
 def claimed_bytes(store: Store) -> int:
-    """Returns the lowest share of the disk with which the shard need not cut its channels."""
+    """Returns the lowest share of the disk with which the shard need not drop its channels' messages early."""
     return store.stored_bytes + store.cuttable_bytes // 15
 
 
 def is_short(store: Store) -> bool:
-    """True if the shard is so short of disk space that a cut is due."""
+    """True if the shard is so short of disk space that channels other than streams must drop old messages."""
     return store.cuttable_bytes > 0 and claimed_bytes(store) > store.stored_max
 
 
 def excess_bytes(store: Store) -> int:
-    """Returns how many bytes on disk a cut has still to free."""
+    """Returns how many bytes disk channels must drop to fill only 7/8 of the space that streams leave them."""
     return store.cuttable_bytes - max(0, store.stored_max - store.stored_bytes + store.cuttable_bytes) // 8 * 7
 
 

@@ -79,7 +79,7 @@ class WebOffsets:
         return 1
 
     def advance(self, command: WebClientsAt, time_ms: int, level: int) -> int:
-        """Stores the mark that the connected clients of one origin have reached."""
+        """Stores up to which time all web clients of one origin have received events, so they can resume there."""
         if level >= SCALED_TABLES:
             self._forget_old(time_ms, FREED_PER_MARK)
         if command.origin in self.held:
@@ -87,7 +87,7 @@ class WebOffsets:
         return 1
 
     def lose(self, command: WebClientsLost, time_ms: int) -> int:
-        """Marks clients of a lost origin as away, and returns how many it held."""
+        """Marks these web clients of a failed origin as disconnected, keeping their offsets. Returns how many."""
         lost = [web_client for web_client in command.web_clients if web_client in self.held.get(command.origin, ())]
         for web_client in lost:
             known = self.offsets[web_client]

@@ -38,7 +38,7 @@ _SHARED_BYTES_MIN = 256  # a shorter string takes little more than its row in a 
 
 
 def pause(space: Keyspace, lookups: Transaction = NO_LOOKUPS) -> Transaction:
-    """Sets the end of the next step. Returns what the caller has to yield."""
+    """Grants an entry one more step's work, and returns `lookups`, which the caller yields to pause the entry."""
     space.pause_at = space.work + limits.STEP_WORK
     return lookups
 
@@ -99,7 +99,10 @@ def with_pauses(space: Keyspace, task: Steps, work_max: int = UNLIMITED) -> Look
 
 
 def _collected(space: Keyspace, task: Steps, bytes_max: int) -> Steps:
-    """Makes the whole reply of a task, and also yields the cost of that."""
+    """Runs a command's task and returns its reply, with a lazy array read in full. Yields the cost of each step.
+
+    An array that exceeds `bytes_max` gives REPLY_TOO_LARGE.
+    """
     reply = yield from task
     if type(reply) is not LazyArray:
         yield limits.WORK_US * reply_work(reply)

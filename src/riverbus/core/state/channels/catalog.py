@@ -99,7 +99,10 @@ class Catalog:
         self.dirty[name] = None
 
     def add(self, channel: Channel) -> None:
-        """Makes a disk channel of one that the store does not count as memory."""
+        """Registers a channel as stored on disk, and adds it to the shard's disk totals.
+
+        The store must not count it as memory.
+        """
         store = self.store
         self.mark(channel.name)
         channel.set_archive(self.archive)

@@ -49,13 +49,13 @@ class Ranking:
         self._heads: list[tuple[bytes, int]] = []  # with the number of the partition
 
     def cover(self, partitions: int) -> None:
-        """Extends the index to so many partitions."""
+        """Extends the index that orders channels for eviction, until it covers so many partitions."""
         for number in range(len(self.heaps), min(partitions, len(self._partitions))):
             self.heaps.append(_ranks_of(self._partitions[number].values()))
             self._offer_head(number)
 
     def release(self, partitions: int) -> None:
-        """Frees the index of so many partitions."""
+        """Frees the last so many partitions of the index that orders channels for eviction."""
         del self.heaps[-partitions:]
         self._rebuild_heads()
 
@@ -97,7 +97,7 @@ class Ranking:
         return None
 
     def _offer_head(self, number: int) -> None:
-        """Enters a partition's lowest rank into the heap of heads."""
+        """Pushes a partition's first candidate for eviction onto the heap that compares all partitions."""
         if len(self._heads) > 2 * len(self._partitions):
             self._rebuild_heads()
         elif heap := self.heaps[number]:

@@ -113,7 +113,7 @@ class Store(ChannelStore):
     # --- rules --------------------------------------------------------------------------------------------------------
 
     def _take_rules(self, rules: Rules) -> None:
-        """Puts rules in force, with a new window for each."""
+        """Puts channel rules in force, with a new retention window for each."""
         self.rules = rules
         self.memory_max = self.share or rules.shard_bytes_max
         self.windows = [Window(rule, self.generation) for rule in rules.in_order]
@@ -157,7 +157,7 @@ class Store(ChannelStore):
         self._take_rules(self.rules)
 
     def take_share(self, size: int) -> None:
-        """Sets the shard's memory. This entry drops much of the excess, and later entries drop the rest."""
+        """Sets the shard's memory limit. This entry evicts many of the messages above it, and later ones the rest."""
         self.share = self.memory_max = max(1, size)
         if self.level >= LARGEST_FIRST:
             self._evict_steps = SHARE_STEPS
@@ -370,7 +370,7 @@ class Store(ChannelStore):
             self.explicit_bytes += memory
 
     def set_explicit(self, channel: Channel, is_explicit: bool) -> None:
-        """Makes a stream of a channel, or the reverse, as far as the counters go."""
+        """Sets whether a channel is a stream, and updates the shard's counts of the bytes that it may evict."""
         sign = is_explicit - channel.is_explicit
         self.explicit_bytes += sign * channel.memory()
         self.cuttable_bytes -= sign * channel.stored()
@@ -442,11 +442,14 @@ class Store(ChannelStore):
             del garbage[-(FREED_PER_ENTRY + len(garbage) // 64) :]
 
     def prepare_ranking(self, memory: int) -> None:
-        """Builds the ranking in proportion to the memory in use, so that it is complete at the limit."""
+        """Builds more of the channels' eviction index as memory fills, so that it is complete at the limit."""
         self.ranking.cover(int(PARTITIONS * (memory / self.memory_max - RANKED_FROM) / (1 - RANKED_FROM)))
 
     def _pop(self, window: Window) -> Channel | None:
-        """Takes the first channel out of the heap, to change it. None: it is a stream now, and leaves the heap."""
+        """Pops the channel that ages out first from a retention window's heap, and prepares it for a change.
+
+        Returns None if it is a stream now. It then stays out of the heap.
+        """
         channel = window.pop()
         self.preserve(channel)
         if channel.is_explicit:
@@ -455,7 +458,7 @@ class Store(ChannelStore):
         return channel
 
     def push(self, channel: Channel, window: Window) -> None:
-        """Puts a channel into the heap of its window."""
+        """Schedules a channel for the expiry of its messages, by putting it into a retention window's heap."""
         channel.queued = channel.key()
         channel.home = window
         self.enqueue(channel, window)
@@ -490,7 +493,10 @@ class Store(ChannelStore):
                 self.push(channel, retired if is_over else window)
 
     def _after_migration(self, time_ms: int) -> None:
-        """Drops the emptied windows. After the last one, it starts a change of rules that has waited."""
+        """Drops the retention windows of former rules that all channels have left.
+
+        After the last one, it starts a change of rules that has waited.
+        """
         self.retired = [window for window in self.retired if window.heap]
         if not self.retired and self.next_rules is not None:
             rules, self.next_rules = self.next_rules, None

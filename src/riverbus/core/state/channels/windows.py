@@ -79,7 +79,10 @@ class PastCuts:
         ]
 
     def with_change(self, change: PastCut) -> PastCuts:
-        """Returns these cuts with one more change, merged with an earlier one of the same patterns."""
+        """Returns a copy that also has the times up to which messages had aged out at one more change of rules.
+
+        An earlier change of the same patterns is merged with it.
+        """
         for each in self.changes:
             if each.patterns == change.patterns:
                 change = change._replace(cuts=tuple(map(max, each.cuts, change.cuts)))
@@ -138,7 +141,7 @@ class RestoreGaps:
         return self.due_since is not None
 
     def with_next(self, ms: int) -> RestoreGaps:
-        """Returns these gaps and the one that was due."""
+        """Returns a copy that also has the gap in history which the latest restore has left, ending at `ms`."""
         assert self.due_since is not None
         return RestoreGaps((*self.gaps, RestoreGap(ms, max(0, ms - self.due_since)))[-RESTORE_GAPS_MAX:])
 

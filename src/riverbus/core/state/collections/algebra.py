@@ -38,7 +38,10 @@ class _Source(NamedTuple):
     weight: float
 
     def weighted(self, values: Iterable[Any]) -> list[float]:
-        """Returns the scores that these values of `items` stand for. Zero times infinity is not a number."""
+        """Returns these scores times the operand's weight. A member of a plain set has the score 1.
+
+        Zero times infinity is not a number.
+        """
         return [self.weight * value for value in values] if self.has_scores else [self.weight for _ in values]
 
 
@@ -74,7 +77,10 @@ def _sources_of(command: Combination, keys: list[Key | None]) -> list[_Source] |
 
 
 def _leading(operation: str, extents: Sequence[_Extent]) -> _Extent:
-    """Returns the count and size of the members that may be in the result."""
+    """Returns the count and size of the candidate members of a union, an intersection or a difference.
+
+    Those are the members of all operands, of the smallest one, or of the first one.
+    """
     if operation == "union":
         return _Extent(*map(sum, zip(*extents, strict=True)))
     return extents[0] if operation == "diff" else min(extents, key=attrgetter("length"))

@@ -49,7 +49,10 @@ def hsetnx(space: Keyspace, command: commands.HSetNx) -> Reply:
 
 
 def _number(space: Keyspace, name: bytes, field: bytes) -> bytes | ErrorReply:
-    """Returns the text that an increment adds to. A value that is too long for a number is not copied."""
+    """Returns a hash field's value for HINCRBY or HINCRBYFLOAT: "0" if it is missing, or WRONGTYPE.
+
+    A value that is too long for a number is not copied, and comes back empty.
+    """
     if isinstance(fields := common.table_of(space, name, HashKey, space.time_ms), ErrorReply):
         return fields
     text = fields.get(field) if fields.value_size(field) <= FLOAT_BYTES_MAX else b""

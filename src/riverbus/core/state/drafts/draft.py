@@ -96,7 +96,10 @@ class Draft(Keyspace):
         self.is_installable = True  # no value has become a log
 
     def base_on(self, real: Keyspace, time_ms: int) -> None:
-        """Takes a shard's level and a time, which stands still from now on. Nothing may be borrowed yet."""
+        """Bases the draft on a shard's keyspace and level, and stops its clock at `time_ms`.
+
+        No key may have been copied into it yet.
+        """
         self._real = real
         self.store = DraftStore(real.store)
         self.time_ms = time_ms
@@ -216,7 +219,10 @@ class Draft(Keyspace):
         return self._write_to_log(command, names[0])
 
     def _write_to_log(self, command: AnyCommand, name: bytes) -> Outcome:
-        """Carries out a write that the shard will execute again. So it must not count for what is installed."""
+        """Runs a write to a stream or a channel on the draft, and queues it for the shard to execute again.
+
+        So it must not change the digest and the count of expired keys, which the shard takes over from the draft.
+        """
         self.log_writes.append(command)
         if name in self._partial:
             _, writes = self._partial[name]
@@ -254,7 +260,10 @@ class Draft(Keyspace):
         store.explicit_bytes, store.stored_bytes, self.digest, self.expired = counts
 
     def _borrow_to_run(self, name: bytes, parts: Parts, writes: list[AnyCommand]) -> None:
-        """Borrows a name, and notes whether it is a value or a partial copy, which will have had these writes."""
+        """Copies a key into the draft, or these parts of a stream, without counting it against memory or disk.
+
+        A name that is no stream is noted in `values`. A partial copy is noted with the `writes` that it will have had.
+        """
         store = self.store
         real = self._real if self._source_of is None else self._source_of(name, parts)
         counts = store.explicit_bytes, store.stored_bytes
@@ -331,7 +340,7 @@ class Draft(Keyspace):
         return super().take(name) if has_expired or self.flushed else key
 
     def partition(self, number: int) -> Collection[Key]:
-        """Returns all keys as those of the first partition."""
+        """Returns all of the draft's keys for partition 0, and none for any other."""
         return () if number else self._keys.values()
 
     def add(self, key: Key, is_new: bool = True) -> None:
@@ -386,7 +395,7 @@ class Draft(Keyspace):
         self.bytes_before_script = 0
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
-        """Keeps the key with all others, because there is no catalog."""
+        """Adds a cataloged disk stream's key to the draft's keys, or removes it. A draft has no catalog."""
         if key.is_cataloged and is_there:
             self._keys[key.name] = key
         elif key.is_cataloged:

@@ -38,7 +38,7 @@ def effects_of(draft: Draft) -> Transaction:
 
 
 def keep_for_install(space: Keyspace, draft: Draft) -> None:
-    """Leaves a draft with its keyspace until its effects are applied, if it can be installed."""
+    """Keeps a draft, if possible, so that its entry can take over its values instead of computing them again."""
     frees_flushed_keys = space.flushed or space.store.hidden or space.store.database_flushes  # any write may do so
     can_install = draft.is_installable and not frees_flushed_keys
     space.install_draft = partial(_install, draft) if can_install else None

@@ -61,7 +61,7 @@ class Stamps:
         self._stamped_at: dict[bytes, tuple[Keyspace, int]] = {}
 
     def source_of(self, name: bytes, parts: Parts) -> Keyspace:
-        """Stamps a name whose parts are about to be read or copied, and returns its keyspace."""
+        """Records a name's version before a script reads it, to detect conflicts, and returns its keyspace."""
         real = self._keyspace_of(name)
         state = real, real.index
         with_groups = not parts <= ENTRIES

@@ -83,7 +83,7 @@ class Sequences:
     # --- what is known ------------------------------------------------------------------------------------------------
 
     def split(self, name: bytes, first: int, count: int) -> list[Span]:
-        """Splits a run into parts, each of which is known, forgotten, or new."""
+        """Splits a range of a producer's sequence numbers into spans: duplicates, too old to check, or new."""
         producer = self.producers.get(name)
         if producer is None:
             dormant = self.dormant.get(name)
@@ -155,7 +155,7 @@ class Sequences:
         return self.memory - before
 
     def _add(self, name: bytes, producer: RunProducer, first: int, count: int, id_: MessageId, time_ms: int) -> None:
-        """Stores a stretch of numbers, or extends the producer's last one if they continue it."""
+        """Records the ids of a producer's consecutive sequence numbers, extending its last range if possible."""
         firsts, stretches = producer.firsts, producer.stretches
         if len(firsts) > producer.head:
             last = stretches[-1]
@@ -173,7 +173,10 @@ class Sequences:
         self.memory += STRETCH_COST
 
     def _forget(self, epoch: int, keeps_producer: bool) -> None:
-        """Forgets the oldest stretch of the shard."""
+        """Drops the shard's oldest range of sequence numbers from the idempotency window.
+
+        With `keeps_producer`, a producer that has no other range keeps its highest number, so its retries are refused.
+        """
         name, first, _ = self._made.popleft()
         producer = self.producers[name]
         self.count -= 1
@@ -205,7 +208,10 @@ class Sequences:
     # --- dormant producers --------------------------------------------------------------------------------------------
 
     def put_dormant(self, name: bytes, dormant: Dormant) -> None:
-        """Adds a dormant producer. They must come in the order of their last runs."""
+        """Adds a producer of which only the highest sequence number is kept, so that its retries are refused.
+
+        They must come in the order of their last runs.
+        """
         self.dormant.put(name, dormant)
         self.memory += PRODUCER_COST + len(name)
 
@@ -267,7 +273,7 @@ class Sequences:
 
 
 def _unknown(offset: int, count: int, first: int, below: int) -> list[Span]:
-    """Splits numbers that no stretch has into the forgotten ones, under `below`, and the new ones."""
+    """Splits sequence numbers without a recorded id into the forgotten ones, under `below`, and the new ones."""
     forgotten = min(max(below - first, 0), count)
     spans: list[Span] = [(offset, forgotten, "forgotten")] if forgotten else []
     return spans + ([(offset + forgotten, count - forgotten, None)] if count > forgotten else [])

@@ -69,7 +69,10 @@ class DiskKeys:
     # --- for the catalog ----------------------------------------------------------------------------------------------
 
     def encode(self, channel: Channel) -> tuple[bytes, bytes]:
-        """Returns the key's part of the record, and its deadline."""
+        """Encodes a disk stream's key for its catalog record, and its expiry time for the index of expiries.
+
+        Both are empty if the channel has no key in the catalog.
+        """
         if (key := channel.stream) is None or not key.is_cataloged:
             return b"", b""
         producers = key.producers
@@ -118,7 +121,10 @@ class DiskKeys:
         self.next_due = _NEVER
 
     def _index(self) -> Iterator[tuple[int, bytes]]:
-        """Yields the deadlines from `next_due` on. That of a resident name may be out of date."""
+        """Yields the expiry times and names of disk keys from `next_due` on, as the index on disk has them.
+
+        The time of a key that is loaded in memory may be out of date.
+        """
         store = self._store
         first = _DEADLINE.pack(store.flushes, self.next_due[0]) + self.next_due[1]
         while self.absent_expiring:

@@ -87,12 +87,12 @@ class Expiries:
         return heap[0][0] if heap else None
 
     def _earlier(self) -> list[tuple[int, bytes]]:
-        """Returns the heap with the earlier top."""
+        """Returns the heap that has the next expiry: the current one, or the old one that it is replacing."""
         heap, old = self.heap, self.old
         return old if old and (not heap or old[0] < heap[0]) else heap
 
     def _key_of(self, item: tuple[int, bytes], is_old: bool, find: Find) -> Key | None:
-        """Returns the key that has this item; None if the item is stale."""
+        """Returns the key that an item of an expiry heap stands for, or None if it is gone or was rescheduled."""
         key = find(item[1])
         if key is None or key.queued_ms != item[0] or (key.queued_in != self._number) != is_old:
             return None

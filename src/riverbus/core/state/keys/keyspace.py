@@ -294,7 +294,10 @@ class Keyspace:
                 self.store.unflushed_bytes += max(0, growth)
 
     def refile(self, key: StreamKey, memory: int, log_name: bytes = b"") -> None:
-        """Adds `memory` to a disk stream's key, and files it anew in the catalog or in a partition. It was touched."""
+        """Adds `memory` to a disk stream's key, and decides anew whether it is kept in the catalog or in memory.
+
+        The caller has touched the key.
+        """
         partition = self.partitions[crc32(key.name) % PARTITIONS]
         if not (key.is_on_disk and self._leaves_catalog(key)):
             del partition[key.name]
@@ -306,13 +309,19 @@ class Keyspace:
             self.store.charge_keys(key.memory)
 
     def _enters_catalog(self, key: StreamKey) -> bool:
-        """Files the key of a disk stream. False if its record can't hold all of it, so that it needs a partition."""
+        """Assigns a disk stream's key to the catalog on disk and returns True, if a record can hold all of it.
+
+        Otherwise it pins the channel in memory, and the caller must put the key into a partition.
+        """
         key.is_cataloged = key.memory == key.record_memory()
         self._file_on_disk(key, True)
         return key.is_cataloged
 
     def _leaves_catalog(self, key: StreamKey) -> bool:
-        """Undoes the filing of a disk stream's key. True if it was in the catalog, and so in no partition."""
+        """Stops counting a disk stream's key as cataloged and returns True, or else unpins its channel.
+
+        A key that was in the catalog is in no partition.
+        """
         self._file_on_disk(key, False)
         return key.is_cataloged
 

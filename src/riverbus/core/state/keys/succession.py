@@ -25,14 +25,20 @@ _MARKED = "marked"  # a change at which gateways fetch the stream's facts again
 
 
 def on_created(space: Keyspace, key: StreamKey, channel: Channel) -> None:
-    """Marks the ids that an earlier stream may have had in the name's other log. The key's floor covers its own log."""
+    """Makes a new stream's offsets carry a mark where an earlier stream of its name may have had the same ids.
+
+    That concerns only the name's other log. The key's floor covers its own.
+    """
     former = former_in_other_log(space, key)
     if former > (channel.dropped_id if channel.length else key.floor):
         _mark(space, key, reused_until=former)
 
 
 def on_renamed(space: Keyspace, key: StreamKey, channel: Channel, former: MessageId) -> None:
-    """Marks a stream anew for its new name. `former` is the last id that its new log had before."""
+    """Decides anew which offsets of a renamed stream need a mark to differ from other streams of its new name.
+
+    `former` is the last id that its new log had before.
+    """
     key.marking = None
     former = max(former, former_in_other_log(space, key))
     if channel.dropped_id <= former and former != ID_MIN:
@@ -42,7 +48,10 @@ def on_renamed(space: Keyspace, key: StreamKey, channel: Channel, former: Messag
 
 
 def on_id_chosen(space: Keyspace, key: StreamKey, before: MessageId, chosen: MessageId) -> None:
-    """Marks what is in doubt after XADD or XSETID has moved the last id from `before` to `chosen`."""
+    """Makes a stream's offsets carry a mark where a client's own id may clash with other streams of its name.
+
+    XADD or XSETID has moved the last id from `before` to `chosen`.
+    """
     was_below_floor = ID_MIN < before <= key.floor  # its offsets are marked already, or were given below level 11
     if chosen <= key.floor and not was_below_floor:
         _mark(space, key, reused_until=key.floor)
@@ -57,7 +66,7 @@ def former_in_other_log(space: Keyspace, key: StreamKey) -> MessageId:
 
 
 def _mark(space: Keyspace, key: StreamKey, reused_until: MessageId = ID_MIN, unique_until: MessageId = ID_MAX) -> None:
-    """Widens the ranges of ids whose offsets carry the stream's mark."""
+    """Widens the ranges of ids whose offsets carry a mark, which sets a stream apart from others of its name."""
     if space.level < MARKED_OFFSETS:
         return
     old = key.marking or Marking(_new_mark(space, key))
@@ -71,5 +80,8 @@ def _mark(space: Keyspace, key: StreamKey, reused_until: MessageId = ID_MIN, uni
 
 
 def _new_mark(space: Keyspace, key: StreamKey) -> int:
-    """Returns a mark other than NO_MARK. An index is not enough: it repeats after a restore, and within an entry."""
+    """Returns a hash, never NO_MARK, that distinguishes a stream's offsets from those of others of its name.
+
+    An index is not enough: it repeats after a restore, and within an entry.
+    """
     return xxh3_64_intdigest(b"%d %d %d %d" % (space.index, space.time_ms, *key.floor)) | 1

@@ -81,7 +81,10 @@ class ArchiveRestore:
         return self._space.store.catalog.adopt(*_decode_pinned(payload))
 
     def replace_trees(self, trees: list[tuple[bool, Tree | None]]) -> None:
-        """Takes copies in place of the named trees. Each comes with whether it is a segment."""
+        """Opens the shard's archive on these copies, instead of the trees that the snapshot names.
+
+        Each comes with whether it is a segment.
+        """
         layers, segments = (
             [(tree.id, tree.flushes) for is_segment, tree in trees if tree is not None and is_segment == wanted]
             for wanted in (False, True)
@@ -90,14 +93,14 @@ class ArchiveRestore:
         self._space.store.catalog.archive.open(self.manifest)
 
     def open_remains(self) -> None:
-        """Opens the trees although files are missing or cut short. Only the reads of those will fail."""
+        """Opens the snapshot's trees on disk although files are missing or cut short. Only reads of those fail."""
         archive = self._space.store.catalog.archive
         held = [archive.volume.open_remains(*each) for each in (*self.manifest[2], *self.manifest[3])]
         archive.open(self.manifest)
         del held
 
     def finish(self) -> None:
-        """Opens the trees. Raises HistoryDamaged."""
+        """Opens the snapshot's trees on disk, and sets the counts of disk channels and keys. Raises HistoryDamaged."""
         space, catalog = self._space, self._space.store.catalog
         catalog.archive.open(self.manifest)
         catalog.has_cold = catalog.channels > 0

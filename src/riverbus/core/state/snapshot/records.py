@@ -544,7 +544,10 @@ class KeyspaceRestore:
         self._pending_left -= sum(counts.values())
 
     def _take_http_producers(self, payload: bytes, stream: StreamKey) -> None:
-        """Adds to the stream's table. Its announced memory shows later whether the table is complete."""
+        """Restores the epochs and sequence numbers of a stream's HTTP producers from a snapshot record.
+
+        The stream's announced memory shows later whether its table of them is complete.
+        """
         if stream.producer_table is None:
             stream.producer_table = new_producer_table()
         for id_, numbers in decode(payload, type=list[tuple[bytes, bytes]]):

@@ -30,7 +30,10 @@ def append(space: Keyspace, name: bytes, kind: int, payloads: Sequence[bytes]) -
 def open_channel(
     space: Keyspace, name: bytes, channel: Channel | None, kind: int, count: int, body_bytes: int
 ) -> tuple[Channel, Id] | ErrorReply:
-    """Prepares a log for a run, or refuses the run. Returns it with an id that the run's ids must be above."""
+    """Finds or creates the channel or stream for an append of `count` messages, or returns the refusal.
+
+    Returns it with an id that the new ids must be above.
+    """
     store = space.store
     if store.may_have_apart:
         channel = _log_for(space, name, channel, kind)

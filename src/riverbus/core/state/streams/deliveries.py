@@ -218,7 +218,7 @@ def _read_and_claim(
 
 
 def _new_entries(target: FoundGroup, budget: _Budget) -> Excerpt | None:
-    """Returns the new entries that fit into the budget."""
+    """Returns as many of a consumer group's undelivered entries as fit the reply's budget, or None if none."""
     new = Excerpt(target.channel, target.group.last_id, budget.entries, budget.bytes)
     count = len(list(takewhile(budget.admits, history.read_ids(target.channel, new.ids()))))
     return Excerpt(target.channel, target.group.last_id, count, budget.bytes) if count else None

@@ -124,7 +124,7 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
 
 
 def _may_drop(store: Store, window: Window, cut_ms: int, channel: Channel) -> bool:
-    """True if the rule lets the first message go, which is known without a read."""
+    """True if a channel's retention rule allows dropping its oldest message. It needs no disk read."""
     return _reason_to_drop(store, window, cut_ms, channel, Summary(channel.first_id, 1, 0), 0) is not None
 
 

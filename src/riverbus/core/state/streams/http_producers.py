@@ -57,7 +57,7 @@ def has_memory_for(space: Keyspace, key: StreamKey, id_: bytes) -> bool:
 
 
 def remember(space: Keyspace, key: StreamKey, state: HttpState, producer: StreamProducer) -> None:
-    """Stores `state` in the key, together with a producer's append."""
+    """Records the epoch and sequence number of a producer's append, and stores `state` in the stream's key."""
     if key.producer_table is None and not _outgrows_record(space, key, producer.id):
         others = [each for each in state.producers if each.id != producer.id]
         space.set_http(key, replace(state, producers=(*others, producer)[-limits.STREAM_RECORD_PRODUCERS :]))
@@ -74,7 +74,7 @@ def remember(space: Keyspace, key: StreamKey, state: HttpState, producer: Stream
 
 
 def drop_table(space: Keyspace, key: StreamKey) -> None:
-    """Frees the table of a stream that takes no more appends. Its key was touched."""
+    """Frees the table of HTTP producers of a stream that takes no more appends. The caller has touched the key."""
     if freed := key.table_memory:
         key.producer_table = None
         space.charge_stream(key, -freed)

@@ -87,5 +87,8 @@ def _is_own(space: Keyspace, key: StreamKey, channel: Channel, offset: MessageId
 
 
 def _may_be_of_other_log(space: Keyspace, key: StreamKey, channel: Channel, offset: MessageId) -> bool:
-    """True for an id before this stream's entries that the other log has had. Below level 11 no marking says so."""
+    """True if an offset before this stream's entries may be from an earlier stream in its name's other log.
+
+    Below level 11 no marking says so.
+    """
     return key.max_deleted < offset < channel.first_id and offset <= former_in_other_log(space, key)

@@ -183,7 +183,10 @@ def _judge_producer(key: StreamKey, producer: StreamProducer) -> _Judgement:
 
 
 def _append(space: Keyspace, key: StreamKey, state: HttpState, command: StreamWrite) -> ErrorReply | None:
-    """Carries out a write that has passed its checks."""
+    """Appends the messages of a checked HTTP write, then closes the stream or records the sequence numbers.
+
+    Returns the error if the append is refused.
+    """
     seq, producer = command.seq, command.producer
     if producer is not None and not command.closes and not http_producers.has_memory_for(space, key, producer.id):
         return replies.OUT_OF_MEMORY

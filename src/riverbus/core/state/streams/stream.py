@@ -157,7 +157,10 @@ def is_of_xadd(key: StreamKey, channel: Channel) -> bool:
 
 
 def separate(space: Keyspace, key: StreamKey, channel: Channel) -> None:
-    """Gives a stream that is older than the rule a log of its own. Both logs keep the messages, in the same chunks."""
+    """Moves a stream that shares a log with its pub/sub channel into a log of its own, as the rule `apart` asks.
+
+    In memory, both logs keep the messages, in the same chunks.
+    """
     store, log_name = space.store, APART_PREFIX + key.name
     log = empty_like(store, log_name, channel, space.time_ms)
     space.touch(key)
