@@ -86,7 +86,7 @@ class FailedLogins:
         return row if self.failures_max and row.times >= times * self.failures_max else None
 
     def check(self, address: str, now: float) -> float | None:
-        """Reserves the next check of `was_right` for an address that is held back, and returns its time.
+        """Reserves and returns the time of the next password check for an address throttled after failed logins.
 
         Returns None if too many clients wait for one.
         """

@@ -43,7 +43,7 @@ class Revocations:
         return len(self) < limits.REVOCATIONS_MIN or self.memory < budget or (app_id, user) in self._seconds
 
     def merge(self, rows: Iterable[Row]) -> None:
-        """Adds rows. Of two for the same user, the one with the later second stays."""
+        """Adds token revocations. Of two for the same user, the one that revokes up to the later time stays."""
         for app_id, user, until_s in rows:
             key = app_id, user
             known_s = self._seconds.find(key)
@@ -60,7 +60,7 @@ class Revocations:
         return self._seconds.count_up_to(now_s - _KEPT_S - 1)
 
     def expire(self, now_s: int, most: int) -> int:
-        """Drops up to `most` rows that are no longer needed. Returns how many."""
+        """Drops up to `most` expired token revocations, the oldest first. Returns how many."""
         keys = self._seconds.between(0, min(most, self.count_expired(now_s)))
         for key in keys:
             self._remove(key)
@@ -103,7 +103,7 @@ class Revocations:
         return self._rows(max(0, stop - _NEWEST_ROWS), stop)
 
     def change_of(self, rows: Sequence[Row]) -> int:
-        """Returns the value of `changes` after the newest of these rows. It is 0 if this table has none of them."""
+        """Returns the table's change counter as of the newest of these revocations, or 0 if it has none of them."""
         same = [row for row in rows[-_NEWEST_ROWS:] if self._seconds.find(row[:2]) == row[2]]
         return max((self._order[row[:2]] for row in same), default=0)
 

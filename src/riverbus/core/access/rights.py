@@ -225,7 +225,7 @@ class Rights:
 
 
 def _with_streams(subjects: Subjects, is_key: Callable[[bytes], bool]) -> Subjects:
-    """Returns the subjects with each channel that `is_key` added as a written key."""
+    """Returns a command's keys and channels, with each channel that passes `is_key` also listed as a written key."""
     written = [(channel, WRITE) for channel in subjects.channels if is_key(channel)]
     return subjects._replace(keys=(*subjects.keys, *written)) if written else subjects
 

@@ -162,7 +162,7 @@ class FeedCursor:
         return False
 
     def _fall_off(self) -> None:
-        """Moves to the ring's oldest entry, and marks the shards as lost in which the gateway has missed entries."""
+        """Jumps to the oldest entry still buffered, and marks as `lost` the shards where the gateway missed entries."""
         self.number = self._ring.first
         for position, start in zip(self.positions, self._ring.starts, strict=True):
             if position.index <= start.index:
@@ -181,7 +181,7 @@ class FeedCursor:
         return position.index > index
 
     def _on_reached(self, position: feed.Position) -> None:
-        """Marks a shard as lost unless the gateway is exactly at `position`, from where the ring goes on.
+        """Notes a gap in a shard's feed unless the gateway is exactly at `position`, where buffered entries go on.
 
         The same index is not enough: a new leader may have replaced the entry.
         """
@@ -194,7 +194,7 @@ class FeedCursor:
             self._moved.add(position.shard)
 
     def _add(self, shard: int, item: Item) -> None:
-        """Adds to the frame what concerns this gateway of an entry's item."""
+        """Adds one effect of an applied entry, such as messages, to the gateway's next frame if it concerns it."""
         watches, add = self._watches, self._frame.add
         if isinstance(item, list):
             runs = watches.select(item)
@@ -245,7 +245,7 @@ class FeedCursor:
         return [run for run in runs if run[0] not in names]
 
     def send_positions(self) -> None:
-        """Adds the positions that have moved to the frame. Call it before the frame is sent."""
+        """Adds the gateway's new log position in each shard that advanced to its frame. Call it before sending that."""
         for shard in self._moved:
             self._frame.add(self.positions[shard])
         self._moved.clear()
@@ -263,7 +263,7 @@ class FeedCursor:
                 )
 
     def skip(self, shard: int, views: Views) -> Task[None]:
-        """Moves a lost shard's position to the ring's end, and sends which channels have changed. Raises OSError."""
+        """Skips a gap in a shard's feed, up to its newest entry, and sends which channels changed. Raises OSError."""
         backend, end, first = self._registry.backend, self._ring.ends[shard], self._ring.first
         pushed_rooms = self._watches.rooms if self._level < ROOMS_IN_PARTS else ()
         rooms = {name: room_of(backend, name) for name in pushed_rooms if backend.shard_of(name) == shard}

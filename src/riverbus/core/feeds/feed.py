@@ -197,7 +197,7 @@ class Feed:
             self._host.attach(self)
 
     def _on_rare(self, record: records.ToHome) -> None:
-        """Handles any record but `Submit` and `Commands`. Raises BadMessage."""
+        """Dispatches a gateway's record, other than `Submit` and `Commands`, to its handler. Raises BadMessage."""
         registry = self._registry
         match record:
             case records.PublishEphemeral():
@@ -239,7 +239,7 @@ class Feed:
         self._registry.counters.published_messages -= sum(len(payloads) for _, _, payloads in request.publishes)
 
     def _work(self) -> Task[None]:
-        """Handles the backlog of interests and requests in order, over several turns if need be."""
+        """Handles the gateway's queued subscription changes and requests in order, over several turns if need be."""
         try:
             while self._backlog:
                 record = self._backlog.popleft()
@@ -385,7 +385,7 @@ class Feed:
     # --- the end of a turn ------------------------------------------------------------------------------------------
 
     def end_turn(self) -> bool:
-        """Feeds what was applied, and answers. True if it needs another turn."""
+        """Adds newly applied entries, then answers to requests, to the gateway's frame. True if work remains."""
         if (cursor := self.cursor) is None:
             return False
         room_bytes = self.room_bytes
@@ -414,7 +414,7 @@ class Feed:
         self._is_skipping = False
 
     def flush(self) -> bool:
-        """Sends the frame. True if more can be sent in another turn."""
+        """Sends the gateway its pending records and its proxies' output. True if more can be sent in another turn."""
         proxies = self.proxies
         if proxies.ready or proxies.hung_up:
             proxies.send(0 if self.lags_in_users else self.room_bytes)

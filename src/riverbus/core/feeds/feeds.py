@@ -287,7 +287,7 @@ class Feeds:
         self.ring.add(position, batches, items, size, applied.work, self._backend.time())
 
     def on_state_replaced(self, replica: Replica, is_rewound: bool) -> None:
-        """Restarts the ring after a snapshot or a rewind has replaced a shard's state."""
+        """Drops the entries buffered for gateways, after a snapshot or a rewind has replaced a shard's state."""
         if not self.is_on:
             return
         self.ring.restart(_position_of(replica))

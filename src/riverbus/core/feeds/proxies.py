@@ -175,7 +175,10 @@ class Proxy:
             session.registry.client_memory.weigh(session)
 
     def send(self, frame: Frame) -> None:
-        """Adds one record of output to the frame. The proxy settles or closes only with its last output."""
+        """Adds one record of the client's unsent replies to the frame for its gateway.
+
+        The end of the batch, or of the connection, is reported only with the last of them.
+        """
         replies, session = Replies(self.client, self._take_record()), self.session
         if self._unsent:
             self.mark_ready()
@@ -202,7 +205,7 @@ class Proxy:
         return data
 
     def _refuse_output(self) -> bytes:
-        """Drops the output, and ends the session. Returns the reason for its client."""
+        """Drops output too large to send to the gateway, and ends the session. Returns the client's encoded error."""
         self.session.count_drop(CLIENTS_MEMORY)
         self.session.on_closed()
         self._unsent, self._unsent_bytes = [], 0

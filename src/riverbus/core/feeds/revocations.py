@@ -23,7 +23,7 @@ class RevocationsCursor:
         return table is not self.table or self.changes != table.changes
 
     def read(self, table: Revocations, most: int) -> list[Row]:
-        """Returns the next rows to send."""
+        """Returns up to `most` token revocations that the gateway has not been sent yet, and moves past them."""
         if table is not self.table:  # a snapshot brings another table, which numbers its changes anew
             newest = self._newest if self.table is None else self.table.newest(self.changes)
             self.table = table

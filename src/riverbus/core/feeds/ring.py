@@ -140,7 +140,7 @@ class Views:
         self._changes: tuple[View, View, View] | None = None  # an earlier view, a later one, and the record between
 
     def current(self) -> View:
-        """Returns the present view for gateways. It is the same object until something changes."""
+        """Returns the levels, rules, users, apps and settings for gateways: the same object until one changes."""
         registry = self._pusher.registry
         view, pause = registry.backend.view, registry.pause
         sources = (

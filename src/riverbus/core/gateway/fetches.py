@@ -66,7 +66,7 @@ class Leases:
             spawn(self._expire(now))
 
     def _expire(self, now: float) -> Task[None]:
-        """Ends or prolongs the leases that are due."""
+        """Stops watching names at the home whose lease has run out, but renews the leases of those still in use."""
         for _ in range(min(len(self._until), limits.GATEWAY_LEASES_PER_TICK)):
             name = next(iter(self._until))
             if self._until[name] > now:
@@ -95,7 +95,7 @@ class Remote:
         return msgspec.structs.replace(request, number=self._request.number) == self._request
 
     def start(self, done: Callable[[], None] = lambda: None) -> None:
-        """Sends the request unless that was done before, and calls `done` when it is answered or has failed."""
+        """Sends this read to the home, only once, and calls `done` when it is answered or has failed."""
         if self.is_over:  # `done` starts the next queued reader, and thousands may have waited for this answer
             clock = self._leases.clock
             clock.schedule(clock.time(), done)
@@ -131,7 +131,7 @@ class _RemoteJob:
         self._reads, self.remote = reads, remote
 
     def finish(self) -> None:
-        """Makes the answer available to its reader, which tries again right after this. Raises OSError if it failed."""
+        """Stores the home's answer for the waiting read, which is retried next. Raises OSError if the fetch failed."""
         if self.remote.error:
             raise OSError(self.remote.error)
         self._reads.awaited = self.remote
@@ -155,7 +155,10 @@ class HomeReads(ColdReads):
         job.remote.start(partial(self._on_answered, done))
 
     def _on_answered(self, done: Callable[[], None]) -> None:
-        """Wakes the reader, or queues that if the turn is full. Until then its fetch counts against `fetches_max`."""
+        """Calls `done` to resume a read that the home has answered, or queues that if the turn's budget is spent.
+
+        Until then its fetch counts against `fetches_max`.
+        """
         queue = self.registry.queue
         if queue.left > 0:
             queue.spend(_WAKE_US)
@@ -164,7 +167,7 @@ class HomeReads(ColdReads):
             self.registry.spawn(_waking(done))
 
     def take_awaited(self) -> Remote | None:
-        """Returns the request that the present reader has waited for, only once."""
+        """Returns and forgets the answered request to the home that the read now being retried has waited for."""
         awaited, self.awaited = self.awaited, None
         return awaited
 

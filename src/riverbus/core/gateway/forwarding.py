@@ -170,7 +170,10 @@ class Forwarding:
     # --- records from the home ----------------------------------------------------------------------------------------
 
     def on_replies(self, replies: Replies) -> None:
-        """Passes a proxy's output on. At the end of its batch, the session takes its state and goes on."""
+        """Passes the replies to forwarded commands on to their client.
+
+        After a batch's last reply, the session copies its proxy's state and starts its next commands.
+        """
         if (forwarder := self.by_client.get(replies.client)) is None:
             return
         session = forwarder.session

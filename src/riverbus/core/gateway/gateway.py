@@ -457,7 +457,7 @@ class Stay:
         self._ticks = self._leaderless_ticks = self._behind_ticks = self._leaving_ticks = 0
 
     def on_progress(self) -> None:
-        """Gives a new home more time, because it is still sending revocations."""
+        """Restarts the countdown to leaving a new home, because that is still sending its token revocations."""
         self._leaderless_ticks = 0
 
     def check_only_home(self) -> str | None:

@@ -74,7 +74,10 @@ class HomeLink:
         self.introduce()
 
     def introduce(self) -> None:
-        """Sends a new home one turn's share of the interests. The positions and the requests follow the last."""
+        """Sends a new home the next portion of the names that this gateway subscribes to.
+
+        The last portion is followed by the log positions at which the feed resumes, and by the waiting requests.
+        """
         assert self.resuming is not None
         names = list(islice(self._unintroduced, limits.GATEWAY_INTERESTS_PER_TURN))
         self._changed.update(dict.fromkeys(names))
@@ -110,7 +113,7 @@ class HomeLink:
     # --- interests --------------------------------------------------------------------------------------------------
 
     def hold(self, names: Iterable[Name]) -> None:
-        """Makes the home feed these names. Each counts as one more subscriber, until `release`."""
+        """Subscribes the gateway to these names at its home. Each counts as one more subscriber, until `release`."""
         for space, name in names:
             held = self._held[space]
             held[name] = held.get(name, 0) + 1

@@ -112,7 +112,7 @@ class RemoteSource:
             self._fail([done for waiting in group.reads.values() for done in waiting], error)
 
     def _serve(self, group: _Reads, may_have_expired: bool) -> Task[None]:
-        """Answers each read of the group from its tail, or else asks the home."""
+        """Answers each stream read of the group from the gateway's cache of newest entries, or else asks the home."""
         for wanted, waiting in group.reads.items():
             page = self.peek(ReadStream(*wanted[:-1]))
             if page is not None and not (may_have_expired and page.facts and page.facts.expire_ms is not None):

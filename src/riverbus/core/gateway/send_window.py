@@ -45,18 +45,18 @@ class SendWindow:
             self.waiting.pop(client, None)
 
     def on_settled(self, client: int) -> None:
-        """Stops counting a client's batch."""
+        """Frees the bytes that a client's forwarded batch took in the send window."""
         size, _ = self._sent.pop(client, (0, 0))
         self._bytes -= size
 
     def on_tick(self) -> None:
-        """Stops counting the batches that take long. Call it only while the link is not congested."""
+        """Frees the send window's bytes of batches long unanswered. Call it only while the link is not congested."""
         self._ticks += 1
         slow = [client for client, (_, tick) in self._sent.items() if self._ticks - tick > _COUNTED_TICKS]
         for client in slow:
             self.on_settled(client)
 
     def clear(self) -> None:
-        """Stops counting all batches, because the home is lost."""
+        """Frees the whole send window, because the home that had the forwarded batches is lost."""
         self._sent.clear()
         self._bytes = 0

@@ -171,7 +171,7 @@ class GatewaySession(Session):
         return not waits_for_feed and self._needs_no_names(command)
 
     def _needs_no_names(self, command: Command) -> bool:
-        """True if the gateway runs the command itself, and the home need not feed further names for it."""
+        """True if the gateway runs the command itself, and it is not one that subscribes."""
         return runs_at_gateway(command) and type(command) not in SUBSCRIBING
 
     def _may_read_here(self, traced: Command) -> bool:

@@ -73,7 +73,9 @@ class Tail(msgspec.Struct, eq=False):
         return taken
 
     def page(self, query: ReadStream) -> StreamPage | None:
-        """Returns what the home would answer at the feed's position, but for the facts' floor.
+        """Answers a stream read from the cached newest entries. Returns None if only the home can answer it.
+
+        The answer is the home's at the feed's position, except for the floor in its facts.
 
         None if only the home knows.
         """
@@ -157,7 +159,7 @@ class Tails:
     # --- readers ----------------------------------------------------------------------------------------------------
 
     def may_serve(self, command: XRead) -> bool:
-        """True unless it is known at once that an XREAD needs the home. It adds the tails that are missing."""
+        """True unless it is known at once that an XREAD needs the home. Creates the caches that its streams lack."""
         if len(command.channels) > _STREAMS_MAX or NEWEST in command.after:
             return False
         for name, after in zip(command.channels, command.after, strict=True):
@@ -176,7 +178,7 @@ class Tails:
         return True
 
     def _add(self, name: bytes) -> bool:
-        """Adds an empty tail with a lease. False if there is no room."""
+        """Creates an empty cache for a stream's newest entries, which expires if unused. False if there is no room."""
         if self._names_bytes >= limits.GATEWAY_TAIL_NAMES_BYTES:
             return False
         self.by_name[name] = Tail()
@@ -185,7 +187,10 @@ class Tails:
         return True
 
     def pin(self, name: bytes) -> bool:
-        """Keeps a tail until `unpin`, for a request that makes the home follow it. False if there is no room."""
+        """Keeps a stream's cache from expiring until `unpin`, and creates it if need be. False if there is no room.
+
+        It is for a request that makes the home send that stream's changes.
+        """
         if name not in self.by_name and not self._add(name):
             return False
         self._asking[name] += 1
@@ -228,7 +233,7 @@ class Tails:
         self._ask(sorted(shards), list(request.names), partial(self._end_index_request, request))
 
     def _end_index_request(self, request: _IndexRequest, expiring: list[int] | None) -> None:
-        """Lets the readers of a request go on, or hands them over if it has failed, which `expiring` of None says."""
+        """Resumes the reads that waited for this read index. If it failed (`expiring` is None), the home gets them."""
         if self._index_request is request:
             self._index_request = None
             for reader in request.readers:
@@ -295,7 +300,7 @@ class Tails:
         return self.by_name[name].kind if name in self.by_name else "unknown"
 
     def _take(self, states: list[TailState]) -> None:
-        """Resets tails to these states from the home, and wakes their readers."""
+        """Resets the caches of streams to these states from the home, and wakes the readers blocked on them."""
         for name, kind, last, floor in states:
             if name in self.by_name:
                 self._replace(name, Tail(kind, last, floor))
@@ -320,7 +325,7 @@ class Tails:
             self.gathered.popleft().hand_over()
 
     def recover(self) -> None:
-        """Fetches the unknown tails on which readers block, once there is a home."""
+        """Fetches the state of streams that have blocked readers but no valid cache, once there is a home."""
         is_fetching = self._lost is not None
         waiting = self._blocked.waiting
         self._lost = iter([name for name, tail in self.by_name.items() if tail.kind == "unknown" and name in waiting])

@@ -275,7 +275,7 @@ class Journal:
 
     @property
     def moment(self) -> int:
-        """Returns the present moment. Entries that are applied from now on get later ones."""
+        """Returns the present logical timestamp, which rises with the monotonic clock and with each applied entry."""
         moment = int(self.time * 1000) * _MS
         if moment > self._moment:
             self._moment = moment
@@ -413,7 +413,7 @@ class Journal:
     # --- clients ----------------------------------------------------------------------------------------------------
 
     def note(self, note: Note) -> None:
-        """Keeps a note about a subscriber, or about a client that has gone."""
+        """Records an ended subscription or connection, or a subscriber's lag. Drops the oldest notes to make room."""
         if not self.is_on:
             return
         self.notes.append(note)

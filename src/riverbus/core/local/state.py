@@ -41,7 +41,10 @@ class LocalState:
         self.view = ClusterView(shards, shard_of)
 
     def attach(self, machines: list[StateMachine]) -> None:
-        """Sets the state machines, and updates the view. Call it at the start, and when one is replaced."""
+        """Sets the shards' state machines, and copies their levels, rules and tables to the view that sessions read.
+
+        Call it at the start, and when one is replaced.
+        """
         self.machines = machines
         for shard in self.view.shards:
             self.push_view(shard)

@@ -90,7 +90,7 @@ class Warmer:
             done()
 
     def _probe(self, uses: list[Use], tries: int = 0) -> dict[int, Missing]:
-        """Returns what has to be fetched for these uses, by shard."""
+        """Returns, by shard, what must be read from disk before commands can use these keys and channels."""
         shards: dict[int, list[Use]] = {}
         for use in uses:
             shards.setdefault(self._state.shard_of(use[0]), []).append(use)
@@ -98,14 +98,17 @@ class Warmer:
         return {shard: missing for shard, missing in found.items() if missing is not None}
 
     def _missing(self, shard: int, uses: list[Use], tries: int) -> Missing | None:
-        """Returns what a shard has to fetch for these uses, or None. Halfway through an entry, that is its gate."""
+        """Returns what a shard must read from disk before commands can use these keys and channels, or None.
+
+        If the shard is halfway through applying an entry, the result stands for a wait until that ends.
+        """
         machine = self._state.machines[shard]
         if machine.store.is_midway:
             return Missing(machine.catalog, cast("Job", machine.store.gate), [], {})
         return probe(machine.keyspace, uses, None, tries, self._state.time_ms(shard))
 
     def _gates(self) -> list[Gate]:
-        """Returns the gates of the shards that are halfway through an entry."""
+        """Returns for each shard that is halfway through applying an entry a `Gate` on which to wait for its end."""
         return [machine.store.gate for machine in self._state.machines if machine.store.is_midway]
 
     def fetching(self, uses: list[Use]) -> Task[None]:
@@ -145,7 +148,7 @@ def warm(registry: Registry, uses: list[Use]) -> Task[None]:
 
 
 def _names(some: Sequence[Command]) -> list[Use]:
-    """Returns the uses that fetch only the keys and channels of these commands, without their messages."""
+    """Returns the keys and channels of these commands, in the form that prefetches them without their messages."""
     return [(name, None) for name, _ in uses_of(some)]
 
 

@@ -195,7 +195,10 @@ class ColdReads:
         fetch.end()
 
     def _watch(self, oldest: Job) -> None:
-        """Counts the ticks in which the oldest job read nothing. At the limit, abandons all but the patient fetches."""
+        """Detects a stuck disk by counting the ticks in which the oldest job has read nothing.
+
+        At COLD_STALL_TICKS, it abandons all fetches except those marked `is_patient`.
+        """
         before, self._bytes_done = self._bytes_done, oldest.bytes_done
         self._stalled_ticks = self._stalled_ticks + 1 if self._bytes_done == before else 0
         if self._stalled_ticks == limits.COLD_STALL_TICKS:

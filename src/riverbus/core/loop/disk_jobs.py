@@ -50,7 +50,10 @@ class Worker:
     def run(
         self, job: Job, done: Callable[[Any], None] = lambda _: None, failed: Callable[[OSError], None] = lambda _: None
     ) -> None:
-        """Starts a job, and passes its result to `done`, or its error to `failed`. Each failure doubles the pause."""
+        """Starts a disk job, and passes its result to `done`, or its error to `failed`.
+
+        Each failure in a row doubles the backoff before the next attempt, up to a limit.
+        """
 
         def finish() -> None:
             self.job = None

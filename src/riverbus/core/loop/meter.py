@@ -25,5 +25,8 @@ class LoopMeter:
         self.scripts_s = 0.0
 
     def totals(self) -> dict[str, float]:
-        """Returns the seconds since the start, by the names of `LOOP_REMEDIES` (model/budgets.py)."""
+        """Returns the seconds that the event loop has spent applying entries, feeding gateways and running scripts.
+
+        The keys are those of `LOOP_REMEDIES` (model/budgets.py).
+        """
         return {"applying": self.applying_s, "feeding": self.feeding_s, "scripts": self.scripts_s}

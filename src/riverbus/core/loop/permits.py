@@ -29,7 +29,7 @@ class Permit:
         self._gate.open()
 
     def release(self) -> None:
-        """Ends the claim for good, whether it was granted or not."""
+        """Gives up the permit, or the wait for it, for good. The first remaining claimant then holds it."""
         if self in self._claims:
             self._claims.remove(self)
             if self._claims:

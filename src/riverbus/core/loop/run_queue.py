@@ -62,7 +62,7 @@ class RunQueue:
         return fetch is not None and self.reads.parks(fetch, wake)
 
     def run(self) -> bool:
-        """Runs tasks for one budget. True if some remain."""
+        """Runs queued tasks for a quantum each, new ones first, until the turn's time is spent. True if some remain."""
         self.left = limits.TURN_BUDGET_US
         for tasks, count in ((self.new, len(self.new)), (self.preempted, len(self.preempted))):
             for _ in range(count):

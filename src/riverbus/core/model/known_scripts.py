@@ -29,7 +29,7 @@ def script_digest(script: bytes) -> bytes:
 
 
 def charged_bytes(script: bytes) -> int:
-    """Returns what a loaded script counts against the limit."""
+    """Returns the bytes that a script counts against the size limit of all loaded scripts, with its overhead."""
     return len(script) + limits.LOADED_SCRIPT_EXTRA_BYTES
 
 
@@ -94,7 +94,7 @@ class KnownScripts:
         return digest
 
     def held(self) -> ScriptTable:
-        """Returns the held scripts that no flush has removed."""
+        """Returns the scripts of SCRIPT LOAD that wait in memory to be replicated, after dropping flushed ones."""
         self.on_flush(self.loaded().flushes)
         return self._held
 
@@ -104,7 +104,10 @@ class KnownScripts:
         return digest in held.sources or self.loaded().has_room(script, held.size)
 
     def hold(self, script: bytes, flushes: int) -> None:
-        """Keeps a script that was loaded after so many flushes, unless another one has followed."""
+        """Keeps a script of SCRIPT LOAD in memory until it can be replicated, or only caches it if there is no room.
+
+        `flushes` is the count of SCRIPT FLUSH when it was loaded. The script is ignored if another has followed.
+        """
         self.on_flush(flushes)
         if flushes < self.held().flushes:
             return

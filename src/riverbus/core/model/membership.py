@@ -61,7 +61,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_member(self) -> bool:
-        """The node has entered, and is not meant to leave."""
+        """True if the node has joined the cluster, and is not marked for removal."""
         return self.role != "gone" and bool(self.incarnation)
 
 
@@ -104,7 +104,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     # --- changes that an operator asks for ----------------------------------------------------------------------------
 
     def invite(self, node: int, role: TargetRole = "voter") -> Membership:
-        """The node may enter, with an empty disk."""
+        """Returns a membership that allows this node to join with an empty disk. Raises Refusal."""
         if not 0 < node < 1 << NODE_BITS:
             raise Refusal(f"a node's number is from 1 to {(1 << NODE_BITS) - 1}, not {node}")
         member = self.member_of(node)
@@ -129,7 +129,10 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return self._change(member, role="gone")
 
     def replace(self, node: int) -> Membership:
-        """The node's disk is lost. It is invited again with the next disk number, and the old member is gone."""
+        """Returns a membership in which a node that lost its disk is invited again as a new peer. Raises Refusal.
+
+        The new peer has the next disk number, and the old one is marked as gone.
+        """
         member = self.member_of(node)
         if member is None:
             raise Refusal(f"{self._unknown(node)}. `riverbus member add {node}` invites a new one")
@@ -141,7 +144,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return self._next(listed=_forgetting((*listed, successor)), away=_without(self.away, member.peer))
 
     def turn(self, node: int, role: TargetRole) -> Membership:
-        """Promote it to a voter, or demote it to a learner."""
+        """Returns a membership with the node promoted to a voter, or demoted to a learner. Raises Refusal."""
         member = self._member(node)
         if member.role == role:
             return self
@@ -174,7 +177,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     # --- changes that nodes make --------------------------------------------------------------------------------------
 
     def enter(self, node: int, incarnation: str, facts: NodeFacts) -> Membership:
-        """An invited node has come, with an empty disk. Or a member has moved."""
+        """Returns a membership that records an invited node as joined, or a member's new address. Raises Refusal."""
         member = self.member_of(node)
         if member is None:
             raise Refusal(uninvited(node))
@@ -230,7 +233,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return self._next(listed=self._corrected(facts), level=level)
 
     def leave(self, peer: int) -> Membership:
-        """The peer stops. Refused while the others would be no majority without it."""
+        """Returns a membership that marks a stopping peer as away. Raises Refusal if no majority would remain."""
         if peer in self.away:
             return self
         staying = [voter for voter in self.voters if voter != peer and voter not in self.away]

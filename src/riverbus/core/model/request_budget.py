@@ -32,12 +32,12 @@ class RequestBudget:
         self._derive()
 
     def follow(self, size: int) -> None:
-        """Adjusts the limits to the smallest size that another node, or the home, has stated."""
+        """Recomputes the size limits of requests from the smallest size that another node, or the home, has stated."""
         self._others_bytes = max(size, limits.REQUEST_BYTES_MIN)
         self._derive()
 
     def _derive(self) -> None:
-        """Computes all limits from the smaller of this process's size and that of the others."""
+        """Computes the limits of commands and scripts from the smaller of its own and other nodes' request size."""
         self.size = min(self.own_bytes, self._others_bytes)  # of a transaction, or of a script's commands
         self.command_bytes = min(self.size, limits.COMMAND_BYTES_MAX)
         self.unlogged_bytes = 2 * self.size  # of a reply, or of the memory of Lua

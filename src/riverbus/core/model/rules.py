@@ -95,7 +95,7 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def uncommanded(self) -> tuple[ChannelRule, ...]:
-        """Returns the configured rules, and then the one of added apps."""
+        """Returns the channel rules that no command has set: the configured ones, then the cache rule of added apps."""
         return (*self.channels, cache_rule(_OF_ADDED_APPS, self.default)) if self.has_apps else self.channels
 
     @property
@@ -129,7 +129,7 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.structs.replace(self, commanded=other.commanded, version=other.version, has_apps=other.has_apps)
 
     def spelled_out(self) -> Rules:
-        """Returns the rules with that of added apps listed, and without `has_apps`, which released gateways lack."""
+        """Returns a copy that lists the cache rule of added apps in place of `has_apps`, which older gateways lack."""
         return msgspec.structs.replace(self, channels=self.uncommanded, has_apps=msgspec.UNSET)
 
 

@@ -13,7 +13,7 @@ from riverbus.core.state.web_offsets import OFFSET_COST
 
 
 def cluster_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
-    """Returns the budgets that the shards share, and the fullest shard's for all others."""
+    """Returns how full each budget is: memory and disk over all shards, and each table in its fullest shard."""
     return fullest([_shared(machines), *(_of_shard(machine.keyspace) for machine in machines)])
 
 

@@ -43,7 +43,7 @@ class Who(msgspec.Struct, frozen=True, omit_defaults=True, rename={"is_web_clien
 
 
 def described(who: Who) -> str:
-    """Describes a client for people."""
+    """Returns a phrase that identifies a client in the output of `explain`, by its kind and its name or id."""
     if not who.id and not who.is_web_client:
         return f"a request over HTTP, or a browser, at {who.gateway}" if who.gateway else _NOBODY
     kind = "browser" if who.is_web_client else "client"

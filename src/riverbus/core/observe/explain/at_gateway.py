@@ -136,7 +136,7 @@ class _AtGateway(Witness):
     # --- a subscriber -------------------------------------------------------------------------------------------------
 
     def _portions(self, subscriptions: Subscriptions) -> Task[list[Portion]]:
-        """Returns the ranges of ids that had one outcome for these subscriptions, without counts."""
+        """Returns ranges of message ids, each with one delivery outcome for these subscriptions, without counts."""
         if not subscriptions.all:
             return []
         noted = sorted(subscriptions.noted())

@@ -297,12 +297,15 @@ class Answers:
 
 
 def counts_of(reports: Mapping[str, Any]) -> list[int]:
-    """Returns the highest count that a node gives for each portion. One that has forgotten messages counts fewer."""
+    """Returns for each range of ids the highest number of messages that any node reports.
+
+    A node that has forgotten messages counts fewer.
+    """
     counted: list[list[int]] = [msgspec.json.decode(raw, type=list[int]) for raw in reports["nodes"].values()]
     return [max(counts) for counts in zip(*counted, strict=True)]
 
 
 def _at(firsts: Sequence[MessageId], portions: Sequence[Portion], id_: MessageId) -> str:
-    """Returns a node's answer for a message. It doesn't know those from before its journal."""
+    """Returns the delivery outcome that a node reports for a message. It is unknown before the node's journal."""
     position = bisect_right(firsts, id_)
     return portions[position - 1].what if position else answers.UNKNOWN

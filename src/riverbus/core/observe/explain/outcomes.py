@@ -76,7 +76,10 @@ class Subscriptions:
         self._names: defaultdict[int, list[WasSubscribed]] = defaultdict(list)  # by party: what it had subscribed to
 
     def gather(self) -> Task[None]:
-        """Gathers the subscriptions in steps. One that ends between two steps is in the notes, which are read last."""
+        """Collects the channel's present and ended subscriptions into `all`, in steps.
+
+        One that ends between two steps is in the journal's notes, which are read last.
+        """
         for key, sessions in self._registry.fanout.receiving([self._channel]):
             for session in sessions:
                 yield 5
@@ -113,7 +116,7 @@ class Subscriptions:
         return cost
 
     def noted(self) -> Iterator[OutcomeRange]:
-        """Yields the ranges of ids whose outcome follows from the notes and cursors alone."""
+        """Yields the ranges of ids that lagging subscribers lost, got late from history, or still wait for."""
         for party, key, _, until, session in self.all:
             for read in self._reads.get((id(party), key), ()):
                 kept = max(read.after, read.gap_until or ID_MIN)
@@ -126,7 +129,7 @@ class Subscriptions:
                 yield OutcomeRange(behind.next(), ID_MAX, answers.WAITING)
 
     def runs(self) -> Task[list[tuple[RunOf, EntryOf]]]:
-        """Returns all runs of the channel in the journal, ready to be judged."""
+        """Returns the channel's runs of messages in the journal with their log entries, as input for `outcomes`."""
         runs: list[tuple[RunOf, EntryOf]] = []
         for run, entry in self._journal.runs(self._registry.backend.shard_of(self._channel), self._channel):
             runs.append((run, entry))
@@ -135,7 +138,7 @@ class Subscriptions:
         return runs
 
     def _narrow(self, runs: Sequence[tuple[RunOf, EntryOf]]) -> Task[None]:
-        """Finds where each connection was cut off."""
+        """Bisects the runs for where messages stopped arriving, for each subscriber with unconfirmed output."""
         for subscription in self.all:
             low, high = 0, len(runs) if _unconfirmed(subscription) else 0
             while low < high:

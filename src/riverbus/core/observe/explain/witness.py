@@ -125,7 +125,10 @@ class Witness(ABC):
         return RefusedTo(self._who(refusal.by), refusal.command, shown(refusal.error), at_ms, refusal.count)
 
     def _follow(self, channel: bytes, subscriber: str) -> Task[tuple[Followed, Subscriptions]]:
-        """Returns the answer about a subscriber without its portions, and the subscriptions from which those follow."""
+        """Returns a report of a subscriber's connections and refusals on a channel, and its subscriptions to it.
+
+        The report still lacks the delivery outcomes, which follow from those subscriptions.
+        """
         subscriptions = Subscriptions(self._registry, channel)
         yield from subscriptions.gather()
         subscriptions.all = [
