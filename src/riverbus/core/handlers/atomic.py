@@ -134,7 +134,10 @@ def _has_xadd(queued: Sequence[Command]) -> Task[bool]:
 def _by_operation(
     session: Session, queued: Sequence[Command], shards: Mapping[int, None]
 ) -> Task[tuple[dict[int, tuple[list[int], list[Command]]], list[Command]]]:
-    """Returns the positions and the pieces of each shard's commands, and the messages that belong to no operation."""
+    """Splits a transaction by shard: returns each shard's pieces of commands, with their positions in `queued`.
+
+    Also returns the publishes that are left out: those of other shards, and those of durability none.
+    """
     parts: dict[int, tuple[list[int], list[Command]]] = {shard: ([], []) for shard in shards}
     outside: list[Command] = []
     for positions in steps_of(range(len(queued))):

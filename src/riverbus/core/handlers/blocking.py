@@ -105,7 +105,10 @@ class BlockingWrite(BlockingCommand):
     def submit_all(
         cls, registry: Registry, some: list[Self], commands: Sequence[Command], grace_s: float = 0.0
     ) -> None:
-        """Submits the attempts of several waiters as one write. Each has one of `commands`, which is of one shard."""
+        """Submits the commands of several blocking clients to the log, as one write.
+
+        Each waiter in `some` has one of `commands`, which is of one shard.
+        """
         tickets = Tickets.of(some)
         by_session = {each.session: each for each in some}
         registry.batched.update(dict.fromkeys(some))
@@ -118,10 +121,13 @@ class BlockingWrite(BlockingCommand):
 
     @abstractmethod
     def ask(self) -> None:
-        """Makes an attempt. `is_asking` is true until its result is known."""
+        """Tries the blocking command once, through the log. `is_asking` is true until its result is known."""
 
     def wake(self, shared: object = None) -> None:
-        """Makes an attempt, unless one is under way or the wait has ended. An edge's client is checked first."""
+        """Tries the blocked command again, unless an attempt is under way or the wait has ended.
+
+        For an edge's client, it first checks that the client is still connected.
+        """
         session = self.session
         if session.blocked_read is not self or self.is_asking:  # a retry's timer may outlive the command
             return
@@ -144,7 +150,7 @@ class BlockingWrite(BlockingCommand):
         timer = self.session.backend.schedule(late_at, self._step_aside)
 
     def _on_liveness_checked(self) -> None:
-        """Makes the attempt that has waited for the edge's answer, or wakes the next waiter if the client has left."""
+        """Retries the blocked command if the edge says its client is still there, or else wakes the next waiter."""
         if self._has_left:
             self._step_aside()
             return
@@ -155,7 +161,7 @@ class BlockingWrite(BlockingCommand):
             self._end(self._last_reply)
 
     def _step_aside(self) -> None:
-        """Releases this waiter's claim, and wakes the next waiter."""
+        """Releases the elements that were kept for this blocked client, and wakes the next waiter of its keys."""
         self._unclaim()
         self._pass_on()
 
@@ -163,7 +169,7 @@ class BlockingWrite(BlockingCommand):
         """Keeps later waiters from what this one is about to take, until `_unclaim`."""
 
     def _unclaim(self) -> None:
-        """Releases what `_claim` has kept, if anything."""
+        """Lets later waiters take the elements that were kept for this blocked client, if there are any."""
 
     @property
     def _has_left(self) -> bool:

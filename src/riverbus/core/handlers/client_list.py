@@ -57,7 +57,11 @@ def add_reports(registry: Registry) -> None:
 
 
 def _representatives(asker: Session) -> tuple[list[Session], set[int]]:
-    """Returns the node's sessions that represent a client, and the ids of the proxies among them."""
+    """Returns the sessions that CLIENT LIST and KILL cover at this node, and the ids of those that are proxies.
+
+    A proxy runs commands for a gateway's client. It is included only if it has the client's state, blocks, or is
+    `asker`. Otherwise the gateway reports that client.
+    """
     sessions = asker.registry.by_id.values()
     own = [it for it in sessions if not it.is_proxy or it.is_pinned or it.is_waiting or it is asker]
     return own, {each.id for each in own if each.is_proxy}

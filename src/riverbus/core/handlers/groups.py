@@ -74,7 +74,7 @@ class GroupRead(BlockingWrite):
         cls.submit_all(registry, batch, [bounded(each.session.registry, each.command) for each in batch])
 
     def ask(self) -> None:
-        """Submits an attempt. With several shards, it first checks that each key has the group."""
+        """Submits the XREADGROUP to the log. With several shards, it first checks that each key has the group."""
         self.is_asking = True
         if self.command.claim_ms is not None and self.session.blocked_read is self:
             self.session.registry.queue.spend(QUANTUM_US)  # the entries that it may claim are looked up
@@ -92,7 +92,10 @@ class GroupRead(BlockingWrite):
             self.session.registry.reads.call(self._poll, self._submit, self._on_unreadable)
 
     def _poll(self) -> dict[int, XReadGroup]:
-        """Returns the commands to submit, by shard: all parts, or only that of a key without the group."""
+        """Returns the XREADGROUP split by shard, for the log, and notes the last ids of its streams.
+
+        If a key lacks the group, it returns only the read of that key, whose reply will be the error.
+        """
         if (wrong := self._without_group()) is not None:
             return by_shard(self.session, wrong)  # the answer to this says what is wrong
         self._last_ids = self._read_last_ids()

@@ -108,7 +108,7 @@ def xclaim(session: Session, command: commands.XClaim) -> Reply:
 
 
 def xtrim(session: Session, command: commands.XTrim) -> Reply:
-    """Handles XTRIM. An exact one that asks groups is repeated while it takes out all that it may at once."""
+    """Handles XTRIM. An exact trim with DELREF or ACKED runs as a series of writes, each of a limited size."""
     part = bounded(session.registry, command)
     if command.trim.is_approximate or not part.trim.is_approximate:
         return write_to(session, None, part)

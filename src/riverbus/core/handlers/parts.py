@@ -59,7 +59,10 @@ def new_seed(registry: Registry) -> int:
 
 
 def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
-    """Returns the command with its seed, and cut down to its share of an operation that has `among` such commands."""
+    """Returns the command with a random seed if it needs one, and a cap on the entries it reads, claims or trims.
+
+    The cap is its share of an operation that has `among` such commands.
+    """
     if type(command) in SEEDED:
         command = command._replace(seed=new_seed(registry))
     if type(command) not in COUNTED:
@@ -240,7 +243,10 @@ def are_replies_too_large(session: Session, parts: Sequence[tuple[int, Transacti
 
 
 def _until_replaced(session: Session, shard: int, steps: Lookups[Reply]) -> Task[Reply]:
-    """Takes the steps of a rehearsal, and returns its refusal. None also if a snapshot replaces the shard's state."""
+    """Runs `steps`, a dry run of writes on the local replica, and returns the error that they would get, or None.
+
+    It stops with None if a snapshot replaces the shard's state.
+    """
     space = keyspace_of(session.registry, shard)
     refusal: Reply = None
     try:

@@ -130,7 +130,7 @@ class BlockingPop(BlockingWrite):
             self._on_looked_up(error)
 
     def _on_looked_up(self, key: bytes | BusError | ErrorReply | None) -> None:
-        """Goes on after the check of the keys' types.
+        """Fails the pop, submits it for its WRONGTYPE, or lets it go on waiting, once its keys' types are checked.
 
         `key` is one of a wrong type, an error, or None if all is well.
         """
@@ -147,7 +147,10 @@ class BlockingPop(BlockingWrite):
             self._go_on(may_try_last=True)
 
     def _go_on(self, may_try_last: bool) -> None:
-        """Goes on when the cluster has answered and nothing is popped yet: waits, makes a last attempt, or ends."""
+        """Keeps a pop that has found nothing blocked, or answers its client if the wait is over.
+
+        With `may_try_last`, a pop that has timed out is submitted once more if a key has an element now.
+        """
         self._is_fresh = True
         self._refused_since = None
         if self._last_reply is None:
@@ -177,7 +180,7 @@ class BlockingPop(BlockingWrite):
     # --- an attempt ---------------------------------------------------------------------------------------------------
 
     def ask(self) -> None:
-        """Submits an attempt if a key has an element. Otherwise it waits for a read index, unless one has passed."""
+        """Submits the pop if a key has an element. Otherwise it waits for a read index, unless one has passed."""
         if self._has_left:
             return
         # Within one shard the log chooses the key. Between shards this node does, so its replicas must be fresh.
@@ -191,7 +194,7 @@ class BlockingPop(BlockingWrite):
             self._refused_since = None
 
     def _claim(self) -> None:
-        """Claims the elements that the pop will take after its liveness check.
+        """Keeps other waiters from the elements that this pop will take if its client proves to be connected.
 
         The claim counts as a move into its own key. So reads that wait for it also wait for the pop that follows.
         """
@@ -232,9 +235,10 @@ class BlockingPop(BlockingWrite):
         return command._replace(keys=(key,)) if len(self._shards) > 1 else command
 
     def on_result(self, result: Result) -> None:
-        """Releases the attempt's claim, and finishes it.
+        """Handles a pop's result from the log: answers the client, or goes on waiting if nothing was popped.
 
-        Before a gateway's client gets elements, its liveness is checked.
+        The elements that were kept for it are released. Before a gateway's client gets elements, its liveness is
+        checked.
         """
         session = self.session
         session.registry.blocked.claims.remove(self._write_claim)

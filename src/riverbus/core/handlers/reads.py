@@ -43,9 +43,9 @@ def answer_later(session: Session, order: Order = Order.FREE, *, is_alone: bool 
 def answer_after(
     session: Session, command: Command, read: Callable[[], Made], act: Callable[[Made], Reply], gate: Gate | None = None
 ) -> Reply:
-    """Answers with `act(read())`, for a command that changes its session. Later commands wait for the disk with it.
+    """Answers a command that changes its session with `act(read())`, where `read` may have to wait for the disk.
 
-    With a `gate`, it reads once that is open.
+    The connection's later commands wait meanwhile. With a `gate`, it reads once that is open.
     """
     reads = session.registry.reads
     if gate is None:
@@ -117,7 +117,7 @@ def after_reports(session: Session, produce: Produce) -> Reply:
 
 
 def by_inquiring(session: Session, steps: Steps, *, is_alone: bool = False) -> Reply:
-    """Answers with a task that may use `ask_gateways`."""
+    """Answers the present command with the result of the task `steps`, which may query gateways by `ask_gateways`."""
     registry = session.registry
     if not registry.gateways.linked:
         session.pipeline.answer_with(expect(session, is_alone=is_alone), lambda: steps)

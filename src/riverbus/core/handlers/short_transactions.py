@@ -60,7 +60,10 @@ class ShortTransactions:
         self._size = 0
 
     def take_inputs(self, inputs: dict[Session, list[Command]]) -> None:
-        """Moves the short transactions that begin each input into the batch, if its pipeline would start them now."""
+        """Moves the short MULTI/EXEC blocks at the head of each session's input into the batch, unless they must wait.
+
+        A short one has only a few plain writes of one shard, and no WATCH.
+        """
         now, queue = self._registry.backend.time(), self._registry.queue
         for session, commands in list(inputs.items()):
             if type(commands[0]) is not Multi or queue.left <= 0:
@@ -80,7 +83,7 @@ class ShortTransactions:
                 inputs[session] = commands[taken:]
 
     def take_all(self, session: Session, commands: Sequence[Command], at: int) -> int | None:
-        """Takes the transaction whose MULTI came just before `commands[at]`, and those that follow it directly.
+        """Adds consecutive short transactions to the batch for the log, from the MULTI just before `commands[at]`.
 
         Returns the number of their commands with MULTI and EXEC: 0 if the first has to wait, None if it is not short.
         """
@@ -95,9 +98,9 @@ class ShortTransactions:
         return taken
 
     def _take(self, session: Session, commands: Sequence[Command], at: int) -> int | None:
-        """Adds the transaction that begins at `commands[at]` to the batch, if it is short.
+        """Adds the transaction at `commands[at]` to the batch, if it has only a few plain writes of one shard.
 
-        Returns as `take_all` does.
+        Returns the number of its commands with MULTI and EXEC: 0 if it has to wait, None if it does not qualify.
         """
         if not self._is_on or at == len(commands) or session.watched or session.is_watch_refused:
             return None
@@ -157,7 +160,7 @@ class ShortTransactions:
         return [with_node_size(registry, write) for write in writes]
 
     def submit(self) -> None:
-        """Counts the commands that were taken, and submits one batch to each of their shards."""
+        """Submits the collected transactions, as one write to each shard, and counts their commands for INFO."""
         registry, by_shard = self._registry, self._by_shard
         self._by_shard = {}
         self._count = self._size = 0

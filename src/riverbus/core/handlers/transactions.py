@@ -242,7 +242,10 @@ def _as_one(session: Session, operation: Operation, began: float) -> Plan:
 def _carry_out(
     session: Session, queued: list[Command], operations: list[Operation], execution: Execution, *, is_long: bool
 ) -> None:
-    """Submits the operations. Then `execution` goes on with their replies, and with the other commands."""
+    """Submits a transaction's operations to their shards, one after the other.
+
+    Then `execution` gets their replies, and runs the queued commands that were in no operation.
+    """
     began = session.active_at
     results: list[Result] = []
 

@@ -49,7 +49,7 @@ class Backpressure:
                 session.want_resume()
 
     def let_in(self, session: Subscriber) -> None:
-        """Takes a session out of the waiting ones, unless those before it have filled its shard again."""
+        """Stops holding back a session's writes, unless earlier sessions have filled its shard again."""
         if session in self.waiting and self.waiting[session] not in self._backend.view.full_shards:
             del self.waiting[session]
 

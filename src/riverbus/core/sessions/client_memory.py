@@ -75,7 +75,10 @@ class ClientMemory:
             session.is_held_back = True
 
     def on_progress(self, session: Subscriber, now: float) -> None:
-        """Extends the time to finish for a session that works through input that was read ahead."""
+        """Postpones the deadline by which a session must finish its commands while client memory is short.
+
+        It is for a session that works through input that was read ahead.
+        """
         if session in self._finishing:
             self._finishing[session] = now + CLIENT_MEMORY_FINISH_S
 
@@ -93,7 +96,7 @@ class ClientMemory:
             self._finishing.pop(session, None)
 
     def settle(self, now: float) -> list[Subscriber]:
-        """Weighs again the sessions that held much. Returns those that the caller has to disconnect."""
+        """Measures large sessions again. Returns those that the caller has to disconnect to free memory."""
         if not self._sizes or (now < self._check_at and not self.is_short and not self._waiting):
             return []
         self._check_at = now + CLIENT_MEMORY_CHECK_S

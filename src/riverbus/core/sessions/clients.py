@@ -287,7 +287,10 @@ class Clients:
         return found
 
     def _forget_later(self) -> None:
-        """Forgets the sums once nobody asks any more, because they take memory for each client."""
+        """Sets a timer to drop the traffic totals from which clients' rates are computed, once nobody asks for rates.
+
+        They take memory for each client.
+        """
         if not self._is_forgetting:
             self._is_forgetting = True
             self._backend.schedule(self._marks[-1][0] + _RATES_S_MAX, self._forget)
@@ -302,7 +305,7 @@ class Clients:
     # --- rows ---------------------------------------------------------------------------------------------------------
 
     def _find(self, wanted: _Wanted) -> Task[list[_Found]]:
-        """Returns each list with the first rows of this node and of each gateway, in order."""
+        """Returns the wanted rankings of clients, each merged from the top rows of this node and of its gateways."""
         rated = yield from self._rated()
         proxies = [each for each in self._connected.by_id.values() if each.is_proxy]
         spared, hidden = {it.id for it in proxies if it.is_pinned}, {it for it in proxies if not it.is_pinned}

@@ -51,7 +51,7 @@ class Monitors:
         self.are_on = bool(self._registry)
 
     def show(self, client: Subscriber, database: int, commands: Sequence[Command]) -> list[Command]:
-        """Shows the traces to every monitor, and returns the commands without their traces."""
+        """Sends a MONITOR line for each `Traced` command to every monitor, and returns all commands unwrapped."""
         bare: list[Command] = []
         for command in commands:
             if not isinstance(command, Traced):

@@ -325,7 +325,10 @@ class Gateways:
         return sum(each.blocked for each in gauges), sum(each.blocking_keys for each in gauges)
 
     def sessions(self, is_worker: bool) -> SessionsStatus:
-        """Returns the figures of workers or edges that are in no `Counters`."""
+        """Returns client counts and client memory, summed over all workers, or else over all edges.
+
+        These figures are in no `Counters`.
+        """
         gauges = self._gauges(is_worker)
         return SessionsStatus(
             connected=sum(each.connected for each in gauges),
@@ -337,7 +340,7 @@ class Gateways:
         )
 
     def with_apps(self, own: Totals) -> Totals:
-        """Adds the workers' traffic to the node's own."""
+        """Returns each app's traffic and connections: the node's `own` plus those of its workers."""
         gauges = self._gauges(is_worker=True)
         return {
             app: summed(traffic, {**self._apps.get(app, {}), "connected": sum(it.apps.get(app, 0) for it in gauges)})

@@ -173,7 +173,10 @@ class LongReplies:
         self._timer = self._backend.schedule(self._backend.time() + limits.LONG_REPLY_PAUSE_S, self._on_overdue)
 
     def _on_overdue(self) -> None:
-        """Finishes the replies that may hold frozen channels: one that has begun, and that of a blocking command."""
+        """Schedules overdue replies to be finished even if the client does not read, as they may hold frozen channels.
+
+        These are a reply that has begun, and that of a blocking command.
+        """
         self._timer = None
         if replies := self.tasks:
             is_blocking = self._pipeline.is_in_blocking_read
@@ -208,7 +211,7 @@ class LongReplies:
             yield cost_us
 
     def _on_size(self, size: int, source_bytes: int = 0) -> None:
-        """Counts the reply so far, and the result that it is encoded from."""
+        """Counts a half-encoded reply's `size`, and that of the result it is made from, as the client's memory."""
         self.held_bytes = size + source_bytes
         if self.held_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
             self._host.client_memory.weigh(self._session)
@@ -244,7 +247,7 @@ class StreamingEncoder:
             return REPLY_TOO_LARGE
 
     def _reduce(self, reply: Reply) -> Steps:
-        """Returns an equal reply, whose arrays are bytes."""
+        """Returns the reply with its arrays and short values encoded as RESP already. It works in steps."""
         if type(reply) is LazyArray:
             return (yield from self._array(reply.chunks, reply.wrap, is_limited=True))
         if type(reply) is Pairs:

@@ -164,12 +164,15 @@ class LuaInterpreter:
         return tuple.__new__(Encoded, words)
 
     def _check(self, words: list[bytes], caller: Caller) -> Reply:
-        """Answers `redis.acl_check_cmd`."""
+        """Answers `redis.acl_check_cmd`: 1 if the script's user may run the command in `words`, else 0, or an error."""
         asked = self._codec.command_to_check(words)
         return asked if isinstance(asked, ErrorReply) else int(caller.is_allowed(asked))
 
     def _before_resume(self, kind: str, permit: Permit | None) -> Task[None]:
-        """Waits until a machine that has stopped for this reason may go on. Raises ScriptAborted if it may not."""
+        """Waits until a suspended script may resume: at once after a time slice, or when it may take more memory.
+
+        `kind` says why it was suspended. Raises ScriptAborted if it is out of memory or was killed.
+        """
         if kind == "paused":
             return
         if kind == "too large":

@@ -26,9 +26,10 @@ class Masters:
         return list(dict.fromkeys((*map(str.encode, self._settings.masters), *self._asked)))
 
     def admit(self, name: bytes) -> bool:
-        """Notes a name that a client asks for. False if there is no room: the client would miss a failover.
+        """Remembers a master name that a Sentinel client asks for, so that failovers are announced under it.
 
-        The oldest name makes room only while nobody listens, because a client may have asked once and rely on it.
+        False if there is no room: the client would miss a failover. The oldest name makes room only while nobody
+        listens, because a client may have asked once and rely on it.
         """
         if len(self._asked) >= MASTER_NAMES_MAX and name not in self._asked:
             if any(self._fanout.receiving([b"+sdown", b"+switch-master"])):

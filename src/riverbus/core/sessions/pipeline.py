@@ -169,7 +169,7 @@ class Pipeline:
         return self._session.bytes_in_flight + self._backlog_bytes + executed + self._long.held_bytes
 
     def update_ordinary(self) -> None:
-        """Works out again whether the connection is ordinary, and whether it is direct.
+        """Recomputes whether the connection's commands may skip the checks of its state, and bypass this pipeline.
 
         Call it after any change that decides whether a command is carried out, queued or answered.
         """
@@ -212,9 +212,10 @@ class Pipeline:
             session.mark_dirty()
 
     def _try_start(self, asked: Command, behind: Sequence[Command], at: int) -> int:
-        """Starts a command unless the start rule makes it wait, perhaps with some from `behind[at]` on.
+        """Starts a command unless it has to wait, perhaps in one batch with those from `behind[at]` on.
 
-        Returns how many commands it took: 0 if this one has to wait. Cheap tests spare most commands the questions.
+        Returns how many commands it took: 0 if this one has to wait. Cheap tests spare most commands the full checks of
+        the module's start rule.
         """
         session = self._session
         registry = session.registry
@@ -282,7 +283,10 @@ class Pipeline:
         return False
 
     def _waits_for_earlier(self, facts: Facts, command: Command) -> bool:
-        """True if a command has to wait for what its connection has under way: the rows from `socket` to `shard`."""
+        """True if a command has to wait for its connection's earlier commands, a full socket, or a full shard.
+
+        These are the rows from `socket` to `shard` of the start rule.
+        """
         session = self._session
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
         names = names_of_exec(session) if type(command) is Exec else touched_by(command)
@@ -370,7 +374,7 @@ class Pipeline:
         _answer_by_mode(self, refuse(self._session, command, STUCK_REPLY))
 
     def run(self, facts: Facts, command: Command) -> None:
-        """Calls the command's handler, on behalf of the present owner."""
+        """Counts a command and calls its handler. An immediate reply goes to the client, or to its EXEC or script."""
         self._queue.left -= facts.cost_us
         self._asked = command
         name = self.command_name = facts.name if isinstance(facts.name, str) else facts.name(command)
@@ -531,7 +535,10 @@ class Pipeline:
         self._pending[pending] = self.window.enter(type(asked)) if may_be_heavy else None
 
     def adopt(self, batched: ReadBase) -> PendingReply:
-        """Takes over the slot of a batched command, unless it has done so before. The connection is not closed."""
+        """Returns the `PendingReply` by which this pipeline answers a command that was started in a batch, outside it.
+
+        The first call creates it, in the command's reply slot. The connection must not be closed.
+        """
         if (pending := batched.pending) is None:
             pending = batched.pending = PendingReply(self, batched.order, 1, 0, batched.name, slot=batched.slot)
             pending.began = batched.began
@@ -590,9 +597,9 @@ class Pipeline:
             self.on_answered()
 
     def on_answered(self) -> None:
-        """Resumes the session if anything waits for a reply.
+        """Schedules the session to resume after a command was answered, if commands or messages wait behind that.
 
-        A backlog that is held back has its turn, or waits until all is answered.
+        A backlog that a full shard holds back resumes when the shard has room, or when all is answered.
         """
         session = self._session
         waits_for_shard = session.commands_in_flight and session in self._backpressure.waiting

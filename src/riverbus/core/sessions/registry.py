@@ -138,7 +138,10 @@ class Registry(Delivery):
         return session
 
     def take_directly(self, types: Iterable[type], kinds: Mapping[type, type[Batched]]) -> None:
-        """Lets the crate start the plain writes and the reads among these types of commands, and those of `kinds`."""
+        """Registers with the Rust crate which types of commands may start without their connection's pipeline.
+
+        These are the plain writes and the reads among `types`, and those that `kinds` gives a class for batches.
+        """
         self._kinds = kinds
         facts = {each: FACTS[each] for each in types}
         writes = [(each, it.is_plain, it.name) for each, it in facts.items() if it.is_plain]
@@ -289,7 +292,7 @@ class Registry(Delivery):
     # --- the end of a turn ------------------------------------------------------------------------------------------
 
     def end_turn(self) -> None:
-        """Delivers applied messages, and runs the queue."""
+        """Delivers applied messages to subscribers, runs waiting tasks, and renews the turn's time budget."""
         self.turn += 1
         if self._started_at is None:
             self._started_at = self.backend.time()

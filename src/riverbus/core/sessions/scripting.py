@@ -31,7 +31,7 @@ class Scripting:
         return digest in self._staying and self._clock.time() < self._staying[digest]
 
     def let_stay(self, digest: bytes) -> None:
-        """Keeps a script on the slow path for a while, so that it does not begin at the leader each time."""
+        """Makes a script run on this node for a while, so that it is not sent to the leader in vain each time."""
         if len(self._staying) >= limits.SCRIPT_STAYING_MAX:
             self._staying.clear()
         self._staying[digest] = self._clock.time() + limits.SCRIPT_STAYS_S
@@ -48,7 +48,7 @@ class KeyLocks:
         self._last: dict[bytes, Gate] = {}  # by name: opens when the last script that has asked for it is done
 
     def acquire(self, names: Iterable[bytes]) -> Task[Callable[[], None]]:
-        """Waits for the scripts that have asked before, and returns the function that releases the locks."""
+        """Locks these keys for a script, after those that asked earlier. Returns the function that unlocks them."""
         gate = Gate(is_closed=True)
         own = dict.fromkeys(names, gate)
         ahead = dict.fromkeys(filter(None, map(self._last.get, own)))
@@ -78,7 +78,7 @@ class UserStamps:
         self._known: dict[str, tuple[User, UserStamp]] = {}
 
     def of(self, name: str) -> UserStamp | None:
-        """Returns the stamp of a user, or None if there is no such user."""
+        """Returns a fingerprint of an ACL user's version and rules, for nodes to compare. None for an unknown user."""
         if (user := self._users.get(name)) is None:
             return None
         if (known := self._known.get(name)) is None or known[0] is not user:

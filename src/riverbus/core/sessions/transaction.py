@@ -169,7 +169,7 @@ class Execution:
 
     @property
     def room_bytes(self) -> int:
-        """Returns the bytes that further reads may add to the array."""
+        """Returns the bytes that further reads may add to EXEC's reply before it is too large."""
         return self._session.registry.request_budget.reply_bytes - self._reply_bytes
 
     def admits(self, command: Command) -> bool:
@@ -201,7 +201,7 @@ class Execution:
         self._maybe_finish()
 
     def _must_wait(self, command: Command) -> bool:
-        """True if a queued command has to wait, by the rows `order`, `shard` and `turn` of pipeline.py's start rule."""
+        """True if a command of this EXEC has to wait: for earlier ones, for a full shard, or for the next turn."""
         session = self._session
         order = FACTS[type(command)].order
         if not self._may_start(order):

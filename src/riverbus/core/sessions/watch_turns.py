@@ -56,7 +56,7 @@ class WatchTurns:
         self._aborts: dict[int, tuple[float, float]] = {}  # by the hash of a key: the times of its last two aborts
 
     def on_batch(self, batch: BatchResult) -> None:
-        """Finds the aborted transactions in an applied batch of any node."""
+        """Records the aborts by WATCH in an applied batch of any node, to detect contended keys."""
         for command, outcome in zip(batch.ops, batch.outcomes, strict=True):
             if outcome is NULL_ARRAY and type(command) is Transaction:
                 self._on_abort(command)
@@ -73,7 +73,7 @@ class WatchTurns:
                 del self._aborts[next(iter(self._aborts))]
 
     def is_needed(self, client: Hashable, names: Sequence[bytes]) -> bool:
-        """True if the client's WATCH of these keys should take a turn."""
+        """True if the client's WATCH should first reserve these keys, because one keeps aborting transactions."""
         if client in self._by_client or len(names) > _KEYS_MAX or not any(map(self._is_contended, names)):
             return False
         is_of_one_shard = len(set(map(self._backend.shard_of, names))) == 1
@@ -84,7 +84,10 @@ class WatchTurns:
         return self._backend.time() < last + _CONTENDED_S and last < earlier + _CONTENDED_S
 
     def take(self, client: Hashable, names: Sequence[bytes]) -> Gate:
-        """Queues a turn. Returns a gate that opens when the keys are quiet, or else after WATCH_WAIT_S."""
+        """Queues the client to reserve these keys against other writers, and returns the gate at which its WATCH waits.
+
+        The gate opens when the keys are reserved and earlier writes are applied, or else after WATCH_WAIT_S.
+        """
         timer = self._backend.schedule(self._backend.time() + limits.WATCH_WAIT_S, partial(self.end, client))
         turn = self._by_client[client] = _Turn(client, names, Gate(is_closed=True), timer)
         for name in names:
@@ -93,7 +96,7 @@ class WatchTurns:
         return turn.gate
 
     def end(self, client: Hashable) -> None:
-        """Ends the client's turn, or its wait for one. The next turns go on."""
+        """Ends the client's reservation of its watched keys, or its wait for one, and lets the next clients reserve."""
         if (turn := self._by_client.pop(client, None)) is None:
             return
         turn.timer.cancel()
@@ -117,7 +120,11 @@ class WatchTurns:
             self._submit(turn, WATCH_RESERVES, partial(self._on_logged, turn, passes))
 
     def _on_logged(self, turn: _Turn, passes_left: int, result: Result) -> None:
-        """Takes a turn's next step after a pass through the log: another pass, or the start of its WATCH."""
+        """Lets a waiting WATCH go on once the reservation of its keys, and `passes_left` more writes, have committed.
+
+        Those writes are empty, and only wait out the writes that were under way. If one fails, it gives the reservation
+        up.
+        """
         if self._by_client.get(turn.client) is not turn:
             return
         if result is not NULL_ARRAY:
@@ -131,7 +138,10 @@ class WatchTurns:
             turn.gate.open()
 
     def _give_up(self, turn: _Turn) -> None:
-        """Ends a turn that was of no use. The clients behind it go on without one."""
+        """Ends a WATCH's reservation that has failed or timed out, and stops treating its keys as contended.
+
+        The clients that are queued behind it go on without a reservation.
+        """
         for name in turn.names:
             self._aborts.pop(hash(name), None)
         for each in [each for name in turn.names for each in reversed(self._queues[name][1:])]:

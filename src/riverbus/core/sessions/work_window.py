@@ -23,7 +23,7 @@ class WorkWindow:
         self._work_by_kind: dict[type, int] = {}
 
     def enter(self, kind: type) -> tuple[type, int]:
-        """Counts a write that starts. Returns the arguments for `leave`."""
+        """Adds a write's estimated work to the connection's work in flight. Returns the arguments for `leave`."""
         work = self._work_by_kind.get(kind, limits.UNMEASURED_WORK)
         self.in_flight += work
         return kind, work

@@ -115,7 +115,10 @@ class Attempt(ScriptCaller):
                 yield limits.SCRIPT_CALL_US + limits.WORK_US * (self.draft.work - work_before)
 
     def drop_refused_effects(self) -> ErrorReply | None:
-        """Drops all effects if a command was refused, and returns the job's reply. Without effects its own stands."""
+        """Discards the script's writes if one of its commands was refused, and returns the error for the client.
+
+        Returns None if nothing was refused or nothing was written: then the script's own reply stands.
+        """
         if self.draft.refusal is None or not self.effects:
             return None
         self.effects = []
@@ -156,7 +159,7 @@ class Attempt(ScriptCaller):
         return script_of(self._registry.scripts, command)
 
     def _follow_session(self) -> None:
-        """Takes over the session's present rights. Raises ScriptAborted if the client has left."""
+        """Gives the running script its session's present ACL rights. Raises ScriptAborted if the client has left."""
         if self.session.is_closed:
             raise ScriptAborted(refusals.NO_SCRIPT_RUNS)
         self.rights = self.session.rights
@@ -192,7 +195,7 @@ class Attempt(ScriptCaller):
         return None
 
     def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:
-        """Waits until the names are fresh and in memory, and notes their use.
+        """Waits for a read index of these keys' shards, fetches the keys from disk, and notes them as used.
 
         Returns an error if they can't be used.
         """
@@ -236,7 +239,10 @@ class Attempt(ScriptCaller):
         return self._budget.explained(reply) if type(reply) is ErrorReply else reply
 
     def _pin_down(self, effect: Effect) -> None:
-        """Gives an XADD the id that the script has got, unless the script's own messages may take that."""
+        """Rewrites a script's XADD with the id that it has generated, so that the log gives the entry the same id.
+
+        If the script's own publishes may change a write's result, it marks that result as uncertain instead.
+        """
         command = effect.command
         outcome = effect.outcome
         self.messages += type(command) is XAdd
@@ -258,7 +264,7 @@ class Attempt(ScriptCaller):
     # --- memory -------------------------------------------------------------------------------------------------------
 
     def _is_large(self, work_before: int) -> bool:
-        """True if the attempt takes so much memory that it needs the permit.
+        """True if this run of a script takes so much memory that it must queue with the other large scripts.
 
         `work_before` is from before the present command, whose reply counts too.
         """
@@ -279,7 +285,7 @@ class Attempt(ScriptCaller):
         return self._budget.explained(reply) if type(reply) is ErrorReply else reply
 
     def _await_memory(self, work_before: int) -> Task[None]:
-        """Waits for the permit if the attempt is large.
+        """Makes a script that takes much memory wait until other large scripts let it go on.
 
         Raises ScriptAborted if its keys have grown far beyond what fits.
         """

@@ -86,7 +86,7 @@ class ScriptCaller(ABC):
         return self.draft.charge(command)
 
     def _use_keys(self, command: Command) -> Steps:
-        """Opens the keys of a command, runs it on the draft, and returns its reply."""
+        """Runs a script's command on the draft, a private copy of its keys, and returns its reply or refusal."""
         names = touched_by(command)
         refusal = yield from self._open(command, names)
         if refusal is not None:
@@ -97,7 +97,7 @@ class ScriptCaller(ABC):
 
     @abstractmethod
     def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:
-        """Waits until the command may use its names, or returns why it may not."""
+        """Waits until a script's command can read these keys locally, or returns why it may not use them."""
 
     @abstractmethod
     def _execute(self, command: Command, names: Sequence[bytes]) -> Reply | Steps:
@@ -105,7 +105,7 @@ class ScriptCaller(ABC):
 
     @abstractmethod
     def _publish(self, command: Publish) -> Task[ErrorReply | None]:
-        """Adds a message to the effects."""
+        """Records a script's PUBLISH, to be committed with its other writes."""
 
     @abstractmethod
     def _ask_node(self, command: Command) -> Steps:

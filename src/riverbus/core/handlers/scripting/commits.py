@@ -62,7 +62,10 @@ class Commit:
         self._ephemeral: list[Command] = []
 
     def run(self) -> Task[ErrorReply | None]:
-        """Commits the effects. An error replaces the job's reply. Raises Conflict, or OSError before it has written."""
+        """Commits a script's writes to the log. Returns None, or an error that replaces the script's reply.
+
+        Raises Conflict, or OSError before it has written.
+        """
         yield from self._sort()
         if self._parts or self._watched:
             error = yield from self._commit_first()
@@ -78,7 +81,7 @@ class Commit:
         return error
 
     def _sort(self) -> Task[None]:
-        """Sorts the stamps and the effects by shard."""
+        """Groups by shard the script's writes, and the stamps that show whether the keys it has used have changed."""
         backend = self._session.backend
         for stamps in slices(self._attempt.stamps.by_name.items()):
             for name, stamp in stamps:
@@ -114,7 +117,10 @@ class Commit:
     # --- the first shard ----------------------------------------------------------------------------------------------
 
     def _commit_first(self) -> Task[ErrorReply | None]:
-        """Chooses the shard that decides for all, and commits its part."""
+        """Commits a script's writes to one shard, whose outcome decides whether the other shards get theirs.
+
+        Returns the error, if any. Raises Conflict if the script has to run again.
+        """
         backend = self._session.backend
         parts = self._parts
         keyed = {*self._stamps, *[backend.shard_of(name) for name, _ in self._watched]}
@@ -136,7 +142,7 @@ class Commit:
         return (yield from self._submit_first(first))
 
     def _note_results(self, part: _Part) -> Task[None]:
-        """Stores in a part the digests of the results that its shard has to reproduce."""
+        """Stores in `part` digests of the results that the script's writes had, which its shard has to reproduce."""
         digests = []
         for effect in part.effects:
             must_match = effect.must_match
@@ -184,7 +190,10 @@ class Commit:
     # --- the other shards ---------------------------------------------------------------------------------------------
 
     def _commit_rest(self) -> Task[ErrorReply | None]:
-        """Commits the other parts. One whose results would differ is submitted again, as the script has called it."""
+        """Commits a script's writes to the remaining shards, after the first shard's. Returns the error, if any.
+
+        Writes whose results would differ from what the script saw are submitted again, as the script has called them.
+        """
         has_diverged = False
         while self._parts:
             rest = self._rest(is_checked=not has_diverged, ignores_memory=True)
@@ -215,7 +224,10 @@ class Commit:
 
 
 def reserve(attempt: Attempt) -> Task[ErrorReply]:
-    """Reserves the keys of an attempt that would conflict, and raises Conflict. Returns the error if that fails."""
+    """Reserves a script's keys against other writers, and raises Conflict so that the script runs again.
+
+    Returns the error if the reservation fails.
+    """
     session = attempt.session
     stamps = attempt.stamps
     attempt.job.reserved = attempt.job.reserved.union(stamps.by_name)
@@ -226,13 +238,13 @@ def reserve(attempt: Attempt) -> Task[ErrorReply]:
 
 
 def renew(attempt: Attempt) -> None:
-    """Renews the reservations of a job, as many as one short transaction takes."""
+    """Renews the reservations that keep other writers from a script's keys, as many as one short transaction takes."""
     names = islice(sorted(attempt.job.reserved), limits.SHORT_WORK_MAX)
     attempt.session.backend.submit(_stamping(attempt.session, names, NEVER, attempt.stamps.time_ms))
 
 
 def release(session: Session, job: Job) -> None:
-    """Ends the reservations that the job's last transaction has left."""
+    """Submits the release of the keys that are still reserved for a script, so that others may write them again."""
     session.backend.submit(_stamping(session, sorted(job.reserved), ALWAYS))
 
 

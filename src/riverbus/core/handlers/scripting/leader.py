@@ -105,7 +105,10 @@ class _DraftRun:
         return answers
 
     def _answer(self, scripts: ScriptCalls) -> Task[ScriptAnswers]:
-        """Runs the scripts of one connection, until one of them is sent back."""
+        """Runs one connection's scripts at the leader, and returns their replies.
+
+        It stops when the entry is full, or at a script that has to be sent back to its client's node.
+        """
         caller = self._caller
         caller.scripts = scripts
         first_effect = len(caller.draft.effects)
@@ -128,7 +131,10 @@ class _DraftRun:
         return _new(ScriptAnswers, (tuple(replies), messages, verdict, reserved))
 
     def _take_rights(self, scripts: ScriptCalls) -> None:
-        """Gives the caller the rights of the scripts' user. Raises _SentBack if the sender knew the user otherwise."""
+        """Makes the scripts run with their user's ACL rights.
+
+        Raises _SentBack if the node that sent them had another version of that user.
+        """
         if self._registry.scripting.user_stamps.of(scripts.user) != scripts.user_stamp:
             raise _SentBack("slow path")
         self._user = scripts.user, scripts.user_stamp

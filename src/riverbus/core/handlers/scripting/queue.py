@@ -61,7 +61,7 @@ class ScriptQueue(Execution):
         """Does nothing: each job is started by the end of the one before it."""
 
     def start(self) -> None:
-        """Starts the first job."""
+        """Starts the connection's oldest queued script: runs it on this node, or schedules sending it to a leader."""
         registry = self._session.registry
         if self.jobs[0].runs_here:
             registry.spawn(self._run_here())
@@ -71,7 +71,7 @@ class ScriptQueue(Execution):
         registry.scripting.due.append(self)
 
     def finish(self, reply: Reply) -> None:
-        """Answers the first job."""
+        """Removes the connection's oldest script from the queue, and sends `reply` to the client."""
         if not self.jobs:
             return  # the connection is closed
         session = self._session
@@ -94,7 +94,7 @@ class ScriptQueue(Execution):
     # --- on the slow path ---------------------------------------------------------------------------------------------
 
     def _run_here(self) -> Task[None]:
-        """Runs and answers the first jobs for as long as they are of the slow path, and then starts the next."""
+        """Runs and answers the scripts at the queue's head that must run on this node, and then starts the next."""
         while self.jobs and self.jobs[0].runs_here:
             self.finish((yield from run_here(self._session, self.jobs[0], self)))
             yield _JOB_US

@@ -54,7 +54,7 @@ class _Outgoing(msgspec.Struct):
 
 
 def send_due(registry: Registry) -> None:
-    """Sends the first scripts of all queues that are due. Those that no leader can run take the slow path."""
+    """Sends the next scripts of all waiting connections to their shards' leaders, or else starts them on this node."""
     due: list[Queue] = sorted(registry.scripting.due, key=attrgetter("was_passed_over"), reverse=True)
     registry.scripting.due = []
     sender = _Sender(registry)
