@@ -142,7 +142,10 @@ class CatchUp:
         self._task = None
 
     def serve(self) -> bool:
-        """Writes what the windows hold for some cursors. False: it waits for the disk, and resumes the session then."""
+        """Sends a lagging subscriber the next part of the history that it has missed, for some of its channels.
+
+        Returns False if it waits for the disk. It resumes the session when that read ends.
+        """
         queue = self._session.registry.queue
         task, self._task = self._task or self._round(), None
         if not queue.advance(task):

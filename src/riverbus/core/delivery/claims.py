@@ -38,7 +38,7 @@ class Claims:
         return claim
 
     def remove(self, claim: Claim) -> None:
-        """Ends a claim, and resumes the reads that have waited for it."""
+        """Releases the elements reserved for a blocked client's pop, and resumes the reads that waited for the pop."""
         claim.has_ended = True
         if rest := self.elements.pop(claim.keys[0]) - claim.elements:
             self.elements[claim.keys[0]] = rest

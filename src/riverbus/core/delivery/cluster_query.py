@@ -143,7 +143,7 @@ def encode(question: Question) -> bytes:
 
 
 def answer_bytes(registry: Delivery, question: bytes) -> Task[bytes]:
-    """Answers a peer's question."""
+    """Decodes a peer's cluster query, runs it here, and returns the encoded answer: empty for an invalid query."""
     try:
         asked = _questions.decode(question)
     except msgspec.DecodeError:
@@ -152,7 +152,10 @@ def answer_bytes(registry: Delivery, question: bytes) -> Task[bytes]:
 
 
 def answer(registry: Delivery, question: Question) -> Task[Names | Counts | NameCounts | NodeReport]:
-    """Answers a question. A short answer takes one step."""
+    """Runs this node's part of a cluster query about subscriptions, scripts, applied indexes or a report.
+
+    A short answer takes one step.
+    """
     fanout = registry.fanout
     match question:
         case Holds(applied):

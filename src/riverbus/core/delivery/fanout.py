@@ -65,7 +65,7 @@ class Fanout(FanoutBase):
     # --- subscriptions ----------------------------------------------------------------------------------------------
 
     def subscribe(self, space: str, name: bytes, session: Subscriber) -> None:
-        """Subscribes a session from the next run on. The caller knows that it is not subscribed yet."""
+        """Subscribes a session to a channel's or pattern's later messages. It must not be subscribed yet."""
         self.spill()
         subscribers = self._subscribers(space, name)
         subscribers.add(session)

@@ -24,7 +24,7 @@ Count: TypeAlias = tuple[str, bytes, int]  # space, name, subscribers
 
 
 def cost_of(space: str, name: bytes) -> int:
-    """Returns about how many bytes the copy of a count takes."""
+    """Returns about how many bytes it takes to store a peer's subscriber count for this channel or pattern."""
     return PATTERN_COST + 2 * len(name) + specials_cost(name) if space == "pattern" else NAME_COST + len(name)
 
 

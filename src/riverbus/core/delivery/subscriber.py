@@ -339,7 +339,10 @@ class Subscriber(Connection):
             self.registry.ask_for_turn()
 
     def resume(self) -> None:
-        """Continues all work of the subscriber that can go on now."""
+        """Continues the client's postponed requests, and sends it missed history unless its socket is full.
+
+        A client that lags in too many channels is disconnected.
+        """
         if not self.is_closed:
             self.go_on()
         if self.catch_up is not None and self.catch_up.is_overfull:
@@ -350,7 +353,7 @@ class Subscriber(Connection):
                 self.catch_up.pause() if self.is_blocked else self._serve(self.catch_up)
 
     def _serve(self, catch_up: CatchUp) -> None:
-        """Writes a bounded part of what its cursors have to read."""
+        """Sends the client a bounded part of the history that it has missed, and ends its lag if none is left."""
         if catch_up.has_work and not self.is_holding and not self.is_closing:
             self.registry.fanout.spill()
             may_go_on = catch_up.serve()
@@ -429,10 +432,10 @@ class Subscriber(Connection):
     # --- what a protocol adds -----------------------------------------------------------------------------------------
 
     def go_on(self) -> None:
-        """Continues the work that had to wait."""
+        """Lets a subclass continue the client's postponed requests during `resume`. Does nothing here."""
 
     def on_taken(self) -> None:
-        """Lets a subscriber that `wants_room` go on, after its output was taken to be written."""
+        """Lets a subclass that `wants_room` produce more output, after the last was taken for the socket."""
 
     def finish(self) -> None:
         """Closes the connection once the client has its answers.

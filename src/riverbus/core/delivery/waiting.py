@@ -58,10 +58,13 @@ class BlockedRead(ABC):
 
     @abstractmethod
     def wake(self, shared: dict[Hashable, Reply] | None) -> None:
-        """Answers and leaves the queue, or goes on waiting. `shared` caches replies, if others are woken with it."""
+        """Retries the blocked read after a key has changed: answers its client and leaves the queue, or waits on.
+
+        `shared` caches replies, if others are woken with it.
+        """
 
     def on_timeout(self) -> None:  # noqa: B027 - only those with a deadline need it
-        """Handles the read's deadline, which has come while it waited."""
+        """Lets a subclass end or extend a read that is still blocked at its deadline. Does nothing here."""
 
     def supply(self, key: bytes, arrived: int) -> int:
         """Returns how many waiters of its group may get something from the key, to which so many messages have come."""

@@ -262,7 +262,7 @@ class ReadResult(NamedTuple):
 
     @property
     def is_at_restore(self) -> bool:
-        """True if the gap is that of a restore.
+        """True if this read has stopped at a gap in the history that a restore from a backup has left.
 
         Only there does a read stop at the end of a gap, though more follows.
         """

@@ -102,7 +102,10 @@ class Write(msgspec.Struct, eq=False):
 
 
 def hand_out(writes: Iterable[Write], results: Sequence[Result], messages: Sequence[int], counters: Counters) -> None:
-    """Ends the writes of a batch. Each of their commands has a result, and a number of messages that it published."""
+    """Gives each write of a batch its final results, counts its published messages, and calls its `done`.
+
+    `results` and `messages` have an item for each command: its result, and how many messages it has published.
+    """
     has_errors = any(map(issubclass, set(map(type, results)), repeat((BusError, ErrorReply))))
     totals = [0, *accumulate(messages)]
     is_mixed = 0 in messages  # some commands have published nothing, and their bytes do not count

@@ -131,7 +131,10 @@ class SubscriberCounts:
             self._ask(channels, self._write)
 
     def _write(self, counts: dict[bytes, int]) -> None:
-        """Writes the counts that differ from the log's. The next poll repeats a write that fails."""
+        """Submits the channels' subscriber counts that differ from those in the log.
+
+        The next poll repeats a write that fails.
+        """
         now = self._backend.time()
         self._written = {channel: at for channel, at in self._written.items() if now - at < _LARGE_S}
         new: defaultdict[int, list[tuple[bytes, int]]] = defaultdict(list)

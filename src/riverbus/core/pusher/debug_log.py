@@ -96,7 +96,10 @@ class DebugLog:
         return records[::-1], left_out
 
     def _renew(self, asked: LogQuery) -> AppWatch:
-        """Returns the query's watch, which it begins if need be, and extends its lease. Raises ValueError."""
+        """Starts or extends the recording of debug records for the query's app and filter, and returns that watch.
+
+        Raises ValueError.
+        """
         if (app := self._app_of(asked.app)) is None:
             raise ValueError("it does not have this app")
         key, until = (app.id, asked.filter), self._backend.time() + limits.DEBUG_LEASE_S
@@ -125,7 +128,7 @@ class DebugLog:
     def offer(
         self, app: str, kind: str, what: str, subjects: Sequence[Subject], details: dict[str, Any], payload: bytes = b""
     ) -> None:
-        """Gives a record to each watch of the app that wants one of its subjects."""
+        """Adds a record to each watched debug log of the app whose filter matches one of the subjects."""
         for watch in self.watches.values():
             if app in (watch.app.id, NO_APP):
                 self._offer(watch, kind, what, subjects, details, payload)
@@ -188,7 +191,7 @@ class DebugLog:
         self.refuse(session.app, refusal)
 
     def refuse(self, app: App | None, refusal: WebRefusal) -> None:
-        """Keeps the refusal, with its texts cut and without secrets."""
+        """Records a refused request or connection for the debug log, with its texts cut and without secrets."""
         refusal.reason = _kept(refusal.reason, limits.REFUSAL_REASON_BYTES, app)
         refusal.channel, refusal.origin, refusal.request = (
             text and _kept(text, _NAME_BYTES, app) for text in (refusal.channel, refusal.origin, refusal.request)
@@ -250,7 +253,7 @@ class DebugLog:
             watch.count = end
 
     def _add_events(self, watch: AppWatch, runs: Sequence[Run], gateway: str) -> None:
-        """Records the runs' messages in the watch, as many as it has room for."""
+        """Adds a record of each published message to a watched debug log, up to its limit per second."""
         for channel, kind, first, payloads in runs:
             for at, payload in enumerate(payloads):
                 if not watch.has_room(watches.EVENT, self._backend.time()):
@@ -265,9 +268,9 @@ class DebugLog:
 
 
 def subject_of(session: WebSession, channel: str = "") -> Subject:
-    """Returns who the client is, as the subject of a record.
+    """Returns the client's channel, socket id, user, member and stream, by which debug records are filtered.
 
-    Outside of a presence channel, the member is the one that the client is in another.
+    If it is no member of this channel, its member id in another presence channel is used.
     """
     members = session.member_of
     member = members.get(session.app.prefix + channel.encode()) or next(filter(None, members.values()), b"")

@@ -197,7 +197,7 @@ class Hooks:
             self._backend.schedule(self._backend.time() + _POLL_S, self._poll_again)
 
     def _poll_soon(self) -> None:
-        """Goes on with a long queue in a later turn. Until then, `poll` does nothing."""
+        """Schedules a `poll` that goes on with a long queue of webhook events. Until then, `poll` does nothing."""
 
         def go_on() -> None:
             self._is_step_due = False
@@ -236,7 +236,10 @@ class Hooks:
             self._pump(receiver)
 
     def _on_dropped(self, shard: int, count: int) -> None:
-        """Counts hooks for which the log had no room, and gives up their jobs: so its limits hold here too."""
+        """Counts the webhook events for which the shard's queue had no room, and stops trying to post them.
+
+        So that queue's limits hold for this node's queues too.
+        """
         self._counters.dropped[HOOK_REFUSED] += count
         for number in self._backend.query(shard, EvictedHooks(count)):
             for receiver, job in self._open[shard].pop(number, {}).items():
@@ -267,7 +270,7 @@ class Hooks:
             self._catch_up(on_caught_up)
 
     def _forget(self, shard: int) -> None:
-        """Forgets a shard, because another node posts its hooks."""
+        """Drops this node's pending webhook events of a shard, because another node posts them now."""
         if self._seen.pop(shard, None) is not None:
             self._epochs[shard] = self._epochs.get(shard, 0) + 1
             self._sent.pop(shard, None)
@@ -409,7 +412,7 @@ class Hooks:
         return waiting
 
     def _note(self, receiver: _Receiver, jobs: Sequence[_Job], took_s: float, answer: HookAnswer) -> None:
-        """Gives the request to the debug log."""
+        """Records a finished webhook request in the app's debug log, with its events, response and duration."""
         app, webhook = receiver.app, receiver.webhook
         is_late = self._backend.time() - jobs[0].began_at >= webhook.retry_s
         what = "taken" if answer.is_taken else "given_up" if is_late else "failed"

@@ -162,7 +162,7 @@ class WebListener(WebSession):
         self.want_turn()
 
     def missed_since(self, channel: bytes) -> MessageId | None:
-        """Returns an id for the time of the request, after which a channel of a list starts, or None.
+        """Returns the HTTP request's time as a message id, after which one of several channels starts, or None.
 
         The response has begun, so a channel that had to wait for the others gets what was published meanwhile.
         """
@@ -172,9 +172,9 @@ class WebListener(WebSession):
         return MessageId(self._began[shard], SEQ_MAX)
 
     def on_cache_miss(self, channel: bytes) -> None:
-        """Reports an empty cache channel, unless its name is the whole list.
+        """Reports an empty cache channel, unless it is the request's whole list of channels read as one name.
 
-        Most likely the backend knows no channel of the whole list's name.
+        Most likely the backend knows no channel of that name.
         """
         if channel != self._whole:
             super().on_cache_miss(channel)
@@ -196,9 +196,9 @@ class WebListener(WebSession):
             self._drop_passed_cursors()
 
     def _drop_passed_cursors(self) -> None:
-        """Drops the sleeping cursors that their shard's time has passed.
+        """Ends the catch-up of quiet channels whose cursor is older than the applied time of their shard's log.
 
-        The cursor of a quiet channel is ahead of it, and would sleep until its next event. That keeps up the lag.
+        Such a cursor is past its channel's last event, and would keep the client lagging until the next one.
         """
         catch_up, backend = self.catch_up, self.backend
         if self.position is None or catch_up is None or catch_up.is_empty:
@@ -216,7 +216,7 @@ class WebListener(WebSession):
     # --- ids ----------------------------------------------------------------------------------------------------------
 
     def poll(self, now: float) -> None:
-        """Keeps the stream alive, and sends a quiet one a newer id.
+        """Keeps the event stream alive, and sends a quiet one a newer event id to resume from.
 
         An old one would bring gaps for channels that their shard has forgotten.
         """
@@ -298,7 +298,7 @@ class WebListener(WebSession):
             events.time_ms = events.first.ms
 
     def _cut(self, position: Position, events: Events) -> None:
-        """Stops writing events in this take, and has a cursor read the rest of this channel from history later."""
+        """Omits further events from the output being taken, and has this channel's read from history later."""
         self._cut_at = self.taken_bytes
         self.need_catch_up().restart(("bus", events.channel, None), position.after(events.channel, events.shard))
         self.want_turn()

@@ -41,7 +41,7 @@ class MemberList:
                 self._infos.pop(change.member, None)
 
     def extend(self, members: Mapping[bytes, Present]) -> bool:
-        """Adds one step's worth of the members that it lacks. True if it is complete then."""
+        """Encodes a bounded number of further presence members into the list. True if it then has all `members`."""
         if self._answer is not None:
             return True
         known = len(self._ids)
@@ -59,7 +59,7 @@ class MemberList:
         return member in islice(self._ids, count)
 
     def answer(self, members: Mapping[bytes, Present], member: bytes, info: bytes) -> Answer:
-        """Returns the list for a client of this member, with the info that was signed for that client.
+        """Returns the subscription reply that lists a presence channel's members, with `info` for the client's own.
 
         Others may see an older info of the same user. All clients with the logged info share one answer.
         """

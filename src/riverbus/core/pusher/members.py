@@ -121,7 +121,7 @@ class Presence:
         web_client: _Wait | bytes = b"",
         hooks: int = 0,
     ) -> None:
-        """Keeps the member in the channel for this client.
+        """Registers the client as this member of the channel, and schedules adding the member to the log if needed.
 
         A client that waits is subscribed once the log has the member.
         """
@@ -191,7 +191,7 @@ class Presence:
     # --- reconciling the log ------------------------------------------------------------------------------------------
 
     def _recheck(self, pair: Pair) -> None:
-        """Schedules a comparison of this member with the log."""
+        """Schedules a check that adds this channel member to the log or removes it, to match the local clients."""
         self._unsure[self._backend.shard_of(pair[0])][pair] = None
         if not self._is_turn_asked:
             self._is_turn_asked = True
@@ -208,7 +208,7 @@ class Presence:
             self._registry.spawn(task)
 
     def on_fetched(self, channel: bytes) -> None:
-        """Compares the members that have waited for a gateway's copy of their channel."""
+        """Resumes the joins and leaves that have waited for this gateway to fetch the channel's members."""
         for pair in self._unfetched.pop(channel, ()):
             self._recheck(pair)
 
@@ -221,7 +221,7 @@ class Presence:
         self._is_turn_asked = False
 
     def _compare(self, shard: int) -> None:
-        """Subscribes the clients whose members are in the log, and writes the differences."""
+        """Submits the local joins and leaves that the log lacks, and subscribes clients whose members it has."""
         if shard in self._unknown:  # an empty write is ordered behind the unknown one, and so settles its outcome
             self._write(shard, PresenceUpdate(self._origin))
             return
@@ -265,7 +265,10 @@ class Presence:
             self._write(shard, PresenceUpdate(self._origin, tuple(come), tuple(gone)))
 
     def _settle(self, shard: int, pair: Pair, local: _Local | None, members: Mapping[bytes, Present]) -> None:
-        """Ends the comparison of a member about which the log is right. `local` is None if it has left."""
+        """Completes a join or leave that the log reflects: subscribes the member's waiting clients, or forgets it.
+
+        `local` is None if the member has left. A join stays pending until the channel's member list is encoded.
+        """
         channel, member = pair
         queue = self._registry.queue
         if local is not None and member and not self._list(channel).extend(members):
@@ -350,7 +353,10 @@ class Presence:
     # --- a full shard -------------------------------------------------------------------------------------------------
 
     def _on_full(self, shard: int, command: PresenceUpdate) -> Task[None]:
-        """Finds the members of an applied write that the shard has left out."""
+        """Refuses the waiting subscriptions of members that a full shard has left out of an applied write.
+
+        Members that still have clients are retried when there is room.
+        """
         for channel, member, _, _ in command.come:
             members = self._members(channel)
             if members is not UNFETCHED and not self._is_held(members.get(member)):
@@ -367,7 +373,10 @@ class Presence:
             subscribing.refuse(session, wait.wanted.channel, _FULL, 413)
 
     def _wait_for_room(self, shard: int, pair: Pair) -> None:
-        """Sets a member aside that was left out. It is reported once, however often it is tried."""
+        """Queues a member that a full shard has refused for a retry, if it still has clients.
+
+        It is reported once, however often it is tried.
+        """
         local = self._local[pair]
         if not local.web_clients:
             local.until = 0.0  # nobody sees this member, so it needs no grace period
@@ -384,7 +393,10 @@ class Presence:
         self._backend.schedule(self._backend.time() + limits.PRESENCE_RETRY_S, partial(self._poll_for_room, shard))
 
     def _poll_for_room(self, shard: int) -> None:
-        """Tries again if the shard has room. That may come without a change of members, as by a higher budget."""
+        """Retries adding the members that a full shard has refused, if it has room now, and schedules the next check.
+
+        Room may come without a change of members, as by a higher budget.
+        """
         if not self._left_out[shard]:
             del self._left_out[shard]
             return
@@ -471,7 +483,7 @@ class Presence:
         self._list_for(session, channel).give(session, channel[len(session.app.prefix) :].decode(), last_id)
 
     def on_presence_update(self, command: PresenceUpdate, changes: Sequence[MemberChange]) -> None:
-        """Follows an applied update of presence, from any node."""
+        """Updates member lists and notifies subscribers after joins and leaves from any node were applied."""
         # Compare again if the log may now disagree with this node: a leader took this node for dead, its clients have
         # changed since the write, or a user's last client at another node has left and the logged info is stale.
         came = [each[:2] for each in command.come] if command.origin == self._origin else []
@@ -512,7 +524,10 @@ class Presence:
         self._start(self._start_over(shard, self._generations[shard]))
 
     def _start_over(self, shard: int, generation: int) -> Task[None]:
-        """Compares all members of the shard, and sends the lists. The task of a later generation takes over."""
+        """Rechecks the shard's local members against the log after a snapshot, and resends clients their member lists.
+
+        The task of a later generation takes over.
+        """
         for pair in list(self._local):
             if self._backend.shard_of(pair[0]) == shard:
                 self._recheck(pair)

@@ -69,7 +69,10 @@ class NamedSession(WebSession):
         self.quiet_bytes = -1  # while its output is no longer than this, the client has everything
 
     def greet(self, more: Mapping[str, object]) -> None:
-        """Greets the client only once its offset is known, because it subscribes as soon as it is greeted."""
+        """Sends `pusher:connection_established` once the log has given the offset from which the client resumes.
+
+        The client subscribes as soon as it is greeted.
+        """
         self.returns.open(self, partial(WebSession.greet, self, more))
 
     def take_offset(self, offset: WebOffset) -> None:
@@ -108,7 +111,7 @@ class NamedSession(WebSession):
         return MessageId(max(self.mark[self.backend.shard_of(channel)] - 1, 0), SEQ_MAX)
 
     def ping(self) -> None:
-        """Pings the client, and notes which mark its pong will confirm."""
+        """Pings the client, and notes the log times up to which its pong will prove that it has received all events."""
         if len(self.asked) >= _OPEN_PINGS_MAX:
             self.send(self.encoder.keepalive())
             return
@@ -127,7 +130,10 @@ class NamedSession(WebSession):
         self.returns.take_back(self)
 
     def confirm(self) -> bool:
-        """Advances the mark, or pings the client in order to. False: the client is still catching up."""
+        """Advances the point from which the client would resume, or pings it to prove that its output has arrived.
+
+        Returns False if the client is still catching up.
+        """
         self.asked_at = self.backend.time()
         if self.asked:
             return True
@@ -173,7 +179,7 @@ class Returns(Checkpoints[NamedSession]):
     # --- clients come and go ------------------------------------------------------------------------------------------
 
     def open(self, session: NamedSession, greet: Callable[[], None]) -> None:
-        """Gives the session its name, opens its offset in the log, and then calls `greet`."""
+        """Registers a session under its client's name, opens its resume offset in the log, and then calls `greet`."""
         if (former := self._web_clients.get(session.web_client)) is not None:  # its end was not noticed yet
             self.on_end(former)
         self._web_clients[session.web_client] = session
@@ -223,7 +229,7 @@ class Returns(Checkpoints[NamedSession]):
         return offset
 
     def on_end(self, session: NamedSession) -> None:
-        """Takes the name from a session, and saves its last checkpoint."""
+        """Unregisters an ended or replaced session, and logs where its client resumes if it reconnects by name."""
         web_client, session.web_client = session.web_client, b""
         if not web_client:
             return
@@ -238,7 +244,7 @@ class Returns(Checkpoints[NamedSession]):
         self.save_now(session)  # ahead of the WebClientOpen of the client's next connection
 
     def on_lost(self, command: WebClientsLost) -> None:
-        """Saves again the clients that the log has taken for lost and that are still here.
+        """Schedules logging that clients are still connected here, after an entry has declared them lost.
 
         This node was only cut off.
         """
@@ -281,7 +287,7 @@ class Returns(Checkpoints[NamedSession]):
     # --- confirming marks ---------------------------------------------------------------------------------------------
 
     def poll(self, now: float) -> None:
-        """Has clients confirm their marks, and saves how far the slowest have come.
+        """Advances the points from which named clients would resume, by pings, and logs those of the slowest.
 
         Call it once a second, while there is something to do.
         """
@@ -297,7 +303,10 @@ class Returns(Checkpoints[NamedSession]):
             self._log_slowest()
 
     def _confirm_new_clients(self) -> None:
-        """Asks the new clients to confirm a mark. Those that still catch up are asked again at the next poll."""
+        """Advances the resume points of newly connected clients, by a ping where needed.
+
+        Those that still catch up are tried again at the next poll.
+        """
         early, self._early = self._early, []
         for session in early:
             if not session.web_client:
@@ -308,7 +317,10 @@ class Returns(Checkpoints[NamedSession]):
                 self._early.append(session)
 
     def _confirm_due_clients(self, now: float) -> None:
-        """Asks one second's share of the clients to confirm a mark, so that each is asked every WEB_MARK_S."""
+        """Advances the resume points of one second's share of the clients, by a ping where needed.
+
+        So each client is reached every WEB_MARK_S.
+        """
         for _ in range(len(self._queue) // limits.WEB_MARK_S + 1):
             is_due = self._queue and self._queue[0].asked_at + limits.WEB_MARK_S <= now
             if not is_due:
@@ -335,7 +347,7 @@ class Returns(Checkpoints[NamedSession]):
             self.want_saved(session)
 
     def _log_slowest(self) -> None:
-        """Logs the mark of the slowest client. If this node dies, its clients resume from there."""
+        """Logs up to when the slowest client has received all events. If this node dies, its clients resume there."""
         here = (*self._early, *self._queue, *self._ended)
         marks = {session.mark for session in here if session.number and not self._lagging.get(session)}
         if not marks:

@@ -324,7 +324,11 @@ class PusherService:
     # --- silent clients, and lapsed tokens ----------------------------------------------------------------------------
 
     def _poll(self) -> None:
-        """Once a second, polls some of the clients, so that each has its turn every WEB_POLL_S."""
+        """Checks a share of the clients for silence and lapsed tokens, so that each is checked every WEB_POLL_S.
+
+        It runs once a second. It also polls subscriber counts and resume points, and disconnects some clients while
+        this node reaches no majority.
+        """
         backend, queue = self.registry.backend, self._queue
         now = backend.time()
         self._is_polling = bool(self.sessions) or self.is_alone or self.returns.is_busy

@@ -180,7 +180,7 @@ class WebSession(Subscriber):
     # --- for clients that resume by name (resuming.py) ----------------------------------------------------------------
 
     def on_pong(self) -> None:
-        """Handles the client's answer to a ping. Only a client that resumes by name needs this."""
+        """Does nothing here. A session that resumes by name takes a pong as proof that earlier events have arrived."""
 
     def missed_since(self, channel: bytes) -> MessageId | None:
         """Returns the id after which a returning client resumes, if it had the channel before."""

@@ -89,7 +89,7 @@ class Answer:
         self._frames: dict[str, tuple[MessageId, bytes]] = {}  # by encoder: the last offset, and the frame with it
 
     def give(self, session: WebSession, name: str, offset: MessageId) -> None:
-        """Sends the answer. `offset` is for clients that resume."""
+        """Sends the client `subscription_succeeded` for the channel `name`. `offset` is for clients that resume."""
         known, frame = self._frames.get(session.encoder.key, (None, b""))
         if known != offset:
             frame = session.encoder.notice(Notice(SUCCEEDED, self._said, name, offset))
@@ -109,7 +109,10 @@ def begin(session: WebSession, wanted: Join, channel: bytes, then: Callable[[], 
 
 
 def with_history(session: WebSession, wanted: Join, channel: bytes, start: Callable[[list[Message]], None]) -> None:
-    """Calls `start` with the recent events, once `confirm` needs no disk. A client has one read under way at most."""
+    """Loads the recent events that a new subscription needs, from disk if need be, and calls `start` with them.
+
+    `confirm` needs no disk then. A client has one read under way at most.
+    """
     session.joining[channel] = wanted, start
     if not session.is_joining:
         session.is_joining = True
@@ -157,7 +160,7 @@ def _recent_events(session: WebSession, wanted: Join, channel: bytes) -> list[Me
 
 
 def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Message], answer: Answer) -> None:
-    """Sends the answer, and starts the subscription."""
+    """Sends `subscription_succeeded`, subscribes the client, and starts sending its cached or missed events."""
     name, since = wanted.channel, wanted.since
     session.registry.fanout.spill()
     if since is not None:

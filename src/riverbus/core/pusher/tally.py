@@ -62,7 +62,7 @@ class Tally:
         return self._others.get((what, who), 0)
 
     def learn(self, rows: Iterable[Row], now: float) -> None:
-        """Counts what the other workers have held and spent."""
+        """Counts the usage that other workers report, such as connections, against this worker's limits and rates."""
         for what, who, more in rows:
             if what <= MEMORY:
                 self._others.add(what, who, more)
@@ -84,7 +84,7 @@ class Account:
         self.news = Amounts()  # what it doesn't know yet
 
     def forget_spent(self) -> None:
-        """Drops the spent amounts from the news for a worker that does not listen: old rates would only pile up."""
+        """Drops the unsent usage of rate limits for a worker that does not listen, where it would only pile up."""
         self.news = Amounts({key: count for key, count in self.news.items() if key[0] <= MEMORY})
 
 
@@ -107,7 +107,7 @@ class Pool:
         self._accounts.remove(account)
 
     def share(self, account: Account, rows: Iterable[Row]) -> None:
-        """Passes the news of this account's tally on to all other accounts."""
+        """Queues one worker's changes in usage of limits and rates for all other workers, and notes what it holds."""
         for what, who, more in rows:
             if what <= MEMORY:
                 account.held.add(what, who, more)

@@ -133,7 +133,7 @@ class AppWatch:
         return found, self.count
 
     def select(self, runs: Sequence[Run]) -> Sequence[Run]:
-        """Returns the runs whose events match, without a call for each.
+        """Returns the runs of published messages that match this debug log's app and filter, without a call for each.
 
         An event to a user's channel is about that user.
         """

@@ -205,9 +205,9 @@ class LiveReader(PageReader, BlockedRead):
 
     @abstractmethod
     def take(self, page: StreamPage, shared: Shared) -> None:
-        """Handles the page that follows the reader's offset.
+        """Sends the client a page of the stream's entries after its offset, or keeps waiting for some.
 
-        It may have nothing new, and only a fetched one is not "found".
+        The page may have nothing new, and only a fetched one is not "found".
         """
 
     # --- time ---------------------------------------------------------------------------------------------------------
@@ -234,7 +234,10 @@ class LiveReader(PageReader, BlockedRead):
                 self.service.renew(read.key, facts)
 
     def wait_on(self) -> None:
-        """Sets the next deadline. It joins the queue before it leaves it, so that a mark of its key stays."""
+        """Keeps the reader waiting for new entries, with a timeout of WEB_POLL_S or at most half the stream's TTL.
+
+        It rejoins the wait queue before it leaves it, so that a pending wake-up for its key stays.
+        """
         before, ttl_s = self.queue_position, self.facts and self.facts.ttl_s
         self._wait(min(limits.WEB_POLL_S, ttl_s / 2) if ttl_s else limits.WEB_POLL_S)
         self.service.pusher.registry.blocked.waiting.remove(before)

@@ -35,14 +35,14 @@ class FoundReaders(msgspec.Struct):
     rows: list[FoundReader] = []
 
     def include(self, other: FoundReaders, process: str, rows_max: int) -> None:
-        """Adds the answer of a node or gateway to the same query."""
+        """Adds the live stream readers that a node or gateway has found: all counts, and rows up to `rows_max`."""
         self.counts = [own + theirs for own, theirs in zip(self.counts, other.counts, strict=True)]
         for row in other.rows[: rows_max - len(self.rows)]:
             self.rows.append(replace(row, process=f"{process}/{row.process}" if row.process else process))
 
 
 def report(blocked: BlockedReads, given: Given) -> Task[FoundReaders]:
-    """Answers a `ReadersQuery`. Raises ValueError."""
+    """Counts and lists the live readers of a `ReadersQuery`'s streams, here and at the gateways. Raises ValueError."""
     asked = from_given(given, ReadersQuery)
     found = FoundReaders([0] * len(asked.keys))
     for at, key in enumerate(asked.keys):

@@ -85,7 +85,10 @@ class StreamService:
         return reader
 
     def _admit(self, read: StreamRead) -> None:
-        """Counts a read. Raises NotAccepted if its kind of start needs a higher level."""
+        """Counts a stream read in its app's traffic.
+
+        Raises NotAccepted for a start by `Last` or `AtEntry` until the cluster's upgrade supports those.
+        """
         if self._backend.view.level < LATE_STARTS and isinstance(read.after, Last | AtEntry):
             raise NotAccepted(UPGRADE_IS_UNDER_WAY)
         self.pusher.traffic[read.app.id].stream_reads += 1

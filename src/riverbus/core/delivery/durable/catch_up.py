@@ -67,7 +67,7 @@ class DurableCatchUp(CatchUp):
 
     @property
     def is_empty(self) -> bool:
-        """Always False: this object stays the inbox, so that it sees each delivery."""
+        """Always False, so that each delivery to a durable subscriber passes through here, even when it has no lag."""
         return False
 
     @property
@@ -165,8 +165,9 @@ class DurableCatchUp(CatchUp):
         return scan is not None and scan.is_before(channel)
 
     def _step(self, scan: PatternScan, changes: Changes) -> None:
-        """Scans one part of the registry, and meets each of its channels once: as a channel or as a tombstone.
+        """Starts a catch-up for each channel in `changes` that matches a resumed pattern and has unread messages.
 
+        `changes` is one part of the shard's registry, and has each of its channels once: as a channel or a tombstone.
         From here on the part's live messages are not left to the scan.
         """
         self._write_owed_gaps()

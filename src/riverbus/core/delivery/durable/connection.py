@@ -134,7 +134,10 @@ class DurableConnection:
         flight.spans[where] = (first, last) if before is None else (min(first, before[0]), max(last, before[1]))
 
     def on_taken(self) -> None:
-        """Ends the newest flight at the output that was just taken, unless deliveries still wait behind a reply."""
+        """Notes how many bytes of output the client must acknowledge for the latest deliveries to count as received.
+
+        It does nothing while deliveries still wait behind a reply.
+        """
         if self._flights and self._flights[-1].until == inf and not self.session.is_holding:
             self._flights[-1].until = self.session.taken_bytes
 

@@ -117,7 +117,7 @@ class DurableNames(Checkpoints[DurableProgress]):
         self._plan(self._give_up, DURABLE_LEAVE_S)
 
     def _give_up(self) -> None:
-        """Gives up the offsets whose time has come, some at a time."""
+        """Has the log drop some saved cursors of durable subscriptions whose grace period after UNSUBSCRIBE is over."""
         now = self._backend.time()
         for left, due in list(islice(self._left.items(), _LEFT_PER_TURN)):
             if due > now:
