@@ -62,6 +62,12 @@ class LoneNode:
         """The node is killed, and a new engine replays its log."""
         self._start(replace(self.engine.settings, origin=self.engine.settings.origin + 1))
 
+    def apply_at(self, level: int) -> None:
+        """Makes the next entries do what they do in a replay of a log of this level, at which no node may start."""
+        for number, machine in enumerate(self.engine.machines):
+            machine.store.level = level
+            self.engine.local.push_view(number)
+
     def _start(self, settings: Settings) -> None:
         self.engine = engine = self._open_engine(settings)
         self.begin_turn()

@@ -5,7 +5,7 @@ import pytest
 from riverbus import limits
 from riverbus._native import Volume
 from riverbus.commands import StoredShare
-from riverbus.core.model.levels import MEASURED_WORK, UNREAD_ATTEMPTS
+from riverbus.core.model.levels import MEASURED_WORK, SERVED_MIN, UNREAD_ATTEMPTS
 from riverbus.core.ports.writes import Write
 from riverbus.core.state.channels import history
 from tests.core.fakes import ask, xadd
@@ -23,7 +23,8 @@ class Jobs:
 
     def __init__(self, sizes=(ENTRY_BYTES,) * 300, level=UNREAD_ATTEMPTS):
         self.volume = Volume.in_memory(0)
-        self.node = Node(self.volume, level)
+        self.level = level
+        self.node = Node(self.volume, max(level, SERVED_MIN))
         self.machine, self.client = self.node.machine(b"j"), self.node.connect()
         for queue in self.node.queues:
             queue.append(Write([StoredShare(PLENTY)], lambda _: None))
@@ -36,6 +37,7 @@ class Jobs:
         make_cold(self.machine)
         self.node.on_tick()
         self.node.settle()
+        self.node.apply_at(self.level)
         return ask(self.client, line)
 
     def claim(self, options):

@@ -13,7 +13,9 @@ def ask(client, *lines):
 
 def reader(level=STREAMS_OF_8_8):
     """A client of a stream with 100 entries, of which 30 are pending."""
-    client = FakeNode(level=level).connect(3)
+    node = FakeNode()
+    node.apply_at(level)
+    client = node.connect(3)
     ask(client, *(f"XADD s {number}-0 f v" for number in range(1, 101)))
     ask(client, "XGROUP CREATE s g 0", "XREADGROUP GROUP g c COUNT 30 STREAMS s >")
     return client
