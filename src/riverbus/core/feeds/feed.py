@@ -431,6 +431,6 @@ class Feed:
 
 
 def _give_up_ahead(cursor: FeedCursor, ring: Ring, error: BusError | None) -> None:
-    """Marks the shards as lost in which the gateway is still ahead of this node after a read index."""
+    """Makes the feed skip to this node's position in each shard where the gateway is ahead even after a read index."""
     if error is None:
         cursor.lost |= {shard for shard in cursor.ahead if cursor.positions[shard].index > ring.ends[shard].index}

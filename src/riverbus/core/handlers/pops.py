@@ -322,9 +322,10 @@ def _undoing(command: PopFirst, reply: list[Any], expected_key: bytes, expire_ms
 
 
 def _put_back(session: Session, command: PutBack, until: float) -> None:
-    """Submits a `PutBack`, in parts if it is large, and counts its elements as dropped if that fails.
+    """Pushes elements back to the key from which they were popped for a client that has left.
 
-    Up to the time `until` it is sent again, but only if it is known to be in no log.
+    A large command goes in parts. Up to the time `until` it is sent again, but only if it is known to be in no log.
+    If it fails, its elements count as dropped.
     """
     backend = session.backend
     half = len(command.values) // 2
