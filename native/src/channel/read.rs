@@ -147,6 +147,6 @@ pub fn summarize(chunk: &[u8]) -> PyResult<(Id, u32, u32)> {
 }
 
 #[pyfunction]
-pub fn node_entries(channel: Option<&Channel>, most: u64, first_bytes: u64) -> u64 {
-    trim::node_entries(channel.map(Channel::totals).unwrap_or_default(), most, first_bytes)
+pub fn node_entries(channel: Option<&Channel>, most: u64) -> u64 {
+    trim::node_entries(channel.map(Channel::totals).unwrap_or_default(), most)
 }

@@ -29,8 +29,8 @@ pub struct Totals {
     pub added: u64,
 }
 
-pub fn node_entries(stream: Totals, most: u64, first_bytes: u64) -> u64 {
-    match stream.retained_bytes.checked_div(stream.length).unwrap_or(first_bytes) {
+pub fn node_entries(stream: Totals, most: u64) -> u64 {
+    match stream.retained_bytes.checked_div(stream.length).unwrap_or(0) {
         0 => most,
         size => most.min(1 + NODE_BYTES.saturating_sub(size) / (size + ENTRY_BYTES)),
     }
@@ -60,7 +60,7 @@ pub fn count(
     if most >= stream.length {
         return Ok(stream.length);
     }
-    let node = if derives_nodes { node_entries(stream, node_max, 0) } else { node_max }.max(1);
+    let node = if derives_nodes { node_entries(stream, node_max) } else { node_max }.max(1);
     let in_oldest = node - stream.added.saturating_sub(stream.length).saturating_sub(node_base) % node;
     Ok(most.checked_sub(in_oldest).map_or(0, |more| most - more % node))
 }

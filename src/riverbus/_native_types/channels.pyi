@@ -229,8 +229,8 @@ def find_messages(channel: Channel, ids: Sequence[_Id]) -> list[tuple[int, int, 
 def summarize(chunk: bytes) -> tuple[_Id, int, int]:
     """The last id, the number and the bytes of its messages."""
 
-def node_entries(channel: Channel | None, most: int, first_bytes: int) -> int:
-    """How many entries would be one node of a Redis stream. Those of an empty one are taken to have `first_bytes`."""
+def node_entries(channel: Channel | None, most: int) -> int:
+    """Returns how many entries would be one node of a Redis stream: `most` for an empty one."""
 
 def check_trim(trim: Trim) -> None:
     """Raises ValueError unless it has either a length or an id."""

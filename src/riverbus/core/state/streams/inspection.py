@@ -328,7 +328,7 @@ def _stream_head(space: Keyspace, channel: Channel) -> Map:
     first = next(iter(next(_pages(space, channel, XRange(channel.name, ID_MIN, ID_MAX, 1, False)))), None)
     length = space.length_of(channel)
     # Nodes of the release before have to find the same in a transaction: its replies are in the running hash.
-    nodes = -(-length // node_entries(channel, Trim().node_entries, 0)) if space.level >= DATABASES_AND_SCRIPTS else 1
+    nodes = -(-length // node_entries(channel, Trim().node_entries)) if space.level >= DATABASES_AND_SCRIPTS else 1
     reply: Map = {
         b"length": length,
         b"radix-tree-keys": nodes,
