@@ -23,7 +23,7 @@ from riverbus.core.state.streams import deliveries
 from riverbus.core.state.streams.groups import FoundGroup, advance
 from riverbus.core.state.streams.trimming import acknowledge
 from riverbus.messages import MessageId
-from riverbus.sim.swarm import Window
+from riverbus.sim.swarm import Weather, Window
 from tests.sim.mutants import Mutant, answer_now
 
 
@@ -142,18 +142,23 @@ def numbers_of_a_bundle_forgotten() -> Iterator[None]:
 
 _GROUPS = {"members": 3, "claim_ms": 1000, "window": Window(), "nodes": 3}
 _FAILOVERS = {"fault_kinds": ("crash", "isolate", "halves"), "fault_pace_s": 0.7}
+_SLOW_COMMITS = {"weather": Weather(delay_s=(0.02, 0.05)), "shards": 1}  # so most faults meet a write under way
 _KEYS = {"retries": True, "has_keys": True, "publishers": 2, "window": Window(), "nodes": 3}
 
 GROUP_MUTANTS: dict[str, Mutant] = {
     "acknowledgement forgotten at failover": Mutant(
-        acknowledgement_forgotten_at_failover, ("C11",), {**_GROUPS, **_FAILOVERS}
+        acknowledgement_forgotten_at_failover,
+        ("C11",),
+        {**_GROUPS, **_SLOW_COMMITS, "members": 8, "fault_kinds": ("isolate",), "fault_pace_s": 2},
     ),
     "acknowledgement not carried out": Mutant(acknowledgement_not_carried_out, ("C11",), _GROUPS),
     "entry handed out twice": Mutant(entry_handed_out_twice, ("C11",), _GROUPS),
     "entry skipped": Mutant(entry_skipped, ("C11",), _GROUPS),
     "claimed too early": Mutant(claimed_too_early, ("C11",), {**_GROUPS, "claim_ms": 4000}),
     "keys lost in a snapshot": Mutant(
-        keys_lost_in_a_snapshot, ("C3", "C12"), {**_KEYS, "snapshot_log_bytes": 2000, **_FAILOVERS}
+        keys_lost_in_a_snapshot,
+        ("C3", "C12"),
+        {**_KEYS, **_SLOW_COMMITS, **_FAILOVERS, "snapshot_log_bytes": 200, "has_numbers": False},
     ),
     "keys forgotten": Mutant(keys_forgotten, ("C3",), {**_KEYS, **_FAILOVERS}),
     "numbers lost in a snapshot": Mutant(
