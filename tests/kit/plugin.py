@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from unittest.mock import patch
 
 import pytest
 import uvloop
@@ -92,3 +93,10 @@ def pytest_asyncio_loop_factories(item):
 def is_long(request):
     """A test that takes this has a short form and a long one."""
     return request.param
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _keep_priority():
+    """Keeps `riverbus backup` from lowering this process's priority for good. All later nodes would inherit that."""
+    with patch("os.nice"):
+        yield
