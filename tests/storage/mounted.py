@@ -96,7 +96,9 @@ def mounted(directory: Path, image: Tree | None = None) -> Iterator[MountedDisk]
         )
     try:
         assert daemon.stdout is not None
-        select.select([daemon.stdout], [], [], DEADLINE_S)
+        started = select.poll()  # `select` refuses descriptors from 1,024 on, which a long run of tests reaches
+        started.register(daemon.stdout, select.POLLIN)
+        started.poll(1000 * DEADLINE_S)
         if not os.path.ismount(mountpoint):
             daemon.kill()
             daemon.wait()
