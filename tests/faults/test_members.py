@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import select
 import socket
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from riverbus.cli import output
 from riverbus.client.connection import encode_command
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import Cluster, Node, operate, running
+from tests.kit.polling import wait_readable
 from tests.kit.ports import free_ports
 
 pytestmark = pytest.mark.full
@@ -67,7 +67,7 @@ def publish_until_the_end(port: int) -> list[bytes]:
     """The answers of a client that knows one node only. The end of its connection must follow an answer."""
     answers: list[bytes] = []
     with socket.create_connection(("127.0.0.1", port), timeout=10.0) as client:
-        while not select.select([client], [], [], 0)[0]:
+        while not wait_readable(client, 0):
             client.sendall(encode_command(b"PUBLISH", b"c%d" % len(answers), b"x"))
             answers.append(client.recv(100))
         assert client.recv(1) == b""

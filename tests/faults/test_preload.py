@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import subprocess
 import sys
 import time
@@ -12,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.faults.preload import Control, built
+from tests.kit.polling import wait_readable
 
 PROGRAM = """
 import os, sys, time
@@ -91,7 +91,7 @@ def test_a_disk_is_slow_stuck_and_full_and_well_again(tmp_path: Path) -> None:
         assert (error, room) == (str(ENOSPC), 0)
         control.set_disk(is_stuck=True)
         program.ask()
-        assert not select.select([program.process.stdout], [], [], 0.3)[0], "a stuck disk has answered"
+        assert not wait_readable(program.process.stdout, 0.3), "a stuck disk has answered"
         control.heal()
         *_, error, room = program.answer()
         assert (error, room > 0) == ("-", True)

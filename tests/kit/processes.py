@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import http.client
 import os
-import select
 import signal
 import ssl
 import subprocess
@@ -18,6 +17,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.kit.polling import wait_readable
 from tests.kit.ports import free_port_range, free_ports
 
 DEADLINE_S = 60
@@ -71,7 +71,7 @@ def read_line(process: subprocess.Popen[bytes]) -> bytes:
     # One byte at a time: a buffered reader would hide from select what it holds.
     line = bytearray()
     while not line.endswith(b"\n"):
-        ready, _, _ = select.select([process.stdout], [], [], DEADLINE_S)
+        ready = wait_readable(process.stdout, DEADLINE_S)
         assert ready, bytes(line)
         byte = os.read(process.stdout.fileno(), 1)
         assert byte, (bytes(line), process.poll())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import resource
-import select
 import socket
 import struct
 from collections.abc import AsyncIterator, Callable
@@ -16,6 +15,7 @@ import pytest
 
 from riverbus._native import Intake, Socket, SocketOutput, Sockets, write_each
 from riverbus.limits import KIB, MIB
+from tests.kit.polling import wait_readable
 
 RESET = struct.pack("ii", 1, 0)  # SO_LINGER: closing sends RST
 ROUNDS_MAX = 5000
@@ -84,7 +84,7 @@ class Rig:
         return Peer(self.accepted.pop(), theirs)
 
     def is_ready(self, wait_s: float = 0.0) -> bool:
-        return bool(select.select([self.sockets], [], [], wait_s)[0])
+        return wait_readable(self.sockets, wait_s)
 
     async def until(self, condition: Callable[[], object]) -> None:
         """Polls only if the descriptor says so, as an event loop does."""

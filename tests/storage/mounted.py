@@ -12,7 +12,6 @@ from __future__ import annotations
 import ctypes.util
 import os
 import random
-import select
 import shutil
 import subprocess
 import sys
@@ -24,6 +23,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from tests.kit.polling import wait_readable
 from tests.kit.programs import MISSING
 from tests.storage.disk_model import Disk, Op, Tree
 from tests.storage.fuse_disk import CONTROL, NOTES, Faults
@@ -96,9 +96,7 @@ def mounted(directory: Path, image: Tree | None = None) -> Iterator[MountedDisk]
         )
     try:
         assert daemon.stdout is not None
-        started = select.poll()  # `select` refuses descriptors from 1,024 on, which a long run of tests reaches
-        started.register(daemon.stdout, select.POLLIN)
-        started.poll(1000 * DEADLINE_S)
+        wait_readable(daemon.stdout, DEADLINE_S)
         if not os.path.ismount(mountpoint):
             daemon.kill()
             daemon.wait()

@@ -14,6 +14,7 @@ import pytest
 import redis
 
 from tests.kit.cluster import Node
+from tests.kit.polling import wait_readable
 from tests.storage.disk_model import Disk, Op, Tree
 from tests.storage.fuse_disk import Faults
 from tests.storage.log_verdict import Promise, judge
@@ -45,7 +46,7 @@ def write_until_stalled(writer: Writer) -> str:
         if (reason := writer.log.stalled()) is not None and writer.handed > writer.done:
             return reason
         if writer.handed - writer.done > 50:
-            select.select([writer.log.fileno()], [], [], 0.05)
+            wait_readable(writer.log.fileno(), 0.05)
         else:
             writer.batch(may_wait=False)
         writer.poll()
@@ -57,7 +58,7 @@ def wait_until_going(writer: Writer) -> None:
     for _ in range(200):
         if writer.log.stalled() is None:
             return
-        select.select([writer.log.fileno()], [], [], 0.05)
+        wait_readable(writer.log.fileno(), 0.05)
         writer.poll()
     raise AssertionError(f"still stalled: {writer.log.stalled()}")
 

@@ -5,7 +5,6 @@ import fcntl
 import importlib
 import os
 import resource
-import select
 import socket
 import subprocess
 import sys
@@ -16,6 +15,7 @@ import pytest
 
 from riverbus.limits import GIB, MIB
 from riverbus.system import portable
+from tests.kit.polling import wait_readable
 from tests.kit.processes import DEADLINE_S
 
 
@@ -131,7 +131,7 @@ def test_a_child_ends_with_a_parent_that_is_killed(form, has_session):
         parent.stdin.write(b"alive\n")
         assert parent.stdout.readline() == b"alive\n"
         parent.kill()
-        assert select.select([parent.stdout], [], [], DEADLINE_S)[0], "the child still holds the pipe"
+        assert wait_readable(parent.stdout, DEADLINE_S), "the child still holds the pipe"
         assert parent.stdout.read() == b""
 
 

@@ -2,7 +2,6 @@
 
 import os
 import random
-import select
 import shutil
 import signal
 import subprocess
@@ -15,6 +14,7 @@ import pytest
 
 from riverbus._native import Log, LogDamaged, LogError, Raft
 from tests.kit.disks import small_disk
+from tests.kit.polling import wait_readable
 from tests.native.log.test_contract import elected, settle
 from tests.native.raft.cluster import log_content, make_raft, until_purged
 
@@ -253,7 +253,7 @@ def wait_until_stalled(log: Log) -> str:
     for _ in range(300):
         if (reason := log.stalled()) is not None:
             return reason
-        select.select([log.fileno()], [], [], 0.02)
+        wait_readable(log.fileno(), 0.02)
         log.completed()
     raise AssertionError("never stalled")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import select
 import socket
 from collections.abc import Sequence
 
@@ -13,6 +12,7 @@ from riverbus.client.connection import encode_command
 from riverbus.runtime.clients import drain
 from riverbus.runtime.clients.drain import endpoint_type, send_away
 from riverbus.runtime.config.units import Address
+from tests.kit.polling import wait_readable
 from tests.runtime.clients.serving import DEADLINE_S, Client, Front, serving
 
 pytestmark = pytest.mark.uvloop
@@ -65,7 +65,7 @@ def publish_until_the_end(address: Address) -> int:
             client.sendall(encode_command(b"PUBLISH", b"c", b"x"))
             assert client.recv(100) == b":0\r\n", "a command has no answer"
             answers += 1
-            if select.select([client], [], [], 0)[0]:
+            if wait_readable(client, 0):
                 assert client.recv(1) == b""
                 return answers
 
