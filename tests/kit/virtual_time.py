@@ -7,11 +7,12 @@ so that an idle selector means that only time can bring something.
 from __future__ import annotations
 
 import asyncio
-import select
 import selectors
 import socket
 from collections.abc import Callable
 from typing import Any
+
+from tests.kit.polling import wait_readable
 
 
 class _Selector(selectors.DefaultSelector):
@@ -20,9 +21,7 @@ class _Selector(selectors.DefaultSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         for descriptor in self.awaited():
-            poll = select.poll()
-            poll.register(descriptor, select.POLLIN)
-            assert poll.poll(60_000), "a thread has not finished its work"
+            assert wait_readable(descriptor, 60), "a thread has not finished its work"
         found = super().select(0)
         if not found and timeout is None:
             raise AssertionError("nothing will ever happen: no timer is set, and nothing is to be read")
