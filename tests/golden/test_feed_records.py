@@ -1,15 +1,18 @@
-"""The bytes by which a home and a gateway speak of writers. Never change them."""
+"""The bytes by which a home and a gateway speak of writers and of history. Never change them."""
 
 import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from riverbus.messages import MessageId, feed
+from riverbus.messages import Message, MessageId, feed
+from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 from riverbus.messages.http_streams import JSON, LeaseNews, LeaseRequest, Marking, StreamFacts
 
 RENEWAL = feed.RenewLease(7, b"key", LeaseRequest(b"lease", 9, 5000, (b"w1",)))
 FACTS = StreamFacts(3, JSON, MessageId(1, 0), MessageId(2, 5), True, None, 99, Marking(4), 2, "stopped")
 NEWS = LeaseNews(9, [b"w2"])
+READ = feed.ReadHistoryPage(7, b"c", HistoryQuery(5, True, MessageId(3, 0)))
+PAGE = HistoryPage([Message(MessageId(2, 5), 0, b"x")], None, MessageId(2, 6), True)
 FACTS_OF_11 = (
     "9803c4106170706c69636174696f6e2f6a736f6e920100920205c3c063930492000092cfffffffffffffffffcfffffffffffffffff"
 )
@@ -20,6 +23,8 @@ FACTS_OF_12 = "9a" + FACTS_OF_11[2:] + "02a773746f70706564"  # an array with two
     ("value", "kind", "stored"),
     [
         (RENEWAL, feed.ToHome, "941f07c4036b657994c4056c6561736509cd138891c4027731"),
+        (READ, feed.ToHome, "942007c401639305c3920300"),
+        (PAGE, HistoryPage, "94919392020500c40178c0920206c3"),
         (NEWS, LeaseNews, "920991c4027732"),
         (FACTS, StreamFacts, FACTS_OF_12),
     ],

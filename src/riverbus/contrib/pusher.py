@@ -19,19 +19,20 @@ from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from ssl import SSLContext
-from typing import Any, overload
-from urllib.parse import quote, urlsplit
+from typing import Any, Literal, overload
+from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
 import riverbus
 from riverbus.client.streams import PREFIX, TTL_S
-from riverbus.limits import WEB_EVENT_LENGTH_MAX
+from riverbus.limits import HISTORY_PAGE_EVENTS, WEB_EVENT_LENGTH_MAX
 from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, Event, is_target
 from riverbus.messages.tokens import Rights, issue
 
 ENCRYPTED = "private-encrypted-"
+_REASON_BYTES = 1000  # a proxy's error may be a whole web page
 _ANSWER_S = 30.0  # a node waits through a failover before it answers
 
 
@@ -138,13 +139,37 @@ class App:
         `url` is that of the browsers' port, such as `https://bus.example.com`. Raises ValueError if the node refuses
         the request, and NotAccepted or OutcomeUnknown if it may be repeated.
         """
-        path = f"/users/{quote(str(user), safe='')}/revoke_tokens"
-        query = f"auth_key={self._key}&auth_timestamp={int(time.time())}&auth_version=1.0"
-        signature = self._digest(f"POST\n{path}\n{query}")
-        status, reason = await asyncio.to_thread(_post, url, f"{path}?{query}&auth_signature={signature}", tls)
+        await self._request("POST", url, f"/users/{quote(str(user), safe='')}/revoke_tokens", {}, tls)
+
+    async def history(
+        self,
+        url: str,
+        channel: str,
+        *,
+        limit: int = HISTORY_PAGE_EVENTS,
+        direction: Literal["newest_first", "oldest_first"] = "newest_first",
+        cursor: MessageId | str | None = None,
+        tls: SSLContext | None = None,
+    ) -> dict[str, Any]:
+        """Read a page of a channel's events. It has `items`, a `next_cursor`, and the `last_id` for browsers to resume.
+
+        docs/reference/resuming.md has all fields. `url` and the errors are those of `revoke_tokens`.
+        """
+        params = {"limit": str(limit), "direction": direction, "cursor": str(cursor or "")}
+        return await self._request("GET", url, f"/channels/{quote(channel, safe='')}/history", params, tls)
+
+    async def _request(
+        self, method: str, url: str, path: str, params: Mapping[str, str], tls: SSLContext | None
+    ) -> dict[str, Any]:
+        """Send a signed request to the HTTP API, and return its JSON."""
+        query = {**params, "auth_key": self._key, "auth_timestamp": str(int(time.time())), "auth_version": "1.0"}
+        signed = "&".join(f"{name}={query[name]}" for name in sorted(query))
+        query["auth_signature"] = self._digest(f"{method}\n{path}\n{signed}")
+        status, body = await asyncio.to_thread(_send, method, url, f"{path}?{urlencode(query)}", tls)
         if status != 200:
             kind = ValueError if status < 500 else NotAccepted if status in (503, 507) else OutcomeUnknown
-            raise kind(f"{status} {reason}")
+            raise kind(f"{status} {body[:_REASON_BYTES].decode(errors='replace').strip()}")
+        return msgspec.json.decode(body, type=dict[str, Any])
 
     def _sign(self, text: str) -> str:
         return f"{self._key}:{self._digest(text)}"
@@ -153,8 +178,8 @@ class App:
         return hmac.new(self._secret.encode(), text.encode(), sha256).hexdigest()
 
 
-def _post(url: str, target: str, tls: SSLContext | None) -> tuple[int, str]:
-    """The response's status and text. It blocks. Raises OutcomeUnknown."""
+def _send(method: str, url: str, target: str, tls: SSLContext | None) -> tuple[int, bytes]:
+    """Send a request, and return the response's status and body. It blocks. Raises OutcomeUnknown."""
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ValueError("the URL of the browsers' port begins with http:// or https://, and a host")
@@ -163,9 +188,9 @@ def _post(url: str, target: str, tls: SSLContext | None) -> tuple[int, str]:
     else:
         connection = HTTPConnection(parts.netloc, timeout=_ANSWER_S)
     try:
-        connection.request("POST", parts.path.rstrip("/") + target)
+        connection.request(method, parts.path.rstrip("/") + target)
         response = connection.getresponse()
-        return response.status, response.read(1000).decode(errors="replace").strip()
+        return response.status, response.read()
     except (OSError, HTTPException) as error:
         raise OutcomeUnknown(f"no answer from {parts.hostname}: {error}") from error
     finally:

@@ -22,6 +22,7 @@ from riverbus.limits import (
     STREAM_PAGE_BYTES,
 )
 from riverbus.messages import MessageId
+from riverbus.messages.history_pages import HistoryQuery
 from riverbus.messages.http_streams import LeaseRequest, Start
 from riverbus.messages.pusher import App
 
@@ -253,6 +254,13 @@ class RenewLease(Request, tag=31):
     request: LeaseRequest
 
 
+class ReadHistoryPage(Request, tag=32):
+    """A backend's read, from level 12 on. The answer is the `HistoryPage`."""
+
+    channel: bytes
+    query: HistoryQuery
+
+
 ToHome: TypeAlias = (
     Attach
     | Interest
@@ -276,6 +284,7 @@ ToHome: TypeAlias = (
     | ForgetTails
     | ReadPage
     | RenewLease
+    | ReadHistoryPage
     | Answer
 )
 

@@ -285,6 +285,8 @@ class Feed:
                 self._asked.append(partial(self._read_members, request))
             case records.ReadHistory():
                 self._asked.append(partial(self._read, request, partial(self._history, request)))
+            case records.ReadHistoryPage(_, channel, query):
+                self._asked.append(partial(self._read, request, partial(backend.history.page, channel, query)))
             case records.ReadPage(_, key):
                 self._check_tails()
                 read = partial(page_for, self._registry, request)
@@ -390,7 +392,8 @@ class Feed:
         def failed(error: ErrorReply) -> None:
             self._answer(request, None, error.text)
 
-        self._registry.reads.call(read, done, failed, is_patient=type(request) is not records.ReadPage)
+        is_page = isinstance(request, records.ReadPage | records.ReadHistoryPage)
+        self._registry.reads.call(read, done, failed, is_patient=not is_page)
 
     # --- the end of a turn ------------------------------------------------------------------------------------------
 

@@ -21,7 +21,8 @@ from riverbus.core.gateway.fetches import HomeReads, KnownStreams, Leases, Remot
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.ports.interfaces import Backend, ReadResult
 from riverbus.messages import Message, MessageId
-from riverbus.messages.feed import FedRun, ReadHistory
+from riverbus.messages.feed import FedRun, ReadHistory, ReadHistoryPage
+from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 
 _Answer = tuple[MessageId, MessageId, ReadResult | None, list[Message]]
 _Key = tuple[bytes, MessageId | None, int, int]  # the fields of `ReadHistory`
@@ -77,6 +78,14 @@ class RemoteHistory:
         Only the first has its body. Later messages may have come since the home has answered.
         """
         return list(self._fetched((channel, None, 0, count)).newest)
+
+    def page(self, channel: bytes, query: HistoryQuery) -> HistoryPage:
+        request = ReadHistoryPage(0, channel, query)
+        awaited = self._reads.take_awaited()
+        if awaited is None or not awaited.is_for(request):
+            raise self._reads.miss(Remote(self.leases, channel, request, HistoryPage, lambda page: page))
+        page: HistoryPage = awaited.value
+        return page
 
     def last_id(self, channel: bytes) -> MessageId:
         return self._known(channel).last

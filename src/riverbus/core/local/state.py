@@ -21,6 +21,7 @@ from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.view import ClusterView
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.channels.history import dropped_until, pieces_from
+from riverbus.core.state.history_pages import read_history_page
 from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine
@@ -28,6 +29,7 @@ from riverbus.core.state.scanning import Page
 from riverbus.core.state.streams.http_reads import read_page
 from riverbus.limits import SCAN_NAMES_PER_STEP
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
+from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 
 
 class LocalState:
@@ -74,6 +76,9 @@ class LocalState:
 
     def newest(self, channel: bytes, count: int) -> list[Message]:
         return self.machines[self.shard_of(channel)].range(channel, ID_MIN, ID_MAX, count, reverse=True)
+
+    def page(self, channel: bytes, query: HistoryQuery) -> HistoryPage:
+        return read_history_page(self.machines[self.shard_of(channel)], channel, query)
 
     def last_id(self, channel: bytes) -> MessageId:
         return self.machines[self.shard_of(channel)].last_id(channel)

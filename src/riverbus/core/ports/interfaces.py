@@ -20,6 +20,7 @@ from riverbus.core.ports.queries import Answer, Query
 from riverbus.core.ports.view import ClusterView
 from riverbus.core.ports.writes import Write
 from riverbus.messages import BusError, Encoded, ErrorReply, Message, MessageId, Reply
+from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 from riverbus.messages.peer import PeerMessage
 
 
@@ -284,6 +285,9 @@ class History(Protocol):
 
     def newest(self, channel: bytes, count: int) -> list[Message]:
         """Returns the last `count` messages, newest first."""
+
+    def page(self, channel: bytes, query: HistoryQuery) -> HistoryPage:
+        """Reads a page of events for a backend. At a gateway, this needs the level HISTORY_PAGES."""
 
     def last_id(self, channel: bytes) -> MessageId: ...
 

@@ -19,8 +19,11 @@ from riverbus import limits
 from riverbus.core.delivery.reports import text_of
 from riverbus.messages.pusher import USER_CHANNEL, App
 
-KINDS = ("connection", "subscription", "signin", "member", "refusal", "event", "webhook", "stream", "append", "reader")
-CONNECTION, SUBSCRIPTION, SIGNIN, MEMBER, REFUSAL, EVENT, WEBHOOK, STREAM, APPEND, READER = KINDS
+KINDS = (
+    *("connection", "subscription", "signin", "member", "refusal", "event", "webhook", "history"),
+    *("stream", "append", "reader"),
+)
+CONNECTION, SUBSCRIPTION, SIGNIN, MEMBER, REFUSAL, EVENT, WEBHOOK, HISTORY, STREAM, APPEND, READER = KINDS
 Run = tuple[bytes, int, Any, Sequence[bytes]]  # channel, kind, first id and payloads
 
 

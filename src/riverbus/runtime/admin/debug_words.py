@@ -129,6 +129,7 @@ _NO_SUBSCRIBER = (
 )
 _NO_CHANNEL = "No browser can subscribe to this name. It has up to 200 of the characters A-Z a-z 0-9 _-=@,.;"
 _NO_EVENT = 'Publish JSON such as {"event": "name", "data": {}}. The name must not begin with pusher:.'
+_KEEP_MORE = "If events are missing, give the channel a rule with a longer history."
 _HOOK_ADVICE = {
     **dict.fromkeys((301, 302, 303, 307, 308), "Redirects are not followed: set the webhook's final URL."),
     **dict.fromkeys((401, 403), "The backend must check X-Pusher-Signature with this app's secret, and need no login."),
@@ -261,6 +262,12 @@ def _reader(record: Record, _: App) -> Words:
     return f"{who} reads {subject.stream} {_READ_MODES[record.what]}, {start}", ""
 
 
+def _history(record: Record, _: App) -> Words:
+    count = record.details["length"]
+    text = f"the backend read {count} event{'s' * (count != 1)} of {record.subject.channel}"
+    return (f"{text}; older ones may be gone", _KEEP_MORE) if record.details["has_gap"] else (text, "")
+
+
 def _webhook(record: Record, app: App) -> Words:
     details = record.details
     details["events"] = _readable(redacted(record.payload.decode(errors="replace"), app))
@@ -285,6 +292,7 @@ _WORDS: dict[str, Callable[[Record, App], Words]] = {
     watches.STREAM: _stream,
     watches.APPEND: _append,
     watches.READER: _reader,
+    watches.HISTORY: _history,
 }
 
 

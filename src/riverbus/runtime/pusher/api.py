@@ -22,7 +22,7 @@ from riverbus.core.pusher import grants, publishing, users
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
 from riverbus.messages import BusError, ErrorReply
-from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json
+from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json, is_target
 from riverbus.runtime.pusher.channel_info import PRESENCE, ChannelInfo
 from riverbus.runtime.pusher.dispatch import (
     GET,
@@ -36,9 +36,10 @@ from riverbus.runtime.pusher.dispatch import (
     respond_later,
 )
 from riverbus.runtime.pusher.origins import ONLY_LOCAL, is_foreign
-from riverbus.runtime.pusher.responses import JSON, Response, failure, json, text
+from riverbus.runtime.pusher.responses import JSON, UNCACHED, Response, failure, json, text
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire.content import unread_encoding
+from riverbus.wire.pusher import history
 
 ATTRIBUTES = ("user_count", "subscription_count", "cache")
 _CHANNELS = "channels[]"  # a list in a query; its values stay joined as they are signed
@@ -70,6 +71,8 @@ class Api:
             (GET, "/apps/{app}/channels", one_by_one(self._channels)),
             (GET, "/apps/{app}/channels/{channel}", one_by_one(self._channel)),
             (GET, "/apps/{app}/channels/{channel}/users", one_by_one(self._users)),
+            (GET, "/apps/{app}/channels/{channel}/history", one_by_one(self._history)),  # Sockudo's
+            (GET, "/channels/{channel}/history", one_by_one(self._history)),
             (POST, "/apps/{app}/channels/{channel}/events", one_by_one(self._channel_event)),
             (POST, "/apps/{app}/users/{user:path}/terminate_connections", one_by_one(self._terminate)),
             (
@@ -207,6 +210,14 @@ class Api:
         found = (await self.info.check(exchange.app, [name], {*attributes, "subscription_count"}))[name]
         occupied = {"occupied": bool(found["subscription_count"])}
         return json(occupied | {attribute: found[attribute] for attribute in attributes})
+
+    async def _history(self, exchange: Exchange) -> Response:
+        name = exchange.target.params["channel"]
+        if not is_target(name):
+            raise BadRequest(400, f"{name!r} is no name of a channel")
+        query = history.read_query(exchange.query)
+        page = await self.info.history(exchange.app, name, query)
+        return json(history.page_json(name, query, page), UNCACHED)
 
     async def _users(self, exchange: Exchange) -> Response:
         name = _channel_of(exchange)

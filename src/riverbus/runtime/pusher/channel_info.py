@@ -1,4 +1,4 @@
-"""The answers of the HTTP API about an app's channels and connections. They are counted on all nodes.
+"""The answers of the HTTP API about an app's channels, their history, and connections. Counts cover all nodes.
 
 Redis clients that subscribe to a channel of the app count like web clients. Long answers are made in parts, so that
 they hold up nobody.
@@ -18,12 +18,16 @@ from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.loop.steps import Task, drained, slices
 from riverbus.core.model.glob import literal
+from riverbus.core.model.levels import HISTORY_PAGES, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.presence import Present, frozen_members
+from riverbus.core.model.rules import NONE
 from riverbus.core.observe.health import report_apps
 from riverbus.core.ports.queries import PresenceMembers
+from riverbus.core.pusher import watches
 from riverbus.core.pusher.ports import AppTraffic
 from riverbus.messages import Kind, Unavailable
+from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire.pusher.encoder import read_event
@@ -125,6 +129,24 @@ class ChannelInfo:
             infos |= {member.decode(): present.info for member, present in part}
             await asyncio.sleep(0)
         return infos
+
+    async def history(self, app: App, name: str, query: HistoryQuery) -> HistoryPage:
+        """Reads a page of a channel's events. It sees all that any node has acknowledged. Raises BusError."""
+        channel = app.prefix + name.encode()
+        await self._catch_up([channel])
+        if self._core.view.level < HISTORY_PAGES:
+            raise Unavailable(f"history needs level {HISTORY_PAGES}, and {UPGRADE_IS_UNDER_WAY}")
+        page: HistoryPage = await self._turn.call(self._read, partial(self._page, channel, query))
+        if (debug := self._core.pusher.debug).watches:
+            details = {"length": len(page.events), "last_id": str(page.last_id), "has_gap": page.has_gap}
+            debug.offer(app.id, watches.HISTORY, "read", [watches.Subject(name)], details)
+        return page
+
+    def _page(self, channel: bytes, query: HistoryQuery) -> HistoryPage:
+        history = self._core.history
+        if self._core.view.rule_of(channel).durability == NONE:
+            return HistoryPage([], None, history.end(channel), has_gap=True)
+        return history.page(channel, query)
 
     async def _catch_up(self, channels: list[bytes]) -> None:
         """Waits until this node knows all about these channels that was true when it was asked."""
