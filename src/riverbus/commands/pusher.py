@@ -10,8 +10,8 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta
 
 from riverbus.commands.bounds import U64, Count, Name, Value, Word
-from riverbus.commands.facts import DATABASES_AND_SCRIPTS, TOKENS, command
-from riverbus.limits import WEB_USER_LENGTH_MAX
+from riverbus.commands.facts import DATABASES_AND_SCRIPTS, TOKENS, WITHDRAWALS, command
+from riverbus.limits import WEB_CHANNEL_LENGTH_MAX, WEB_USER_LENGTH_MAX
 
 OCCUPANCY, MEMBERS, COUNTS = 1, 2, 4
 
@@ -55,6 +55,19 @@ class RevokeTokens(NamedTuple):
     app_id: Word
     user: Annotated[str, Meta(max_length=WEB_USER_LENGTH_MAX)]
     until_s: Count
+
+
+@command("", log=253, level=WITHDRAWALS, frees_space=True, is_followed=True)
+class WithdrawAccess(NamedTuple):
+    """Takes a channel from a user, or with the scope `*` everything (core/access/revocations.py).
+
+    It holds for the present connections, and for the tokens up to this second. Reply: 1, or an error.
+    """
+
+    app_id: Word
+    user: Annotated[str, Meta(max_length=WEB_USER_LENGTH_MAX)]
+    until_s: Count
+    scope: Annotated[str, Meta(min_length=1, max_length=WEB_CHANNEL_LENGTH_MAX)]
 
 
 class Hook(NamedTuple):

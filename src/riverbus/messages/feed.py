@@ -25,6 +25,7 @@ from riverbus.messages import MessageId
 from riverbus.messages.history_pages import HistoryQuery
 from riverbus.messages.http_streams import LeaseRequest, Start
 from riverbus.messages.pusher import App
+from riverbus.messages.revocations import Row
 
 VERSION = 1
 
@@ -81,7 +82,7 @@ class Attach(Record, tag=10):
     version: int
     origin: Number = 0
     level: int = 9  # the highest that the gateway knows
-    revoked: list[tuple[str, str, Number]] = []  # its newest revocations; an older home ignores them, and sends all
+    revoked: list[Row] = []  # its newest revocations; an older home ignores them, and sends all
 
 
 class Interest(Record, tag=11):
@@ -148,6 +149,7 @@ class AskCluster(Request, tag=19):
     """A question for all nodes (core/delivery/cluster_query.py)."""
 
     question: bytes
+    is_for_home: bool = False  # only the home need answer
 
 
 class PublishEphemeral(Request, tag=20):
@@ -441,7 +443,7 @@ class UsersChanged(Record, tag=57):
 class TokensRevoked(Record, tag=79):
     """Rows to add (core/feeds/revocations.py): the missing ones before a link's first `View`, and then new ones."""
 
-    rows: list[tuple[str, str, Number]]
+    rows: list[Row]
 
 
 class Withheld(Record, tag=58):

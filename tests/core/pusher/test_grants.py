@@ -243,7 +243,7 @@ def test_a_gateway_gets_what_it_lacks_in_steps_and_is_attached_only_after_the_la
     place, steps, follow = Place(is_gateway=False), [], Revocations.follow
 
     def noting(table, rows, now_s):
-        steps.append("".join(user for _, user, _ in rows))
+        steps.append("".join(row.user for row in rows))
         assert all(feed.view is None for feed in place.home.engine.feeds.linked.values()) == (len(rows) == 2)
         follow(table, rows, now_s)
 

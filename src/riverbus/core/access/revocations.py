@@ -1,7 +1,10 @@
-"""The users whose tokens are revoked: part of shard 0's replicated state. Each gateway has a copy.
+"""The access that apps have taken from users: part of shard 0's replicated state. Each gateway has a copy.
 
 A row refuses the tokens that a user got up to a second. That second only rises, so copies can be merged in any order.
 A row goes once all of those tokens have expired, and never to make room.
+
+A *withdrawal* is a row whose scope is a channel, or everything. It also has a stamp, which rises with each withdrawal.
+By that a process knows which of its connections are older than the row, without a clock (core/pusher/holders.py).
 
 Rows are kept in the order of their last change, which is the same at all replicas. A gateway gets them in that order.
 So one of its newest rows shows any home where to go on (core/feeds/revocations.py).
@@ -10,23 +13,27 @@ So one of its newest rows shows any home where to go on (core/feeds/revocations.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import starmap
 
 from riverbus import limits
 from riverbus.core.model.ordered import SortedKeys
+from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS, Revocation, Row
 
-Row = tuple[str, str, int]  # an app's id, a user, and the last second of the tokens that are refused
-_Key = tuple[str, str]
+_Key = tuple[str, str, str]  # an app's id, a user, and a scope
+_WHOLE_TOKEN = ONLY_TOKENS, EVERYTHING
 _KEPT_S = limits.TOKEN_TTL_S_MAX + limits.TOKEN_AHEAD_S  # the clock of another node may be behind
 _NEWEST_ROWS = 16  # they stand for a copy. One is too few, because its user may have been revoked again since
 ROW_COST = 350  # the memory of a row without its names
 
 
 class Revocations:
-    """For each app and user, the second up to which the user's tokens are revoked."""
+    """For each app, user and scope, the second up to which the user's tokens are revoked."""
 
     def __init__(self) -> None:
-        self._seconds: SortedKeys[_Key] = SortedKeys(tuple[str, str])
-        self._order: SortedKeys[_Key] = SortedKeys(tuple[str, str])  # by `changes` after the row's last change
+        self._seconds: SortedKeys[_Key] = SortedKeys(_Key)
+        self._order: SortedKeys[_Key] = SortedKeys(_Key)  # by `changes` after the row's last change
+        self._stamps: SortedKeys[_Key] = SortedKeys(_Key)  # of the withdrawals
+        self.stamp = 0  # the highest of them
         self.changes = 0  # not replicated, like the next
         self.refused = 0
         self.memory = 0
@@ -34,24 +41,41 @@ class Revocations:
     def __len__(self) -> int:
         return len(self._seconds)
 
-    def refuses(self, app_id: str, user: str, issued_s: float) -> bool:
-        """True if a token that this user got at `issued_s` is revoked."""
-        until_s = self._seconds.find((app_id, user))
-        return until_s is not None and int(issued_s) <= until_s
+    def refuses(self, app_id: str, user: str, issued_s: float, scopes: Sequence[str] = _WHOLE_TOKEN) -> bool:
+        """True if a token that this user got at `issued_s` is revoked: as a whole, or else for one of `scopes`."""
+        if not self.memory:
+            return False
+        for scope in scopes:
+            until_s = self._seconds.find((app_id, user, scope))
+            if until_s is not None and int(issued_s) <= until_s:
+                return True
+        return False
 
-    def has_room(self, app_id: str, user: str, budget: int) -> bool:
-        return len(self) < limits.REVOCATIONS_MIN or self.memory < budget or (app_id, user) in self._seconds
+    def stamp_of(self, app_id: str, user: str, scope: str) -> int:
+        """Returns the stamp of the last withdrawal of this scope from the user, or 0."""
+        return self._stamps.find((app_id, user, scope)) or 0
+
+    def withdrawn_after(self, stamp: int) -> list[_Key]:
+        """Returns the app, the user and the scope of each withdrawal with a higher stamp."""
+        return self._stamps.between(self._stamps.count_up_to(stamp), len(self._stamps))
+
+    def has_room(self, row: Revocation, budget: int) -> bool:
+        return len(self) < limits.REVOCATIONS_MIN or self.memory < budget or _key_of(row) in self._seconds
 
     def merge(self, rows: Iterable[Row]) -> None:
-        """Adds token revocations. Of two for the same user, the one that revokes up to the later time stays."""
-        for app_id, user, until_s in rows:
-            key = app_id, user
+        """Adds rows. Of two for the same user and scope, the later second and the higher stamp stay."""
+        for row in starmap(Revocation, rows):
+            key = _key_of(row)
             known_s = self._seconds.find(key)
             if known_s is None:
                 self.memory += _size(key)
-            if known_s is None or known_s < until_s:
+            has_new_stamp = row.stamp > 0 and row.stamp > self.stamp_of(*key)
+            if has_new_stamp:
+                self._stamps.put(key, row.stamp)
+                self.stamp = max(self.stamp, row.stamp)
+            if known_s is None or known_s < row.until_s or has_new_stamp:
                 self.changes += 1
-                self._seconds.put(key, until_s)
+                self._seconds.put(key, max(row.until_s, known_s or 0))
                 self._order.put(key, self.changes)
 
     # --- expiry -------------------------------------------------------------------------------------------------------
@@ -80,6 +104,10 @@ class Revocations:
         self._seconds.discard(key)
         self._order.discard(key)
         self.memory -= _size(key)
+        if key[2] != ONLY_TOKENS:
+            self._stamps.discard(key)
+            count = len(self._stamps)
+            self.stamp = self._stamps[self._stamps.between(count - 1, count)[0]] if count else 0
 
     # --- copies -------------------------------------------------------------------------------------------------------
 
@@ -88,7 +116,7 @@ class Revocations:
 
         A home that lags can't take a revocation back.
         """
-        newest_s = max((until_s for _, _, until_s in rows), default=0)
+        newest_s = max((row[2] for row in rows), default=0)
         self.expire(min(now_s, newest_s), len(rows) + limits.EXPIRED_PER_WRITE)
         self.merge(rows)
 
@@ -104,17 +132,30 @@ class Revocations:
 
     def change_of(self, rows: Sequence[Row]) -> int:
         """Returns the table's change counter as of the newest of these revocations, or 0 if it has none of them."""
-        same = [row for row in rows[-_NEWEST_ROWS:] if self._seconds.find(row[:2]) == row[2]]
-        return max((self._order[row[:2]] for row in same), default=0)
+        keys = [(_key_of(row), row) for row in starmap(Revocation, rows[-_NEWEST_ROWS:])]
+        same = [key for key, row in keys if (self._seconds.find(key), self.stamp_of(*key)) == (row.until_s, row.stamp)]
+        return max((self._order[key] for key in same), default=0)
 
     def frozen(self) -> Iterator[Row]:
         """Returns all rows as they are now, oldest first. The table may change while they are read."""
-        seconds = self._seconds.frozen()
-        return ((*key, seconds[key]) for key in self._order.frozen())
+        seconds, stamps = self._seconds.frozen(), self._stamps.frozen()
+        return (_row_of(key, seconds, stamps) for key in self._order.frozen())
 
     def _rows(self, start: int, stop: int) -> list[Row]:
-        return [(*key, self._seconds[key]) for key in self._order.between(start, stop)]
+        return [_row_of(key, self._seconds, self._stamps) for key in self._order.between(start, stop)]
+
+
+def _key_of(row: Revocation) -> _Key:
+    return row.app_id, row.user, row.scope
+
+
+def _row_of(key: _Key, seconds: SortedKeys[_Key], stamps: SortedKeys[_Key]) -> Row:
+    app_id, user, scope = key
+    if scope == ONLY_TOKENS:
+        return app_id, user, seconds[key]
+    return Revocation(app_id, user, seconds[key], scope, stamps.find(key) or 0)
 
 
 def _size(key: _Key) -> int:
-    return ROW_COST + 2 * len("".join(key).encode())
+    trees = 2 if key[2] == ONLY_TOKENS else 3
+    return trees * (ROW_COST // 2 + len("".join(key).encode()))

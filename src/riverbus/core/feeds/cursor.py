@@ -3,6 +3,9 @@
 A shard whose entries the ring has dropped is skipped: the gateway learns which of its channels have changed, and its
 subscribers read them from history. That search takes many turns. It may name too many channels, which does no harm,
 because a subscriber ignores live messages while it reads history.
+
+A gateway must act on a withdrawal of access before it delivers anything later. So after such an entry, after a skip,
+and at the start of a link, the feed waits until the gateway has been sent all revocations.
 """
 
 from __future__ import annotations
@@ -13,12 +16,13 @@ from functools import partial
 
 from riverbus import limits
 from riverbus._native import BadMessage, Run, Runs
-from riverbus.commands import FACTS, WebClientOpen, XAdd
+from riverbus.commands import FACTS, WebClientOpen, WithdrawAccess, XAdd
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery.fanout import DELIVERED, Fanout
 from riverbus.core.delivery.remote import CountedPatterns, CountTable
 from riverbus.core.delivery.subscriber import SPACES, SUBSCRIPTION_US
+from riverbus.core.feeds.revocations import RevocationsCursor
 from riverbus.core.feeds.ring import Item, Ring, RingEntry, Views
 from riverbus.core.feeds.tails import WatchedTails
 from riverbus.core.loop.cold_reads import fetching
@@ -110,6 +114,7 @@ class FeedCursor:
     _watches: Watches
     _frame: feed.Frame
     _origin: int
+    _revoked: RevocationsCursor
     positions: list[feed.Position]  # without any it begins at the ring's end
 
     def __post_init__(self) -> None:
@@ -118,13 +123,14 @@ class FeedCursor:
         self.number = -1 if positions else ring.next  # of the next entry to read
         self._began = ring.next  # the last home has sent the ephemeral messages before this entry
         self._moved = set() if positions else set(range(len(ring.ends)))  # shards whose position is not sent yet
+        self.owes_revocations = True
         self.lost: set[int] = set()  # shards that have to be skipped
         self.ahead = {each.shard for each in positions if each.index > ring.ends[each.shard].index}
 
     @property
     def is_live(self) -> bool:
         """True if all is fed, so that the gateway will have seen exactly this node's state."""
-        return self.number == self._ring.next and not self.lost and not self.ahead
+        return self.number == self._ring.next and not self.lost and not self.ahead and not self.owes_revocations
 
     @property
     def lags_in_users(self) -> bool:
@@ -142,6 +148,8 @@ class FeedCursor:
         ring, work = self._ring, 0
         if self.number < ring.first:
             self._fall_off()
+        if self.owes_revocations and self._waits_for_revocations():
+            return room_bytes > 0
         while self.number < ring.next and not self.lost and len(self._frame.data) < room_bytes:
             if work > limits.FEED_WORK_PER_TURN:
                 return True
@@ -156,7 +164,16 @@ class FeedCursor:
                 work += entry.work
             work += 1
             self.number += 1
+            if self.owes_revocations and self._waits_for_revocations():
+                return True
         return False
+
+    def _waits_for_revocations(self) -> bool:
+        """True until the revocations that are owed have been sent. A home that is behind the gateway has none yet."""
+        if USERS_SHARD in self.ahead:
+            return False
+        self.owes_revocations = self._revoked.is_behind(self._registry.backend.view.revocations)
+        return self.owes_revocations
 
     def _fall_off(self) -> None:
         """Jumps to the oldest entry still buffered, and marks as `lost` the shards where the gateway missed entries."""
@@ -213,6 +230,8 @@ class FeedCursor:
             gone = tuple([each for each in gone if each[0] in watches.rooms])
             if come or gone or origin == self._origin:
                 add(feed.PresenceUpdated(shard, item.command._replace(come=come, gone=gone), item.is_full))
+        elif isinstance(item, WithdrawAccess):
+            self.owes_revocations = True
         elif isinstance(item, feed.UserDismissed):
             if item.command.user in watches.rooms:
                 add(item)
@@ -271,6 +290,7 @@ class FeedCursor:
             self._frame.add(feed.UsersChanged(users, [], is_whole=True))
         self._frame.add(feed.Skipped(end, list(changed.items()), forgotten_until, {}))
         self.positions[shard] = end
+        self.owes_revocations = True
         self.lost.remove(shard)
         self.ahead.discard(shard)
 

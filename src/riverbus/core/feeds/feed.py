@@ -195,7 +195,7 @@ class Feed:
             self.close(reason)
         else:
             self.origin = record.origin
-            self.revoked = RevocationsCursor(record.revoked)
+            self.revoked = RevocationsCursor(record.revoked, record.level)
             self._host.attach(self)
 
     def _on_rare(self, record: records.ToHome) -> None:
@@ -265,7 +265,7 @@ class Feed:
         if self.cursor is not None or (shards and shards != list(self._backend.view.shards)):
             raise BadMessage("it resumes twice, or has other shards")
         self.cursor = FeedCursor(
-            self._host.ring, self._registry, self.watches, self.frame, self.origin, resume.positions
+            self._host.ring, self._registry, self.watches, self.frame, self.origin, self.revoked, resume.positions
         )
         if self.cursor.ahead:
             self._backend.await_read_index(list(self.cursor.ahead), self._on_up_to_date)
@@ -299,8 +299,9 @@ class Feed:
                 )
             case records.ReadIndex(_, shards) if shards and max(shards) < len(backend.view.shards):
                 backend.await_read_index(shards, partial(self._on_read_index, request))
-            case records.AskCluster(_, question):
-                self._registry.ask_cluster(question, partial(self._on_cluster_answers, request))
+            case records.AskCluster(_, question, is_for_home):
+                ask = self._registry.ask_node if is_for_home else self._registry.ask_cluster
+                ask(question, partial(self._on_cluster_answers, request))
             case _:
                 raise BadMessage("a read index of no shard")
 

@@ -15,7 +15,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import BadMessage, Runs
-from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost
+from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost, WithdrawAccess
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.consensus.batch_numbers import FEED_NUMBERS, SEQ_MASK, batch_number_of, feed_of
 from riverbus.core.consensus.intake import Intake, header_of, writes_in
@@ -29,10 +29,12 @@ from riverbus.core.feeds.tails import WatchedTails, size_of_record
 from riverbus.core.loop.meter import FEED_FIXED_S
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import ERASED
+from riverbus.core.pusher.users import channel_of
 from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
 from riverbus.messages import BusError
 from riverbus.messages import feed as records
 from riverbus.messages.peer import CheckedForward
+from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
@@ -260,6 +262,11 @@ class Feeds:
             self._items.append(records.PresenceUpdated(self._shard, admitted, space.is_presence_full))
         elif isinstance(command, Dismiss):
             self._items.append(records.UserDismissed(command))
+        elif isinstance(command, WithdrawAccess):
+            self._items.append(command)
+            app = self._node.pusher.by_id.get(command.app_id)
+            if app is not None and command.scope == EVERYTHING:  # an edge of release 0.4 knows only this record
+                self._items.append(records.UserDismissed(Dismiss(channel_of(app, command.user))))
         elif isinstance(command, WebClientsLost):
             self._items.append(records.OffsetsLost(command))
         elif isinstance(command, AppSet | AppRemove):
@@ -334,10 +341,13 @@ class Feeds:
 
     def _end_turn_of(self, feed: Feed, view: records.View, pulse: records.Pulse | None) -> None:
         """Adds to one feed's frame what its gateway lacks: entries, answers, revocations, the view and the pulse."""
+        are_owed = feed.cursor is not None and feed.cursor.owes_revocations
+        if are_owed:
+            self._send_revocations(feed)
         if feed.end_turn():
             self._touch()
         table = self._backend.view.revocations
-        if feed.revoked.table is not table or feed.revoked.changes != table.changes:
+        if not are_owed and (feed.revoked.table is not table or feed.revoked.changes != table.changes):
             self._send_revocations(feed)
         if (pulse is None and feed.view is view) or feed.room_bytes <= 0:
             return

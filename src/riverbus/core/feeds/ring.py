@@ -18,6 +18,7 @@ from typing import TypeAlias
 import msgspec
 
 from riverbus._native import Runs
+from riverbus.commands import WithdrawAccess
 from riverbus.core.access.replicated import encode_users
 from riverbus.core.access.rules import User
 from riverbus.core.model.rules import rules_to_bytes
@@ -36,7 +37,15 @@ from riverbus.messages.feed import (
 )
 
 Item: TypeAlias = (
-    list[Runs] | Ephemeral | PresenceUpdated | UserDismissed | OffsetsLost | UsersChanged | TailsFed | TailsLost
+    list[Runs]
+    | Ephemeral
+    | PresenceUpdated
+    | UserDismissed
+    | OffsetsLost
+    | UsersChanged
+    | TailsFed
+    | TailsLost
+    | WithdrawAccess
 )
 
 _ENTRY_COST, _OPERATION_COST = 1000, 400  # memory beside an entry's bytes

@@ -278,6 +278,7 @@ class Gateway(CoreBase):
 
     def _on_revoked(self, revoked: feed.TokensRevoked) -> None:
         self.view.revocations.follow(revoked.rows, self.wall_ms() // 1000)
+        self.pusher.follow_withdrawals()
         if not self._home.is_attached:
             self._stay.on_progress()
 

@@ -17,12 +17,12 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import SplitDict
-from riverbus.core.access.revocations import Row
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.loop.steps import slices
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.ports.interfaces import FeedLink
 from riverbus.messages import feed
+from riverbus.messages.revocations import Row
 
 Name = tuple[str, bytes]  # with its space
 NO_HOME = "this gateway has no home in reach"

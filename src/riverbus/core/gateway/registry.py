@@ -101,6 +101,10 @@ class GatewayRegistry(Registry):
         deadline = self.backend.time() + limits.COMMAND_DEADLINE_S + limits.TICK_S
         self.home.request(AskCluster(0, question), list[bytes], done, lambda _: done([]), deadline)
 
+    def ask_node(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
+        request = AskCluster(0, question, is_for_home=True)
+        self.home.request(request, list[bytes], done, lambda _: done([]), waits_since=self.backend.time())
+
 
 def _write(session: Session, command: Command) -> Reply:
     """Submits or refuses a plain write that has joined no batch, because of a rule or a full shard."""

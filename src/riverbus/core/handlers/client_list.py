@@ -20,9 +20,9 @@ from riverbus import limits
 from riverbus.commands import ClientKill, ClientList, ClientUnblock
 from riverbus.core.access.rules import bytes_of, one_line, text_of
 from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.reports import Given, as_given, ask_gateways, from_given
 from riverbus.core.handlers.reads import by_inquiring
-from riverbus.core.handlers.scripting.jobs import awaiting
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.levels import JOBS_EVERYWHERE
 from riverbus.core.model.membership import name_of

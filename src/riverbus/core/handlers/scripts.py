@@ -23,9 +23,10 @@ from riverbus.commands import (
     declared_names,
 )
 from riverbus.core.delivery import cluster_query
+from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.reads import expect
-from riverbus.core.handlers.scripting.jobs import Job, awaiting
+from riverbus.core.handlers.scripting.jobs import Job
 from riverbus.core.handlers.scripting.libraries import LibrariesDraft
 from riverbus.core.handlers.scripting.queue import ScriptQueue
 from riverbus.core.handlers.scripting.sources import fetch, flush_scripts

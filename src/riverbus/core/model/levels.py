@@ -67,6 +67,7 @@ STREAM_WRITERS = 12  # a stream knows its writer, with an attempt and a lease
 ISOLATED_LISTINGS = 12  # a transaction can list keys, and stamps cover what a script has listed
 SCRIPT_CLOCKS = 12  # the writes of a script on the slow path set and meet deadlines at the time when it ran
 JOBS_EVERYWHERE = 12  # nodes ask each other for CLIENT LIST, KILL and UNBLOCK. KILL USER does not wait for it
+WITHDRAWALS = 12  # the table of revocations also has terminated users, and removals from channels
 HISTORY_PAGES = 12  # a gateway asks its home for a page of a channel's history
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
@@ -77,6 +78,7 @@ NEW_FEATURES = (
     (ISOLATED_LISTINGS, "isolation of KEYS and SCAN"),
     (SCRIPT_CLOCKS, "exact deadlines in slow scripts"),
     (JOBS_EVERYWHERE, "CLIENT commands across nodes"),
+    (WITHDRAWALS, "taking access away"),
     (HISTORY_PAGES, "history for backends"),
 )
 

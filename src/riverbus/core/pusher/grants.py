@@ -18,6 +18,7 @@ from riverbus.core.ports.writes import submit_one
 from riverbus.messages.pusher import App, Failure, Renew
 
 if TYPE_CHECKING:
+    from riverbus.core.access.revocations import Revocations
     from riverbus.core.ports.interfaces import Backend
     from riverbus.core.pusher.session import WebSession
 
@@ -41,6 +42,7 @@ def keep(session: WebSession, name: str, grant: Grant) -> None:
     Call it before the client gets the channel. What it has by a signature, or as another user, stays as it is. A
     request that still waits for history is replaced by a later one, and so is its grant.
     """
+    session.pusher.holders.apps_with_tokens.add(grant.app_id)
     held = session.grants.get(name)
     if not _has(session, name) or (held is not None and held.user == grant.user):
         session.grants[name] = grant
@@ -95,10 +97,21 @@ def has_lapsed(session: WebSession) -> bool:
 
 
 def revoke(backend: Backend, app: App, user: str, sent_s: int, done: Callable[[object], None]) -> None:
-    """Refuses the tokens that a user has got up to now. It has failed if `done` gets an ErrorReply or a BusError.
+    """Refuses the tokens that a user has got up to now. It has failed if `done` gets an ErrorReply or a BusError."""
+    submit_one(backend, USERS_SHARD, RevokeTokens(app.id, user, present_second(backend, sent_s)), done)
+
+
+def present_second(backend: Backend, sent_s: int) -> int:
+    """Returns the highest `iat` of the tokens that were issued up to now.
 
     `sent_s` is the time of the app's backend. If that is ahead, so is the `iat` of the tokens that it has issued.
     """
     now_s = backend.wall_ms() // 1000
-    until_s = max(now_s, min(sent_s, now_s + limits.TOKEN_AHEAD_S))
-    submit_one(backend, USERS_SHARD, RevokeTokens(app.id, user, until_s), done)
+    return max(now_s, min(sent_s, now_s + limits.TOKEN_AHEAD_S))
+
+
+def is_removed(table: Revocations, grant: Grant | None, name: str) -> bool:
+    """True if the token's user was removed from the channel since the token was issued."""
+    if grant is None or grant.user is None:
+        return False
+    return table.refuses(grant.app_id, grant.user, grant.claims.iat, (name,))

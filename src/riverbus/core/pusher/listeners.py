@@ -14,22 +14,27 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
+import msgspec
+
 from riverbus import limits
+from riverbus.core.access.revocations import Revocations
 from riverbus.core.access.tokens import Grant, Tokens
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.journal.journal import Key
 from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.queries import AppliedTime
 from riverbus.core.pusher import grants, subscribing
+from riverbus.core.pusher.holders import OUTDATED, removal_of, removal_reason
 from riverbus.core.pusher.session import WebSession
-from riverbus.messages import SEQ_MAX, MessageId
+from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
 from riverbus.messages.event_streams import Events, Position, digest_of
-from riverbus.messages.pusher import CHANNEL_NAME, App, BadRequest, Join
+from riverbus.messages.pusher import CHANNEL_NAME, App, BadRequest, Event, Join
 
 Start: TypeAlias = Position | MessageId | int | None  # as `Join.since`, or where an earlier stream was
 _JOIN_US = 40  # and one more for each event of history that is looked up
 _AHEAD_MS = 1000  # an id that is further ahead of the shard's clock was invented by XADD
 _SHOWN_LENGTH = 50  # of a name that is refused
+_REMOVED = "riverbus:removed"
 _COMMA = "write a comma in a name as %2C"
 
 
@@ -77,6 +82,13 @@ def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, no
     if len(names) == 1 or isinstance(of_whole, tuple):
         return Admitted(allowed)
     return Admitted({**allowed, whole: of_whole}, whole)
+
+
+def check_removals(table: Revocations, channels: Admitted) -> None:
+    """Raises BadRequest if the reader's user was removed from all its channels. Otherwise it gets the others."""
+    names = [name for name in channels.grants if name != channels.whole]
+    if all(grants.is_removed(table, channels.grants[name], name) for name in names):
+        raise BadRequest(403, removal_reason(names[0]))
 
 
 def _check_list(app: App, names: Sequence[str]) -> None:
@@ -130,12 +142,17 @@ class WebListener(WebSession):
     def listen(self, channels: Admitted, start: Start) -> None:
         """Begins to subscribe to the channels, one after the other, from `start`."""
         for name, grant in reversed(channels.grants.items()):
+            if grant is not None and grant.user is not None:
+                self.pusher.holders.identify(self, grant.user)
+            if grants.is_removed(self.backend.view.revocations, grant, name):
+                self.notify_removed(name)
+                continue
             channel = self.app.prefix + name.encode()
             since = start.after(channel, self.backend.shard_of(channel)) if isinstance(start, Position) else start
             self._waiting.append(Join(name, since=since or None))
             if grant is not None:
                 grants.keep(self, name, grant)
-        if len(self._waiting) > 1:
+        if len(channels.grants) > 1:
             shards = sorted({self.backend.shard_of(self.app.prefix + name.encode()) for name in channels.grants})
             self.position = Position(applied := self._applied_times(shards))
             self._began = {shard: max(applied[shard], self.backend.time_ms(shard)) for shard in shards}
@@ -212,6 +229,25 @@ class WebListener(WebSession):
 
     def _applied_times(self, shards: Iterable[int]) -> dict[int, int]:
         return {shard: self.backend.query(shard, AppliedTime()) for shard in shards}
+
+    # --- withdrawals of access ----------------------------------------------------------------------------------------
+
+    def withdraw(self, scope: str) -> None:
+        """Takes away a channel, or EVERYTHING.
+
+        The stream ends if that was its last channel, or one that has not begun. The reader comes back for the rest.
+        """
+        if any(wanted.channel == scope for wanted in self._waiting):
+            self.end_access(OUTDATED)
+            return
+        super().withdraw(scope)
+        has_channels = self._waiting or self.subscribed["bus"].keys() - {self._whole}
+        if not has_channels:
+            self.end_access(OUTDATED)
+
+    def notify_removed(self, name: str) -> None:
+        event = msgspec.json.encode(Event(_REMOVED, msgspec.Raw(msgspec.json.encode(removal_of(name)))))
+        self.send(bytes(self.encoder.deliver("bus", self.app.prefix + name.encode(), None, ID_MIN, [event])))
 
     # --- ids ----------------------------------------------------------------------------------------------------------
 
@@ -300,6 +336,8 @@ class WebListener(WebSession):
     def _cut(self, position: Position, events: Events) -> None:
         """Omits further events from the output being taken, and has this channel's read from history later."""
         self._cut_at = self.taken_bytes
+        if events.channel not in self.subscribed["bus"]:  # it was withdrawn since
+            return
         self.need_catch_up().restart(("bus", events.channel, None), position.after(events.channel, events.shard))
         self.want_turn()
 

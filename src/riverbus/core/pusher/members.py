@@ -138,6 +138,10 @@ class Presence:
         if isinstance(web_client, _Wait) or not is_left_out:
             self._recheck(pair)
 
+    @property
+    def has_members(self) -> bool:
+        return bool(self._local)
+
     def has_members_in(self, channel: bytes) -> bool:
         """True if this process has a member of the channel, whether or not the log has it."""
         return channel in self._channels
@@ -147,10 +151,11 @@ class Presence:
         if hooks := hooks_wanted(session.app) & (OCCUPANCY | COUNTS):
             self.hold(session, channel, b"", hooks=hooks)
 
-    def web_clients_of(self, pair: Pair) -> list[WebSession]:
-        """Returns the clients of this member on this node."""
-        local = self._local.get(pair)
-        return [] if local is None else list(local.web_clients)
+    def end_grace(self, pair: Pair) -> None:
+        """Lets a member go without waiting for its lost connections to return."""
+        if (local := self._local.get(pair)) is not None:
+            local.until = 0.0
+            self._recheck(pair)
 
     def signed_id(self, channel: bytes, member: bytes) -> int | str:
         """Returns the id of a member of one of this node's clients, as the app's backend has signed it."""

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from riverbus.core.access.tokens import Tokens
     from riverbus.core.ports.interfaces import Backend, Done
     from riverbus.core.pusher.debug_log import DebugLog
+    from riverbus.core.pusher.holders import AccessHolders
     from riverbus.core.pusher.session import WebSession
     from riverbus.core.sessions.registry import Registry
 
@@ -85,10 +86,13 @@ class WebSessions(Protocol):
     registry: Registry
     debug: DebugLog
     handlers: Handlers
+    holders: AccessHolders
     tokens: Tokens
     traffic: defaultdict[str, AppTraffic]
 
     def forget(self, session: WebSession) -> None: ...
+
+    def expel(self, session: WebSession, channel: bytes) -> None: ...
 
     def on_writable(self, session: WebSession) -> None: ...
 

@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from typing import cast
 
 from msgspec.structs import asdict
 
 from riverbus import limits
 from riverbus._native import GlobIndex
-from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost
+from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost, WithdrawAccess
 from riverbus.core.access.logins import host_of
 from riverbus.core.access.tokens import Tokens
 from riverbus.core.access.users import USERS_SHARD
@@ -23,11 +24,12 @@ from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.glob import literal
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.ports.interfaces import Done, Output
-from riverbus.core.pusher import client_events, debug_log, grants, search, subscribing
+from riverbus.core.pusher import client_events, debug_log, grants, search, subscribing, withdrawals
 from riverbus.core.pusher.added import AddedApps
 from riverbus.core.pusher.client_events import Sightings
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.debug_log import DebugLog
+from riverbus.core.pusher.holders import AccessHolders
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted, wants
 from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import AppTraffic, Handlers, WebEncoder
@@ -51,6 +53,7 @@ from riverbus.messages.pusher import (
     Renew,
     SignIn,
 )
+from riverbus.messages.revocations import EVERYTHING
 
 _POLL_S = 1.0
 _NO_TRAFFIC = AppTraffic()
@@ -65,6 +68,8 @@ class PusherService:
         """
         self.registry = registry
         self.tokens = Tokens(lambda: registry.backend.view.revocations)
+        self.holders = AccessHolders(registry.backend)
+        self._followed_stamp = registry.backend.view.revocations.stamp
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)
         self.sightings = Sightings(registry.backend, registry.counters, origin)
@@ -108,6 +113,7 @@ class PusherService:
     def add_reports(self) -> None:
         self.registry.reports.add(debug_log.REPORT, self.debug.report)
         self.registry.reports.add(search.REPORT, partial(search.report, self.sessions))
+        withdrawals.add_reports(self)
 
     @property
     def is_alone(self) -> bool:
@@ -285,6 +291,8 @@ class PusherService:
         self._count(session, -1)
         self.presence.on_end(session)
         self.users.on_end(session)
+        for user in session.users:
+            self.holders.remove(session.app.id, user, session)
 
     def _count(self, session: WebSession, more: int) -> None:
         session.traffic.connected += more
@@ -315,6 +323,34 @@ class PusherService:
         """Notifies the client, and the webhooks that want it, that a cache channel has no event."""
         self.sightings.on_cache_miss(session, channel)
 
+    # --- withdrawals of access ----------------------------------------------------------------------------------------
+
+    def follow_withdrawals(self) -> None:
+        """Acts on the new withdrawals in the table of revocations. Call it before anything later is delivered."""
+        table = self.registry.backend.view.revocations
+        followed, self._followed_stamp = self._followed_stamp, table.stamp
+        if self.sessions or self._readers or self.presence.has_members:
+            for key in table.withdrawn_after(followed):
+                self.withdraw(*key, table.stamp_of(*key))
+
+    def withdraw(self, app_id: str, user: str, scope: str, stamp: float = inf) -> None:
+        """Takes a channel, or EVERYTHING, from the user's connections that began here before `stamp`."""
+        self.holders.withdraw(app_id, user, scope, stamp)
+        if (app := self.by_id.get(app_id)) is not None:
+            self.presence.end_grace((app.prefix + scope.encode(), user.encode()))
+
+    def expel(self, session: WebSession, channel: bytes) -> None:
+        """Ends a subscription at any stage. Its member gets no grace period."""
+        member = session.member_of.get(channel)
+        subscribing.quit_(self.presence, session, Quit(session.name_of(channel)))
+        if member:
+            self.presence.end_grace((channel, member))
+
+    def _on_dismiss(self, command: Dismiss) -> None:
+        if (app := self.app_of(command.user)) is not None:
+            user = command.user.removeprefix(app.prefix + USER_CHANNEL.encode())
+            self.withdraw(app.id, user.decode(errors="replace"), EVERYTHING)
+
     # --- applied writes (`WebClients`) --------------------------------------------------------------------------------
 
     def on_write(self, command: Command, outcome: object) -> None:
@@ -324,7 +360,9 @@ class PusherService:
             self.presence.on_presence_update(command, changes)
             self.users.on_changes(changes)
         elif isinstance(command, Dismiss):
-            self.users.on_dismiss(command)
+            self._on_dismiss(command)
+        elif isinstance(command, WithdrawAccess):
+            self.follow_withdrawals()
         elif isinstance(command, WebClientsLost):
             self.returns.on_lost(command)
         elif isinstance(command, AppSet | AppRemove) and self.added.version != self.registry.backend.view.apps.version:
@@ -334,6 +372,7 @@ class PusherService:
     def on_state_replaced(self, shard: int) -> None:
         if shard == USERS_SHARD:
             self._follow_apps()
+            self.follow_withdrawals()
         self.presence.on_state_replaced(shard)
         self.users.on_state_replaced(shard)
 

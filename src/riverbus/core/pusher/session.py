@@ -14,11 +14,16 @@ from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.journal.journal import Party
 from riverbus.core.model.counters import WEB_SILENT
 from riverbus.core.ports.interfaces import Output
+from riverbus.core.pusher.holders import TERMINATED, removal_of
 from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
 from riverbus.core.pusher.tally import NOTHING
+from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import Message, MessageId
 from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames
+from riverbus.messages.revocations import EVERYTHING
 
+FAILED = "pusher:subscription_error"
+PRIVATE = ("private-", "presence-")
 _POSTPONED_MAX = 4  # further client events don't wait for a subscription
 _REFUSED = {4001: "connection", 4003: "connection", 4100: "connection", 4301: "client_event", 4302: "message"}
 _BAD_FRAMES = (1002, 1007, 1009)  # RFC 6455, section 7.4.1
@@ -33,6 +38,7 @@ class WebSession(Subscriber):
     encoder: WebEncoder
     traffic: AppTraffic
     __slots__ = (
+        "access_stamp",
         "app",
         "began_at",
         "encoders",
@@ -53,7 +59,9 @@ class WebSession(Subscriber):
         "signed_in",
         "socket_id",
         "sockets",
+        "users",
         "watched",
+        "withdrawn",
     )
 
     def __init__(
@@ -95,6 +103,9 @@ class WebSession(Subscriber):
         # watchlist.
         self.missed_members: dict[bytes, None] = {}
         self.missed_counts: dict[bytes, None] = {}  # likewise, those in which it missed a count of subscribers
+        self.users: tuple[str, ...] = ()  # all that its credentials have named (holders.py)
+        self.access_stamp = self.backend.view.revocations.stamp
+        self.withdrawn: tuple[str, ...] = ()  # the channels that it has lost. It may outlast their rows
         self.second = NOTHING  # counts its client events
 
     @property
@@ -109,10 +120,10 @@ class WebSession(Subscriber):
 
     @property
     def app_user(self) -> str:
-        """The user that the client has signed in as, or else that of its token."""
+        """The user that the client has signed in as, or else the first that a credential has named."""
         if self.signed_in is not None:
             return self.signed_in[0].decode()
-        return next((grant.user for grant in self.grants.values() if grant.user), "")
+        return self.users[0] if self.users else ""
 
     @property
     def stream(self) -> str:
@@ -176,6 +187,41 @@ class WebSession(Subscriber):
         elif silent_s >= limits.WEB_SILENT_S + limits.WEB_ANSWER_S:
             self.count_drop(WEB_SILENT)
             self.fail(Failure(4201, "there was no answer to a ping"))
+
+    # --- withdrawals of access (holders.py) ---------------------------------------------------------------------------
+
+    def name_of(self, channel: bytes) -> str:
+        return channel[len(self.app.prefix) :].decode()
+
+    def _all_channels(self) -> list[bytes]:
+        """Returns the channels that the client has, or waits for."""
+        return list({**self.subscribed["bus"], **self.joining, **self.member_of})
+
+    def private_names(self) -> list[str]:
+        return [name for name in map(self.name_of, self._all_channels()) if name.startswith(PRIVATE)]
+
+    def withdraw(self, scope: str) -> None:
+        """Takes away the channel of this name, or EVERYTHING."""
+        if scope == EVERYTHING:
+            self.end_access(TERMINATED)
+            return
+        channel = self.app.prefix + scope.encode()
+        if channel not in self._all_channels():
+            return
+        if scope not in self.withdrawn:
+            self.withdrawn += (scope,)
+        self.pusher.debug.note(self, SUBSCRIPTION, "removed", scope)
+        self.pusher.expel(self, channel)
+        self.notify_removed(scope)
+
+    def notify_removed(self, name: str) -> None:
+        self.notify(FAILED, removal_of(name), name)
+
+    def end_access(self, failure: Failure) -> None:
+        """Ends all subscriptions, and then the connection. A closing one would get events until its socket is gone."""
+        for channel in self._all_channels():
+            self.pusher.expel(self, channel)
+        self.fail(failure)
 
     # --- for clients that resume by name (resuming.py) ----------------------------------------------------------------
 

@@ -21,27 +21,24 @@ from riverbus.core.model.counters import MEMBERS_FULL, WEB_UNSIGNED
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import grants
+from riverbus.core.pusher.holders import OUTDATED, removal_reason, user_named_in
+from riverbus.core.pusher.session import FAILED, PRIVATE, WebSession
 from riverbus.core.pusher.signatures import auth_refusal, is_authorized
 from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import ID_MIN, Kind, Message, MessageId
 from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Notice, Quit
+from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
     from riverbus.core.pusher.members import Presence
-    from riverbus.core.pusher.session import WebSession
 
-SUCCEEDED, FAILED, CACHE_MISS = (
-    "pusher_internal:subscription_succeeded",
-    "pusher:subscription_error",
-    "pusher:cache_miss",
-)
+SUCCEEDED, CACHE_MISS = "pusher_internal:subscription_succeeded", "pusher:cache_miss"
 NO_NAME = f"a channel's name has 1 to {limits.WEB_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
 TOO_MANY = "a connection may have {} channels: the app's setting is channels_per_connection"
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
 _NO_RIGHT = "the token's rights.subscribe does not have {}"
 _JOIN_US = 200
 _PRESENCE = "presence-"
-_PRIVATE = ("private-", _PRESENCE)
 _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
 
 
@@ -49,11 +46,14 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
     """Handles `pusher:subscribe`: checks the client's right to the channel, and subscribes or refuses it."""
     name = wanted.channel
     channel = session.app.prefix + name.encode()
-    grant = grants.grant_of(session, wanted.auth) if name.startswith(_PRIVATE) and is_token(wanted.auth) else None
+    grant = grants.grant_of(session, wanted.auth) if name.startswith(PRIVATE) and is_token(wanted.auth) else None
     if (refusal := _refusal(session, wanted, channel, grant)) is not None:
         refuse(session, name, *refusal)
         return
-    if isinstance(grant, Grant):
+    assert not isinstance(grant, str)
+    if name.startswith(PRIVATE) and not _check_user(session, wanted, grant):
+        return
+    if grant is not None:
         grants.keep(session, name, grant)
         wanted = replace(wanted, auth="", channel_data=grant.claims.member().decode())
     session.registry.fanout.spill()
@@ -66,6 +66,27 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
         begin(session, wanted, channel)
     else:
         begin(session, wanted, channel, partial(session.pusher.on_subscribed, session, channel))
+
+
+def _check_user(session: WebSession, wanted: Join, grant: Grant | None) -> bool:
+    """Notes the user that a valid credential names. Refuses it and returns False if it may predate a withdrawal."""
+    holders, name = session.pusher.holders, wanted.channel
+    user = user_named_in(wanted.channel_data) if grant is None else grant.user
+    if user is not None and not holders.identify(session, user):
+        return False
+    if grant is not None and user is not None:
+        is_removed = grants.is_removed(session.backend.view.revocations, grant, name)
+        must_reconnect = False
+    else:
+        is_removed = holders.is_outdated(session, [name])
+        must_reconnect = is_removed or holders.is_outdated(session, [EVERYTHING])
+    if is_removed:
+        session.pusher.debug.refuse_session(session, SUBSCRIPTION, 403, removal_reason(name), name)
+        session.counters.drop(WEB_UNSIGNED, session.label)
+        session.notify_removed(name)
+    if must_reconnect:
+        session.fail(OUTDATED)
+    return not (is_removed or must_reconnect)
 
 
 def refuse(session: WebSession, name: str, error: str, status: int) -> None:
@@ -185,7 +206,7 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
     session.subscribe("bus", channel)
     if session.pusher.debug.watches:
         session.pusher.debug.note(session, SUBSCRIPTION, "subscribed", name)
-    session.is_let_in = session.is_let_in or name.startswith(_PRIVATE)
+    session.is_let_in = session.is_let_in or name.startswith(PRIVATE)
     if cached is not None and start == cached.id.previous() and _may_spare(session, cached):
         # The client was excluded from this event as its sender. It has left the channel since, and may have lost it.
         session.send(bytes(session.encoder.deliver("bus", channel, None, cached.id, [cached.body])))
@@ -220,7 +241,7 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | s
             return _NO_RIGHT.format(name), 403
         if grant.user is None and name.startswith(_PRESENCE):
             return "the token has no sub, which a presence channel needs", 403
-    elif name.startswith(_PRIVATE):
+    elif name.startswith(PRIVATE):
         texts = _signed_texts(session.socket_id, wanted)
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
             return auth_refusal(app, wanted.auth, texts[0]), 401
@@ -260,7 +281,7 @@ def _signed_texts(socket_id: str, wanted: Join) -> list[str]:
 
 def is_private(name: str) -> bool:
     """True if the channel needs authorization: a private or a presence channel."""
-    return name.startswith(_PRIVATE)
+    return name.startswith(PRIVATE)
 
 
 def stream_access(
@@ -272,7 +293,7 @@ def stream_access(
     """
     if CHANNEL_NAME.fullmatch(name) is None:
         return NO_NAME, 400
-    if not name.startswith(_PRIVATE):
+    if not name.startswith(PRIVATE):
         return None
     auth = query.get("auth", "")
     has_signature = ":" in auth

@@ -22,6 +22,7 @@ from riverbus.core.model.presence import MemberChange
 from riverbus.core.ports.interfaces import Backend, Done
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import grants
+from riverbus.core.pusher.holders import OUTDATED
 from riverbus.core.pusher.members import Presence, member_of
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
@@ -29,6 +30,7 @@ from riverbus.core.pusher.signatures import auth_refusal, is_authorized
 from riverbus.core.pusher.watches import SIGNIN
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages.pusher import USER_CHANNEL, App, Failure, SignIn, decode_json
+from riverbus.messages.revocations import EVERYTHING
 
 _REFUSED, _TOO_MANY = 4009, 4302
 _USER = b""  # the only member of a user's channel
@@ -82,6 +84,11 @@ class SignedIn:
         user = member[0].decode()
         if session.signed_in is not None and session.signed_in[0] != member[0]:
             session.fail(Failure(_REFUSED, "this client is signed in as another user", stays=True), SIGNIN)
+            return
+        if not session.pusher.holders.identify(session, user):
+            return
+        if grant is None and session.pusher.holders.is_outdated(session, [EVERYTHING]):
+            session.end_access(OUTDATED)
             return
         if grant is not None:
             grants.keep(session, grants.SIGN_IN, grant)
@@ -172,13 +179,6 @@ class SignedIn:
             if not self._watchers[channel]:
                 del self._watchers[channel]
 
-    # --- disconnecting all clients of a user --------------------------------------------------------------------------
-
-    def on_dismiss(self, command: Dismiss) -> None:
-        """Disconnects this process's clients of the dismissed user. pusher-js does not come back by itself."""
-        for session in self._presence.web_clients_of((command.user, _USER)):
-            session.fail(Failure(_REFUSED, "the app has ended all connections of this user"))
-
 
 def _send_events(session: WebSession, by_event: dict[str, list[str]]) -> None:
     if events := [{"name": name, "user_ids": users} for name, users in by_event.items() if users]:
@@ -186,6 +186,6 @@ def _send_events(session: WebSession, by_event: dict[str, list[str]]) -> None:
 
 
 def terminate(backend: Backend, app: App, user: str, done: Done = lambda error: None) -> None:
-    """Ends all connections of a user, on every node. `done` is called once that is in the log."""
+    """Ends a user's connections without storing a row (withdrawals.py). `done` is called once that is in the log."""
     channel = channel_of(app, user)
     write(backend, backend.shard_of(channel), Dismiss(channel), done)

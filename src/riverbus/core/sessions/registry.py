@@ -368,6 +368,11 @@ class Registry(Delivery):
         self.answer(question, ask_others)
         self.ask_for_turn()
 
+    def ask_node(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
+        """Asks this node a question, or at a gateway its home. `done` gets that answer first, if there is one."""
+        self.answer(question, lambda own: done([own]))
+        self.ask_for_turn()
+
     def ask_all(self, report_name: str, given: Mapping[str, str], done: Callable[[list[NodeReport]], None]) -> None:
         """Asks all nodes in reach for a named report (core/delivery/reports.py), and gives `done` their answers."""
         question = cluster_query.encode(cluster_query.About(report_name, dict(given)))

@@ -29,6 +29,7 @@ ROWS_OF: dict[type, Callable[[Any], int]] = {
     commands.WebClientLeft: lambda _: 1,
     commands.WebClientsLost: lambda it: len(it.web_clients),
     commands.RevokeTokens: lambda _: 1,
+    commands.WithdrawAccess: lambda _: 1,
     commands.CountSubscribers: lambda it: len(it.counts),
     commands.HooksSeen: lambda it: len(it.hooks),
     commands.HooksSent: lambda it: len(it.numbers),

@@ -1,4 +1,4 @@
-"""Applies a revocation of tokens. The table is core/access/revocations.py.
+"""Applies a revocation of tokens, or a withdrawal of access. The table is core/access/revocations.py.
 
 Its budget follows the shard's memory, but it is not charged to that: a revocation must work when the shard is full.
 """
@@ -9,12 +9,22 @@ from riverbus import commands, limits
 from riverbus.core.model.levels import SCALED_TABLES
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Reply
+from riverbus.messages.revocations import Revocation
 
 
 def revoke_tokens(space: Keyspace, command: commands.RevokeTokens) -> Reply:
+    return _add_row(space, Revocation(*command))
+
+
+def withdraw_access(space: Keyspace, command: commands.WithdrawAccess) -> Reply:
+    stamp = max(space.revocations.stamp + 1, 1000 * space.time_ms)  # the time keeps it rising after all rows expired
+    return _add_row(space, Revocation(*command, stamp))
+
+
+def _add_row(space: Keyspace, row: Revocation) -> Reply:
     space.work += limits.ROW_WORK
     table = space.revocations
-    now_s = min(space.time_ms // 1000, command.until_s)  # one clock that is ahead drops no row
+    now_s = min(space.time_ms // 1000, row.until_s)  # one clock that is ahead drops no row
     remedy = "change the app's secret"
     has_freed_row = False
     if space.level >= SCALED_TABLES:
@@ -23,8 +33,8 @@ def revoke_tokens(space: Keyspace, command: commands.RevokeTokens) -> Reply:
     else:
         table.expire_in_order(now_s)
     budget = space.table_budget(limits.REVOCATIONS_PART)
-    if not (has_freed_row or table.has_room(command.app_id, command.user, budget)):
+    if not (has_freed_row or table.has_room(row, budget)):
         table.refused += 1
         return ErrorReply(f"ERR the tokens of {len(table)} users were revoked within a day: {remedy}")
-    table.merge([command])
+    table.merge([row])
     return 1

@@ -20,6 +20,7 @@ from riverbus import limits
 from riverbus.core.access.tokens import Grant
 from riverbus.core.delivery.waiting import BlockedRead
 from riverbus.core.ports.queries import ReadStream
+from riverbus.core.pusher.holders import TERMINATED
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.watches import READER, Subject, stream_name
@@ -27,6 +28,7 @@ from riverbus.core.streams.ports import EventEncoder, ReadClient, Shared, Stream
 from riverbus.messages import BusError, Unavailable
 from riverbus.messages.http_streams import NO_MARK, Start, StreamFacts, StreamPage
 from riverbus.messages.pusher import App, BadRequest, Failure
+from riverbus.messages.revocations import EVERYTHING
 
 _SHARED_MAX = 16  # distinct pages that are kept while the readers of a key are woken
 _RETURN = 4200  # a `Failure` that ends the response: its client comes back
@@ -91,6 +93,8 @@ class PageReader:
             self.backend.schedule(now + limits.STREAM_RETRY_S, self.ask)
         elif isinstance(outcome, BusError):
             self.fail(outcome)
+        elif self.read.grant is not None and (lapse := self._lapse(self.read.grant)):  # revoked while the read waited
+            self.fail(BadRequest(401, lapse))
         else:
             if self.renews and outcome.facts is not None:
                 self.service.renew(self.read.key, outcome.facts)
@@ -101,6 +105,10 @@ class PageReader:
             self.on_fetched(outcome)
             if is_first and self.service.pusher.debug.watches:
                 self._record(outcome)
+
+    def _lapse(self, grant: Grant) -> str | None:
+        pusher = self.service.pusher
+        return pusher.tokens.lapse(pusher.apps.get(self.read.app.key), grant, self.backend.wall_ms() / 1000)
 
     def _record(self, first: StreamPage) -> None:
         """Notes the reader in its app's debug log. HEAD reads no message, and a refusal has a record of its own."""
@@ -132,7 +140,7 @@ class LiveReader(PageReader, BlockedRead):
     It is in the queue of its key from `start` to `leave`. While it has its `client`, no session counts for it.
     """
 
-    __slots__ = ("_ends_at", "_is_fetching", "_was_woken", "channels", "facts", "queue_position")
+    __slots__ = ("_ends_at", "_is_fetching", "_was_woken", "access_stamp", "channels", "facts", "queue_position")
     is_live = True
     lasts_s: float
     facts: StreamFacts | None  # of the last page that it went on from
@@ -142,6 +150,9 @@ class LiveReader(PageReader, BlockedRead):
         self._ends_at = self.backend.time() + self.lasts_s
         self._is_fetching = self._was_woken = False
         self.service.pusher.count_readers(self.read.app, 1)
+        self.access_stamp = self.backend.view.revocations.stamp
+        if user := self.read.user:
+            self.service.pusher.holders.add(self.read.app.id, user, self)
         self._wait(limits.WEB_POLL_S)
         self.fetch()
 
@@ -158,6 +169,12 @@ class LiveReader(PageReader, BlockedRead):
         if self.queue_position:
             self.service.pusher.registry.blocked.waiting.remove(self.queue_position)
             self.queue_position = 0
+            if user := self.read.user:
+                self.service.pusher.holders.remove(self.read.app.id, user, self)
+
+    def withdraw(self, scope: str) -> None:
+        if scope == EVERYTHING:
+            self.fail(BadRequest(401, TERMINATED.message))
 
     def release_client(self) -> ReadClient | None:
         client, self.client = self.client, None
@@ -226,7 +243,7 @@ class LiveReader(PageReader, BlockedRead):
         read = self.read
         facts = self.facts
         app = pusher.apps.get(read.app.key)
-        lapse = None if read.grant is None else pusher.tokens.lapse(app, read.grant, self.backend.wall_ms() / 1000)
+        lapse = None if read.grant is None else self._lapse(read.grant)
         if lapse:
             self.fail(BadRequest(401, lapse))
         elif app is None or not app.is_enabled or app.stream_prefix != read.app.stream_prefix:

@@ -59,6 +59,7 @@ class StreamService:
             raise BadRequest(401, grant if b"." in given else "this is neither the app's secret nor a token")
         if not (grant.may_write(name) if writes else grant.may_read(name)):
             raise MissingRight(grant, "write" if writes else "read")
+        self.pusher.holders.apps_with_tokens.add(app.id)
         return grant
 
     def cursor_after(self, given: int) -> int:

@@ -18,11 +18,15 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import parse_query
-from riverbus.core.pusher import grants, publishing, users
+from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY, WITHDRAWALS
+from riverbus.core.pusher import grants, publishing
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
+from riverbus.core.pusher.subscribing import is_private
+from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json, is_target
+from riverbus.messages.revocations import EVERYTHING
 from riverbus.runtime.pusher.channel_info import PRESENCE, ChannelInfo
 from riverbus.runtime.pusher.dispatch import (
     GET,
@@ -45,6 +49,7 @@ ATTRIBUTES = ("user_count", "subscription_count", "cache")
 _CHANNELS = "channels[]"  # a list in a query; its values stay joined as they are signed
 _EVENT_FIELDS = frozenset((*NewEvent.__struct_fields__, _CHANNELS))
 _ACCEPTED = text(202, "202 ACCEPTED")  # early libraries compare the body
+_WAITS = 3  # a withdrawal waits for its write, for a read index, and for the other processes
 Body = TypeVar("Body")
 
 
@@ -74,18 +79,21 @@ class Api:
             (GET, "/apps/{app}/channels/{channel}/history", one_by_one(self._history)),  # Sockudo's
             (GET, "/channels/{channel}/history", one_by_one(self._history)),
             (POST, "/apps/{app}/channels/{channel}/events", one_by_one(self._channel_event)),
-            (POST, "/apps/{app}/users/{user:path}/terminate_connections", one_by_one(self._terminate)),
-            (
-                POST,
-                "/users/{user:path}/terminate_connections",
-                one_by_one(self._terminate),
-            ),  # Python's library uses it
             (POST, "/apps/{app}/users/{user:path}/revoke_tokens", one_by_one(self._revoke)),
             (POST, "/users/{user:path}/revoke_tokens", one_by_one(self._revoke)),
         )
         self.routes = [
             Route(path, methods, handle, limits.API_BODY_BYTES_MAX, self._authorize, _verify, is_counted=True)
             for methods, path, handle in rows
+        ]
+        withdrawals = {
+            "/users/{user:path}/terminate_connections": one_by_one(self._terminate),
+            "/channels/{channel}/users/{user:path}/remove": one_by_one(self._remove),
+        }
+        self.routes += [
+            Route(app + path, POST, handle, limits.API_BODY_BYTES_MAX, self._authorize, _verify, True, waits=_WAITS)
+            for path, handle in withdrawals.items()
+            for app in ("/apps/{app}", "")  # Python's library leaves the app out
         ]
 
     def _authorize(self, exchange: Exchange) -> None:
@@ -225,9 +233,24 @@ class Api:
             raise BadRequest(400, f"{name} is no presence channel: it has no users")
         return json({"users": [{"id": user} for user in await self.info.members(exchange.app, name)]})
 
-    def _terminate(self, exchange: Exchange) -> None:
-        self._turn.enter()
-        users.terminate(self._core, exchange.app, exchange.target.params["user"], partial(acknowledge, exchange))
+    async def _terminate(self, exchange: Exchange) -> Response:
+        user = exchange.target.params["user"]
+        if not 0 < len(user) <= limits.WEB_USER_LENGTH_MAX:
+            return json({})  # no connection has such a user
+        return await self._withdraw(exchange, user, EVERYTHING)
+
+    async def _remove(self, exchange: Exchange) -> Response:
+        name = _channel_of(exchange)
+        if not is_private(name):
+            raise BadRequest(400, f"{name} is public, so anybody may subscribe: use a private or a presence channel")
+        if self._core.view.level < WITHDRAWALS:
+            raise BadRequest(501, f"users can't be removed from channels while {UPGRADE_IS_UNDER_WAY}")
+        return await self._withdraw(exchange, _user_of(exchange), name)
+
+    async def _withdraw(self, exchange: Exchange, user: str, scope: str) -> Response:
+        """Takes access away. The status is 200 even if that is unconfirmed: libraries hide the body of any other."""
+        unconfirmed = await self._turn.call(withdraw, self._core.pusher, exchange.app, user, scope, _sent_s(exchange))
+        return json({"unconfirmed": unconfirmed} if unconfirmed else {})
 
     def _revoke(self, exchange: Exchange) -> None:
         def done(outcome: object) -> None:
@@ -236,10 +259,20 @@ class Api:
             else:
                 acknowledge(exchange, outcome)
 
-        if not 0 < len(user := exchange.target.params["user"]) <= limits.WEB_USER_LENGTH_MAX:
-            raise BadRequest(400, f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")
+        user = _user_of(exchange)
         self._turn.enter()
-        grants.revoke(self._core, exchange.app, user, int(exchange.query["auth_timestamp"][:20]), done)
+        grants.revoke(self._core, exchange.app, user, _sent_s(exchange), done)
+
+
+def _user_of(exchange: Exchange) -> str:
+    user = exchange.target.params["user"]
+    if not 0 < len(user) <= limits.WEB_USER_LENGTH_MAX:
+        raise BadRequest(400, f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")
+    return user
+
+
+def _sent_s(exchange: Exchange) -> int:
+    return int(exchange.query["auth_timestamp"][:20])
 
 
 def acknowledge(exchange: Exchange, outcome: object) -> None:

@@ -289,6 +289,7 @@ class PusherServer:
         given = Credentials(query, [value for name, value in pairs if name == "auth"], bearer.decode("latin-1"))
         names = [rest] if "/" in rest or not rest else event_stream.read_names(request.path.rpartition("/")[2])
         channels = listeners.admit(self.pusher.tokens, app, names, given, time.time())
+        listeners.check_removals(self.pusher.registry.backend.view.revocations, channels)
         self._check_room(request, len(channels.grants))
         _begin_stream(request, is_over=request.method == "HEAD")
         if not request.is_answered:

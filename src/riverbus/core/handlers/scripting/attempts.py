@@ -18,11 +18,12 @@ import msgspec
 from riverbus import commands, limits
 from riverbus.commands import FACTS, READ, Command, Eval, LibraryCommand, Publish, ScriptLoad, XAdd
 from riverbus.core.access.rights import Denial
+from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.handlers.atomic import prepared_for_log
 from riverbus.core.handlers.listings import isolates_listings
 from riverbus.core.handlers.reads import has_changed
 from riverbus.core.handlers.scripting.calls import ScriptCaller
-from riverbus.core.handlers.scripting.jobs import Answer, Job, awaiting
+from riverbus.core.handlers.scripting.jobs import Answer, Job
 from riverbus.core.handlers.scripting.libraries import LibrariesDraft
 from riverbus.core.handlers.scripting.sources import call_of, fetch, load_script, script_of
 from riverbus.core.local.state import keyspace_of, keyspaces_by_name, machine_of, machines_of

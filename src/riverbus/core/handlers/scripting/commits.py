@@ -15,10 +15,11 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import Command, HoldExpiry, Transaction
+from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.parts import by_shard, foreseen_refusal
 from riverbus.core.handlers.scripting.attempts import Attempt, Effect
-from riverbus.core.handlers.scripting.jobs import Answer, Job, awaiting
+from riverbus.core.handlers.scripting.jobs import Answer, Job
 from riverbus.core.local.state import between_entries
 from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.known_scripts import SCRIPTS_SHARD

@@ -6,9 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
 from riverbus.commands import Command, Order
-from riverbus.core.loop.cold_reads import Gate, waiting_for
-from riverbus.core.loop.steps import Task
-from riverbus.core.sessions.registry import Batched, Registry
+from riverbus.core.sessions.registry import Batched
 from riverbus.core.sessions.transaction import aborted
 from riverbus.messages import ErrorReply
 
@@ -59,22 +57,3 @@ class Job(Batched):
     def refused(self, error: ErrorReply) -> ErrorReply:
         """Returns the reply which says that nothing was done, for this reason."""
         return error if self.watched is None else aborted(error.text)
-
-
-def awaiting(registry: Registry, begin: Callable[[Answer], object]) -> Task[Any]:
-    """Calls `begin` with a callback, waits until that is called, and returns its argument.
-
-    The task goes on in the run queue, and so never while an entry is being applied.
-    """
-    gate = Gate(is_closed=True)
-    results: list[Any] = []
-
-    def done(result: Any) -> None:
-        results.append(result)
-        gate.open()
-        registry.ask_for_turn()
-
-    begin(done)
-    if not results:
-        yield from waiting_for(gate)
-    return results[0]

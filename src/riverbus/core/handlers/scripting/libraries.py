@@ -13,7 +13,7 @@ from functools import partial
 from riverbus import commands, limits
 from riverbus.commands import LibrariesChange, LibrariesRemove, LibrariesStore, Library, LibraryCommand
 from riverbus.core.delivery import cluster_query
-from riverbus.core.handlers.scripting.jobs import awaiting
+from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.local.state import keyspace_of
 from riverbus.core.loop.cold_reads import waiting_for
 from riverbus.core.loop.permits import Permit

@@ -12,8 +12,9 @@ from functools import partial
 from riverbus import limits
 from riverbus._native import size_of
 from riverbus.commands import Command, Eval
+from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.replies import PendingReply, error_reply
-from riverbus.core.handlers.scripting.jobs import Answer, Job, awaiting
+from riverbus.core.handlers.scripting.jobs import Answer, Job
 from riverbus.core.handlers.scripting.sending import send_due
 from riverbus.core.handlers.scripting.slow_path import run_here
 from riverbus.core.loop.steps import Steps, Task

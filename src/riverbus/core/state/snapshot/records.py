@@ -27,7 +27,6 @@ from riverbus.commands import DurableTarget, Hook
 from riverbus.commands.bounds import Count
 from riverbus.core.access.apps import AppRow
 from riverbus.core.access.replicated import encode_users
-from riverbus.core.access.revocations import Row
 from riverbus.core.model.known_scripts import script_digest
 from riverbus.core.model.levels import LEVEL, fault_of
 from riverbus.core.model.libraries import LoadedLibrary
@@ -62,6 +61,7 @@ from riverbus.core.state.rooms import FrozenRoom
 from riverbus.core.state.web_offsets import FrozenOffset
 from riverbus.messages import MessageId
 from riverbus.messages.http_streams import Marking
+from riverbus.messages.revocations import Row
 
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58

@@ -1,0 +1,24 @@
+"""A row of the table of revocations (core/access/revocations.py), as snapshots and feeds have it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, NamedTuple
+
+from msgspec import Meta
+
+_Number = Annotated[int, Meta(ge=0)]
+ONLY_TOKENS, EVERYTHING = "", "*"  # the scopes that are no channel's name
+
+
+class Revocation(NamedTuple):
+    app_id: str
+    user: str
+    until_s: _Number  # the last second of the tokens that are refused
+    scope: str = ONLY_TOKENS
+    stamp: _Number = 0  # it holds for the connections that began before this stamp
+
+
+if TYPE_CHECKING:  # a row of ONLY_TOKENS is written without its defaults, as level 11 has it
+    Row = tuple[str, str, int] | Revocation
+else:
+    Row = Revocation
