@@ -13,7 +13,7 @@ export const KINDS = {
   connections: ['connection', 'signin'],
   subscriptions: ['subscription'],
   members: ['member'],
-  events: ['event'],
+  events: ['event', 'history'],
   webhooks: ['webhook'],
   streams: ['stream'],
   readers: ['reader'],

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 _decode = msgspec.msgpack.Decoder(list[records.ToHome]).decode
 _AHEAD_TICKS = 20  # a gateway that stays ahead of an up-to-date home for so long has seen entries that were lost
-_REQUEST_US, _MEMBER_US = 20, 3
+_REQUEST_US, _MEMBER_US, _EVENT_US = 20, 3, 3
 
 
 class Feed:
@@ -285,8 +285,8 @@ class Feed:
                 self._asked.append(partial(self._read_members, request))
             case records.ReadHistory():
                 self._asked.append(partial(self._read, request, partial(self._history, request)))
-            case records.ReadHistoryPage(_, channel, query):
-                self._asked.append(partial(self._read, request, partial(backend.history.page, channel, query)))
+            case records.ReadHistoryPage():
+                self._asked.append(partial(self._read_history_page, request))
             case records.ReadPage(_, key):
                 self._check_tails()
                 read = partial(page_for, self._registry, request)
@@ -309,6 +309,15 @@ class Feed:
         room = room_of(self._backend, request.channel, request.start, request.count)
         self._answering_us += _MEMBER_US * len(room)
         self._answer(request, room)
+
+    def _read_history_page(self, request: records.ReadHistoryPage) -> None:
+        """Answers with a page for a backend. The gateway keeps nothing of it, so the feed may have gone on by then."""
+        self._answering_us += _EVENT_US * request.query.limit
+        self._registry.reads.run(
+            self._backend.history.page(request.channel, request.query),
+            lambda page: self._when_live(partial(self._answer, request, page)),
+            lambda error: self._answer(request, None, error.text),
+        )
 
     def _read_tails(self, request: records.ReadTails) -> None:
         """Answers with the states of some streams, after a read index if one is asked for, and follows them."""
@@ -393,8 +402,7 @@ class Feed:
         def failed(error: ErrorReply) -> None:
             self._answer(request, None, error.text)
 
-        is_page = isinstance(request, records.ReadPage | records.ReadHistoryPage)
-        self._registry.reads.call(read, done, failed, is_patient=not is_page)
+        self._registry.reads.call(read, done, failed, is_patient=type(request) is not records.ReadPage)
 
     # --- the end of a turn ------------------------------------------------------------------------------------------
 

@@ -19,6 +19,8 @@ import msgspec
 from riverbus import limits
 from riverbus.core.gateway.fetches import HomeReads, KnownStreams, Leases, Remote
 from riverbus.core.gateway.home import HomeLink
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
 from riverbus.core.ports.interfaces import Backend, ReadResult
 from riverbus.messages import Message, MessageId
 from riverbus.messages.feed import FedRun, ReadHistory, ReadHistoryPage
@@ -79,11 +81,13 @@ class RemoteHistory:
         """
         return list(self._fetched((channel, None, 0, count)).newest)
 
-    def page(self, channel: bytes, query: HistoryQuery) -> HistoryPage:
-        request = ReadHistoryPage(0, channel, query)
+    def page(self, channel: bytes, query: HistoryQuery) -> Task[HistoryPage]:
+        return fetching(self._reads.volume, partial(self._fetched_page, ReadHistoryPage(0, channel, query)))
+
+    def _fetched_page(self, request: ReadHistoryPage) -> HistoryPage:
         awaited = self._reads.take_awaited()
         if awaited is None or not awaited.is_for(request):
-            raise self._reads.miss(Remote(self.leases, channel, request, HistoryPage, lambda page: page))
+            raise self._reads.miss(Remote(self.leases, request.channel, request, HistoryPage, lambda page: page))
         page: HistoryPage = awaited.value
         return page
 

@@ -77,8 +77,8 @@ class LocalState:
     def newest(self, channel: bytes, count: int) -> list[Message]:
         return self.machines[self.shard_of(channel)].range(channel, ID_MIN, ID_MAX, count, reverse=True)
 
-    def page(self, channel: bytes, query: HistoryQuery) -> HistoryPage:
-        return read_history_page(self.machines[self.shard_of(channel)], channel, query)
+    def page(self, channel: bytes, query: HistoryQuery) -> Task[HistoryPage]:
+        return read_history_page(lambda: self.machines[self.shard_of(channel)], channel, query)
 
     def last_id(self, channel: bytes) -> MessageId:
         return self.machines[self.shard_of(channel)].last_id(channel)

@@ -223,10 +223,14 @@ class ColdReads:
 
         On a hit, `done` is called before this returns.
         """
+        self.run(fetching(self.volume, read, is_patient=is_patient), done, failed)
+
+    def run(self, read: Task[Made], done: Callable[[Made], object], failed: Callable[[ErrorReply], object]) -> None:
+        """Does what `call` does, for a short task that makes several reads."""
 
         def task() -> Task[None]:
             try:
-                made = yield from fetching(self.volume, read, is_patient=is_patient)
+                made = yield from read
             except OSError as error:
                 failed(self.report(error))
             else:

@@ -286,7 +286,7 @@ class History(Protocol):
     def newest(self, channel: bytes, count: int) -> list[Message]:
         """Returns the last `count` messages, newest first."""
 
-    def page(self, channel: bytes, query: HistoryQuery) -> HistoryPage:
+    def page(self, channel: bytes, query: HistoryQuery) -> Task[HistoryPage]:
         """Reads a page of events for a backend. At a gateway, this needs the level HISTORY_PAGES."""
 
     def last_id(self, channel: bytes) -> MessageId: ...

@@ -7,30 +7,56 @@ against the page's bounds, so that its work is bounded whatever the channel hold
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
 
 from riverbus import limits
-from riverbus.core.state.channels.history import dropped_until
+from riverbus._native import Volume
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
+from riverbus.core.state.channels.history import View, dropped_until
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MIN, XADD, Message, MessageId
 from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 
 
-def read_history_page(machine: StateMachine, channel: bytes, query: HistoryQuery) -> HistoryPage:
-    """Reads the page that the query asks for. It may need the disk."""
-    after, until = _range_of(query, machine.end(channel))
+class _Retained(NamedTuple):
+    """A channel at one moment. Entries that are applied while the page waits for the disk don't change it."""
+
+    view: View | None
+    dropped: MessageId
+    end: MessageId
+    restores: list[MessageId]
+
+
+def read_history_page(machine: Callable[[], StateMachine], channel: bytes, query: HistoryQuery) -> Task[HistoryPage]:
+    """Reads the page that the query asks for. `machine` returns the shard's state, which a snapshot may replace."""
+    volume = machine().store.volume
+    view, dropped, end, restores = yield from fetching(volume, lambda: _look_up(machine(), channel))
+    after, until = _range_of(query, end)
     if after >= until:
         return HistoryPage([], None, after, has_gap=False)
-    view = machine.view(channel)
-    messages = () if view is None else view.walk(after.next(), until, query.is_newest_first)
-    events, next_cursor = _fill(messages, query.limit)
+    if view is None:
+        events: list[Message] = []
+        next_cursor = None
+    else:
+        events, next_cursor = yield from _fill(volume, view, after, until, query)
     if next_cursor is not None and query.is_newest_first:
         after = next_cursor.previous()
     elif next_cursor is not None:
         until = next_cursor
-    dropped = machine.last_id(channel) if view is None else dropped_until(view.channel, view.cut_ms)
-    spans_restore = any(after < (gap.ms, 0) <= until for gap in machine.store.restore_gaps.gaps)
+    spans_restore = any(after < restore <= until for restore in restores)
     return HistoryPage(events, next_cursor, until, has_gap=dropped > after or spans_restore)
+
+
+def _look_up(machine: StateMachine, channel: bytes) -> _Retained:
+    view = machine.view(channel)
+    dropped = machine.last_id(channel) if view is None else dropped_until(view.channel, view.cut_ms)
+    if view is not None and view.channel.is_on_disk:  # any other is read within this step
+        view = view.frozen()
+    restores = [MessageId(gap.ms, 0) for gap in machine.store.restore_gaps.gaps]
+    return _Retained(view, dropped, machine.end(channel), restores)
 
 
 def _range_of(query: HistoryQuery, end: MessageId) -> tuple[MessageId, MessageId]:
@@ -43,19 +69,30 @@ def _range_of(query: HistoryQuery, end: MessageId) -> tuple[MessageId, MessageId
     return ID_MIN, min(before_cursor, end)
 
 
-def _fill(messages: Iterable[Message], limit: int) -> tuple[list[Message], MessageId | None]:
+def _fill(
+    volume: Volume, view: View, after: MessageId, until: MessageId, query: HistoryQuery
+) -> Task[tuple[list[Message], MessageId | None]]:
     """Returns the events that fit a page, and the last id that it covers if messages remain. The first always fits."""
     events: list[Message] = []
-    size = 0
+    count = size = 0
     reached = None
-    for count, message in enumerate(messages, start=1):
-        size += len(message.body)
-        is_event = message.kind != XADD
-        is_over_limit = is_event and len(events) == limit
-        is_over_bounds = size > limits.HISTORY_PAGE_BYTES or count > limits.HISTORY_PAGE_EVENTS_MAX
-        if reached is not None and (is_over_limit or is_over_bounds):
-            return events, reached
-        if is_event:
-            events.append(message)
-        reached = message.id
+    while after < until:
+        chunk = yield from fetching(volume, partial(view.chunk, after.next(), until, query.is_newest_first))
+        if not chunk:
+            break
+        for message in chunk:
+            count += 1
+            size += len(message.body)
+            is_event = message.kind != XADD
+            is_over_limit = is_event and len(events) == query.limit
+            is_over_bounds = size > limits.HISTORY_PAGE_BYTES or count > limits.HISTORY_PAGE_EVENTS_MAX
+            if reached is not None and (is_over_limit or is_over_bounds):
+                return events, reached
+            if is_event:
+                events.append(message)
+            reached = message.id
+        if query.is_newest_first:
+            until = chunk[-1].id.previous()
+        else:
+            after = chunk[-1].id
     return events, None

@@ -16,6 +16,7 @@ import msgspec
 
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.reports import NodeReport
+from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task, drained, slices
 from riverbus.core.model.glob import literal
 from riverbus.core.model.levels import HISTORY_PAGES, UPGRADE_IS_UNDER_WAY
@@ -110,7 +111,10 @@ class ChannelInfo:
 
         It may have to wait for the disk, or for a gateway's home.
         """
-        self._core.registry.reads.call(read, done, lambda error: done(Unavailable(error.text.removeprefix("ERR "))))
+        self._run(fetching(self._core.registry.reads.volume, read), done)
+
+    def _run(self, read: Task[object], done: Callable[[object], None]) -> None:
+        self._core.registry.reads.run(read, done, lambda error: done(Unavailable(error.text.removeprefix("ERR "))))
 
     def _members(self, channel: bytes) -> Mapping[bytes, Present]:
         members: Mapping[bytes, Present] = self._core.query(self._core.shard_of(channel), PresenceMembers(channel))
@@ -136,17 +140,18 @@ class ChannelInfo:
         await self._catch_up([channel])
         if self._core.view.level < HISTORY_PAGES:
             raise Unavailable(f"history needs level {HISTORY_PAGES}, and {UPGRADE_IS_UNDER_WAY}")
-        page: HistoryPage = await self._turn.call(self._read, partial(self._page, channel, query))
+        page: HistoryPage = await self._turn.call(self._run, self._page(channel, query))
         if (debug := self._core.pusher.debug).watches:
             details = {"length": len(page.events), "last_id": str(page.last_id), "has_gap": page.has_gap}
             debug.offer(app.id, watches.HISTORY, "read", [watches.Subject(name)], details)
         return page
 
-    def _page(self, channel: bytes, query: HistoryQuery) -> HistoryPage:
-        history = self._core.history
-        if self._core.view.rule_of(channel).durability == NONE:
-            return HistoryPage([], None, history.end(channel), has_gap=True)
-        return history.page(channel, query)
+    def _page(self, channel: bytes, query: HistoryQuery) -> Task[HistoryPage]:
+        core = self._core
+        if core.view.rule_of(channel).durability == NONE:
+            end = yield from fetching(core.registry.reads.volume, partial(core.history.end, channel))
+            return HistoryPage([], None, end, has_gap=True)
+        return (yield from core.history.page(channel, query))
 
     async def _catch_up(self, channels: list[bytes]) -> None:
         """Waits until this node knows all about these channels that was true when it was asked."""

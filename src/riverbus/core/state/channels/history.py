@@ -69,17 +69,11 @@ class View(msgspec.Struct, frozen=True, gc=False):
         """Returns the oldest `count` messages from `first` to `last`, or with `reverse` the newest, newest first."""
         return read_range(self.channel, self.cut_ms, first, last, count, reverse)
 
-    def walk(self, first: MessageId, last: MessageId, reverse: bool) -> Iterator[Message]:
-        """Yields the messages of a range. It reads a chunk at a time, for a caller that stops at some size."""
+    def chunk(self, first: MessageId, last: MessageId, reverse: bool) -> list[Message]:
+        """Returns a range's messages up to the end of one chunk. Unlike a count, that bounds their bytes."""
         first = max(first, MessageId(self.cut_ms + 1, 0))
-        while first <= last and (pieces := _native.read_pieces(self.channel, (first, last), reverse)):
-            count = sum(Piece._make(piece).length for piece in pieces)
-            found = self.range(first, last, count, reverse)
-            yield from found
-            end = found[-1].id
-            if end == (first if reverse else last):
-                return
-            first, last = (first, end.previous()) if reverse else (end.next(), last)
+        pieces = _native.read_pieces(self.channel, (first, last), reverse)
+        return self.range(first, last, sum(Piece._make(piece).length for piece in pieces), reverse)
 
     def pages(
         self, volume: Volume, first: MessageId, last: MessageId, limit: int, reverse: bool

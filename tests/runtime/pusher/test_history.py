@@ -1,0 +1,104 @@
+"""`GET channels/NAME/history`: its JSON, its refusals, and that nodes, workers and edges give the same."""
+
+import httpx
+import pytest
+
+from riverbus.cli import admin_client
+from riverbus.contrib.pusher import App
+from riverbus.core.model.levels import HISTORY_PAGES
+from riverbus.messages import NotAccepted
+from riverbus.runtime.config.apps import BUILT_IN
+from riverbus.runtime.pusher import channel_info
+from tests.kit.cluster import Cluster, make_cluster, supervised
+from tests.kit.deadlines import deadline
+from tests.kit.edges import home_of, new_edge, take_edges
+from tests.runtime.pusher.serving import Backend, serving
+
+APP = App("app-key", "app-secret", prefix="")
+RULES = '[[channel]]\nmatch = "room-*"\nstorage = "disk"\n[[channel]]\nmatch = "cursors"\ndurability = "none"\n'
+
+
+async def say(backend, channel, data):
+    response = await backend.post("/events", {"name": "say", "channel": channel, "data": data})
+    return response.raise_for_status().headers["riverbus-ids"]
+
+
+def data_of(page):
+    return [item["message"]["data"] for item in page["items"]]
+
+
+@pytest.mark.parametrize("channel", ["a=b@c,d;e", "private-encrypted-chat", "#server-to-user-änn"])
+async def test_a_page_has_what_another_node_has_just_acknowledged(channel):
+    sealed = '{"nonce":"bg==","ciphertext":"Yw=="}'
+    async with serving(nodes=3) as served:
+        url = str(served.backends[2].client.base_url)
+        await say(served.backends[0], channel, "hällo")
+        newest = await say(served.backends[1], channel, sealed)
+        item = {"message_id": newest, "published_at_ms": int(newest.split("-")[0]), "event_name": "say"}
+        assert await APP.history(url, channel, limit=1) == {
+            "items": [{**item, "message": {"event": "say", "channel": channel, "data": sealed}}],
+            "direction": "newest_first",
+            "limit": 1,
+            "has_more": True,
+            "next_cursor": newest,
+            "last_id": newest,
+            "continuity": {"truncated_by_retention": False},
+        }
+        rest = await APP.history(url, channel, limit=1, cursor=newest)
+        assert (data_of(rest), rest["has_more"], rest["next_cursor"]) == (["hällo"], False, None)
+
+
+async def test_requests_that_are_refused(monkeypatch):
+    bad = {
+        "limit": ["0", "1001", "-1", "²", "9" * 5000],
+        "direction": ["up"],
+        "cursor": ["now", "-5", "1-2-3", str(2**64), "9" * 5000],
+        "start_time_ms": ["1"],
+    }
+    async with serving() as served:
+        [backend] = served.backends
+        url = str(backend.client.base_url)
+        for name, values in bad.items():
+            for value in values:
+                assert await backend.get("/channels/chat/history", **{name: value}) == 400, value
+        with pytest.raises(ValueError, match="400 'a:b' is no name"):
+            await APP.history(url, "a:b")
+        with pytest.raises(ValueError, match="401"):
+            await App("app-key", "another", prefix="").history(url, "chat")
+        monkeypatch.setattr(channel_info, "HISTORY_PAGES", HISTORY_PAGES + 100)
+        with pytest.raises(NotAccepted, match="an upgrade of the cluster is under way"):
+            await APP.history(url, "chat")
+
+
+@pytest.mark.full
+async def test_a_worker_and_an_edge_read_all_shards_and_show_it_in_the_debug_log(tmp_path):
+    cluster = make_cluster(tmp_path, 1, shards=2, config=RULES, workers=1)
+    [node] = cluster.nodes
+    take_edges(node)
+    edge = new_edge(tmp_path, 101, [home_of(node)])
+    urls = [f"http://127.0.0.1:{each.http_port}" for each in (node, edge)]
+    async with (
+        supervised(Cluster([node, edge])),
+        cluster.connect() as bus,
+        httpx.AsyncClient(base_url=urls[0], timeout=deadline(10)) as client,
+    ):
+        backend = Backend(client, BUILT_IN)
+        for channel in ("room-1", "room-2", "room-3", "room-4"):
+            empty = await APP.history(urls[1], channel)
+            await bus.publish_many(channel, [b"plain", b"\xff"])
+            await say(backend, channel, "posted")
+            for url in urls:
+                page = await APP.history(url, channel, direction="oldest_first", cursor=empty["last_id"])
+                assert data_of(page) == ["plain", "/w==", "posted"]
+                assert [item["event_name"] for item in page["items"]] == ["message", "binary", "say"]
+
+        await say(backend, "cursors", "not kept")
+        log = "/api/apps/1/log?kind=history"
+        before = admin_client.ask(node.data, log)[1]
+        for url in urls:
+            page = await APP.history(url, "cursors")
+            assert (page["items"], page["continuity"]) == ([], {"truncated_by_retention": True})
+        records = admin_client.ask(node.data, f"{log}&after={before['next']}")[1]["records"]
+        assert [each["text"] for each in records] == [
+            "the backend read 0 events of cursors; older ones may be gone"
+        ] * 2
