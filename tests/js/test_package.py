@@ -62,13 +62,10 @@ def run(folder, *command):
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory):
-    """The project, after the guide's commands. npm would remove a dependency that the package does not declare."""
+    """The project, after the guide's commands."""
     folder = tmp_path_factory.mktemp("js") / "project"
     shutil.copytree(PROJECT, folder)
     shutil.copytree(INSTALLED, folder / "node_modules", symlinks=True)
-    manifest = json.loads((folder / "package.json").read_text())
-    del manifest["dependencies"]["@durable-streams/client"]
-    (folder / "package.json").write_text(json.dumps(manifest))
     for command in commands(block("javascript", "npm pack")):
         run(folder, *(word.replace("/path/to/clone", str(ROOT)) for word in command.line.split()))
     run(folder, "node_modules/.bin/vite", "build")
@@ -93,11 +90,13 @@ async def opened(project, profile, bus_url):
         await backend.communicate()
 
 
-def test_the_package_has_the_version_and_license_of_the_project_and_its_dependencies_are_locked():
+def test_the_package_has_the_version_and_license_of_the_project_and_only_optional_peers():
     assert MANIFEST["version"] == tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     assert (PACKAGE / "LICENSE").read_text() == (ROOT / "LICENSE").read_text()
     locked = json.loads((PROJECT / "package-lock.json").read_text())["packages"]
-    assert MANIFEST["dependencies"].items() <= locked[""]["dependencies"].items()
+    assert "dependencies" not in MANIFEST
+    assert MANIFEST["peerDependenciesMeta"] == {name: {"optional": True} for name in MANIFEST["peerDependencies"]}
+    assert MANIFEST["peerDependencies"].keys() <= locked[""]["dependencies"].keys()
     assert not any("resolved" in each for each in locked.values()), "lock with --omit-lockfile-registry-resolved"
 
 
@@ -109,6 +108,11 @@ def test_the_types_fit_those_of_pusher_js_and_echo(project):
 @needs_project
 def test_the_reader_under_scripted_faults(project):
     assert "# fail 0\n# cancelled 0\n" in run(project, "node", "--test-reporter=tap", "faults.js")
+
+
+@needs_project
+def test_a_token_that_its_getter_has_cached_is_renewed_in_time(project):
+    assert "# fail 0\n# cancelled 0\n" in run(project, "node", "--test-reporter=tap", "renewals.js")
 
 
 @needs_project

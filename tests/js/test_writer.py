@@ -9,9 +9,9 @@ import pytest
 from tests.js.test_package import CONFIG, SECRET, run
 from tests.kit.cluster import running
 from tests.kit.edges import with_edges
-from tests.kit.js import MODULES, link_modules
+from tests.kit.js import link_modules
 
-pytestmark = pytest.mark.needs("node", MODULES / "@durable-streams/client")
+pytestmark = pytest.mark.needs("node")
 
 
 async def passes(path, script, *arguments):

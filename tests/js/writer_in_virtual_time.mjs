@@ -28,7 +28,7 @@ async function bus(url, { headers, body, signal }) {
   if (fault) return fault;
   if (action === "take") listed.push(headers["Producer-Id"]);
   await new Promise((resolve) => {
-    const timer = setTimeout(resolve, headers["Writer-Wait"] ?? 20);
+    const timer = setTimeout(resolve, Number(headers["Writer-Wait"] ?? 20));
     signal.onabort = () => clearTimeout(timer);
   });
   return Response.json({ outcome: "ok", attempt: 1, shard: 0, ttl: 60000, id: "1-0", index: 1, writers: listed });

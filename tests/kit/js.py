@@ -10,8 +10,8 @@ PACKAGE = ROOT / "src/riverbus/js"
 MODULES = ROOT / ".venv-clients/node/node_modules"
 
 
-def link_modules(project: Path) -> None:
+def link_modules(project: Path, modules: Path = MODULES) -> None:
     """Makes the project's node_modules. The package is copied, because Node.js resolves imports from the real path."""
     shutil.copytree(PACKAGE, project / "node_modules/riverbus")
-    for library in MODULES.glob("*"):
+    for library in modules.glob("*"):
         (project / "node_modules" / library.name).symlink_to(library)

@@ -5,8 +5,9 @@
  * `signal` and stays as its reason. From then on no message is accepted, and the attempt can't end as complete.
  */
 
-import { leaseFor, randomId } from './lease.js'
+import { leaseFor } from './lease.js'
 import { Outbox } from './outbox.js'
+import { abort, abortError, randomId, throwIfAborted } from './platform.js'
 import { StreamError } from './retries.js'
 
 const INTERVAL_MS = 40
@@ -74,7 +75,7 @@ export class Attempt {
   }
 
   async flush() {
-    this.signal.throwIfAborted()
+    throwIfAborted(this.signal)
     const batch = this.#outbox.last
     if (!batch) return
     batch.isAwaited = true
@@ -92,14 +93,14 @@ export class Attempt {
   giveUp(end, reason) {
     if (this.#isOver || this.signal.aborted) return
     this.#wantedEnd = end
-    this.#aborter.abort(reason)
+    abort(this.#aborter, reason)
     this.#wake?.()
   }
 
   /** Gives up, and does not wait long for a bus that is away. */
   cancel(reason) {
     this.giveUp('cancelled', reason)
-    const timer = setTimeout(() => this.#requests.abort(reason), CANCEL_MS_MAX)
+    const timer = setTimeout(() => abort(this.#requests, reason), CANCEL_MS_MAX)
     this.#sending.then(() => clearTimeout(timer))
   }
 
@@ -131,7 +132,7 @@ export class Attempt {
   }
 
   #add(message) {
-    this.signal.throwIfAborted()
+    throwIfAborted(this.signal)
     const batches = this.#outbox.length
     try {
       this.#outbox.add(message)
@@ -200,7 +201,7 @@ export class Attempt {
     if (isStopped || FAILURES.includes(outcome)) this.end = outcome
     if (outcome === 'lost') this.end = 'failed'
     this.#isOver = true
-    this.#aborter.abort(isStopped ? new DOMException('the answer was stopped', 'AbortError') : lossOf(outcome))
+    abort(this.#aborter, isStopped ? abortError('the answer was stopped') : lossOf(outcome))
     this.#outbox.drop(this.signal.reason)
   }
 

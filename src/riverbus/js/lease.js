@@ -6,6 +6,7 @@
  * listed id that is not a member was given up, and is released.
  */
 
+import { randomId } from './platform.js'
 import { sleep } from './retries.js'
 
 const WAIT_MS_MAX = 20000
@@ -15,15 +16,10 @@ const TIMEOUT_MS_MIN = 1000
 
 const leases = new Map() // by credential, and then by bus and duration
 
-export function randomId() {
-  const bytes = crypto.getRandomValues(new Uint8Array(12))
-  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join('')
-}
-
 /** Returns the lease for a writer, which must join it at once. */
 export function leaseFor({ url, identity }, durationMs) {
-  const app = /^.*?\/streams\/[^/]+\//.exec(url.pathname)?.[0] ?? url.pathname
-  const key = `${durationMs} ${url.origin}${app}`
+  const app = /^.*?\/\/.*?\/streams\/[^/]+\//.exec(url)?.[0] ?? url
+  const key = `${durationMs} ${app}`
   if (!leases.has(identity)) leases.set(identity, new Map())
   const ofCredential = leases.get(identity)
   const forget = () => {

@@ -197,7 +197,7 @@ class TokenSource {
     let error = null
     let token
     try {
-      token = { ...readToken(await within(FETCH_MS_MAX, this.fetchToken)), number }
+      token = { ...readToken(await within(FETCH_MS_MAX, this.fetchToken), this.token), number }
     } catch (reason) {
       error = reason instanceof Error ? reason : new Error(String(reason))
     }
@@ -224,19 +224,27 @@ function within(ms, fetchToken) {
   }).finally(() => clearTimeout(timer))
 }
 
-/** The browser's clock may be wrong, and the backend may have kept the token for a while. Both only hasten a renewal. */
-function readToken(text) {
+/** Returns a token's text, user and times. `previous` is the token that it renews, and may have the same text. */
+function readToken(text, previous) {
   let claims
   try {
     const bytes = atob(text.split('.')[1].replace(/-/g, '+').replace(/_/g, '/'))
-    claims = JSON.parse(new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0))))
+    const escaped = bytes.replace(/[%\x80-\xff]/g, (byte) => `%${byte.charCodeAt(0).toString(16)}`)
+    claims = JSON.parse(decodeURIComponent(escaped)) // React Native has no TextDecoder
   } catch {} // the parser's error could quote the token
   const lifeMs = 1000 * (claims?.exp - claims?.iat)
   if (!(lifeMs > 0)) throw new TypeError('fetchToken must return the text of a JWT that has iat and exp')
   const now = Date.now()
-  const leftMs = Math.min(Math.max(1000 * claims.exp - now, lifeMs / 4), lifeMs, TOKEN_LIFE_MS_MAX)
+  const isRepeated = text.trim() === previous?.text
+  const expiresAt = isRepeated ? previous.expiresAt : now + lifeMs // at the latest, whatever the clock's error
+  const leftMs = Math.min(1000 * claims.exp, expiresAt) - now
+  // A first or repeated token may come from a cache, and be about to expire. One that has just replaced another is new,
+  // and if it seems old, the browser's clock is fast. For one that seems to have expired, the pauses grow.
+  const isNew = previous !== undefined && !isRepeated
+  const leftMsMin = isNew ? lifeMs / 4 : Math.min(-leftMs, lifeMs / 4)
+  const renewInMs = 0.75 * Math.min(Math.max(leftMs, leftMsMin), TOKEN_LIFE_MS_MAX)
   const user = claims.sub == null ? undefined : String(claims.sub)
-  return { text: text.trim(), user, expiresAt: now + lifeMs, renewAt: now + Math.max(0.75 * leftMs, 1000) }
+  return { text: text.trim(), user, expiresAt, renewAt: now + Math.max(renewInMs, 1000) }
 }
 
 /** The `since` of `pusher:subscribe`. A node could not say which channel has a malformed one, so it is checked here. */

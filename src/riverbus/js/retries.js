@@ -1,5 +1,7 @@
 /** What readers and writers of streams share: their error, their credential, and when they repeat a request. */
 
+import { throwIfAborted } from './platform.js'
+
 export const RETRY_MS_DEFAULT = 120000
 const PAUSE_MS_MIN = 100
 const PAUSE_MS_MAX = 5000
@@ -49,6 +51,7 @@ export class Retries {
   #options
   #pauseMs = PAUSE_MS_MIN
   #refusedTokens = 0
+  #refusal // of the last token
   #failingSince
   #beganAt = performance.now()
 
@@ -66,9 +69,9 @@ export class Retries {
   /** Waits until the next attempt is due. Throws if there is none. */
   async after(error) {
     const { signal } = this.#options
-    signal?.throwIfAborted()
+    throwIfAborted(signal)
     if (error instanceof StreamError) throw error
-    const isRefusal = isResponse(error) && error.status < 500 && ![408, 429].includes(error.status)
+    const isRefusal = isResponse(error) && !isTemporary(error.status)
     if (!isRefusal && error !== ENDED) this.#onFailure(error)
     await sleep(isRefusal ? this.#pauseAfterRefusal(error) : this.#nextPause(), signal)
     this.#beganAt = performance.now()
@@ -78,6 +81,8 @@ export class Retries {
     const { retryMs, onRetry } = this.#options
     this.#failingSince ??= performance.now()
     if (performance.now() - this.#failingSince >= retryMs) {
+      const refusal = !this.#credential.text && this.#refusal // as for a banned user, whom the backend refuses too
+      if (refusal) throw new StreamError('refused', `${describe(refusal)}; no new token came: ${describe(error)}`, refusal)
       throw new StreamError('unreachable', `no attempt has worked for ${retryMs / 1000} s: ${describe(error)}`, error)
     }
     onRetry?.(error)
@@ -85,6 +90,7 @@ export class Retries {
 
   #pauseAfterRefusal(error) {
     const isRenewable = [401, 403].includes(error.status) && this.#credential.discard()
+    this.#refusal = error
     this.#refusedTokens += 1
     const tokensMax = error.status === 401 ? REFUSED_TOKENS_MAX : 2 // one new token shows whether a right was added
     if (!isRenewable || this.#refusedTokens >= tokensMax) throw new StreamError('refused', describe(error), error)
@@ -100,8 +106,13 @@ export class Retries {
 }
 
 /** Returns whether an error stands for a response, with its `status` and `text`. */
-function isResponse(error) {
+export function isResponse(error) {
   return error?.name === 'FetchError' && Number.isInteger(error.status)
+}
+
+/** Returns whether the same request may get another status later. 501 and 505 say that a server lacks a feature. */
+function isTemporary(status) {
+  return status < 500 ? [408, 429].includes(status) : ![501, 505].includes(status)
 }
 
 /** Returns an error's text, without the URL, which may have a token. */

@@ -7,9 +7,17 @@ export type Start =
 /** How an answer has ended. After the last three, it is incomplete. */
 export type StreamEnd = 'complete' | 'stopped' | 'failed' | 'cancelled' | 'abandoned'
 
+/** What a reader needs of `fetch`. */
+export type Fetch = (
+  url: string,
+  init: { method: string; headers: Record<string, string>; signal: AbortSignal },
+) => Promise<Pick<Response, 'ok' | 'status' | 'headers' | 'text'>>
+
 export type ReadOptions = Start & {
   /** A function that asks the backend for a new token. Or a fixed token, or in a backend the app's secret. */
   token?: string | (() => string | Promise<string>)
+  /** Replaces the global `fetch`. If its responses have no streaming body, the reader uses long polls. */
+  fetch?: Fetch
   /** Ends the reading, which throws the signal's reason. The writer goes on. */
   signal?: AbortSignal
   /** How long to keep trying while every attempt fails. The default is two minutes. */

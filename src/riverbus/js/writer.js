@@ -1,8 +1,10 @@
 /** Runs a program's function as the writer of a stream. writer.d.ts describes the interface. */
 
 import { Attempt } from './attempt.js'
-import { Endpoint, notAStream, unlessAborted } from './endpoint.js'
+import { Endpoint } from './endpoint.js'
+import { notAStream } from './http.js'
 import { handled } from './outbox.js'
+import { ASYNC_ITERATOR, reasonOf, throwIfAborted, unlessAborted } from './platform.js'
 
 const DAY_S = 86400
 const TTL_S_MAX = 100 * 365 * DAY_S
@@ -58,11 +60,11 @@ function millisecondsOf(option, seconds, least, most) {
 
 /** Runs the work, and ends the attempt by its result. Throws unless the answer is complete or stopped. */
 async function runToEnd(attempt, signal, work) {
-  const cancel = () => attempt.cancel(signal.reason)
+  const cancel = () => attempt.cancel(reasonOf(signal))
   signal?.addEventListener('abort', cancel)
   if (signal?.aborted) cancel()
   try {
-    attempt.signal.throwIfAborted()
+    throwIfAborted(attempt.signal)
     await work()
   } catch (error) {
     if (!isCausedBy(attempt.signal, error)) {
@@ -124,7 +126,7 @@ async function pipe(source, attempt) {
   const close = async () => iterator.return?.()
   try {
     for (;;) {
-      attempt.signal.throwIfAborted()
+      throwIfAborted(attempt.signal)
       const { done, value } = await unlessAborted(iterator.next(), attempt.signal)
       if (done) return
       await attempt.append(value)
@@ -140,7 +142,7 @@ function iteratorOf(source) {
     const reader = source.getReader() // unlike the stream's iterator, it cancels during a read
     return { next: () => reader.read(), return: () => reader.cancel() }
   }
-  const iterate = source?.[Symbol.asyncIterator] ?? source?.[Symbol.iterator]
+  const iterate = source?.[ASYNC_ITERATOR] ?? source?.[Symbol.iterator]
   if (iterate && typeof source !== 'string') return iterate.call(source)
   throw new TypeError('pipe takes an iterable of messages, an async iterable or a ReadableStream')
 }

@@ -1,4 +1,4 @@
-// readStream and the official client over a `fetch` that follows a script. Pauses take no time.
+// readStream over a `fetch` that follows a script. Pauses take no time.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { readStream } from "riverbus";
@@ -39,7 +39,7 @@ function serve(...steps) {
 async function all(reader, got = []) {
   for await (const message of reader) {
     got.push(message);
-    await new Promise(setImmediate); // the client reads ahead
+    await new Promise(setImmediate); // a slow loop
   }
   return got;
 }
@@ -61,7 +61,7 @@ test("a long pause is many responses without a message", async () => {
   await getsAll({ retryMs: 0 });
 });
 
-test("a slow loop gets the batches that the client has read ahead", async () => {
+test("a slow loop gets every batch", async () => {
   serve(plain(0), plain(1), plain(2), rest);
   await getsAll();
   serve(upTo(0), events(event(1) + event(2) + event(3)));
@@ -152,6 +152,77 @@ test("the last event tells the end, however it is cut", async () => {
 });
 
 test("bad options throw at once", () => {
-  const bad = [{ last: -1 }, { last: "5" }, { from: "" }, { last: 1, since: "1-0" }, { token: Promise.resolve() }, { offset: "-1" }, { retryMs: NaN }, { onRestart: true }];
+  const bad = [{ last: -1 }, { last: "5" }, { from: "" }, { last: 1, since: "1-0" }, { token: Promise.resolve() }, { offset: "-1" }, { retryMs: NaN }, { onRestart: true }, { onRetry: 1 }, { fetch: {} }];
   for (const options of bad) assert.throws(() => readStream(ADDRESS, options), new RegExp(`${Object.keys(options)[0]}|an id`));
+});
+
+/** Returns a `fetch` whose responses have no `body`. It adds each request's query to the list. */
+const withoutBodies = (queries = []) => async (url, init) => {
+  queries.push(new URL(url).search);
+  return Object.defineProperty(await fetch(url, init), "body", { value: undefined });
+};
+
+test("long polls keep the URL's own parameters, and outlast empty responses and failures", async () => {
+  const headers = { "stream-next-offset": 2, "stream-up-to-date": "true", "stream-cursor": 7 };
+  const queries = [];
+  serve(upTo(1), plain(2, headers), () => new Response(null, { status: 204, headers }), upTo(2), reset, rest);
+  assert.deepEqual(await all(readStream(`${ADDRESS}?a=b&live=sse#top`, { fetch: withoutBodies(queries) })), [1, 2, 3]);
+  const asked = ["-1", "1&live=long-poll", "2&live=long-poll&cursor=7", "2", "2&live=long-poll", "2"];
+  assert.deepEqual(queries, asked.map((rest) => `?a=b&offset=${rest}`));
+});
+
+test("long polls replace an event stream that something buffers", async () => {
+  const modes = [];
+  serve(upTo(1), silent(() => passSilence()), upTo(2), rest);
+  await getsAll({ fetch: (url, init) => modes.push(new URL(url).searchParams.get("live")) && fetch(url, init) });
+  assert.deepEqual(modes, [null, "sse", null, "long-poll"]);
+});
+
+test("an event may have several lines, and be cut within a character", async () => {
+  const bytes = Buffer.from(event(3).replace("[3]", '["é",\n: comment\ndata: "\u2028🙂"]').replaceAll("\n", "\r\n"));
+  serve(upTo(0), events(ReadableStream.from([...bytes].map((byte) => Uint8Array.of(byte)))));
+  assert.deepEqual(await all(readStream(ADDRESS)), ["é", "\u2028🙂"]);
+});
+
+test("a reader that came before the writer learns its attempt", async () => {
+  serve(plain(0, { "stream-up-to-date": "true", "stream-attempt": 0 }), events(event(1) + event(2) + event(3)), rest);
+  const reader = readStream(ADDRESS);
+  assert.deepEqual([await all(reader), reader.attempt], [[1, 2, 3], 1]);
+});
+
+test("a hidden tab makes no live request until it is shown", async (context) => {
+  globalThis.document = Object.assign(new EventTarget(), { hidden: true });
+  context.after(() => delete globalThis.document);
+  const requests = serve(upTo(1), rest);
+  const messages = readStream(ADDRESS)[Symbol.asyncIterator]();
+  await messages.next();
+  const second = messages.next();
+  await new Promise(setImmediate);
+  assert.equal(requests.length, 1);
+  document.hidden = false;
+  document.dispatchEvent(new Event("visibilitychange"));
+  assert.equal((await second).value, 2);
+});
+
+test("what can't succeed is not repeated", async () => {
+  const locked = () => {
+    const response = rest(0);
+    response.body.getReader();
+    return response;
+  };
+  const unreadable = [() => undefined, () => ({ data: [] }), locked, () => new Response("[1,", rest(0)), events("event: control\ndata:{}\n\n")];
+  for (const step of [...unreadable, status(501)]) {
+    const requests = serve(upTo(1), step);
+    await fails({ onRetry: assert.fail }, { code: unreadable.includes(step) ? "unreadable" : "refused" });
+    assert.equal(requests.length, 2);
+  }
+  for (const url of ["/streams/key/name", "ws://127.0.0.1/", "http://ann:secret@127.0.0.1/", "http://127.0.0.1:port/"]) {
+    assert.throws(() => readStream(url), /URL/);
+  }
+});
+
+test("a user whose backend gives no further token learns why the node has refused", async () => {
+  const tokens = ["a.b.c", "Forbidden"];
+  serve(upTo(1), status(401));
+  await fails({ token: () => tokens.shift(), retryMs: 0 }, { code: "refused", status: 401, message: /401 sorry.*no new token/ });
 });

@@ -1,7 +1,9 @@
 // Only tsc reads this. It fails if a line below `@ts-expect-error` is accepted.
 import type Echo from "laravel-echo";
 import type Pusher from "pusher-js";
+import type { ComponentProps } from "react";
 import { type Gap, lastEventId, readStream, resumable, withHistory, withToken } from "riverbus";
+import { useAnswer } from "riverbus/react";
 import { createStream, createToken, writeStream } from "riverbus/server";
 
 declare const pusher: Pusher;
@@ -16,7 +18,12 @@ createToken("secret", { user: 42, read: "runs/*", subscribe: new Set(["private-a
 await createStream("/", { secret: "secret", fetch });
 await writeStream<string>("/", { again: "continue" }, (answer) => answer.pipe(new ReadableStream<string>()));
 readStream("/", { onRestart: (attempt) => attempt + 1 }).end satisfies string | undefined;
+readStream("/", { fetch });
+useAnswer<string>(null, { token: null, last: 1, fetch }).messages satisfies readonly string[];
+useAnswer("/").stop satisfies ComponentProps<"button">["onClick"];
 
+// @ts-expect-error: unmounting ends the reading
+useAnswer("/", { signal: AbortSignal.abort() });
 // @ts-expect-error: a message has its type
 await writeStream<string>("/", {}, (answer) => answer.append(1));
 // @ts-expect-error: a token must be renewable

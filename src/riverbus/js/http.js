@@ -1,0 +1,62 @@
+/**
+ * The URLs, requests and responses of readers and writers.
+ *
+ * A URL stays a string. Depending on its version, React Native's `URL` appends a slash, which names another stream,
+ * and most of its methods throw.
+ */
+
+import { StreamError } from './retries.js'
+
+const ABSOLUTE = /^https?:\/\/([^/?#]+)/i
+const READ_PARAMETER = /^(offset|live|cursor)(=|$)/
+
+/** Returns a stream's absolute URL, without a fragment. Throws if no request to it could succeed. */
+export function addressOf(url) {
+  if (typeof url !== 'string' && !(url instanceof URL)) throw new TypeError("the first argument is a stream's URL")
+  const [given] = String(url).trim().split('#')
+  const base = globalThis.location?.href
+  const address = base && !ABSOLUTE.test(given) ? new URL(given, base).href : given
+  const [, host] = ABSOLUTE.exec(address) ?? []
+  if (!host) throw new TypeError("a stream's URL begins with http: or https:")
+  if (host.includes('@')) throw new TypeError("a stream's URL has no user or password: pass a token")
+  new URL(address) // throws for a malformed host or port
+  return address
+}
+
+/** Returns the URL of a read. Parameters without a value are left out, and those of others, such as `token`, stay. */
+export function readUrl(address, parameters) {
+  const [, path, query] = /^([^?]*)\??(.*)/.exec(address)
+  const kept = query.split('&').filter((pair) => pair && !READ_PARAMETER.test(pair))
+  const given = Object.entries(parameters).filter(([, value]) => value)
+  const added = given.map(([name, value]) => `${name}=${encodeURIComponent(value)}`)
+  return `${path}?${[...kept, ...added].join('&')}`
+}
+
+/** Returns a `fetch` that may be called as a method, which a browser's may not, and that checks its result. */
+export function checkedFetch(fetch = globalThis.fetch) {
+  if (typeof fetch !== 'function') throw new TypeError('fetch is a function')
+  return async (url, init) => {
+    const response = await fetch(url, init)
+    const isResponse = typeof response?.text === 'function' && typeof response.headers?.get === 'function'
+    if (!isResponse) throw new StreamError('unreadable', 'fetch must return a Response')
+    return response
+  }
+}
+
+/** Returns the error that stands for a response, with its `status`, `text` and `headers`. */
+export function responseError({ status, headers }, text) {
+  const fields = { name: 'FetchError', status, text, headers: Object.fromEntries(headers) }
+  return Object.assign(new Error(`${status} ${text}`.trim()), fields)
+}
+
+export function notAStream() {
+  return new StreamError('unreadable', 'the response is not that of a JSON stream: check the URL')
+}
+
+export function parseJson(text) {
+  try {
+    return JSON.parse(text)
+  } catch {
+    throw notAStream()
+  }
+}

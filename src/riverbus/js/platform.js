@@ -1,0 +1,57 @@
+/**
+ * Stands in for what React Native lacks. The other modules use these in place of the standard's.
+ *
+ * In many of its versions, a signal has neither `reason` nor `throwIfAborted`, and there is no `DOMException`.
+ * It has no `crypto`. http.js does without its `URL`, and connection.js without a streaming `fetch`.
+ */
+
+const ID_BYTES = 12
+
+/** Where Hermes lacks the symbol, Babel's `for await` looks for this name. */
+export const ASYNC_ITERATOR = Symbol.asyncIterator ?? '@@asyncIterator'
+
+/** Aborts a controller, so that its signal has the reason. Only the first reason counts. */
+export function abort(aborter, reason) {
+  if (!('reason' in aborter.signal)) aborter.signal.reason = reason
+  aborter.abort(reason)
+}
+
+/** Returns why a signal has aborted. */
+export function reasonOf(signal) {
+  return 'reason' in signal ? signal.reason : abortError('the signal has aborted')
+}
+
+export function throwIfAborted(signal) {
+  if (signal?.aborted) throw reasonOf(signal)
+}
+
+/** Returns the promise's result, or throws the signal's reason as soon as it aborts. */
+export async function unlessAborted(promise, signal) {
+  let onAbort
+  try {
+    return await new Promise((resolve, reject) => {
+      onAbort = () => reject(reasonOf(signal))
+      signal.addEventListener('abort', onAbort)
+      Promise.resolve(promise).then(resolve, reject)
+      throwIfAborted(signal)
+    })
+  } finally {
+    signal.removeEventListener('abort', onAbort)
+  }
+}
+
+export function abortError(message) {
+  if (globalThis.DOMException) return new DOMException(message, 'AbortError')
+  return Object.assign(new Error(message), { name: 'AbortError' })
+}
+
+/** Returns an id that no other writer has. Without `crypto`, the time tells apart two phones with the same seed. */
+export function randomId() {
+  const bytes = new Uint8Array(ID_BYTES)
+  if (globalThis.crypto?.getRandomValues) return hexOf(crypto.getRandomValues(bytes))
+  return Date.now().toString(16) + hexOf(bytes.map(() => 256 * Math.random()))
+}
+
+function hexOf(bytes) {
+  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join('')
+}
