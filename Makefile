@@ -66,7 +66,7 @@ $(VENV)/.installed: $(VENV)/.runs requirements.lock
 CLIENTS := .venv-clients
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python queues node programs vite go asynq php ruby suites)  ## the applications of others that the full tier runs
+clients: $(addprefix $(CLIENTS)/., python queues node programs vite go asynq mobile php ruby suites)  ## the applications of others that the full tier runs
 
 $(CLIENTS)/.python: tests/clients/requirements.lock
 	$(PYTHON) -m venv $(CLIENTS)
@@ -101,6 +101,13 @@ $(CLIENTS)/.asynq: $(wildcard tests/programs/go/*) | $(CLIENTS)/.python
 	@if command -v go >/dev/null; \
 		then cd tests/programs/go && go build -o $(CURDIR)/$(CLIENTS)/asynq .; \
 		else echo "there is no go: the application of asynq is not built" >&2; fi
+	@touch $@
+
+$(CLIENTS)/.mobile: tests/clients/mobile/pom.xml | $(CLIENTS)/.python
+	@rm -rf $(CLIENTS)/mobile
+	@if command -v mvn >/dev/null; \
+		then mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(CLIENTS)/mobile; \
+		else echo "there is no mvn: Pusher's Java client is not installed" >&2; fi
 	@touch $@
 
 $(CLIENTS)/.php: tests/clients/php/composer.json | $(CLIENTS)/.python
