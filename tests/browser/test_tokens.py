@@ -140,6 +140,17 @@ async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_af
         await tab.run("pusher.unsubscribe('private-forbidden')")
         assert len(requests) == 1
 
+    async def a_removed_user_returns_only_with_a_new_token() -> None:
+        requests.clear()
+        await APP.remove_user(f"http://127.0.0.1:{node.http_port}", "private-new", "ann")
+        removed_at = time.time()
+        await tab.until("errors.new.at(-1).type === 'Removed'")
+        await until(lambda: int(time.time()) > removed_at, "a new token's iat is after the removal")
+        assert requests == []
+        await tab.run("pusher.unsubscribe('private-new'); listen('new')")
+        await tab.until("pusher.channel('private-new').subscribed")
+        assert len(requests) == 1
+
     async def a_revoked_token_is_replaced_once_the_backend_works() -> None:
         backend.is_broken = True
         requests.clear()
@@ -171,5 +182,6 @@ async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_af
         requests = backend.requests["ann"]
         await renewals_keep_the_connection()
         await a_new_right_costs_one_request_and_so_does_a_missing_one()
+        await a_removed_user_returns_only_with_a_new_token()
         await a_revoked_token_is_replaced_once_the_backend_works()
         await another_user_gets_another_connection()

@@ -104,9 +104,10 @@ export function withToken(pusher, fetchToken) {
   }
 
   // About rights, a token that was made after the page asked for the channel is the backend's last word.
-  const onRefused = (asker, token, { status = 401, error }) => {
+  const onRefused = (asker, token, { status = 401, type, error }) => {
     asker.subscriptionPending = false // pusher-js would never subscribe or unsubscribe it again
-    const mayHelp = /rights\.subscribe/.test(error) ? token.number <= askedAfter.get(asker) : status === 401
+    const lacksRight = type === 'Removed' || /rights\.subscribe/.test(error)
+    const mayHelp = lacksRight ? token.number <= askedAfter.get(asker) : status === 401
     if (mayHelp) tokens.discard(token)
     else askedAfter.delete(asker)
     if (mayHelp || asker.subscriptionCancelled) askAgain(asker)
