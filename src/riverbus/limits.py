@@ -479,6 +479,20 @@ TOKEN_TTL_S_MAX = 24 * 3600  # a revocation is kept for so long
 TOKEN_AHEAD_S = 30  # the clock of the backend that issues a token may be ahead by so much
 TOKEN_SECRET_BYTES_MIN = 32  # RFC 7518, section 3.2: whoever has one token can try secrets offline
 TOKEN_CACHE_BYTES = 16 * MIB  # the tokens that a process has read: about 10,000 usual ones
+JWKS_REFRESH_S = 300.0  # between a node's fetches of an identity provider's keys: a removed key works for so long
+JWKS_RETRY_S = 15.0  # ... after a fetch has failed
+JWKS_GAP_S = 5.0  # ... and at least, however many tokens name unknown keys. Their clients wait for the next fetch
+JWKS_ANSWER_S = 5.0  # for one fetch
+JWKS_HOME_POLL_S = 5.0  # between a gateway's requests for its home's keys
+JWKS_BYTES_MAX = 64 * KIB  # of a JWKS, which is read in one turn
+JWKS_KEYS_MAX = 16  # its usable keys: providers have a few, and twice as many during a rotation
+JWKS_ATTEMPTS_MAX = 4  # the keys that are tried for one token, if it or they have no kid
+JWKS_KID_LENGTH_MAX = 256  # a gateway sends it to its home
+JWKS_RSA_BITS_MIN = 2048  # RFC 7518, section 3.3
+JWKS_RSA_BITS_MAX = 4096  # a longer key makes forged tokens expensive
+JWKS_WAITING_MAX = 10_000  # the clients that wait for one fetch; others are asked to retry
+JWKS_CLIENT_BYTES_MAX = 4 * MIB  # a WebSocket's messages that wait for it: 256 subscriptions with the largest token
+JWKS_HELD_BYTES_MAX = 32 * MIB  # ... and those of all WebSockets
 
 # Apps that operators add (core/access/apps.py). A change of the first two needs a level.
 APPS_MAX = 1000  # each process visits all of them after a change, and a new gateway gets them in one record

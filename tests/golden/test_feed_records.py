@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from riverbus.messages import Message, MessageId, feed
 from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 from riverbus.messages.http_streams import JSON, LeaseNews, LeaseRequest, Marking, StreamFacts
+from riverbus.messages.tokens import FetchedKeys
 
 RENEWAL = feed.RenewLease(7, b"key", LeaseRequest(b"lease", 9, 5000, (b"w1",)))
 FACTS = StreamFacts(3, JSON, MessageId(1, 0), MessageId(2, 5), True, None, 99, Marking(4), 2, "stopped")
@@ -25,6 +26,8 @@ FACTS_OF_12 = "9a" + FACTS_OF_11[2:] + "02a773746f70706564"  # an array with two
         (RENEWAL, feed.ToHome, "941f07c4036b657994c4056c6561736509cd138891c4027731"),
         (READ, feed.ToHome, "942007c401639305c3920300"),
         (PAGE, HistoryPage, "94919392020500c40178c0920206c3"),
+        (feed.ReadKeys(7, "/k", "a"), feed.ToHome, "942707a22f6ba161"),
+        (FetchedKeys(b"{}", 2.0, "e"), FetchedKeys, "93c4027b7dcb4000000000000000a165"),
         (NEWS, LeaseNews, "920991c4027732"),
         (FACTS, StreamFacts, FACTS_OF_12),
     ],

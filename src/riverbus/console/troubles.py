@@ -18,6 +18,7 @@ from riverbus.console.signs import Alert, Fields, Trouble, Warned
 from riverbus.core.model.budgets import BUDGETS, LOOP_MINUTES, LOOP_REMEDIES, LOOP_WARNS_ABOVE, OF_CLUSTER, OR_DELETE
 from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
 from riverbus.core.pusher.added import UNSERVED_APPS
+from riverbus.core.pusher.provider_keys import FAILING_JWKS
 from riverbus.core.state.streams.stream import MIXED
 
 
@@ -367,6 +368,13 @@ TABLE: tuple[Trouble | Alert, ...] = (
         Warned(UNSERVED_APPS, headline="a node does not serve some of its apps"),
         "{what}",
         "their clients are refused at this node and its gateways",
+        "{cure}",
+    ),
+    Trouble(
+        "failing_jwks",
+        Warned(FAILING_JWKS, headline="a node gets no keys from an identity provider"),
+        "{what}",
+        "the keys that it last got stay in use, and tokens of other keys are not taken",
         "{cure}",
     ),
     Trouble(

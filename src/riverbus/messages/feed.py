@@ -263,6 +263,13 @@ class ReadHistoryPage(Request, tag=32):
     query: HistoryQuery
 
 
+class ReadKeys(Request, tag=39):
+    """`read` of core/pusher/provider_keys.py, from level 12 on. The answer is the `FetchedKeys`."""
+
+    source: str
+    kid: str | None
+
+
 ToHome: TypeAlias = (
     Attach
     | Interest
@@ -286,6 +293,7 @@ ToHome: TypeAlias = (
     | ForgetTails
     | ReadPage
     | RenewLease
+    | ReadKeys
     | ReadHistoryPage
     | Answer
 )

@@ -26,6 +26,7 @@ from riverbus.limits import (
 from riverbus.messages import MessageId
 from riverbus.messages.credentials import accepted_secrets
 from riverbus.messages.nulls import without_optional_nulls
+from riverbus.messages.tokens import Provider
 
 RESERVED_EVENTS = ("pusher:", "pusher_internal:")  # names that begin like this belong to the server
 CHANNEL_NAME = re.compile(rf"[A-Za-z0-9_\-=@,.;]{{1,{WEB_CHANNEL_LENGTH_MAX}}}")
@@ -113,6 +114,7 @@ class App(
     stream_ttl_s: int | None = None  # for a PUT without an expiry
     stream_bytes_max: int = STREAM_BYTES_DEFAULT  # for appends over HTTP
     stream_idle_s: float | msgspec.UnsetType = msgspec.UNSET  # unset, it is in no frame. A gateway ignores it
+    provider: Provider | msgspec.UnsetType = msgspec.UNSET  # unset, it is in no frame
 
     @property
     def stream_prefix(self) -> bytes:

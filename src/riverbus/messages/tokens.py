@@ -1,6 +1,6 @@
 """What a token says, and how a backend makes one. core/access/tokens.py checks it.
 
-A token is a JWT (RFC 7519) that is signed with an app's secret, by HS256.
+A token is a JWT (RFC 7519) that is signed with an app's secret, by HS256, or by the app's identity provider.
 """
 
 from __future__ import annotations
@@ -25,6 +25,24 @@ class Rights(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
     subscribe: tuple[str, ...] = ()
+
+
+class Provider(msgspec.Struct, frozen=True):
+    """The identity provider whose tokens an app takes."""
+
+    jwks: str  # a URL, or an absolute path
+    issuer: str
+    audiences: tuple[str, ...]
+    rights: Rights  # templates: see core/access/templates.py
+    info: tuple[tuple[str, str], ...] = ()  # the fields of `user_info`, each with the name of its claim
+
+
+class FetchedKeys(msgspec.Struct, frozen=True, array_like=True):
+    """A provider's JWKS, as it was `age_s` before the request. `error` says why there is none, or no newer one."""
+
+    document: bytes | None = None
+    age_s: _Time = 0.0
+    error: str = ""
 
 
 class Claims(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -369,6 +369,7 @@ class Node(OperatedNode):
             self.workers.configure(config)
         if self.pusher is not None:
             self.pusher.configure(apps_of(config.app, config.http.listen.is_loopback))
+        self.engine.pusher.provider_keys.refresh()
         self._on_reloaded(*reloaded)
         return reloaded
 

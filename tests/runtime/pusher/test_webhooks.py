@@ -19,7 +19,7 @@ from riverbus.messages.pusher import Webhook
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.pusher import webhooks
 from riverbus.runtime.pusher.webhook_connection import connector
-from riverbus.runtime.pusher.webhooks import HttpPoster
+from riverbus.runtime.pusher.webhooks import HttpPoster, LazyConnector
 from riverbus.runtime.turn import Turn
 from tests.runtime.certificates import Authority
 
@@ -77,7 +77,7 @@ async def test_only_an_answer_of_success_counts(
     connect, answer: bytes, is_taken: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(webhooks, "HOOK_ANSWER_S", 2.0 if answer else 0.1)
-    monkeypatch.setattr(HttpPoster, "_loaded", AsyncMock(return_value=connect))  # virtual time waits for no thread
+    monkeypatch.setattr(LazyConnector, "load", AsyncMock(return_value=connect))  # virtual time waits for no thread
 
     requests: list[bytes] = []
     poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))

@@ -33,6 +33,9 @@ const GROUPS = {
     stream_idle: ['Abandon when idle for', 'such as 5m, for streams without a writer; empty is never'],
     stream_bytes: ['Size of a stream'],
   },
+  Tokens: {
+    tokens: ['Identity provider', 'JSON with jwks, issuer, audience, rights and info; empty is none'],
+  },
 }
 const WEBHOOK = {
   url: ['URL', 'its login and parameters are shown as ***, and are kept'],
@@ -51,6 +54,12 @@ function stated(typed, like) {
   if (!text) return null
   if (Array.isArray(like)) return text.split(/[\s,]+/).filter(Boolean)
   return typeof like === 'number' && /^\d{1,15}$/.test(text) ? Number(text) : text
+}
+
+/** A setting's value as it is typed. */
+function textOf(value) {
+  if (Array.isArray(value)) return value.join(', ')
+  return value && typeof value === 'object' ? JSON.stringify(value) : String(value ?? '')
 }
 
 const statedWebhook = (hook) => Object.fromEntries(Object.entries(hook)
@@ -87,7 +96,7 @@ export function settingsPart(page, shown) {
       return h('label', { class: 'switch' }, h('input', { type: 'checkbox', name, checked: value, onchange: (event) => change(event.target.checked) }),
         h('span', {}, label, h('small', {}, help)))
     }
-    return field(label, h('input', { name, value: Array.isArray(value) ? value.join(', ') : String(value ?? ''), 'aria-invalid': isWrong,
+    return field(label, h('input', { name, value: textOf(value), 'aria-invalid': isWrong,
       autocomplete: 'off', autocapitalize: 'off', spellcheck: false, oninput: (event) => change(event.target.value) }), help)
   }
 

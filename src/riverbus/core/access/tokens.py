@@ -1,9 +1,12 @@
 """Checks tokens (messages/tokens.py): from an app, a token and the time to a grant, or to the reason for a refusal.
 
-The URL names the app, and the app's secret decides the algorithm. No reason quotes any part of a token.
+The URL names the app, whose secret or provider's key decides the algorithm. No reason quotes any part of a token.
 
 Bad tokens in a loop are cheap. A forged one costs one HMAC, and is never parsed or kept. What a signed one says is
 cached, also if it is refused. Time, secret and revocations are checked at each use, so the cache is never stale.
+
+A provider's token (provider_tokens.py) costs more, so its verdict is cached even if it is forged: for these settings
+and keys. core/pusher/token_waits.py gets that verdict before the token is used.
 """
 
 from __future__ import annotations
@@ -12,13 +15,16 @@ import hmac
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from typing import TypeAlias
 
 import msgspec
 
 from riverbus import limits
+from riverbus.core.access.jwks import NO_KEYS, SUPPORTED, KeySet
+from riverbus.core.access.provider_tokens import UnknownKey, Verified, verify
 from riverbus.core.access.revocations import Revocations
 from riverbus.messages.pusher import App, decode_json
-from riverbus.messages.tokens import ALGORITHM, Claims, signature_of
+from riverbus.messages.tokens import ALGORITHM, Claims, Provider, signature_of
 
 # The secret also signs Pusher's strings, parts of which a client chooses. Each of those has a colon or a newline.
 _SHAPE = re.compile(r"[\w-]+\.[\w-]+\.[\w-]*", re.ASCII)
@@ -33,6 +39,10 @@ _EXPECTED = {
 }
 _NOT_SIGNED = f"the token is not signed with this app's secret by {ALGORITHM}"
 _EXPOSED = "a token with rights.write must not be in a URL: send it as Authorization: Bearer"
+_LOGIN_EXPOSED = (
+    "the app's tokens.rights.write lets this token write, so it must not be in a URL: send it as Authorization: Bearer"
+)
+_UNKNOWN_KEY = f"the token is signed with no key of the app's tokens.jwks that is usable for {SUPPORTED}"
 _GRANT_BYTES, _RIGHT_BYTES = 800, 64  # the memory of a cached grant, beside its text
 _claims = msgspec.json.Decoder(Claims)
 
@@ -41,8 +51,9 @@ class Grant(msgspec.Struct, frozen=True, eq=False, gc=False):
     """What a signed token allows. Names are the app's own, without its prefix."""
 
     app_id: str
-    secret: str  # the one that signed it
+    secret: str  # the one that signed it, or the text of the provider's key
     claims: Claims
+    provider: Provider | None = None  # the settings that gave it its rights
 
     def __repr__(self) -> str:
         return f"Grant(app_id={self.app_id!r}, user={self.user!r})"
@@ -66,15 +77,22 @@ class Grant(msgspec.Struct, frozen=True, eq=False, gc=False):
         return _covers(self.claims.rights.subscribe, name)
 
 
+_CacheKey: TypeAlias = tuple[str, str | tuple[Provider, KeySet], str]  # the app's id, what verifies it, and the token
+_Verdict: TypeAlias = Grant | UnknownKey | str
+
+
 class Tokens:
     """Checks tokens, and caches what the signed ones say.
 
     Each process has one: `PusherService.tokens`. `now_s` is the time since 1970.
     """
 
-    def __init__(self, revocations: Callable[[], Revocations]) -> None:
+    def __init__(
+        self, revocations: Callable[[], Revocations], keys_of: Callable[[str], KeySet] = lambda _: NO_KEYS
+    ) -> None:
+        self._keys_of = keys_of
         self._revocations = revocations
-        self._known = OrderedDict[tuple[str, str, str], Grant | str]()  # by app, secret and token; the oldest first
+        self._known = OrderedDict[_CacheKey, _Verdict]()  # the oldest first
         self.held_bytes = 0
 
     def check(self, app: App, token: str, now_s: float, is_in_url: bool = False) -> Grant | str:
@@ -86,31 +104,71 @@ class Tokens:
             return f"a token may have {limits.TOKEN_BYTES_MAX} bytes"
         if _SHAPE.fullmatch(token) is None:
             return "a token must be a JWT: three parts in base64url, with dots between them"
-        if (secret := _signer(app, token)) is None:
-            return _NOT_SIGNED
-        if not app.is_local and len(secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
-            return f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes, and this app's is shorter"
-        if (found := self._known.get(key := (app.id, secret, token))) is None:
-            self._keep(key, found := _read(*key))
+        secret = _signer(app, token)
+        found = self._by_provider(app, token) if secret is None else self._by_secret(app, secret, token)
+        if isinstance(found, UnknownKey):
+            return _UNKNOWN_KEY
         if isinstance(found, str):
             return found
         for claim, time_s in (("iat", found.claims.iat), ("nbf", found.claims.nbf)):
             if time_s > now_s + limits.TOKEN_AHEAD_S:
                 return f"the token's {claim} is more than {limits.TOKEN_AHEAD_S} s ahead of this node's clock"
         is_exposed = is_in_url and found.can_write
-        return self.lapse(app, found, now_s) or (_EXPOSED if is_exposed else found)
+        exposed = _EXPOSED if found.provider is None else _LOGIN_EXPOSED
+        return self.lapse(app, found, now_s) or (exposed if is_exposed else found)
 
     def lapse(self, app: App | None, grant: Grant, now_s: float) -> str | None:
         """Returns why a grant no longer holds, or None. `app` is as it is configured now, or None if it is gone."""
-        if app is None or app.id != grant.app_id or grant.secret not in app.secrets:
+        if app is None or app.id != grant.app_id or (grant.provider is None and grant.secret not in app.secrets):
             return "the token's secret is no longer one of this app's"
+        if grant.provider is not None:
+            if grant.provider != app.provider:
+                return "the app's setting tokens has changed"
+            if grant.secret not in self._keys_of(grant.provider.jwks).keys:
+                return "the provider has removed the key that signed the token"
         if now_s >= grant.claims.exp:
             return "the token has expired: its exp is in the past"
         if (user := grant.user) is not None and self._revocations().refuses(app.id, user, grant.claims.iat):
             return "the token is revoked: its iat is not after the last revocation for its sub"
         return None
 
-    def _keep(self, key: tuple[str, str, str], found: Grant | str) -> None:
+    def is_of_provider(self, app: App, token: str) -> bool:
+        """True if only the keys of the app's identity provider can verify this text."""
+        if app.provider is msgspec.UNSET or len(token) > limits.TOKEN_BYTES_MAX:
+            return False
+        return _SHAPE.fullmatch(token) is not None and _signer(app, token) is None
+
+    def is_cached(self, app: App, token: str) -> bool:
+        """True if a provider's token was verified with the present keys."""
+        assert app.provider is not msgspec.UNSET
+        return (app.id, (app.provider, self._keys_of(app.provider.jwks)), token) in self._known
+
+    def missing_kid(self, app: App, token: str) -> str | None:
+        """Verifies a provider's token. Returns its `kid` if only a newer key could have signed it, or else None."""
+        found = self._by_provider(app, token)
+        return found.kid if isinstance(found, UnknownKey) else None
+
+    def _by_secret(self, app: App, secret: str, token: str) -> _Verdict:
+        if not app.is_local and len(secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
+            return f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes, and this app's is shorter"
+        key = app.id, secret, token
+        if (found := self._known.get(key)) is None:
+            found = _read(*key)
+            self._keep(key, found)
+        return found
+
+    def _by_provider(self, app: App, token: str) -> _Verdict:
+        if app.provider is msgspec.UNSET:
+            return _NOT_SIGNED
+        keys = self._keys_of(app.provider.jwks)
+        key = app.id, (app.provider, keys), token
+        if (found := self._known.get(key)) is None:
+            read = verify(app.provider, keys, token)
+            found = _grant(app.id, read.key, read.payload, app.provider) if isinstance(read, Verified) else read
+            self._keep(key, found)
+        return found
+
+    def _keep(self, key: _CacheKey, found: _Verdict) -> None:
         """Caches what a token says, and evicts the oldest tokens if the cache is full."""
         self._known[key] = found
         self.held_bytes += _weight(key[2], found)
@@ -158,15 +216,20 @@ def _read(app_id: str, secret: str, token: str) -> Grant | str:
         parts = None
     if parts is None or "crit" in parts["header"]:
         return f"the token's header must be a JSON object with the alg {ALGORITHM}, and without crit"
+    return _grant(app_id, secret, parts["payload"])
+
+
+def _grant(app_id: str, secret: str, payload: bytes, provider: Provider | None = None) -> Grant | str:
+    """Parses the claims of a verified token, and returns its grant or why they are invalid."""
     try:
-        parts["payload"].decode()  # other clients get `info` as it is
-        claims = decode_json(_claims, parts["payload"])
+        payload.decode()  # other clients get `info` as it is
+        claims = decode_json(_claims, payload)
     except (ValueError, RecursionError) as error:
         if (named := _CLAIM.search(str(error))) is None:
             return "the token's claims must be a JSON object"
         claim = named[1] or named[2]
         return f"the token's {claim} must be {_EXPECTED[claim]}"
-    return claims.fault() or Grant(app_id, secret, claims)
+    return claims.fault() or Grant(app_id, secret, claims, provider)
 
 
 def _covers(rights: Sequence[str], name: str) -> bool:
@@ -174,7 +237,7 @@ def _covers(rights: Sequence[str], name: str) -> bool:
     return name in rights or any(right[-1] == "*" and name.startswith(right[:-1]) for right in rights)
 
 
-def _weight(token: str, found: Grant | str) -> int:
+def _weight(token: str, found: _Verdict) -> int:
     """Estimates the bytes that a token takes in the cache."""
-    rights = () if isinstance(found, str) else msgspec.structs.astuple(found.claims.rights)
-    return _GRANT_BYTES + 3 * len(token) + _RIGHT_BYTES * sum(map(len, rights))
+    rights = msgspec.structs.astuple(found.claims.rights) if isinstance(found, Grant) else ()
+    return _GRANT_BYTES + 3 * len(token) + sum(_RIGHT_BYTES + 2 * len(name) for names in rights for name in names)

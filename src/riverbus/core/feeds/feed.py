@@ -293,6 +293,8 @@ class Feed:
                 self._asked.append(partial(self._read, request, read, [key] if request.follows else []))
             case records.RenewLease(_, key, renewal):
                 LeaseCall(self._registry, key, renewal, partial(self._on_lease_news, request)).start()
+            case records.ReadKeys(_, source, kid):
+                self._host.provider_keys.read(source, kid, partial(self._answer, request))
             case records.FindStreams(_, channels):
                 self._asked.append(
                     partial(self._read, request, lambda: [backend.history.is_stream(name, True) for name in channels])

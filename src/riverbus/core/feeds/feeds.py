@@ -86,6 +86,7 @@ class Feeds:
         self._parked: dict[tuple[Feed, int, int], records.Submit] = {}
         self._touch = touch
         self.registry = node.registry
+        self.provider_keys = node.pusher.provider_keys
         self._backend = node.registry.backend
         self._meter = node.registry.queue.meter
         self.is_on = False

@@ -46,6 +46,7 @@ from riverbus.core.turn.base import CoreBase
 from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded, feed
 from riverbus.messages.feed import answer_of
 from riverbus.messages.pusher import App
+from riverbus.messages.tokens import FetchedKeys
 
 _decode = msgspec.msgpack.Decoder(list[feed.ToGateway]).decode
 _NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False, is_cut_off=True)
@@ -89,6 +90,7 @@ class Gateway(CoreBase):
         self._reads.registry = registry
         self._forwarding, registry.warming = registry.forwarding, self._known_streams
         self.pusher = PusherService(registry, origin)
+        self.pusher.provider_keys.follow_home(self._read_keys)
         self.pages = RemoteSource(registry, self._home, registry.tails)
         self.streams = StreamService(self.pusher, self.pages)
         self.rooms = Rooms(self.pusher, self._home, self._reads)
@@ -382,6 +384,12 @@ class Gateway(CoreBase):
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
         request = feed.ReadIndex(0, sorted(set(numbers)))
         self._home.request(request, None, done, lambda reason: done(NotAccepted(reason)), waits_since=self.timers.now)
+
+    def _read_keys(self, source: str, kid: str | None, done: Callable[[FetchedKeys], None]) -> None:
+        """Asks the home for an identity provider's keys. It may wait for its next fetch."""
+        deadline = self.timers.now + limits.JWKS_GAP_S + 2 * limits.JWKS_ANSWER_S
+        request = feed.ReadKeys(0, source, kid)
+        self._home.request(request, FetchedKeys, done, lambda reason: done(FetchedKeys(error=reason)), deadline)
 
     def query(self, shard: int, query: Any) -> Any:
         """Answers a query from what the gateway knows. It serves only those of its own commands and of web clients."""

@@ -69,6 +69,7 @@ SCRIPT_CLOCKS = 12  # the writes of a script on the slow path set and meet deadl
 JOBS_EVERYWHERE = 12  # nodes ask each other for CLIENT LIST, KILL and UNBLOCK. KILL USER does not wait for it
 WITHDRAWALS = 12  # the table of revocations also has terminated users, and removals from channels
 HISTORY_PAGES = 12  # a gateway asks its home for a page of a channel's history
+PROVIDER_TOKENS = 12  # an app may name an identity provider, and gateways ask their homes for its keys
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (
@@ -78,6 +79,7 @@ NEW_FEATURES = (
     (ISOLATED_LISTINGS, "isolation of KEYS and SCAN"),
     (SCRIPT_CLOCKS, "exact deadlines in slow scripts"),
     (JOBS_EVERYWHERE, "CLIENT commands across nodes"),
+    (PROVIDER_TOKENS, "tokens of identity providers"),
     (WITHDRAWALS, "taking access away"),
     (HISTORY_PAGES, "history for backends"),
 )

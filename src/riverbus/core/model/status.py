@@ -232,6 +232,7 @@ class Status(BasicStatus):
     clock_ahead_ms: int = 0
     time_ahead_ms: int = 0
     erased_on_disk: bool = False
+    jwks_failing: int = 0  # identity providers from which this node gets no keys
     history_cut: dict[str, int] = {}
     writes_refused: dict[str, int] = {}  # by the budget that was used up
     warnings_by_subject: dict[str, str] = {}

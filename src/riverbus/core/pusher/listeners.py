@@ -24,6 +24,7 @@ from riverbus.core.journal.journal import Key
 from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.queries import AppliedTime
 from riverbus.core.pusher import grants, subscribing
+from riverbus.core.pusher.grants import url_token
 from riverbus.core.pusher.holders import OUTDATED, removal_of, removal_reason
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
@@ -42,6 +43,12 @@ class Credentials(NamedTuple):
     query: Mapping[str, str]
     auths: Sequence[str]  # all values of `auth`: a signature for each private channel, in the order of the list
     bearer: str
+
+    def token_for(self, names: Sequence[str]) -> str:
+        """Returns the token that some of these channels need, or an empty text."""
+        signatures = sum(":" in auth for auth in self.auths)
+        is_needed = sum(map(subscribing.is_private, names)) > signatures
+        return (url_token(self.query) or self.bearer) if is_needed else ""
 
 
 class Admitted(NamedTuple):

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from riverbus.core.pusher.debug_log import DebugLog
     from riverbus.core.pusher.holders import AccessHolders
     from riverbus.core.pusher.session import WebSession
+    from riverbus.core.pusher.token_waits import TokenWaits
     from riverbus.core.sessions.registry import Registry
 
 
@@ -88,6 +89,7 @@ class WebSessions(Protocol):
     handlers: Handlers
     holders: AccessHolders
     tokens: Tokens
+    token_waits: TokenWaits
     traffic: defaultdict[str, AppTraffic]
 
     def forget(self, session: WebSession) -> None: ...

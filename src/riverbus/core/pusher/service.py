@@ -33,9 +33,11 @@ from riverbus.core.pusher.holders import AccessHolders
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted, wants
 from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import AppTraffic, Handlers, WebEncoder
+from riverbus.core.pusher.provider_keys import ProviderKeys
 from riverbus.core.pusher.resuming import NamedSession, Returns
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, EVENTS, WEB_CLIENTS, Rates, Tally
+from riverbus.core.pusher.token_waits import TokenWaits
 from riverbus.core.pusher.users import SignedIn
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError
@@ -67,7 +69,9 @@ class PusherService:
         `origin` is this process's boot id, a random number of 64 bits.
         """
         self.registry = registry
-        self.tokens = Tokens(lambda: registry.backend.view.revocations)
+        self.provider_keys = ProviderKeys(registry)
+        self.tokens = Tokens(lambda: registry.backend.view.revocations, self.provider_keys.keys_of)
+        self.token_waits = TokenWaits(registry, self.tokens, self.provider_keys)
         self.holders = AccessHolders(registry.backend)
         self._followed_stamp = registry.backend.view.revocations.stamp
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
@@ -155,6 +159,7 @@ class PusherService:
         keys = [*changed, *(key for key in old if key not in apps)]
         sessions = [session for key in keys for session in self._sessions_of.get(key, ())]
         self.hooks.configure(list(apps.values()))
+        self.provider_keys.configure(apps.values())
         self.counts.configure(list(apps.values()))
         for session in sessions:
             self._follow_app(session)
@@ -289,6 +294,7 @@ class PusherService:
         if not of_app:
             del self._sessions_of[session.app.key]
         self._count(session, -1)
+        self.token_waits.forget(session)
         self.presence.on_end(session)
         self.users.on_end(session)
         for user in session.users:

@@ -152,12 +152,17 @@ class WebSession(Subscriber):
         for message in messages:
             if self.is_closed or self.is_closing:
                 return
-            if self.is_joining and type(message) is ClientEvent and len(self.postponed) < _POSTPONED_MAX:
-                self.postponed += (message,)
-                continue
-            if self.postponed:
-                self.handle_postponed()
-            self.pusher.handlers[type(message)](self, message)
+            if not self.pusher.token_waits.holds(self, message):
+                self.handle_one(message)
+
+    def handle_one(self, message: Said) -> None:
+        """Handles a message that waits for no token."""
+        if self.is_joining and type(message) is ClientEvent and len(self.postponed) < _POSTPONED_MAX:
+            self.postponed += (message,)
+            return
+        if self.postponed:
+            self.handle_postponed()
+        self.pusher.handlers[type(message)](self, message)
 
     def handle_postponed(self) -> None:
         """Handles the client events that have waited for the subscriptions sent before them."""

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection
 from itertools import accumulate
 
 import msgspec
+from msgspec import UNSET
 
 from riverbus.core.pusher import watches
 from riverbus.core.pusher.redaction import redacted, redacted_path
@@ -76,8 +77,21 @@ ADVICE = (
     ("does not allow the origin", "Add this origin, with its scheme and port, to the app's setting origins."),
     ("allows only its origins", "This client is no browser: turn the app's setting native_clients on."),
     ("proxies must pass Upgrade", "Let the proxy pass the headers Upgrade and Connection on, over HTTP/1.1."),
+    ("provider's keys are not available", "Run `riverbus doctor`. Every node must reach the app's tokens.jwks."),
+    ("nor by its provider", "Let the provider sign with one of these algorithms, or sign with this app's secret."),
+    ("a provider's token must", "Send the provider's access token or ID token as it is."),
+    ("tokens.issuer", "Copy the token's iss into this setting, with any slash at its end."),
+    ("tokens.audience", "Ask the provider for a token with this audience, or add the token's aud to this setting."),
+    ("no key of the app's tokens.jwks", "Set it to the provider's jwks_uri. After a rotation, fetch a new token."),
+    ("provider's key that it names", "The token was changed, or is meant for an API of the provider itself."),
+    ("provider has removed the key", "Let the client fetch a new token."),
+    ("setting tokens has changed", "The client reconnects, and gets the rights of the new setting."),
+    ("tokens.rights.write lets", "Read with readStream, which sends a header. Or remove write from this setting."),
     ("has expired", "Let the client fetch a new one in time, and check the clock of the backend."),
-    ("is not signed with this app's secret", "Sign the token with this app's secret."),
+    (
+        "is not signed with this app's secret",
+        "Sign the token with this app's secret. An identity provider's token needs the app's setting tokens.",
+    ),
     ("is no longer one of this app's", "Issue a new token with the app's present secret."),
     ("token is revoked", "Issue a new token, if this user may have one."),
     ("rights.subscribe does not have", "Add the name to the token's rights.subscribe, without the app's prefix."),
@@ -122,6 +136,10 @@ ADVICE = (
         "Signed-in users and occupied channels count too. Raise limits.retained, or move apps to another cluster.",
     ),
     ("no majority", "Run `riverbus doctor`: the cluster has lost nodes."),
+)
+_TEMPLATES = (
+    "A provider's token has the rights of the app's setting tokens: check that it has their claims, and that the name "
+    "is escaped, such as auth0=7C1 for auth0|1 in a channel."
 )
 _NO_SUBSCRIBER = (
     "Nobody is subscribed to this channel. Compare its name with the subscriptions in this log, also private- or "
@@ -190,7 +208,7 @@ def _member(record: Record, app: App) -> Words:
     return f"member {subject.member} {'joined' if record.what == 'added' else 'left'} {subject.channel}", ""
 
 
-def _refusal(record: Record, _: App) -> Words:
+def _refusal(record: Record, app: App) -> Words:
     details, channel = record.details, record.subject.channel
     what = _REFUSED.get(record.what, record.what) + (f" to {channel}" if channel else "")
     if record.subject.stream and record.subject.user:
@@ -198,6 +216,8 @@ def _refusal(record: Record, _: App) -> Words:
     request = f" ({details['request']})" if details["request"] else ""
     times = f", {details['count']} times" if details["count"] > 1 else ""
     advice = advice_for(details["reason"])
+    if app.provider is not UNSET and "the token's rights." in details["reason"]:
+        advice = f"{advice} {_TEMPLATES}"
     return f"{what}{request} refused with {details['code']}{times}: {details['reason']}", advice
 
 

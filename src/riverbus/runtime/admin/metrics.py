@@ -45,6 +45,7 @@ NODE = (
     Row("disk_full", "riverbus_node_disk_full", "1 if publishes are refused because the disk is full"),
     Row("replicas_differ", "riverbus_node_replicas_differ", "1 if this node has found replicas whose hashes differ"),
     Row("backup_at", "riverbus_node_backup_timestamp_seconds", "when it last served a whole backup; 0 after a start"),
+    Row("jwks_failing", "riverbus_node_jwks_failing", "identity providers from which this node gets no keys"),
     Row("stalls", "riverbus_loop_held_total", "times that something held the event loop for 50 ms or longer"),
     Row("warning_count", "riverbus_node_warnings", "what `riverbus status` warns of, though the node serves"),
     Row(

@@ -90,6 +90,8 @@ def check_level(settings: bytes, level: int) -> None:
     too_early = f"needs level {STREAM_WRITERS}, and {UPGRADE_IS_UNDER_WAY}"
     if section.stream_idle is not None:
         raise BadSettings(f"stream_idle: {too_early}")
+    if section.tokens is not None:
+        raise BadSettings(f"tokens: {too_early}")
     earlier_events = [event for event in EVENTS if event not in END_HOOKS.values()]
     for at, webhook in enumerate(section.webhooks):
         for pattern in webhook.events:

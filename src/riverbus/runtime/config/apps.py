@@ -14,6 +14,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr,
 from riverbus import limits
 from riverbus.messages.pusher import App, Webhook
 from riverbus.runtime.config.patterns import channel_pattern, event_pattern, origin_pattern, some_events
+from riverbus.runtime.config.providers import TokensTable
 from riverbus.runtime.config.units import Address, parse_bytes, parse_duration, reached_text
 from riverbus.runtime.config.users import Section
 from riverbus.wire.redis.parsing import RESERVED_PREFIX
@@ -128,6 +129,7 @@ class AppSection(Section):
     stream_ttl: StreamTtl | None = None
     stream_idle: StreamTtl | None = None
     stream_bytes: StreamBytes = limits.STREAM_BYTES_DEFAULT
+    tokens: TokensTable = None
 
     @model_validator(mode="after")
     def _list_fits(self) -> Self:
@@ -162,6 +164,7 @@ class AppSection(Section):
             stream_ttl_s=None if self.stream_ttl is None else -(-self.stream_ttl // 1000),
             stream_bytes_max=self.stream_bytes,
             stream_idle_s=UNSET if self.stream_idle is None else self.stream_idle / 1000,
+            provider=UNSET if self.tokens is None else self.tokens.provider(),
         )
 
 

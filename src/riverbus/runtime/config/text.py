@@ -73,6 +73,12 @@ _TAIL = """\
 # stream_idle = "5m"     # abandons an open stream without a writer that gets no append for so long; none: never
 # stream_bytes = "64MiB" # an append over HTTP must not make a stream larger
 # enabled = true
+# [app.tokens]           # also take the tokens of an identity provider: docs/reference/identity-providers.md
+# jwks = "https://login.example.com/.well-known/jwks.json"  # its public keys; or the absolute path of a file
+# issuer = "https://login.example.com/"  # exactly as in the tokens' iss
+# audience = "bus"       # one of their aud; may be a list
+# rights = { read = ["runs/{sub}/*"], subscribe = ["private-user.{sub}"] }  # and write; {sub} stands for that claim
+# info = { name = "name" }  # the fields of a member's user_info, each with its claim; none: no user_info
 # [[app.webhooks]]       # docs/use/presence-and-webhooks.md
 # url = "https://example.com/hooks"
 # events = ["*"]         # patterns, such as "member_*"

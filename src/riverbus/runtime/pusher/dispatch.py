@@ -3,7 +3,7 @@
 A route's handler gets all its requests of one poll at once. Only one that is a coroutine gets a task for each.
 
 A process that is behind may not know a new app. So a request is refused for its app only after a read index, for which
-it waits. Then it begins again.
+it waits. Then it begins again. So does a request whose token has to wait for its identity provider's keys.
 
 A request may wait as long as a command. So its deadline moves while a shard works on long entries.
 
@@ -138,6 +138,10 @@ class _MayBeBehind(Exception):
     """Raised if this process may not know the newest apps, so that the request waits for a read index."""
 
 
+class _TokenNotReady(Exception):
+    """Raised with an app and a token, so that the request waits until that token can be judged."""
+
+
 _NOWHERE = Target(Route("", (), lambda _: None))  # of a request that is refused before it is routed
 
 
@@ -153,6 +157,7 @@ class Exchange(msgspec.Struct, eq=False):
     is_authorized: bool = False
     is_dispatched: bool = False
     has_caught_up: bool | None = None  # whether it got the read index for which it has waited
+    token_error: str | None = None  # after a wait for its token: why that can't be judged, or empty
     wait_s: float = 0.0  # the wait of commands that its deadline allows for
 
     def respond(self, response: Response) -> None:
@@ -161,11 +166,12 @@ class Exchange(msgspec.Struct, eq=False):
     def fail(self, error: Exception) -> None:
         if isinstance(error, BadRequest | BusError | TimeoutError):
             self.respond(self.target.route.failure(error))
-        elif isinstance(error, _MayBeBehind):
+        elif isinstance(error, _MayBeBehind | _TokenNotReady):
             self.is_dispatched = True
             self.request.set_deadline(inf)
             self.request.connection.transport.pause_reading()  # nobody has signed for its body
-            self.port.http.spawn(_begin_again(self))
+            is_behind = isinstance(error, _MayBeBehind)
+            self.port.http.spawn(_catch_up(self) if is_behind else _wait_for_token(self, *error.args))
         else:
             log.error("an HTTP request failed", route=self.target.route.path, exc_info=error)
             self.request.keep_alive = False
@@ -204,17 +210,40 @@ def confirm_apps(exchange: Exchange) -> None:
         raise BadRequest(503, UNSURE)
 
 
-async def _begin_again(exchange: Exchange) -> None:
-    port, request, has_caught_up = exchange.port, exchange.request, True
+def token_error(exchange: Exchange, app: App, token: str) -> str:
+    """Returns why a request's token can't be judged now, or an empty text. Call it within a turn.
+
+    If the token has to wait, this raises an exception for `Exchange.fail`, and the request begins again afterwards.
+    """
+    if exchange.token_error is None and not exchange.port.pusher.token_waits.is_ready(app, token):
+        raise _TokenNotReady(app, token)
+    return exchange.token_error or ""
+
+
+async def _wait_for_token(exchange: Exchange, app: App, token: str) -> None:
+    port = exchange.port
+    exchange.token_error = await port.turn.call(port.pusher.token_waits.wait, app, token)
+    _begin_again(exchange)
+
+
+async def _catch_up(exchange: Exchange) -> None:
     try:
-        await port.turn.call(port.pusher.catch_up)
+        await exchange.port.turn.call(exchange.port.pusher.catch_up)
+        exchange.has_caught_up = True
     except BusError:
-        has_caught_up = False
+        exchange.has_caught_up = False
+    _begin_again(exchange)
+
+
+def _begin_again(exchange: Exchange) -> None:
+    port, request = exchange.port, exchange.request
     if not request.connection.transport.is_closing():
         request.connection.transport.resume_reading()
         request.connection.apply_backpressure()
     if not request.is_answered:
-        request.state = Exchange(port, request, port.route(request), has_caught_up=has_caught_up)
+        request.state = Exchange(
+            port, request, port.route(request), has_caught_up=exchange.has_caught_up, token_error=exchange.token_error
+        )
         serve(port, [request])
 
 

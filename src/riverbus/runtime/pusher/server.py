@@ -38,6 +38,7 @@ from riverbus.runtime.pusher import demo, dispatch, handshake, origins, refusals
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection, receive
 from riverbus.runtime.pusher.dispatch import GET, HEALTH_CHECK, Exchange, Route, Router, Target, one_by_one
+from riverbus.runtime.pusher.jwks import JwksFetcher
 from riverbus.runtime.pusher.oversized import OversizedStarts
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
@@ -81,7 +82,7 @@ class PusherServer:
     ) -> None:
         """Makes the server and its routes.
 
-        The X-Forwarded-For headers of `proxies` are trusted. Only nodes post webhooks.
+        The X-Forwarded-For headers of `proxies` are trusted. Only nodes post webhooks, and fetch providers' keys.
         """
         self._core = core
         self._posts_hooks = posts_hooks
@@ -98,6 +99,9 @@ class PusherServer:
         self._about: dict[str, object] = {}
         self._about_until = -inf
         self._poster: HttpPoster | None = None
+        self._jwks = JwksFetcher(turn)
+        if posts_hooks:
+            self.pusher.provider_keys.fetch = self._jwks.fetch
         self._encoders: dict[str, tuple[PusherEncoder, PusherEncoder]] = {}  # by the app's key
         self._websocket = Route("/app/{key}", GET, one_by_one(partial(self._hand_over, self._open_websocket)))
         self._stream = Route("/sse/{key}/{channel}", GET, one_by_one(partial(self._hand_over, self._open_stream)))
@@ -169,6 +173,7 @@ class PusherServer:
         self._end(list(self.pusher.sessions.values()))
         self._streams.end_waiting()
         await self.http.close()
+        await self._jwks.close()
         if self._poster is not None:
             await self._poster.close()
 
@@ -288,6 +293,10 @@ class PusherServer:
         bearer = bearer_of(request.headers.get(b"authorization", b"")) or b""
         given = Credentials(query, [value for name, value in pairs if name == "auth"], bearer.decode("latin-1"))
         names = [rest] if "/" in rest or not rest else event_stream.read_names(request.path.rpartition("/")[2])
+        if error := dispatch.token_error(exchange, app, given.token_for(names)):
+            refusals.note(exchange, 503, error)
+            _begin_stream(request, is_over=True, comment=error)
+            return None
         channels = listeners.admit(self.pusher.tokens, app, names, given, time.time())
         listeners.check_removals(self.pusher.registry.backend.view.revocations, channels)
         self._check_room(request, len(channels.grants))
@@ -327,15 +336,18 @@ class PusherServer:
         if self.http.service.is_draining:
             return _STOPS
         app = self.pusher.apps[app_key]
-        return self.pusher.crowd(app, address, self.web_clients_max) or app
+        is_new = request.state.token_error is None  # else it was counted before its wait
+        return self.pusher.crowd(app, address, self.web_clients_max, is_new) or app
 
 
-def _begin_stream(request: Request, is_over: bool) -> None:
+def _begin_stream(request: Request, is_over: bool, comment: str = "") -> None:
     """Writes an event stream's head and retry time, and ends it there if `is_over`.
 
     The response has no length, and ends with its connection.
     """
     request.begin(200, _STREAM.lines(request))
+    if comment:
+        request.write(f": {comment}\n".encode())
     request.write(event_stream.retry(randrange(*_RETRY_MS)))
     if is_over:
         request.finish()

@@ -1,4 +1,4 @@
-"""A connection to a webhook. webhooks.py imports this module in a thread.
+"""A connection to a webhook, or to an identity provider. webhooks.py imports this module in a thread.
 
 It uses httpx' transports without its client, which takes as long as they do, and would keep the cookies of one app's
 webhook for another's on the same host. Redirects are not followed: they would send a signed body to another URL. Each
@@ -33,9 +33,16 @@ class Connection:
         self._transport = httpx.AsyncHTTPTransport(verify=tls, proxy=proxy)
         self.close = self._transport.aclose
 
+    async def get(self, headers: Mapping[str, str]) -> httpx.Response:
+        """Gets the URL, and returns the response's head. The caller reads the rest, and closes it."""
+        return await self._send("GET", headers, None)
+
     async def post(self, headers: Mapping[str, str], body: bytes) -> httpx.Response:
         """Posts to the webhook, and returns the response's head. The caller reads the rest, and closes it."""
-        request = httpx.Request("POST", self._url, headers={"User-Agent": "riverbus", **headers}, content=body)
+        return await self._send("POST", headers, body)
+
+    async def _send(self, method: str, headers: Mapping[str, str], body: bytes | None) -> httpx.Response:
+        request = httpx.Request(method, self._url, headers={"User-Agent": "riverbus", **headers}, content=body)
         if self._url.userinfo:
             next(httpx.BasicAuth(self._url.username, self._url.password).auth_flow(request))
         return await self._transport.handle_async_request(request)

@@ -37,11 +37,23 @@ def _load() -> Callable[[str], Connection]:
     return connector()
 
 
+class LazyConnector:
+    def __init__(self) -> None:
+        self._connect: Callable[[str], Connection] | None = None
+        self._loading = asyncio.Lock()
+
+    async def load(self) -> Callable[[str], Connection]:
+        """Returns the function that makes a connection to a URL. The first call loads it in a thread."""
+        async with self._loading:
+            if self._connect is None:
+                self._connect = await asyncio.to_thread(_load)
+            return self._connect
+
+
 class HttpPoster:
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
-        self._connect: Callable[[str], Connection] | None = None
-        self._loading = asyncio.Lock()
+        self._connector = LazyConnector()
         self._idle: dict[str, list[Connection]] = {}  # by URL
         self._warned: dict[str, tuple[str, float]] = {}  # by URL: the last reason that was logged, and when
         self._requests: set[asyncio.Task[None]] = set()
@@ -57,7 +69,7 @@ class HttpPoster:
     ) -> None:
         status, start, reason = 0, b"", ""
         try:
-            connect = self._connect or await self._loaded()
+            connect = await self._connector.load()
             idle = self._idle.get(url)
             connection = idle.pop() if idle else connect(url)
             async with asyncio.timeout(HOOK_ANSWER_S), aclosing(await connection.post(headers, body)) as answer:
@@ -79,12 +91,6 @@ class HttpPoster:
         self._turn.enter()
         done(outcome)
 
-    async def _loaded(self) -> Callable[[str], Connection]:
-        async with self._loading:
-            if self._connect is None:
-                self._connect = await asyncio.to_thread(_load)
-            return self._connect
-
     def _warn(self, url: str, reason: str) -> None:
         last_reason, at = self._warned.get(url, ("", -inf))
         now = asyncio.get_running_loop().time()
@@ -94,7 +100,7 @@ class HttpPoster:
 
     async def _tidy(self) -> None:
         with suppress(Exception):  # the first request tries again, and reports the reason
-            await self._loaded()
+            await self._connector.load()
         while True:
             await asyncio.sleep(_IDLE_S)
             await self._close_idle()

@@ -8,11 +8,13 @@ appears in no response and no log. The writes of one poll are one batch. core/st
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from math import inf
 from random import randrange
 from typing import Protocol
 from urllib.parse import quote
+
+from msgspec import UNSET
 
 from riverbus import limits
 from riverbus._native import Request
@@ -28,7 +30,7 @@ from riverbus.core.streams.service import MissingRight
 from riverbus.core.streams.writing import Change, Outcome, PendingWrite, Writes
 from riverbus.messages import BusError
 from riverbus.messages.http_streams import NOW, LeaseRequest, StreamPage
-from riverbus.messages.pusher import BadRequest
+from riverbus.messages.pusher import App, BadRequest
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import connection_of
 from riverbus.runtime.pusher import origins
@@ -42,6 +44,7 @@ from riverbus.runtime.pusher.dispatch import (
     is_prefix,
     one_by_one,
     respond,
+    token_error,
 )
 from riverbus.runtime.pusher.responses import EVENT_STREAM, Response
 from riverbus.runtime.streams import responses
@@ -139,6 +142,8 @@ class StreamRoutes:
         bearer = bearer_of(headers.get(b"authorization", b""))
         if not self.server.turn.has_begun:
             self.server.turn.enter()  # a token needs the time
+        if app.provider is not UNSET:
+            self._await_token(exchange, app, query, bearer)
         try:
             grant = self._core.streams.authorize(app, name, writes, bearer, query.get("token"))
         except BadRequest as error:
@@ -148,6 +153,14 @@ class StreamRoutes:
                 self._count_refusal(WEB_UNSIGNED, exchange)
             raise
         exchange.app, exchange.query, exchange.subject = app, query, (key, grant)
+
+    def _await_token(self, exchange: Exchange, app: App, query: Mapping[str, str], bearer: bytes | None) -> None:
+        """Lets a request wait for its identity provider's keys. Raises BadRequest if they can't be had."""
+        token = query.get("token", "") if bearer is None else bearer.decode("latin-1")
+        if reason := token_error(exchange, app, token):
+            error = BadRequest(503, reason)
+            _Get(self, exchange, query.get("live", "")).fail(error)  # in a way that an EventSource retries
+            raise error
 
     def _count_refusal(self, reason: str, exchange: Exchange) -> None:
         self._pusher.registry.counters.drop(reason, self.server.address_of(exchange).host)

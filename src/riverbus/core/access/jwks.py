@@ -1,0 +1,94 @@
+"""Reads the public keys of an identity provider from its JWKS (RFC 7517), and verifies signatures with them.
+
+A key decides its algorithm, and a token never does. Keys for encryption, symmetric and weak keys, and those of other
+algorithms are skipped: real sets have them beside the keys that sign.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from riverbus import limits
+
+if TYPE_CHECKING:
+    from jwt import PyJWK
+
+# By their names in a header or a key. RFC 9864 has given EdDSA a second one.
+ALGORITHMS = {"RS256": "RS256", "ES256": "ES256", "EdDSA": "EdDSA", "Ed25519": "EdDSA"}
+SUPPORTED = "RS256, ES256 or EdDSA"
+_BY_TYPE = {("RSA", None): "RS256", ("EC", "P-256"): "ES256", ("OKP", "Ed25519"): "EdDSA"}
+_PUBLIC_MEMBERS = ("kid", "kty", "crv", "n", "e", "x", "y")
+_EXPONENT_BITS_MAX = 32  # a longer one makes each signature slow to verify
+
+
+class _Jwks(msgspec.Struct):
+    keys: list[Any]
+
+
+class ProviderKey(NamedTuple):
+    kid: str  # empty if it has none
+    algorithm: str
+    text: str  # its public members as JSON, which identify it
+    jwk: PyJWK
+
+    def has_signed(self, signed: bytes, signature: bytes) -> bool:
+        return self.jwk.Algorithm.verify(signed, self.jwk.key, signature)
+
+
+class KeySet:
+    """The usable keys of one JWKS. It never changes."""
+
+    def __init__(self, document: bytes) -> None:
+        """Reads a JWKS. Raises ValueError, which quotes nothing of it."""
+        try:
+            listed = msgspec.json.decode(document, type=_Jwks).keys
+        except (ValueError, RecursionError):
+            raise ValueError('it is not a JWKS, which is a JSON object with a list "keys"') from None
+        self.keys: dict[str, ProviderKey] = {}  # by text
+        for members in listed:
+            with suppress(ValueError, TypeError):
+                key = _read_key(members)
+                self.keys[key.text] = key
+            if len(self.keys) > limits.JWKS_KEYS_MAX:
+                raise ValueError(f"it has more than {limits.JWKS_KEYS_MAX} keys for signatures")
+        self.kids = frozenset(key.kid for key in self.keys.values() if key.kid)
+        self.document = f'{{"keys":[{",".join(self.keys)}]}}'.encode()  # with only what was used
+
+    def candidates(self, kid: str, algorithm: str) -> list[ProviderKey]:
+        """Returns the keys that may have signed a token with this header."""
+        fitting = [key for key in self.keys.values() if key.algorithm == algorithm]
+        if kid:
+            wanted = kid if kid in self.kids else ""
+            fitting = [key for key in fitting if key.kid == wanted]
+        return fitting[: limits.JWKS_ATTEMPTS_MAX]
+
+
+def _read_key(members: object) -> ProviderKey:
+    """Reads one key of a JWKS. Raises ValueError or TypeError if it is not usable."""
+    import jwt  # it loads `cryptography`, which only servers need. They import it at their start
+
+    if not isinstance(members, Mapping):
+        raise TypeError("not an object")
+    stated = {name: value for name, value in members.items() if value is not None}
+    public = {name: stated[name] for name in _PUBLIC_MEMBERS if isinstance(stated.get(name), str)}
+    algorithm = _BY_TYPE.get((public.get("kty", ""), public.get("crv")))
+    if algorithm is None or ALGORITHMS.get(stated.get("alg", algorithm)) != algorithm:
+        raise ValueError("another algorithm")
+    if stated.get("use", "sig") != "sig" or "verify" not in stated.get("key_ops", ["verify"]):
+        raise ValueError("not for signatures")
+    try:
+        jwk = jwt.PyJWK(public, algorithm)
+    except jwt.PyJWTError as error:
+        raise ValueError("malformed") from error
+    if algorithm == "RS256":
+        has_usual_size = limits.JWKS_RSA_BITS_MIN <= jwk.key.key_size <= limits.JWKS_RSA_BITS_MAX
+        if not has_usual_size or jwk.key.public_numbers().e.bit_length() > _EXPONENT_BITS_MAX:
+            raise ValueError("weak or slow")
+    return ProviderKey(public.get("kid", ""), algorithm, msgspec.json.encode(public).decode(), jwk)
+
+
+NO_KEYS = KeySet(b'{"keys":[]}')

@@ -1,0 +1,86 @@
+"""Reads a token of an identity provider: checks its signature, issuer and audience, and gives it the app's rights.
+
+Only the app's settings say where keys come from: `jku`, `jwk`, `x5u` and `x5c` of a header are never read. Time and
+revocations are left to tokens.py, which caches what is found here.
+"""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64decode
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from riverbus import limits
+from riverbus.core.access.jwks import ALGORITHMS, SUPPORTED, KeySet
+from riverbus.core.access.templates import claim_of, rights_of
+from riverbus.messages.pusher import decode_json
+from riverbus.messages.tokens import ALGORITHM, Provider
+
+_KEPT_CLAIMS = ("iat", "exp", "nbf", "sub")
+_objects = msgspec.json.Decoder(dict[str, Any])
+
+
+class UnknownKey(NamedTuple):
+    """No known key has signed the token, but a newer one may have. `kid` is empty if the token names none."""
+
+    kid: str
+
+
+class Verified(NamedTuple):
+    key: str  # `ProviderKey.text`
+    payload: bytes  # the claims, as a token of the app's own would have them
+
+
+def verify(provider: Provider, keys: KeySet, token: str) -> Verified | UnknownKey | str:
+    """Verifies a token of three parts in base64url, and returns what it comes to or why it is refused."""
+    try:
+        head, payload, signature = (urlsafe_b64decode(part + "==") for part in token.split("."))
+        header = decode_json(_objects, head)
+        claims = decode_json(_objects, payload)
+    except (ValueError, RecursionError):
+        return "a token must be a JWT, whose header and claims are JSON objects"
+    if fault := _header_fault(header):
+        return fault
+    if claims.get("iss") != provider.issuer:  # before the key, so that another provider's token causes no fetch
+        return "the token's iss is not the app's tokens.issuer"
+    kid = header.get("kid") or ""
+    signed = token.rpartition(".")[0].encode()
+    candidates = keys.candidates(kid, ALGORITHMS[header["alg"]])
+    key = next((each for each in candidates if each.has_signed(signed, signature)), None)
+    if key is None:
+        return "the token is not signed with the provider's key that it names" if kid in keys.kids else UnknownKey(kid)
+    if not any(each in provider.audiences for each in _audiences(claims)):
+        return "the token's aud is not the app's tokens.audience"
+    if claims.get("sub") is None:
+        return "the token has no sub, so it could not be revoked"
+    try:
+        return Verified(key.text, _own_claims(provider, claims))
+    except RecursionError:
+        return "the token's claims are nested too deeply"
+
+
+def _header_fault(header: Mapping[str, object]) -> str | None:
+    algorithm = header.get("alg")
+    if not isinstance(algorithm, str) or algorithm not in ALGORITHMS:
+        return f"the token is not signed with this app's secret by {ALGORITHM}, nor by its provider with {SUPPORTED}"
+    kid = header.get("kid") or ""
+    if "crit" in header or not isinstance(kid, str) or len(kid) > limits.JWKS_KID_LENGTH_MAX:
+        return f"a provider's token must have no crit, and a kid of at most {limits.JWKS_KID_LENGTH_MAX} characters"
+    return None
+
+
+def _audiences(claims: Mapping[str, object]) -> list[object]:
+    """Returns whom a token is for. Cognito's access tokens have only `client_id`, and Clerk's only `azp`."""
+    audience = claims.get("aud")
+    if audience is None:
+        return [claims.get("client_id", claims.get("azp"))]
+    return audience if isinstance(audience, list) else [audience]
+
+
+def _own_claims(provider: Provider, claims: Mapping[str, object]) -> bytes:
+    """Returns a token's times and user, with the rights and info that the app gives it."""
+    kept = {name: claims[name] for name in _KEPT_CLAIMS if name in claims}
+    info = {field: claim_of(claims, name) for field, name in provider.info}
+    return msgspec.json.encode({**kept, "info": info or None, "rights": rights_of(provider.rights, claims)})

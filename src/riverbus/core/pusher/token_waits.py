@@ -1,0 +1,141 @@
+"""Lets a client wait until its provider's token can be judged: for a new key, or for a turn with time to verify it.
+
+Afterwards the verdict is cached, so the code that uses a token never waits.
+
+pusher-js never repeats a subscription. So a WebSocket's message is held, and with it the later ones, to keep their
+order. If no keys can be had, the connection ends with 4100: the client then returns, and subscribes again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from riverbus import limits
+from riverbus.core.access.tokens import Tokens
+from riverbus.core.loop.steps import Task
+from riverbus.core.pusher import grants
+from riverbus.core.pusher.provider_keys import ProviderKeys
+from riverbus.core.pusher.subscribing import is_private
+from riverbus.core.sessions.registry import Registry
+from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Ping, Pong, Renew, Said, SignIn
+from riverbus.messages.tokens import FetchedKeys
+
+if TYPE_CHECKING:
+    from riverbus.core.pusher.session import WebSession
+
+_UNAVAILABLE = "the token can't be checked now, as the provider's keys are not available ({}); retry is safe"
+_TRY_LATER = 4100
+_VERIFY_US = 500
+_MESSAGE_US = 200
+_MESSAGE_BYTES = 300  # the memory of a held message, beside its text
+
+
+class _HeldMessages(msgspec.Struct):
+    messages: deque[Said] = msgspec.field(default_factory=deque)
+    size: int = 0  # of all that were added
+
+
+class TokenWaits:
+    def __init__(self, registry: Registry, tokens: Tokens, keys: ProviderKeys) -> None:
+        self._registry = registry
+        self._tokens = tokens
+        self._keys = keys
+        self._held: dict[WebSession, _HeldMessages] = {}
+        self.held_bytes = 0
+
+    def is_ready(self, app: App, token: str) -> bool:
+        """True if a token can be judged now. It verifies a new one, if the turn has time for that."""
+        if not self._tokens.is_of_provider(app, token):
+            return True
+        has_time = self._registry.queue.left > 0 or self._tokens.is_cached(app, token)
+        return has_time and self._missing_kid(app, token) is None
+
+    def wait(self, app: App, token: str, done: Callable[[str], None]) -> None:
+        """Waits for a token that is not ready. `done` gets an empty text if it can be judged, or else why not."""
+        self._registry.spawn(self._wait(app, token, done))
+
+    def _wait(self, app: App, token: str, done: Callable[[str], None]) -> Task[None]:
+        def on_keys(fetched: FetchedKeys) -> None:
+            is_missing = self._missing_kid(app, token) is not None
+            done(_UNAVAILABLE.format(fetched.error) if is_missing and fetched.error else "")
+
+        assert app.provider is not msgspec.UNSET
+        kid = self._missing_kid(app, token)
+        if kid is None:
+            done("")
+        else:
+            self._keys.read(app.provider.jwks, kid, on_keys)
+        yield _MESSAGE_US
+
+    def _missing_kid(self, app: App, token: str) -> str | None:
+        if not self._tokens.is_cached(app, token):
+            self._registry.queue.spend(_VERIFY_US)
+        return self._tokens.missing_kid(app, token)
+
+    # --- WebSockets ---------------------------------------------------------------------------------------------------
+
+    def holds(self, session: WebSession, said: Said) -> bool:
+        """Keeps a client's message for later and returns True, if its token or an earlier one has to wait."""
+        if session not in self._held:
+            if session.app.provider is msgspec.UNSET or self.is_ready(session.app, _token_of(said)):
+                return False
+            self._held[session] = _HeldMessages()
+            self._wait_for(session, _token_of(said))
+        elif isinstance(said, Ping | Pong):
+            return False
+        self._add(session, said)
+        return True
+
+    def forget(self, session: WebSession) -> None:
+        """Drops a client's held messages."""
+        if (held := self._held.pop(session, None)) is not None:
+            self.held_bytes -= held.size
+            held.messages.clear()
+
+    def _add(self, session: WebSession, said: Said) -> None:
+        if isinstance(said, ClientEvent):  # or its data would keep the whole frame in memory
+            said = msgspec.structs.replace(said, data=said.data.copy())
+        size = _MESSAGE_BYTES + len(msgspec.json.encode(said))
+        held = self._held[session]
+        held.messages.append(said)
+        held.size += size
+        self.held_bytes += size
+        if held.size > limits.JWKS_CLIENT_BYTES_MAX or self.held_bytes > limits.JWKS_HELD_BYTES_MAX:
+            self.forget(session)
+            session.fail(Failure(_TRY_LATER, _UNAVAILABLE.format("too many messages wait for them")), "token")
+
+    def _wait_for(self, session: WebSession, token: str) -> None:
+        self.wait(session.app, token, partial(self._on_waited, session, token))
+
+    def _on_waited(self, session: WebSession, token: str, error: str) -> None:
+        self._registry.spawn(self._release(session, token, error))
+
+    def _release(self, session: WebSession, awaited: str, error: str) -> Task[None]:
+        """Handles a client's held messages, up to the next token that has to wait."""
+        held = self._held.get(session, _HeldMessages())
+        while held.messages and not session.is_closing:
+            token = _token_of(held.messages[0])
+            if token != awaited and not self.is_ready(session.app, token):
+                self._wait_for(session, token)
+                return
+            said = held.messages.popleft()
+            if token != awaited or not error:
+                session.handle_one(said)
+            elif isinstance(said, Renew):  # its present token still holds
+                grants.refuse(session, error, "token")
+            else:
+                session.fail(Failure(_TRY_LATER, error), "token")
+            yield _MESSAGE_US
+        self.forget(session)
+
+
+def _token_of(said: Said) -> str:
+    """Returns the part of a message that may be a token, or an empty text."""
+    if isinstance(said, SignIn) or (isinstance(said, Join) and is_private(said.channel)):
+        return said.auth
+    return said.token if isinstance(said, Renew) else ""

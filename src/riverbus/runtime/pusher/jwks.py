@@ -1,0 +1,86 @@
+"""Fetches the JWKS of identity providers for a node, from a URL or a file (core/pusher/provider_keys.py).
+
+No redirect is followed, and nothing is decompressed. Clients see the errors, so those quote neither URL nor answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import aclosing
+from pathlib import Path
+
+from riverbus import limits
+from riverbus.messages.tokens import FetchedKeys
+from riverbus.runtime.pusher.webhooks import LazyConnector
+from riverbus.runtime.turn import Turn
+
+_HEADERS = {"Accept": "application/jwk-set+json, application/json", "Accept-Encoding": "identity"}
+
+
+class JwksFetcher:
+    def __init__(self, turn: Turn) -> None:
+        self._turn = turn
+        self._connector = LazyConnector()
+        self._fetches: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+
+    def fetch(self, source: str, _kid: str | None, done: Callable[[FetchedKeys], None]) -> None:
+        if self._is_closed:
+            done(FetchedKeys(error="this node stops"))
+            return
+        task = asyncio.get_running_loop().create_task(self._fetch(source, done))
+        self._fetches.add(task)
+        task.add_done_callback(self._fetches.discard)
+
+    async def _fetch(self, source: str, done: Callable[[FetchedKeys], None]) -> None:
+        try:
+            fetched = FetchedKeys(await self._read(source))
+        except TimeoutError:
+            fetched = FetchedKeys(error=f"it did not answer within {limits.JWKS_ANSWER_S:g} s")
+        except OSError as error:
+            fetched = FetchedKeys(error=error.strerror or type(error).__name__)
+        except Exception as error:  # noqa: BLE001 - httpx passes on what names and proxies make others raise
+            fetched = FetchedKeys(error=str(error).partition(":")[0] or type(error).__name__)
+        self._turn.enter()
+        done(fetched)
+
+    async def _read(self, source: str) -> bytes:
+        if source.startswith("/"):
+            document = await asyncio.wait_for(asyncio.to_thread(_read_file, Path(source)), limits.JWKS_ANSWER_S)
+        else:
+            document = await self._get(source)
+        if len(document) > limits.JWKS_BYTES_MAX:
+            raise ValueError(f"it has more than {limits.JWKS_BYTES_MAX} bytes")
+        return document
+
+    async def _get(self, url: str) -> bytes:
+        """Returns the body at a URL. It stops reading once that is too long."""
+        connect = await self._connector.load()
+        connection = connect(url)
+        body = bytearray()
+        try:
+            async with asyncio.timeout(limits.JWKS_ANSWER_S), aclosing(await connection.get(_HEADERS)) as answer:
+                if answer.status_code != 200:
+                    more = ", and redirects are not followed" if answer.is_redirect else ""
+                    raise ValueError(f"it answered with status {answer.status_code}{more}")
+                async for part in answer.aiter_raw():
+                    body += part
+                    if len(body) > limits.JWKS_BYTES_MAX:
+                        break
+        finally:
+            await connection.close()
+        return bytes(body)
+
+    async def close(self) -> None:
+        self._is_closed = True
+        for task in self._fetches:
+            task.cancel()
+        await asyncio.gather(*self._fetches, return_exceptions=True)
+
+
+def _read_file(path: Path) -> bytes:
+    if not path.is_file():  # a pipe would hold its thread for ever
+        raise ValueError("there is no such file")
+    with path.open("rb") as file:
+        return file.read(limits.JWKS_BYTES_MAX + 1)
