@@ -65,6 +65,8 @@ async def test_requests_that_are_refused(monkeypatch):
             await APP.history(url, "a:b")
         with pytest.raises(ValueError, match="401"):
             await App("app-key", "another", prefix="").history(url, "chat")
+        refusals = served.cluster.nodes[1].engine.registry.journal.web_refusals.of_app(BUILT_IN.id, 0)
+        assert (refusals[-1].request, refusals[-1].code) == ("GET /channels/chat/history", 401)
         monkeypatch.setattr(channel_info, "HISTORY_PAGES", HISTORY_PAGES + 100)
         with pytest.raises(NotAccepted, match="an upgrade of the cluster is under way"):
             await APP.history(url, "chat")

@@ -12,8 +12,9 @@ from riverbus.core.delivery.reports import text_of
 from riverbus.core.journal.web_refusals import NO_APP, WebRefusal
 from riverbus.runtime.pusher.dispatch import Exchange
 
-_OF_AN_APP = re.compile(r"/(apps?|sse|streams(?!/apps?/)|users)/([^/]*)/?(.*)", re.DOTALL)
-_WHAT = {"app": "connection", "sse": "subscription", "streams": "stream", "apps": "request", "users": "request"}
+_OF_AN_APP = re.compile(r"/(apps?|sse|streams(?!/apps?/)|users|channels)/([^/]*)/?(.*)", re.DOTALL)
+_WHAT = {"app": "connection", "sse": "subscription", "streams": "stream"}
+_WHAT |= dict.fromkeys(("apps", "users", "channels"), "request")
 
 
 def note(exchange: Exchange, code: int, reason: str) -> None:
