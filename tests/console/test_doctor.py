@@ -107,8 +107,8 @@ PLANTED = {
     "late_subscriber": (late(100, 40), "worker at 10.0.0.9:1 on node 2 is 100 s behind in a"),
     "short_history": (change(HEALTHY, gaps=[GapReport(60, "a", 400.2, "x")]), "came too late for its history"),
     "rule_misses_app": (with_node("1", warnings={APP_RULE: "it misses 1:a: add a copy"}), "it misses 1:a"),
-    "failing_jwks": (with_node("1", warnings={FAILING_JWKS: "no keys for app 1: check it"}), "no keys for app 1"),
     "unserved_apps": (with_node("1", warnings={UNSERVED_APPS: "app 1 collides: give it another id"}), "app 1 collides"),
+    "failing_jwks": (with_node("1", warnings={FAILING_JWKS: "no keys for app 1: check it"}), "no keys for app 1"),
     "open_users": (with_node("1", open_users=1), "other machines reach node 1, and users need no password there (1)"),
     "certificate": (
         with_node("2", certificates={"peer.tls.cert": 20 * DAY_S}),

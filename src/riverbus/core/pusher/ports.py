@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from riverbus.core.pusher.debug_log import DebugLog
     from riverbus.core.pusher.holders import AccessHolders
     from riverbus.core.pusher.session import WebSession
-    from riverbus.core.pusher.token_waits import TokenWaits
     from riverbus.core.sessions.registry import Registry
 
 
@@ -81,6 +80,13 @@ class AppTraffic(Struct):
     stream_messages: int = 0
 
 
+class MessageGate(Protocol):
+    """Holds back the messages of clients. core/pusher/token_waits.py implements this."""
+
+    def holds(self, session: WebSession, said: Said) -> bool:
+        """True if it keeps the message, and passes it to `WebSession.handle_one` later."""
+
+
 class WebSessions(Protocol):
     """What a web client's session needs from the Pusher service. core/pusher/service.py implements this."""
 
@@ -89,8 +95,10 @@ class WebSessions(Protocol):
     handlers: Handlers
     holders: AccessHolders
     tokens: Tokens
-    token_waits: TokenWaits
     traffic: defaultdict[str, AppTraffic]
+
+    @property
+    def token_waits(self) -> MessageGate: ...
 
     def forget(self, session: WebSession) -> None: ...
 
