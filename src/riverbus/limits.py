@@ -474,6 +474,8 @@ SLOTS = 16_384  # as in Redis Cluster
 # Tokens (core/access/tokens.py).
 TOKEN_BYTES_MAX = 8 * KIB  # proxies refuse a longer header or URL
 TOKEN_RIGHTS_MAX = 100  # each use of a token goes through them
+LOG_SYNC_WAIT_S = 5.0  # a node whose disk takes longer does not confirm a withdrawal
+LOG_SYNC_POLL_S = 0.002  # it looks so often meanwhile: a callback would cost every batch
 WITHDRAWAL_SKEW_S = 0.1  # a backend whose clock is so far behind can issue a valid token right after a withdrawal
 TOKEN_TTL_S_MAX = 24 * 3600  # a revocation is kept for so long
 TOKEN_AHEAD_S = 30  # the clock of the backend that issues a token may be ahead by so much

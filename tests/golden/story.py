@@ -162,7 +162,7 @@ from tests.golden.level_10 import ENTRIES_OF_10
 from tests.golden.level_11 import ENTRIES_OF_11
 from tests.golden.level_12 import entries_of_12
 from tests.golden.listings import LISTINGS
-from tests.golden.revocations import REVOCATIONS
+from tests.golden.revocations import REVOCATIONS, WITHDRAWALS
 
 START_MS = 1_700_000_000_000  # the time of the first entry; each further one is STEP_MS later
 STEP_MS = 7
@@ -373,6 +373,7 @@ ENTRIES: tuple[NamedTuple | Rules | list[NamedTuple], ...] = (  # a list is an e
 ENTRIES += tuple(entries_of_12(len(ENTRIES) + 1))
 ENTRIES += LISTINGS
 ENTRIES += FUNCTION_ENTRIES
+ENTRIES += WITHDRAWALS
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 
 FRAMES: tuple[Frame, ...] = (

@@ -38,7 +38,7 @@ from tests.golden import drafted_scripts, http_streams, level_8, level_9, level_
 from tests.golden.apps import APP_ROWS
 from tests.golden.functions import LIBRARIES
 from tests.golden.record import GUARDS, HEADER, entry_of, slices_of, torn
-from tests.golden.revocations import REVOKED
+from tests.golden.revocations import REVOKED, WITHDRAWN
 from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
 
 # The oldest first: each has the entries of the one before, and more.
@@ -215,7 +215,9 @@ def test_stored_revocations_keep_their_seconds_and_their_order(tmp_path: Path) -
     with (SETS[-1] / "data.backup").open("rb") as file:
         backed_up = [machine for _, machine in states(BackupReader(file))]
     for machine in (snapshot_of(SETS[-1], volume_of(SETS[-1], tmp_path)), *backed_up):
-        assert machine.keyspace.revocations.since() == REVOKED
+        table = machine.keyspace.revocations
+        assert [row[:4] for row in table.since()] == REVOKED + WITHDRAWN
+        assert 0 < table.stamp_of("1", "ann", "*") < table.stamp_of("1", "ann", "private-team") == table.stamp
 
 
 def test_stored_apps_keep_their_settings_and_the_ids_that_were_used(tmp_path: Path) -> None:

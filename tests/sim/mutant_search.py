@@ -24,6 +24,7 @@ from tests.sim.pusher_mutants import PUSHER_MUTANTS
 from tests.sim.stream_mutants import STREAM_MUTANTS
 from tests.sim.transaction_mutants import TRANSACTION_MUTANTS
 from tests.sim.upgrade_mutants import UPGRADE_MUTANTS
+from tests.sim.withdrawal_mutants import WITHDRAWAL_MUTANTS
 
 CACHE = Path(__file__).parents[2] / "build" / "seeded-bugs"
 SEEDS_MAX = 300
@@ -58,6 +59,7 @@ ALL = {
     **STREAM_MUTANTS,
     **TRANSACTION_MUTANTS,
     **UPGRADE_MUTANTS,
+    **WITHDRAWAL_MUTANTS,
 }
 
 

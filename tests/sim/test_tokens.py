@@ -6,6 +6,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.core.pusher import grants
+from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages.pusher import Join
 from riverbus.messages.tokens import Rights, issue
 from riverbus.sim.world import Options, World
@@ -53,3 +54,20 @@ def test_delivery_ends_at_nodes_and_gateways_though_the_leader_dies(seed: int) -
     leader.crash()
     world.clock.run_for(EXPIRES_S + limits.WEB_POLL_S)
     assert heard_of("after") == {user: [user == "valid"] * 4 for user in pages}
+
+
+def test_a_node_that_restarts_alone_knows_a_withdrawal_that_it_has_confirmed() -> None:
+    world = World(Options(1, nodes=3, has_faults=False, changes=NO_DISK | QUIET | {"has_upgrade": False}))
+    world.begin()
+    world.clock.run_for(2.0)
+    answers = []
+    withdraw(world.nodes[0].input().pusher, APP, "ann", OWN, 0, answers.append)
+    world.clock.run_for(5.0, lambda: bool(answers))
+    assert answers == [{}]
+    for node in world.nodes:
+        node.crash()
+    for node in world.nodes:
+        node.start()
+        world.clock.run_for(1.0, lambda node=node: node.takes_clients)
+        assert node.engine.view.revocations.stamp_of(APP.id, "ann", OWN)
+        node.crash()

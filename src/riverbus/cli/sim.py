@@ -50,7 +50,7 @@ def sim(
         int, typer.Option(metavar="N", min=0, help="Give each gateway a subscriber that is counted N times.")
     ] = 0,
     apps: Annotated[
-        bool | None, typer.Option(help="Add, change and remove apps. By default one seed in four does.")
+        bool | None, typer.Option(help="Add, change and remove apps, and ban users. By default one seed in four does.")
     ] = None,
     http_streams: Annotated[
         bool | None, typer.Option(help="Add readers and writers of streams over HTTP. By default each seed decides.")

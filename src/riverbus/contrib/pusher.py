@@ -139,7 +139,29 @@ class App:
         `url` is that of the browsers' port, such as `https://bus.example.com`. Raises ValueError if the node refuses
         the request, and NotAccepted or OutcomeUnknown if it may be repeated.
         """
-        await self._request("POST", url, f"/users/{quote(str(user), safe='')}/revoke_tokens", {}, tls)
+        await self._request("POST", url, f"{_path_of(user)}/revoke_tokens", {}, tls)
+
+    async def terminate_connections(
+        self, url: str, user: str | int, *, tls: SSLContext | None = None
+    ) -> dict[str, str]:
+        """End all connections, event streams and live reads of the user, and revoke the user's tokens.
+
+        Returns the processes that have not confirmed it, each with the reason. If there are none, no later event
+        reaches the user. `url` and the errors are those of `revoke_tokens`.
+        """
+        answer = await self._request("POST", url, f"{_path_of(user)}/terminate_connections", {}, tls)
+        return dict(answer.get("unconfirmed", {}))
+
+    async def remove_user(
+        self, url: str, channel: str, user: str | int, *, tls: SSLContext | None = None
+    ) -> dict[str, str]:
+        """Remove the user from a private or presence channel. Earlier signatures and tokens no longer open it.
+
+        The result and the errors are those of `terminate_connections`.
+        """
+        path = f"/channels/{quote(channel, safe='')}{_path_of(user)}/remove"
+        answer = await self._request("POST", url, path, {}, tls)
+        return dict(answer.get("unconfirmed", {}))
 
     async def history(
         self,
@@ -167,7 +189,7 @@ class App:
         query["auth_signature"] = self._digest(f"{method}\n{path}\n{signed}")
         status, body = await asyncio.to_thread(_send, method, url, f"{path}?{urlencode(query)}", tls)
         if status != 200:
-            kind = ValueError if status < 500 else NotAccepted if status in (503, 507) else OutcomeUnknown
+            kind = ValueError if status < 500 else NotAccepted if status in (501, 503, 507) else OutcomeUnknown
             raise kind(f"{status} {body[:_REASON_BYTES].decode(errors='replace').strip()}")
         return msgspec.json.decode(body, type=dict[str, Any])
 
@@ -176,6 +198,10 @@ class App:
 
     def _digest(self, text: str) -> str:
         return hmac.new(self._secret.encode(), text.encode(), sha256).hexdigest()
+
+
+def _path_of(user: str | int) -> str:
+    return f"/users/{quote(str(user), safe='')}"
 
 
 def _send(method: str, url: str, target: str, tls: SSLContext | None) -> tuple[int, bytes]:

@@ -160,6 +160,7 @@ class Engine(CoreBase):
         self.registry.short_transactions = partial(ShortTransactions, self.registry)
         self.registry.reports.add("groups", Groups(self, self.local).report)
         self.pusher = PusherService(self.registry, self.settings.origin)
+        self.pusher.sync_log = self._sync_log
         self.pusher.add_reports()
         self.streams = StreamService(self.pusher, LocalSource(self.registry))
 
@@ -250,6 +251,22 @@ class Engine(CoreBase):
             self.replicas.send_persisted()
         self.replicas.advance()
         self._touch()
+
+    def _sync_log(self, done: Callable[[bool], None]) -> None:
+        """Writes the commit indexes to the disk, so that a restart replays all that is committed now.
+
+        `done` gets False if the disk is too slow.
+        """
+        self.log.put_meta(USERS_SHARD, b"unused", None)  # a commit index alone would wait for the next batch
+        self.flushed_batch = self.log.flush()
+        self._await_batch(self.flushed_batch, self.time() + limits.LOG_SYNC_WAIT_S, done)
+
+    def _await_batch(self, batch: int, deadline: float, done: Callable[[bool], None]) -> None:
+        is_synced = self.completed_batch >= batch
+        if is_synced or self.time() >= deadline:
+            done(is_synced)
+        else:
+            self.schedule(self.time() + limits.LOG_SYNC_POLL_S, partial(self._await_batch, batch, deadline, done))
 
     def configure(self, rules: Rules, stated: Mapping[str, str], capacity: Capacity | None = None) -> None:
         """Takes a changed configuration. Other rules are in force once most nodes ask for them."""

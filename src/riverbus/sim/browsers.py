@@ -30,7 +30,7 @@ from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read
 
 APP = App(id="1", key="key", secret="a secret", prefix=b"1:", webhooks=(Webhook(url="https://backend", batch=3),))
-OTHER_APP = App(id="2", key="other key", secret="another secret", prefix=b"2:")
+OTHER_APP = App(id="2", key="other key", secret="another secret, long enough for tokens", prefix=b"2:")
 _ENCODERS = {
     app.id: (PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True))
     for app in (APP, OTHER_APP)
@@ -133,7 +133,7 @@ class WebClients:
         self._random = random
         self._count = count
         self._filler: Filler | None = None
-        self._has_apps = bool(count or world.swarm.stream_readers)
+        self._has_apps = bool(count or world.swarm.stream_readers or world.swarm.has_withdrawals)
         for gateway in world.gateways if self._has_apps else ():
             gateway.on_dial = self.configure  # a real node has its apps from the start
 

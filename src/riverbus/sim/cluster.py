@@ -86,6 +86,7 @@ class Tally:
     answers_abandoned: int = 0
     answers_lost: int = 0  # writers that learned of a gap after a restore
     app_changes: int = 0  # acknowledged
+    withdrawals: int = 0  # confirmed
     full_tables: int = 0  # runs in which a presence table has left a member out
     members_refused: int = 0
     members_retried: int = 0  # signed-in users and occupied channels that were left out, and got in later
@@ -114,7 +115,7 @@ class SimCluster:
         self.swarm = replace(self.swarm, wait_s=own.choice(WAITS_S), has_administrator=own.random() < 0.25)
         self.swarm = replace(self.swarm, has_small_steps=own.random() < 0.45 and self.swarm.turn_s <= 0.001)
         has_apps = own.random() < 0.25 if options.has_added_apps is None else options.has_added_apps
-        self.swarm = replace(self.swarm, has_added_apps=has_apps)
+        self.swarm = replace(self.swarm, has_added_apps=has_apps, has_withdrawals=has_apps)
         if options.crowd:
             self.swarm = replace(self.swarm, crowd=options.crowd, workers=0)
         self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]

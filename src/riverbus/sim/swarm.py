@@ -130,6 +130,7 @@ class Swarm:
     wait_s: float = limits.FAILOVER_WAIT_S  # limits.failover_wait
     has_administrator: bool = False  # a client that changes users
     has_added_apps: bool = False  # operators add, change and remove apps
+    has_withdrawals: bool = False  # a backend removes users from channels, and bans them
     gateways: int = 0
     workers: int = 0  # so many of the gateways belong to one node, and end with their link
     gateway_fault_kinds: tuple[str, ...] = ()

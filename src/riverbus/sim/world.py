@@ -50,6 +50,7 @@ from riverbus.sim.stream_workload import StreamClients
 from riverbus.sim.swarm import for_restored
 from riverbus.sim.transaction_workload import Transactor, check_transactions
 from riverbus.sim.wait_checker import ANSWER_S
+from riverbus.sim.withdrawals import Moderator
 from riverbus.sim.workload import Administrator, DurableSubscriber, Follower, Listener, Publisher, Reader, parse_id
 
 ELECTION_S = limits.TICK_S * limits.ELECTION_TICKS * 2
@@ -114,6 +115,7 @@ class World(SimCluster):
         self.stream_clients = StreamClients(self.web_clients, Random(f"clients of streams of {options.seed}"))
         self.answer_jobs = AnswerJobs(self.stream_clients, Random(f"answers of {options.seed}"))
         self.app_operators = AppOperators(self, Random(f"apps of {options.seed}"))
+        self.moderator = Moderator(self.web_clients, Random(f"withdrawals of {options.seed}"))
 
     # --- the run ----------------------------------------------------------------------------------------------------
 
@@ -284,6 +286,7 @@ class World(SimCluster):
         self.stream_clients.begin()
         self.answer_jobs.begin()
         self.app_operators.begin()
+        self.moderator.begin()
 
     # --- peace ------------------------------------------------------------------------------------------------------
 

@@ -73,6 +73,7 @@ class PusherService:
         self.tokens = Tokens(lambda: registry.backend.view.revocations, self.provider_keys.keys_of)
         self.token_waits = TokenWaits(registry, self.tokens, self.provider_keys)
         self.holders = AccessHolders(registry.backend)
+        self.sync_log: Callable[[Callable[[bool], None]], None] = lambda done: done(True)  # a node sets it
         self._followed_stamp = registry.backend.view.revocations.stamp
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)

@@ -93,6 +93,7 @@ ADVICE = (
         "Sign the token with this app's secret. An identity provider's token needs the app's setting tokens.",
     ),
     ("is no longer one of this app's", "Issue a new token with the app's present secret."),
+    ("has removed this user from", "If this user may return, issue a new token, or let the client reconnect."),
     ("token is revoked", "Issue a new token, if this user may have one."),
     ("rights.subscribe does not have", "Add the name to the token's rights.subscribe, without the app's prefix."),
     ("do not have this stream", "If this user may use it, add its name as it is in the URL, without a prefix."),
@@ -194,6 +195,8 @@ def _connection(record: Record, _: App) -> Words:
 
 
 def _subscription(record: Record, _: App) -> Words:
+    if record.what == "removed":
+        return f"the app removed user {record.subject.user} from {record.subject.channel}", ""
     return f"{'subscribed to' if record.what == 'subscribed' else 'unsubscribed from'} {record.subject.channel}", ""
 
 

@@ -1,0 +1,66 @@
+"""Taking access away over real sockets: the routes, the Python client, event streams and live reads."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from riverbus.core.pusher.withdrawals import withdraw
+from riverbus.messages.revocations import EVERYTHING
+from tests.kit.deadlines import within
+from tests.runtime.pusher.edges import serving
+from tests.runtime.pusher.test_tokens import APP, BACKEND
+from tests.runtime.streams import streaming
+
+USER = "a/b ü"
+
+
+async def next_event(lines: AsyncIterator[str]) -> str:
+    while not (line := await anext(lines)).startswith("event: "):
+        pass
+    return line.removeprefix("event: ")
+
+
+async def test_an_event_stream_loses_one_channel_and_then_all_and_cannot_resume_them() -> None:
+    query = f"?since=0&token={BACKEND.token(USER, subscribe='private-*')}"
+    one, both = f"/sse/key/private-a{query}", f"/sse/key/private-a,private-b{query}"
+    async with within(30), serving(APP) as front, front.stream(one) as single, front.stream(both) as early:
+        url = f"http://{front.address}"
+        assert await BACKEND.remove_user(url, "private-a", USER) == {}
+        front.publish(b"1:private-a", b"secret")
+        front.publish(b"1:private-b", b"open")
+        assert [line async for line in single if line.startswith("event")] == ["event: riverbus:removed"]
+        assert (await front.client.get(one)).status_code == 403
+        async with front.stream(both) as late:
+            for lines in (early, late):
+                assert await next_event(lines) == "private-a:riverbus:removed"
+                assert await next_event(lines) == "private-b:message"
+            assert await BACKEND.terminate_connections(url, USER) == {}
+            for lines in (early, late):
+                assert "ended all connections" in [line async for line in lines][-1]
+        assert (await front.client.get(both)).status_code == 401
+
+
+async def test_a_bad_removal_is_refused_with_its_cause() -> None:
+    async with within(30), serving(APP) as front:
+        for channel, user, cause in [("news", 7, "is public"), ("*", 7, "no name"), ("private-a", "x" * 129, "128")]:
+            with pytest.raises(ValueError, match=f"400 .*{cause}"):
+                await BACKEND.remove_user(f"http://{front.address}", channel, user)
+        assert (await front.client.post("/apps/1/channels/private-a/users/7/remove")).status_code == 401
+
+
+@pytest.mark.virtual_time
+async def test_a_ban_ends_live_reads_at_once() -> None:
+    async with streaming.streaming() as front:
+        pusher, query = front.server.pusher, f"offset=now&token={streaming.token(read=('*',))}"
+        poll = asyncio.create_task(front.client.get(f"{streaming.URL}?live=long-poll&{query}"))
+        async with streaming.events(front, query) as read:
+            await anext(read)
+            assert await front.node.turn.call(withdraw, pusher, streaming.APP, "ann", EVERYTHING, 0) == {}
+            await streaming.append(front, "later")
+            assert [each async for each in read] == []
+        assert (await poll).status_code == 401
+        assert (await front.client.get(f"{streaming.URL}?{query}")).status_code == 401
+        assert not any(pusher.holders._holders.values())
