@@ -17,7 +17,7 @@ from riverbus.runtime.config.providers import TokensSection
 from tests.core.access.signers import PROVIDER, Signer, jwks
 from tests.docs.guides import block
 from tests.kit.cluster import until
-from tests.runtime.admin.test_apps import CONFIGURED, SHOP, running
+from tests.runtime.admin.test_apps import SHOP, running
 from tests.runtime.pusher.edges import serving
 
 SIGNER = Signer("first")
@@ -99,14 +99,14 @@ async def test_a_reload_takes_the_guides_settings_and_reads_the_keys_again(tmp_p
     (file := tmp_path / "keys.json").write_bytes(jwks(SIGNER))
     settings = block("tokens", "[app.tokens]").replace("https://login.example.com/.well-known/jwks.json", str(file))
     token = SIGNER.token(time.time(), iss="https://login.example.com/")
-    async with running(tmp_path, CONFIGURED) as site:
+    async with running(tmp_path, settings.partition("[app.tokens]")[0]) as site:
 
         async def is_refused() -> bool:
-            answer = await site.web.get(f"/streams/configured/runs/ann/7?token={token}")
+            answer = await site.web.get(f"/streams/KEY/runs/ann/7?token={token}")
             return {401: True, 404: False}[answer.status_code]
 
         assert await is_refused()
-        (tmp_path / "riverbus.toml").write_text(CONFIGURED + settings)
+        (tmp_path / "riverbus.toml").write_text(settings)
         site.node.reload()
         assert not await is_refused()
         file.write_bytes(jwks(Signer("second")))
