@@ -65,7 +65,7 @@ class Moderator:
         self.accounts = [self._new_account() for _ in range(_USERS)]
         for seat in range(_USERS):
             for has_token in (False, True):
-                StubbornPage(self._web_clients, self, seat, has_token, Random(self._random.getrandbits(64)))
+                StubbornClient(self._web_clients, self, seat, has_token, Random(self._random.getrandbits(64)))
         self._publish_some()
         self._world.clock.after(1.0, self._call_some)
 
@@ -148,11 +148,11 @@ class Moderator:
             self._world.say("A6", account.name, f"lost {scope}, and the backend has taken {sorted(account.asked)}")
 
 
-class StubbornPage(PusherJs):
+class StubbornClient(PusherJs):
     """A web client that comes back after any close code, and subscribes again after any refusal."""
 
     def __init__(self, web_clients: WebClients, backend: Moderator, seat: int, has_token: bool, random: Random) -> None:
-        super().__init__(web_clients, f"stubborn page {seat}", random, OTHER_APP)
+        super().__init__(web_clients, f"stubborn client {seat}", random, OTHER_APP)
         self._backend = backend
         self._seat = seat
         self._has_token = has_token

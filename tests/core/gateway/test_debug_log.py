@@ -15,6 +15,7 @@ from riverbus.core.observe.explain.joining import Answers, timeline_of
 from riverbus.core.pusher import debug_log, search
 from riverbus.core.pusher.ports import HookAnswer
 from riverbus.core.pusher.signatures import sign
+from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages.pusher import ClientEvent, Join, Malformed, Quit, Renew, SignIn, Webhook
 from riverbus.messages.tokens import Rights, issue
 from riverbus.runtime.admin.debug import answer_of, question_of
@@ -334,3 +335,15 @@ def test_explain_names_a_refused_browser_until_it_is_let_in(server, is_at_edge):
     assert summary("1:news") == f"{socket_id} is connected, but has not subscribed to this channel"
     page.subscribe("private-a")
     assert missed() == []
+
+
+def test_a_removal_and_the_refused_return_are_recorded_with_their_user(server):
+    page = page_at(server.edge)
+    join(page, "7")
+    watcher = Watcher(server)
+    withdraw(server.engine.pusher, APP, "7", ROOM, 0, lambda _: None)
+    server.advance(0.2)
+    assert f"the app removed user 7 from {ROOM}" in [each.text for each in watcher.poll()]
+    join(page, "7")
+    [refusal] = [each for each in watcher.poll() if each.kind == "refusal"]
+    assert (refusal.user, refusal.channel, "may return" in refusal.advice) == ("7", ROOM, True)

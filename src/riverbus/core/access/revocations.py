@@ -30,9 +30,9 @@ class Revocations:
     """For each app, user and scope, the second up to which the user's tokens are revoked."""
 
     def __init__(self) -> None:
-        self._seconds: SortedKeys[_Key] = SortedKeys(_Key)
-        self._order: SortedKeys[_Key] = SortedKeys(_Key)  # by `changes` after the row's last change
-        self._stamps: SortedKeys[_Key] = SortedKeys(_Key)  # of the withdrawals
+        self._seconds: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])
+        self._order: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])  # by `changes` at its last change
+        self._stamps: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])  # of the withdrawals
         self.stamp = 0  # the highest of them
         self.changes = 0  # not replicated, like the next
         self.refused = 0
