@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from riverbus.messages import Message, MessageId, feed
 from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 from riverbus.messages.http_streams import JSON, LeaseNews, LeaseRequest, Marking, StreamFacts
+from riverbus.messages.revocations import Revocation
 from riverbus.messages.tokens import FetchedKeys
 
 RENEWAL = feed.RenewLease(7, b"key", LeaseRequest(b"lease", 9, 5000, (b"w1",)))
@@ -28,6 +29,7 @@ FACTS_OF_12 = "9a" + FACTS_OF_11[2:] + "02a773746f70706564"  # an array with two
         (PAGE, HistoryPage, "94919392020500c40178c0920206c3"),
         (feed.ReadKeys(7, "/k", "a"), feed.ToHome, "942707a22f6ba161"),
         (FetchedKeys(b"{}", 2.0, "e"), FetchedKeys, "93c4027b7dcb4000000000000000a165"),
+        (feed.TokensRevoked([Revocation("1", "a", 5, "*", 9)]), feed.ToGateway, "924f9195a131a16105a12a09"),
         (NEWS, LeaseNews, "920991c4027732"),
         (FACTS, StreamFacts, FACTS_OF_12),
     ],

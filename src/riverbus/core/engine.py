@@ -258,8 +258,8 @@ class Engine(CoreBase):
         `done` gets False if the disk is too slow.
         """
         self.log.put_meta(USERS_SHARD, b"unused", None)  # a commit index alone would wait for the next batch
-        self.flushed_batch = self.log.flush()
-        self._await_batch(self.flushed_batch, self.time() + limits.LOG_SYNC_WAIT_S, done)
+        self._touch()
+        self._await_batch(self.flushed_batch + 1, self.time() + limits.LOG_SYNC_WAIT_S, done)
 
     def _await_batch(self, batch: int, deadline: float, done: Callable[[bool], None]) -> None:
         is_synced = self.completed_batch >= batch
