@@ -56,16 +56,20 @@ def test_delivery_ends_at_nodes_and_gateways_though_the_leader_dies(seed: int) -
     assert heard_of("after") == {user: [user == "valid"] * 4 for user in pages}
 
 
-def test_a_node_that_restarts_alone_knows_a_withdrawal_that_it_has_confirmed() -> None:
+def test_a_node_that_restarts_alone_knows_a_withdrawal_that_it_has_confirmed(monkeypatch) -> None:
     world = World(Options(1, nodes=3, has_faults=False, changes=NO_DISK | QUIET | {"has_upgrade": False}))
     world.begin()
     world.clock.run_for(2.0)
+    for number in range(30):
+        say(world.nodes[0].input(), OWN, str(number))
+        world.clock.run_for(0.02)
     answers = []
     withdraw(world.nodes[0].input().pusher, APP, "ann", OWN, 0, answers.append)
     world.clock.run_for(5.0, lambda: bool(answers))
     assert answers == [{}]
     for node in world.nodes:
         node.crash()
+    monkeypatch.setattr(limits, "APPLIED_PER_TURN", 1)  # the replay takes many turns
     for node in world.nodes:
         node.start()
         world.clock.run_for(1.0, lambda node=node: node.takes_clients)

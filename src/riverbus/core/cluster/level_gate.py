@@ -8,6 +8,9 @@ SERVED_MIN, so the code that serves them need not know older levels. The gate ne
 2. Each shard's leader puts the membership's level into its log (maintenance.py).
 
 Each step is one log entry, so after a crash the rest follows. A new cluster and a restored backup need only step 2.
+
+The gate also waits until shard 0 has replayed what was committed before the start. Otherwise the node would admit a
+user whose ban it has confirmed (core/pusher/withdrawals.py).
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.members import Members
@@ -38,16 +42,17 @@ class LevelGate:
     def __post_init__(self) -> None:
         self.is_open = False
         self._raised_at: dict[int, int] = {}  # by shard: an index at which its state had a served level
+        self._stored_commit: int = self._shards[USERS_SHARD].replica.raft.status()["commit"]
         self._is_changing = False
         self._retry_at = 0.0
         self._failure = ""  # of the last change
         self.maybe_open()
 
     def maybe_open(self) -> None:
-        """Lets this node take clients and gateways if the membership and all shards have reached level SERVED_MIN."""
+        """Lets this node take clients and gateways if its data has reached level SERVED_MIN, and its replay is over."""
         if self._members.membership.is_served:
             self._note_raised_shards()
-            self.is_open = not self._shards_behind()
+            self.is_open = not self._shards_behind() and not self._is_replaying()
 
     def on_turn(self, now: float) -> None:
         """Admits clients if the data has reached level SERVED_MIN, or proposes to raise an older membership's level.
@@ -62,10 +67,12 @@ class LevelGate:
             self._change_members(self._raised, self._on_changed)
 
     def unready(self) -> list[str]:
-        """Returns why the data's format level keeps this node from taking clients, or an empty list."""
+        """Returns why this node takes no clients yet, or an empty list."""
         if self.is_open:
             return []
         membership = self._members.membership
+        if membership.is_served and not self._shards_behind():
+            return ["this node is replaying its log"]
         if membership.is_served:
             return [f"shards {self._shards_behind()} have not reached level {SERVED_MIN} on this node yet"]
         problem = f"the data is at level {membership.level}, and this release serves from level {SERVED_MIN} on"
@@ -76,6 +83,11 @@ class LevelGate:
             ]
         failure = f" (the last try failed: {self._failure})" if self._failure else ""
         return [f"{problem}. The cluster is raising it{failure}"]
+
+    def _is_replaying(self) -> bool:
+        """True while shard 0 applies its stored entries. If damage halts that, clients should get the reason."""
+        replica = self._shards[USERS_SHARD].replica
+        return replica.applied_index < self._stored_commit and not replica.prefetcher.halt
 
     def _note_raised_shards(self) -> None:
         for shard in self._shards:

@@ -77,7 +77,7 @@ _TAIL = """\
 # jwks = "https://login.example.com/.well-known/jwks.json"  # its public keys; or the absolute path of a file
 # issuer = "https://login.example.com/"  # exactly as in the tokens' iss
 # audience = "bus"       # one of their aud; may be a list
-# rights = { read = ["runs/{sub}/*"], subscribe = ["private-user.{sub}"] }  # and write; {sub} stands for that claim
+# rights = { read = ["runs/{sub}/*"], write = [], subscribe = ["private-user.{sub}"] }  # {sub} stands for that claim
 # info = { name = "name" }  # the fields of a member's user_info, each with its claim; none: no user_info
 # [[app.webhooks]]       # docs/use/presence-and-webhooks.md
 # url = "https://example.com/hooks"

@@ -82,19 +82,18 @@ class Api:
             (POST, "/apps/{app}/users/{user:path}/revoke_tokens", one_by_one(self._revoke)),
             (POST, "/users/{user:path}/revoke_tokens", one_by_one(self._revoke)),
         )
-        self.routes = [
-            Route(path, methods, handle, limits.API_BODY_BYTES_MAX, self._authorize, _verify, is_counted=True)
-            for methods, path, handle in rows
-        ]
-        withdrawals = {
-            "/users/{user:path}/terminate_connections": one_by_one(self._terminate),
-            "/channels/{channel}/users/{user:path}/remove": one_by_one(self._remove),
-        }
-        self.routes += [
-            Route(app + path, POST, handle, limits.API_BODY_BYTES_MAX, self._authorize, _verify, True, waits=_WAITS)
-            for path, handle in withdrawals.items()
-            for app in ("/apps/{app}", "")  # Python's library leaves the app out
-        ]
+        withdrawals = (
+            (POST, "/apps/{app}/users/{user:path}/terminate_connections", one_by_one(self._terminate)),
+            (POST, "/users/{user:path}/terminate_connections", one_by_one(self._terminate)),  # Python's library uses it
+            (POST, "/apps/{app}/channels/{channel}/users/{user:path}/remove", one_by_one(self._remove)),
+            (POST, "/channels/{channel}/users/{user:path}/remove", one_by_one(self._remove)),
+        )
+        self.routes = [self._signed_route(*row) for row in rows]
+        self.routes += [self._signed_route(*row, waits=_WAITS) for row in withdrawals]
+
+    def _signed_route(self, methods: Sequence[str], path: str, handle: Handler, waits: int = 1) -> Route:
+        body_max = limits.API_BODY_BYTES_MAX
+        return Route(path, methods, handle, body_max, self._authorize, _verify, is_counted=True, waits=waits)
 
     def _authorize(self, exchange: Exchange) -> None:
         """Finds the app, and checks the signature. Raises BadRequest."""
