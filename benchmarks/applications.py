@@ -25,10 +25,11 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks import application_loads as loads
-from benchmarks import peers, report
+from benchmarks import guards, peers, report
 from benchmarks.costs import Profiler, cpu_seconds, print_profile
 from benchmarks.harness import FULL, QUICK, Budget, Row, Samples, interleave, scratch_directory
 from benchmarks.peers import CENTRIFUGO, DURABLE_STREAMS, NATS, REDIS, THIS, Checkout, Cluster
+from benchmarks.slowdown import slowed
 
 PROFILE_SECONDS = 0.5
 CALLS = "Python calls"
@@ -86,7 +87,6 @@ _PEERS: dict[str, Start] = {
 class Case:
     text: str
     load: loads.Load
-    floor: float
     aim: float
     peer: str = _DURABLE_REDIS
     start: Start = _one_node
@@ -97,7 +97,6 @@ class Case:
 class MemoryCase:
     text: str
     bytes_of: Callable[[Cluster, Budget], float]
-    floor: float
     aim: float
     peer: str = _VOLATILE_REDIS
 
@@ -105,28 +104,25 @@ class MemoryCase:
 AnyCase = Case | MemoryCase
 
 
-def _job_queue(name: str, floor: float = 0.3, aim: float = 0.7) -> Case:
-    return Case(f"{name}, a concurrency of 20, 3 nodes", loads.JobQueue(name.lower()), floor, aim, start=_three_nodes)
+def _job_queue(name: str, aim: float = 0.7) -> Case:
+    return Case(f"{name}, a concurrency of 20, 3 nodes", loads.JobQueue(name.lower()), aim, start=_three_nodes)
 
 
 CASES: dict[str, AnyCase] = {
-    "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 0.8, 1.4),
-    "tokens-tls": Case(
-        "tokens, TLS and a restricted user", loads.TOKENS, 0.7, 1.3, _DURABLE_SECURED_REDIS, _secured_node
-    ),
+    "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 1.4),
+    "tokens-tls": Case("tokens, TLS and a restricted user", loads.TOKENS, 1.3, _DURABLE_SECURED_REDIS, _secured_node),
     "tokens-http": Case(
-        "tokens, readers over HTTP", loads.TOKENS_TO_HTTP, 0.8, 1, _BY_XREAD, peer_load=loads.TOKENS_TO_XREAD
+        "tokens, readers over HTTP", loads.TOKENS_TO_HTTP, 1, _BY_XREAD, peer_load=loads.TOKENS_TO_XREAD
     ),
     "appends-http": Case(
-        "appends over HTTP to 1,000 streams with a live reader each", loads.HTTP_APPENDS, 0.3, 0.8, DURABLE_STREAMS
+        "appends over HTTP to 1,000 streams with a live reader each", loads.HTTP_APPENDS, 0.8, DURABLE_STREAMS
     ),
-    "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.3, 0.5),
-    "queue-lone": Case("a queue's script of 10 calls on shared keys, 1 caller", loads.LONE_QUEUE, 0.3, 0.6),
-    "queue": Case("a queue's script of 10 calls on shared keys, 50 callers", loads.QUEUE, 0.3, 0.45),
+    "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.5),
+    "queue-lone": Case("a queue's script of 10 calls on shared keys, 1 caller", loads.LONE_QUEUE, 0.6),
+    "queue": Case("a queue's script of 10 calls on shared keys, 50 callers", loads.QUEUE, 0.45),
     "queue-tls": Case(
         "a queue's script, 50 callers, TLS and a restricted user",
         loads.QUEUE,
-        0.3,
         0.45,
         _DURABLE_SECURED_REDIS,
         _secured_node,
@@ -134,34 +130,46 @@ CASES: dict[str, AnyCase] = {
     "queue-spread": Case(
         "a queue's script, 50 callers at 3 nodes",
         loads.QUEUE,
-        0.7,
         0.9,
         _AT_LEADER,
         _three_nodes,
         loads.queue_at_leader,
     ),
-    "bullmq": _job_queue("BullMQ", 0.18, 0.3),
+    "bullmq": _job_queue("BullMQ", 0.3),
     "bull": _job_queue("Bull"),
     "asynq": _job_queue("asynq"),
-    "multi": Case("MULTI of four writes, 50 clients", loads.MULTI, 0.22, 0.35),
-    "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.6, 0.9, _VOLATILE_REDIS),
-    "rooms-cluster": Case("rooms, 3 nodes", loads.ROOMS, 1.6, 2.5, NATS, _three_nodes),
-    "rooms-shards": Case("rooms, 3 nodes, 8 shards", loads.ROOMS, 0.6, 0.8, _ONE_SHARD, _eight_shards),
-    "set": Case("SET EX, 50 clients, one by one", loads.SET, 0.85, 1.2),
-    "get": Case("GET, 50 clients, one by one", loads.GET, 0.8, 1),
-    "set-pipelined": Case("SET EX, 50 clients, pipelines of 64", loads.SET_PIPELINED, 0.25, 0.5),
-    "groups": Case("3 nodes, 50 groups that take one entry at a time", loads.groups, 0.6, 1, start=_three_nodes),
-    "events": Case("3 nodes, POST /events", loads.events, 0.35, 0.7, CENTRIFUGO, _three_nodes),
+    "multi": Case("MULTI of four writes, 50 clients", loads.MULTI, 0.35),
+    "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.9, _VOLATILE_REDIS),
+    "rooms-cluster": Case("rooms, 3 nodes", loads.ROOMS, 2.5, NATS, _three_nodes),
+    "rooms-shards": Case("rooms, 3 nodes, 8 shards", loads.ROOMS, 0.8, _ONE_SHARD, _eight_shards),
+    "set": Case("SET EX, 50 clients, one by one", loads.SET, 1.2),
+    "get": Case("GET, 50 clients, one by one", loads.GET, 1),
+    "set-pipelined": Case("SET EX, 50 clients, pipelines of 64", loads.SET_PIPELINED, 0.5),
+    "groups": Case("3 nodes, 50 groups that take one entry at a time", loads.groups, 1, start=_three_nodes),
+    "events": Case("3 nodes, POST /events", loads.events, 0.7, CENTRIFUGO, _three_nodes),
     "events-stored": Case(
-        "3 nodes, POST /events, against a stored history", loads.events, 0.35, 1, _DURABLE_CENTRIFUGO, _three_nodes
+        "3 nodes, POST /events, against a stored history", loads.events, 1, _DURABLE_CENTRIFUGO, _three_nodes
     ),
-    "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.3, 0.5),
-    "hash-memory": MemoryCase("memory of a hash of 4 short fields", loads.bytes_per_hash, 0.25, 0.5),
+    "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.5),
+    "hash-memory": MemoryCase("memory of a hash of 4 short fields", loads.bytes_per_hash, 0.5),
 }
 
 
 def measure(budget: Budget) -> list[Row]:
-    return [compare(case, budget) for case in CASES.values()]
+    return _with_mean([compare(case, budget) for case in CASES.values()])
+
+
+def _with_mean(rows: list[Row]) -> list[Row]:
+    """Adds the row that judges all rates together. A slower Riverbus would not show where it is its own peer."""
+    rates = [row for row in rows if row.is_more_better and row.peer_name not in (_BY_XREAD, _ONE_SHARD, _AT_LEADER)]
+    mean = guards.mean_row(rates, report.machine()["cpu"])
+    return rows if mean is None else [*rows, mean]
+
+
+def _slowed(case: AnyCase) -> AnyCase:
+    if isinstance(case, MemoryCase):
+        return case
+    return replace(case, load=partial(slowed, case.load), peer_load=case.peer_load or case.load)
 
 
 def compare(
@@ -178,7 +186,7 @@ def compare(
         row = _memory_row(case, budget, checkout, peer_names)
     else:
         row = _rate_row(case, budget, checkout, peer_names, shows_profile)
-    return replace(row, floor=case.floor, aim=case.aim) if has_peer else replace(row, peer_name="")
+    return replace(row, aim=case.aim) if has_peer else replace(row, peer_name="")
 
 
 def _memory_row(case: MemoryCase, budget: Budget, checkout: Checkout, peer_names: list[str]) -> Row:
@@ -248,6 +256,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--checkout", type=Path, default=THIS.tree, help="run the nodes of this built checkout")
     parser.add_argument("--no-peer", action="store_true", help="measure only Riverbus")
     parser.add_argument("--profile", action="store_true", help="print the nodes' profile for each row")
+    parser.add_argument("--slowed", action="store_true", help="plant a slowdown of a third, which should fail")
     parser.add_argument("--quick", action="store_true", help="a smoke test, which fails on errors only")
     options = parser.parse_intermixed_args(arguments)
     if unknown := [name for name in options.rows if name not in CASES]:
@@ -268,13 +277,13 @@ def main(arguments: list[str] | None = None) -> int:
     try:
         for name in options.rows:
             console.print(f"measuring {name}")
-            rows[name] = compare(
-                CASES[name], budget, checkout, has_peer=not options.no_peer, shows_profile=options.profile
-            )
+            case = _slowed(CASES[name]) if options.slowed else CASES[name]
+            rows[name] = compare(case, budget, checkout, has_peer=not options.no_peer, shows_profile=options.profile)
     finally:
-        report.show(list(rows.values()), console)
+        judged = _with_mean([guards.guarded(row) for row in rows.values()])
+        report.show(judged, console)
         console.print("", _costs_table(rows))
-    return 1 if any(row.fails(budget) for row in rows.values()) else 0
+    return 1 if any(row.fails(budget) for row in judged) else 0
 
 
 if __name__ == "__main__":

@@ -43,8 +43,8 @@ def measure(budget: Budget) -> list[Row]:
     rows = []
     for subscribers, window in CASES:
         figure = f"1 node, 1 publisher with {window:,} in flight to {subscribers:,} subscribers, {SIZE} B"
-        floor, aim = (0.8, 1.2) if window == WINDOW else (None, None)
+        aim = 1.2 if window == WINDOW else None
         for name in pairs.peers:
-            row = Row("fanout", figure, "deliveries/s", name, floor=floor, aim=aim)
+            row = Row("fanout", figure, "deliveries/s", name, aim=aim)
             rows.append(pairs.fill(row, str(window)))
     return rows

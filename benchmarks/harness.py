@@ -78,7 +78,7 @@ class Row:
     ratio: float | None = None  # above 1: Riverbus is better, unless it is a share
     judged: str = "ratio"
     is_more_better: bool = True  # of `ours` and `peer`
-    floor: float | None = None  # none: shown for orientation, and not judged
+    floor: float | None = None  # guards.py sets that of a ratio. None: the row is not judged
     aim: float | None = None
     samples_ours: list[float] = field(default_factory=list)
     samples_peer: list[float] = field(default_factory=list)

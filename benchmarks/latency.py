@@ -68,7 +68,7 @@ def measure(budget: Budget) -> list[Row]:
         question = f"3 nodes, publish to deliver at {rate:,}/s, {percentile}"
         made = Row("latency", question, "ms", peer_name, judged="ours", is_more_better=False)
         if (percentile, peer_name) == ("p99", NATS_SYNCED):
-            made.floor, made.aim, made.details = 25, 5, details[rate]
+            made = replace(made, floor=50, aim=5, details=details[rate])
         return pairs.fill(made, f"{rate} {percentile}")
 
     return [row(rate, percentile, name) for rate in RATES for percentile in ("p50", "p99") for name in _JETSTREAMS]

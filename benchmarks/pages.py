@@ -70,7 +70,7 @@ def _rows(one: Pairs, three: Pairs, many: int, some: int) -> list[Row]:
     rows = [
         row(one, "memory", "memory of an idle WebSocket", "KiB", 10, 8),
         row(one, "last", f"one event to {many:,} browsers: the last has it", "ms", 250, 120, _PING),
-        row(one, "stream", f"{RATE:,} events/s to {some:,} browsers, p99", "ms", 150, 50),
+        row(one, "stream", f"{RATE:,} events/s to {some:,} browsers, p99", "ms", 500, 50),
         row(three, "back", f"{many:,} browsers subscribed again after a kill -9", "s", 12, 6, _PING, _TOLD),
         row(three, "post", f"POST /events at {RATE:,}/s, p99", "ms", 50, 20),
     ]

@@ -66,10 +66,10 @@ def measure(budget: Budget) -> list[Row]:
             return figures(cluster)
 
     pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget)
-    bounds = {(_MANY, NATS_SYNCED): (1.5, 2), (_MANY, NATS): (0.8, 1), (_PIPELINED, NATS_SYNCED): (2, 4)}
+    aims = {(_MANY, NATS_SYNCED): 2, (_MANY, NATS): 1, (_PIPELINED, NATS_SYNCED): 4}
     rows = []
     for load in (_MANY, _PIPELINED):
         for name in pairs.peers:
-            floor, aim = bounds.get((load, name), (None, None))
-            rows.append(pairs.fill(Row("publish_channels", load, "acked/s", name, floor=floor, aim=aim), load))
+            aim = aims.get((load, name))
+            rows.append(pairs.fill(Row("publish_channels", load, "acked/s", name, aim=aim), load))
     return rows

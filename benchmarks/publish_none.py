@@ -31,4 +31,4 @@ def measure(budget: Budget) -> list[Row]:
 
     pairs = interleave(ours, peer, (REDIS,), budget)
     figure = f"1 node, durability none, 1 publisher with {WINDOW:,} in flight to 1 subscriber, 100 B"
-    return [pairs.fill(Row("publish_none", figure, "publishes/s", REDIS, floor=0.8, aim=1.0), "rate")]
+    return [pairs.fill(Row("publish_none", figure, "publishes/s", REDIS, aim=1.0), "rate")]

@@ -209,7 +209,7 @@ TITLES = {
 NAMES = tuple(TITLES)
 
 
-def _row(entry: Entry) -> Row:
+def row_of(entry: Entry) -> Row:
     return Row(**{name: value for name, value in entry.items() if name not in ("verdict", "on")})
 
 
@@ -229,13 +229,13 @@ def markdown(entries: Sequence[Entry]) -> str:
 
 
 def _details_section(entries: Sequence[Entry]) -> list[str]:
-    details = ([row.figure, _details(row)] for row in map(_row, entries) if _details(row))
+    details = ([row.figure, _details(row)] for row in map(row_of, entries) if _details(row))
     return ["", "## Costs and other details", "", *_table(("load", "details"), details, "---")]
 
 
 def headlines(entries: Sequence[Entry]) -> str:
     """Returns the README's two tables. The row with the worst ratio of all ends the table of its peer."""
-    rows = [row for row in map(_row, entries) if row.ratio and not row.error]
+    rows = [row for row in map(row_of, entries) if row.ratio and not row.error]
     worst = min(rows, key=_advantage, default=None)
     equal = _headline_table([row for row in rows if row.peer_name == NATS_SYNCED], EQUAL_HEADLINES, worst)
     weaker = _headline_table([row for row in rows if row.peer_name != NATS_SYNCED], WEAKER_HEADLINES, worst)
@@ -284,7 +284,7 @@ def _cell(text: str) -> str:
 def _by_load(entries: Sequence[Entry]) -> Iterable[list[Row]]:
     """A load that is compared with several peers has a `Row` for each."""
     loads: dict[str, list[Row]] = {}
-    for row in map(_row, entries):
+    for row in map(row_of, entries):
         loads.setdefault(row.figure, []).append(row)
     return loads.values()
 
@@ -312,7 +312,7 @@ def _plot(entries: Sequence[Entry], path: Path) -> None:
     mpl.use("agg")
     from matplotlib import pyplot, ticker
 
-    ratios = [(f"{row.figure} / {row.peer_name}", _advantage(row)) for row in map(_row, entries) if row.ratio]
+    ratios = [(f"{row.figure} / {row.peer_name}", _advantage(row)) for row in map(row_of, entries) if row.ratio]
     figure, panel = pyplot.subplots(figsize=(13, 1.2 + 0.18 * len(ratios)))
     for at, (_, ratio) in enumerate(ratios):
         panel.barh(at, ratio - 1, left=1, height=0.7, color="tab:blue" if ratio >= 1 else "tab:orange")

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from rich.console import Console
 
-from benchmarks import model, report
+from benchmarks import guards, model, report
 from benchmarks.harness import FULL, QUICK, BenchmarkError, Budget, Row, described
 from benchmarks.report import RESULTS
 
@@ -30,7 +30,7 @@ def measure(name: str, budget: Budget) -> list[Row]:
         rows: list[Row] = importlib.import_module(f"benchmarks.{MODULES.get(name, name)}").measure(budget)
     except Exception as error:  # noqa: BLE001 - the other benchmarks go on
         return [Row(name, report.TITLES[name], "", error=described(error))]
-    return rows
+    return [guards.guarded(row) for row in rows]
 
 
 def record(rows: list[Row], directory: Path, on: dict[str, str], is_whole: bool) -> str:

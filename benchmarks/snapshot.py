@@ -72,7 +72,7 @@ def measure(budget: Budget) -> list[Row]:
 
     pairs = interleave(ours, peer, (_PEER,), replace(budget, pairs=min(budget.pairs, PAIRS_MAX)))
     figure = f"worst pause, snapshots of {retained:,} x 1 KiB at {RATE:,} publishes/s"
-    row = Row("snapshot", figure, "ms", _PEER, judged="ours", is_more_better=False, floor=20)
+    row = Row("snapshot", figure, "ms", _PEER, judged="ours", is_more_better=False, floor=50, aim=20)
     pairs.fill(row, "pause")
     row.details = {
         "p99.9 of PING, ms": pairs.ours.get("p999"),

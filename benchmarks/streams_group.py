@@ -35,6 +35,6 @@ def measure(budget: Budget) -> list[Row]:
     pairs = interleave(ours, peer, (REDIS,), budget)
     question = f"3 nodes, {CONSUMERS} consumers of a group, {COUNT} a time, 100 B"
     return [
-        pairs.fill(Row("streams_group", question, "entries/s", REDIS, floor=0.5), _LEADER),
+        pairs.fill(Row("streams_group", question, "entries/s", REDIS, aim=0.5), _LEADER),
         pairs.fill(Row("streams_group", f"{question}, over all nodes", "entries/s", REDIS), _SPREAD, _LEADER),
     ]

@@ -18,7 +18,7 @@ from functools import partial
 
 from rich.console import Console
 
-from benchmarks import application_loads, peers, report
+from benchmarks import application_loads, guards, peers, report
 from benchmarks import worker_loads as loads
 from benchmarks.harness import FULL, QUICK, Budget, Pairs, Row, Samples, interleave
 from benchmarks.peers import CENTRIFUGO
@@ -57,9 +57,9 @@ class Run:
             return load(Server(server, [server.pid]), self.budget)
 
 
-def _share(pairs: Pairs, figure: str, text: str, floor: float | None, aim: float | None, unit: str = "us") -> Row:
+def _share(pairs: Pairs, figure: str, text: str, aim: float | None, unit: str = "us") -> Row:
     [peer] = pairs.peers
-    row = Row("workers", text, unit, peer, judged="share", is_more_better=False, floor=floor, aim=aim)
+    row = Row("workers", text, unit, peer, judged="share", is_more_better=False, aim=aim)
     return pairs.fill(row, figure)
 
 
@@ -71,31 +71,29 @@ def _with_details(row: Row, pairs: Pairs, *shown_elsewhere: str) -> Row:
     return row
 
 
-def _offloaded(text: str, load: Load, floor: float, aim: float, floor_of_all: float | None, run: Run) -> list[Row]:
+def _offloaded(text: str, load: Load, aim: float, run: Run) -> list[Row]:
     pairs, text = run.compare(load, _ALONE), f"{text}, {run.workers} worker{'s' * (run.workers != 1)}"
-    node = _share(pairs, NODE, f"{text}: the node's CPU time a message", floor, aim)
-    together = _share(pairs, ALL, f"{text}: all processes' CPU time a message", floor_of_all, 1.1)
+    node = _share(pairs, NODE, f"{text}: the node's CPU time a message", aim)
+    together = _share(pairs, ALL, f"{text}: all processes' CPU time a message", 1.1)
     return [_with_details(node, pairs, NODE, ALL), together]
 
 
 def _frames(run: Run) -> list[Row]:
     pairs = run.compare(loads.lone, _ONE_WORKER, CROWD_WORKERS)
     text = f"lone messages for every worker, {CROWD_WORKERS} workers: the node's CPU time a message"
-    return [_with_details(_share(pairs, NODE, text, None, None), pairs, NODE, ALL)]
+    return [_with_details(_share(pairs, NODE, text, None), pairs, NODE, ALL)]
 
 
 def _deliveries(pairs: Pairs, text: str, run: Run) -> Row:
     for samples in (pairs.ours, *pairs.peers.values()):
         samples[_DELIVERIES] = [1e6 / each for each in samples.get(ALL, [])]
-    row = Row("workers", f"{text}, {run.workers} workers", _DELIVERIES, CENTRIFUGO, floor=1, aim=1.5)
+    row = Row("workers", f"{text}, {run.workers} workers", _DELIVERIES, CENTRIFUGO, aim=1.5)
     return _with_details(pairs.fill(row, _DELIVERIES), pairs, _DELIVERIES, ALL, KIB, loads.RATE)
 
 
 def _broadcast(run: Run) -> list[Row]:
     pairs, count = run.compare(loads.broadcast, CENTRIFUGO), run.budget.scaled(loads.IDLE)
-    memory = _share(
-        pairs, KIB, f"memory that each of {count:,} idle WebSockets adds, {run.workers} workers", 1, 0.3, KIB
-    )
+    memory = _share(pairs, KIB, f"memory that each of {count:,} idle WebSockets adds, {run.workers} workers", 0.3, KIB)
     return [_deliveries(pairs, f"single events to {count:,} WebSockets", run), memory]
 
 
@@ -119,9 +117,9 @@ def _crowd(run: Run) -> list[Row]:
 
 
 CASES: dict[str, Callable[[Run], list[Row]]] = {
-    "fanout": partial(_offloaded, f"fan-out to {loads.SUBSCRIBERS:,}", loads.fan_out, 0.1, 0.02, 1.4),
-    "rooms": partial(_offloaded, "rooms", loads.application(application_loads.ROOMS), 0.4, 0.2, 1.4),
-    "tokens": partial(_offloaded, "tokens", loads.application(application_loads.TOKENS), 0.7, 0.4, None),
+    "fanout": partial(_offloaded, f"fan-out to {loads.SUBSCRIBERS:,}", loads.fan_out, 0.02),
+    "rooms": partial(_offloaded, "rooms", loads.application(application_loads.ROOMS), 0.2),
+    "tokens": partial(_offloaded, "tokens", loads.application(application_loads.TOKENS), 0.4),
     "frames": _frames,
     "broadcast": _broadcast,
     "crowd": _crowd,
@@ -171,7 +169,7 @@ def main(arguments: list[str] | None = None) -> int:
     try:
         for name in options.rows:
             console.print(f"measuring {name}")
-            rows += rows_of(name, run)
+            rows += map(guards.guarded, rows_of(name, run))
     finally:
         report.show(rows, console)
         _show_details(rows, console)

@@ -1,0 +1,56 @@
+"""The floors pass each processor's usual results, and fail a planted loss."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from benchmarks import applications, guards, report
+from benchmarks.harness import Row
+
+PROCESSORS = sorted({processor for usual in guards.load().values() for processor in usual})
+
+
+def exit_code(monkeypatch, processor, factor_of):
+    """Runs the application loads' command, with each usual ratio times a factor in place of a measurement."""
+
+    def compare(case, *_, **__):
+        is_rate = isinstance(case, applications.Case)
+        row = Row("applications", case.text, "messages/s" if is_rate else "B", case.peer)
+        usual = guards.load()[guards.name_of(row)]
+        factor = factor_of(case) if is_rate else 1
+        return replace(row, ratio=factor * usual.get(processor, min(usual.values())))
+
+    monkeypatch.setattr(applications, "compare", compare)
+    monkeypatch.setattr(report, "machine", lambda: {"cpu": processor})
+    return applications.main([])
+
+
+@pytest.mark.parametrize("processor", [*PROCESSORS, "another"])
+@pytest.mark.parametrize(("factor", "code"), [(1, 0), (0.9, 0), (2 / 3, 1)])
+def test_a_loss_of_a_third_fails_and_one_of_a_tenth_does_not(monkeypatch, processor, factor, code):
+    assert exit_code(monkeypatch, processor, lambda _: factor) == code
+
+
+@pytest.mark.parametrize(("factor", "code"), [(0.6, 0), (0.4, 1)])
+def test_one_row_fails_only_beyond_noise(monkeypatch, factor, code):
+    assert exit_code(monkeypatch, "another", lambda case: factor if case is applications.CASES["get"] else 1) == code
+
+
+def test_a_floor_follows_from_the_worst_processor(monkeypatch, tmp_path):
+    monkeypatch.setattr(guards, "BASELINES", tmp_path / "baselines.json")
+    guards.BASELINES.write_text(json.dumps({"a former row": {"a": 1}}))
+    rows = [Row("", "rate", "/s"), Row("", "cost", "us", judged="share"), Row("", "size", "B"), Row("", "p99", "ms")]
+
+    def floors_after(processor, ratio):
+        guards.renew(report.entries_of([replace(row, ratio=ratio) for row in rows], {"cpu": processor}))
+        return [guards.guarded(row).floor for row in rows]
+
+    assert floors_after("a", 3) == [1, 9, 2.4, None]
+    assert floors_after("b", 2) == [1, 6, 1.6, None]
+    assert "a former row" not in guards.load()
+
+
+def test_every_recorded_ratio_has_a_floor_that_it_reaches():
+    rows = filter(guards.needs_baseline, map(report.row_of, report.recorded(report.RESULTS)))
+    assert {guards.guarded(row).verdict for row in rows} <= {"floor", "aim"}
