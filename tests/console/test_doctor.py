@@ -86,7 +86,7 @@ PLANTED = {
         "the history of node 2 is damaged: history/1f",
     ),
     "history_full": (
-        with_node("1", stored_bytes=9, stored_bytes_max=9, warnings={"disk budget": "no space: trim"}),
+        with_node("1", budgets={"stored": Fill(9, 9)}, warnings={"disk budget": "no space: trim"}),
         "no space",
     ),
     "budget_nearly_full": (with_node("1", budgets={"apps": Fill(85, 100)}), "85% of its limit of added apps"),
@@ -196,7 +196,9 @@ def test_the_worst_comes_first_and_nothing_is_said_twice() -> None:
 
 def test_what_several_nodes_have_is_said_once_with_their_names() -> None:
     shared = {"is_optimised": False, "open_users": 1, "warnings": {"snapshots": "no room", **WARNED}}
-    machines = {node: machine(node, files=900 + int(node), **shared) for node in "12"} | {"3": machine("3")}
+    machines = {node: machine(node, budgets={"files": Fill(900 + int(node), 1024)}, **shared) for node in "12"} | {
+        "3": machine("3")
+    }
     found = examine(change(HEALTHY, machines=machines))
     assert [finding.trouble for finding in found] == ["files", "unwritten", "open_users", "warning", "python"]
     assert all("node 1, 2" in finding.what + finding.effect for finding in found)

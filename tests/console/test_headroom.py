@@ -1,4 +1,4 @@
-"""One list says how full the cluster is, whatever the releases of its processes."""
+"""One list says how full the cluster is."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from riverbus.cli.top_screen import Screen
 from riverbus.console.doctor import examine
 from riverbus.console.headroom import gauges
 from riverbus.core.model.budgets import BUDGETS, LOOP_REMEDIES, Fill
-from riverbus.core.model.status import GatewayStatus, Usage
+from riverbus.core.model.status import GatewayStatus
 from tests.cli.test_top_screen import text_of
 from tests.console.healthy import BUSY, HEALTHY, change, machine
 from tests.console.test_doctor import with_node
@@ -45,26 +45,21 @@ def test_the_fullest_comes_first_and_what_processes_share_comes_once() -> None:
     ("reported", "trouble", "what"),
     [
         (
-            {"stored_bytes": 85, "stored_bytes_max": 100},
+            {"budgets": {"stored": Fill(85, 100)}},
             "history_nearly_full",
             "history on disk takes 85% of limits.stored",
         ),
-        ({"files": 900}, "files", "node 1 has 900 of 1024 file descriptors open"),
-        ({"memory_bytes": 39 * 10**8}, "memory", "node 1 uses 3.6 of 3.7 GiB of memory"),
+        ({"budgets": {"files": Fill(900, 1024)}}, "files", "node 1 has 900 of 1024 file descriptors open"),
+        ({"budgets": {"memory": Fill(39 * 10**8, 4 * 10**9)}}, "memory", "node 1 uses 3.6 of 3.7 GiB of memory"),
         (
-            {"gateways": [GatewayStatus("worker-2", True, usage=Usage(files=900, files_max=1024))]},
+            {"gateways": [GatewayStatus("worker-2", True, budgets={"files": Fill(900, 1024)})]},
             "gateway_files",
             "worker-2 of node 1 has 900 of 1024 file descriptors open",
         ),
     ],
 )
-def test_a_process_that_reports_no_budgets_is_judged_by_its_other_figures(reported, trouble: str, what: str) -> None:
+def test_disk_files_and_memory_have_findings_of_their_own(reported, trouble: str, what: str) -> None:
     assert [(each.trouble, each.what) for each in examine(with_node("1", **reported))] == [(trouble, what)]
-
-
-def test_a_node_that_knows_what_can_be_evicted_speaks_for_one_that_does_not() -> None:
-    old, new = machine("1", stored_bytes=90, stored_bytes_max=100), machine("2", budgets={"stored": Fill(1, 100)})
-    assert examine(change(HEALTHY, machines={"1": old, "2": new})) == []
 
 
 @pytest.mark.parametrize("largest", LOOP_REMEDIES)

@@ -100,28 +100,17 @@ def _loop_gauge(node: str, work: Mapping[str, float]) -> Gauge:
 
 def _readings(machines: Collection[Machine]) -> list[_Reading]:
     """Returns all budgets of all processes, the fullest first. Those of the cluster come once."""
-    of_nodes = {machine.node: fullest([machine.budgets or _of_earlier_release(machine)]) for machine in machines}
-    exact = fullest(machine.budgets for machine in machines)
-    found = [
-        _Reading(name, fill) for name, fill in (exact or fullest(of_nodes.values())).items() if name in _OF_CLUSTER
-    ]
+    overall = fullest(machine.budgets for machine in machines)
+    found = [_Reading(name, fill) for name, fill in overall.items() if name in _OF_CLUSTER]
     for machine in machines:
         node = machine.node
-        found += [_Reading(name, fill, node) for name, fill in of_nodes[node].items() if name not in _OF_CLUSTER]
+        own = fullest([machine.budgets]).items()
+        found += [_Reading(name, fill, node) for name, fill in own if name not in _OF_CLUSTER]
         for gateway in machine.gateways:
-            budgets = gateway.budgets or {"files": Fill(gateway.usage.files, gateway.usage.files_max)}
-            own = fullest([budgets]).items()
+            own = fullest([gateway.budgets]).items()
             shared = SHARED_BY_WORKERS if gateway.is_worker else ()
             found += [_Reading(name, fill, node, gateway.title) for name, fill in own if name not in shared]
     return sorted(found, key=lambda reading: -round(reading.fill.share, 2))  # equal percentages keep their order
-
-
-def _of_earlier_release(machine: Machine) -> dict[str, Fill]:
-    return {
-        "stored": Fill(machine.stored_bytes, machine.stored_bytes_max),
-        "files": Fill(machine.files, machine.files_max),
-        "memory": Fill(machine.memory_bytes, machine.memory_bytes_max),
-    }
 
 
 def _size(size: int) -> str:
