@@ -52,7 +52,7 @@ class TimedState:
         self.timed(kind, self.machine.apply, self.machine.applied_index + 1, entry)
 
     def remove_some(self, kind: str, origin: int) -> bool:
-        gone = self.machine.keyspace.presence.held_by(origin, limits.MEMBER_CHANGES_MAX)
+        gone = self.machine.keyspace.tables.presence.held_by(origin, limits.MEMBER_CHANGES_MAX)
         if gone:
             self.apply(kind, PresenceUpdate(origin, gone=tuple(gone)))
         return bool(gone)
@@ -71,15 +71,15 @@ def measure_state(crowd: Crowd) -> None:
     before = resident_bytes(os.getpid())
     for update in arrivals(crowd):
         state.apply("join", update)
-    resident, charged = resident_bytes(os.getpid()) - before, state.machine.keyspace.presence.memory
+    resident, charged = resident_bytes(os.getpid()) - before, state.machine.keyspace.tables.presence.memory
     print(f"a member: {resident // crowd.members} B resident, {charged // crowd.members} B charged")
     writer, restore = state.timed("begin a snapshot", state.machine.begin_snapshot), Restore(RULES)
     while (framed := state.timed("write a slice", writer.next_slice, limits.SNAPSHOT_CHUNK_BYTES)) is not None:
         state.timed("load a slice", restore.feed, framed)
         state.remove_some("remove an edge's members during the snapshot", 0)
     restored = state.timed("load a slice", restore.finish)
-    if restored.keyspace.presence.count != crowd.members:
-        raise BenchmarkError(f"the snapshot has {restored.keyspace.presence.count:,} members")
+    if restored.keyspace.tables.presence.count != crowd.members:
+        raise BenchmarkError(f"the snapshot has {restored.keyspace.tables.presence.count:,} members")
     del writer
     while state.timed("free the old state", state.machine.release_some):
         pass

@@ -133,7 +133,7 @@ def many_keys(client: FakeClient) -> None:
     for machine in client.node.machines:
         for number in range(KEYS // len(client.node.machines)):
             machine.keyspace.new_string(b"key:%d" % number, b"v")
-        machine.keyspace.events.clear()
+        machine.keyspace.entry.events.clear()
 
 
 def nothing(_: FakeClient) -> None: ...
@@ -308,7 +308,7 @@ def flush(meter, keys, has_snapshot):
         key = space.new_string(b"key:%d" % number, b"v")
         if number % 2:
             space.set_expiry(key, START_MS * 2 + number)
-    space.events.clear()
+    space.entry.events.clear()
     writer = machine.begin_snapshot() if has_snapshot else None
     builder = BatchBuilder(1)
     builder.add_write(FlushAll())

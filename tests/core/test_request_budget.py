@@ -202,7 +202,7 @@ def test_an_entry_holds_a_large_element_once_for_all_its_replies(home, monkeypat
         tracemalloc.stop()
     assert max(held) < 20 * len(element)
     assert [str(client.read()).count(element) for client in clients] == [4] * 20
-    assert machine.keyspace.reply_strings is None
+    assert machine.keyspace.entry.reply_strings is None
 
 
 @pytest.mark.parametrize("command", ["SUNION set none", "ZINTER 2 set set"])

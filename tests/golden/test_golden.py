@@ -205,7 +205,7 @@ def test_stored_users_have_their_versions_and_a_flushed_database_stays_empty(tmp
         _, backed_up = next(states(BackupReader(file)))
     for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
         space = machine.keyspace
-        assert {name: user.version for name, user in space.users.users.items()} == level_10.VERSIONS
+        assert {name: user.version for name, user in space.tables.users.users.items()} == level_10.VERSIONS
         assert space.store.database_flushes[level_10.DATABASE].keys == 1  # the stream on disk waits for a sweep
         assert [space.see(name, START_MS) for name in level_10.DELETED] == [None, None]
         assert space.see(level_10.SPARED, START_MS).value == b"kept"
@@ -215,7 +215,7 @@ def test_stored_revocations_keep_their_seconds_and_their_order(tmp_path: Path) -
     with (SETS[-1] / "data.backup").open("rb") as file:
         backed_up = [machine for _, machine in states(BackupReader(file))]
     for machine in (snapshot_of(SETS[-1], volume_of(SETS[-1], tmp_path)), *backed_up):
-        table = machine.keyspace.revocations
+        table = machine.keyspace.tables.revocations
         assert [row[:4] for row in table.since()] == REVOKED + WITHDRAWN
         assert 0 < table.stamp_of("1", "ann", "*") < table.stamp_of("1", "ann", "private-team") == table.stamp
 
@@ -225,7 +225,7 @@ def test_stored_apps_keep_their_settings_and_the_ids_that_were_used(tmp_path: Pa
     with (stored / "data.backup").open("rb") as file:
         _, backed_up = next(states(BackupReader(file)))
     for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
-        table = machine.keyspace.apps
+        table = machine.keyspace.tables.apps
         assert (list(table.rows.values()), table.version, machine.rules.has_apps) == (APP_ROWS, 4, True)
         [app] = [read_app(row.settings) for row in table.present.values()]
         assert (app.prefix, app.data_max, app.grace_s, len(app.secrets)) == (b"7:", 1024, 10.0, 2)
@@ -253,7 +253,7 @@ def test_stored_libraries_have_their_code_and_functions(tmp_path: Path) -> None:
     with (stored / "data.backup").open("rb") as file:
         _, backed_up = next(states(BackupReader(file)))
     for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
-        assert [each.library for each in machine.keyspace.scripts.libraries.by_name.values()] == LIBRARIES
+        assert [each.library for each in machine.keyspace.tables.scripts.libraries.by_name.values()] == LIBRARIES
 
 
 def test_stored_answers_have_their_attempts_ends_leases_and_hooks(tmp_path: Path) -> None:
@@ -263,7 +263,7 @@ def test_stored_answers_have_their_attempts_ends_leases_and_hooks(tmp_path: Path
     for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
         space = machine.keyspace
         assert space.leases.count(level_12.LEASE) == 8
-        hooks = [hook.name for _, hook in space.hooks.after(0)]
+        hooks = [hook.name for _, hook in space.tables.hooks.after(0)]
         assert hooks[-6:] == ["stream_stopped", "stream_abandoned", "stream_abandoned"] * 2
         for place in level_12.PLACES:
             for name, expected in level_12.ANSWERS.items():

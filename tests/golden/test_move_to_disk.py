@@ -44,7 +44,7 @@ def test_streams_move_to_the_disk_whole(file, monkeypatch):
     before, machine = state_in(file), state_in(file)
     monkeypatch.setattr(SweepingNode, "start_ms", machine.time_ms - 100_000)
     node = SweepingNode(machine.rules, level=SERVED_MIN)
-    machine.keyspace.membership = None  # that of the story has three nodes
+    machine.keyspace.tables.membership = None  # that of the story has three nodes
     node.replace_state(0, machine)
     assert node.on_disk() == []
     node.after(1.5).make_cold()

@@ -22,6 +22,7 @@ from riverbus.core.state.replies import Outcome
 from riverbus.core.state.streams import deliveries
 from riverbus.core.state.streams.groups import FoundGroup, advance
 from riverbus.core.state.streams.trimming import acknowledge
+from riverbus.core.state.tables import ShardTables
 from riverbus.messages import MessageId
 from riverbus.sim.swarm import Weather, Window
 from tests.sim.mutants import Mutant, answer_now
@@ -130,13 +131,13 @@ def numbers_lost_in_a_snapshot() -> Iterator[None]:
 @contextmanager
 def numbers_of_a_bundle_forgotten() -> Iterator[None]:
     """Only the numbers of the first run of a batch are remembered."""
-    remember = Keyspace.remember_run
+    remember = ShardTables.remember_run
 
-    def forgetful(space: Keyspace, *args: Any) -> None:
-        if not space.store.operation:
-            remember(space, *args)
+    def forgetful(tables: ShardTables, *args: Any) -> None:
+        if not tables.store.operation:
+            remember(tables, *args)
 
-    with patch.object(Keyspace, "remember_run", forgetful):
+    with patch.object(ShardTables, "remember_run", forgetful):
         yield
 
 

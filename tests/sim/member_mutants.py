@@ -48,7 +48,7 @@ def last_writer_wins() -> Iterator[None]:
     """A change of the members takes effect whatever came since it began."""
 
     def membership_set(space: Keyspace, command: MembershipSet) -> int:
-        space.membership = from_bytes(command.table)
+        space.tables.membership = from_bytes(command.table)
         return 1
 
     with patch.dict("riverbus.core.state.machine._APPLIERS", {MembershipSet: membership_set}):

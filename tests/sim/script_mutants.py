@@ -42,7 +42,7 @@ def draft_survives_its_term():
 
 def effects_count_at_any_index():
     def anywhere(space, logged):
-        return effects.apply_effects(space, logged._replace(drafted_for=space.index))
+        return effects.apply_effects(space, logged._replace(drafted_for=space.entry.index))
 
     return patch.object(machine, "apply_effects", anywhere)
 

@@ -65,7 +65,7 @@ async def is_backed_up(node, digests, path):
     await operate(node, "backup", "save", str(path))
     with path.open("rb") as file:
         _, machine = next(states(BackupReader(file)))
-    return set(map(bytes.decode, machine.keyspace.scripts.sources)) == set(digests)
+    return set(map(bytes.decode, machine.keyspace.tables.scripts.sources)) == set(digests)
 
 
 @pytest.mark.long

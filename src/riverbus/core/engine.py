@@ -385,7 +385,7 @@ class Engine(CoreBase):
         self.registry.applied.on_entry(applied)
         if shard.number in self.idle_streams.watches:
             self.idle_streams.watches[shard.number].on_applied(applied)
-        if replica.machine.keyspace.users.changed_index == index:
+        if replica.machine.keyspace.tables.users.changed_index == index:
             self.intake.users_changed = index
         if is_fed:
             self.feeds.end_entry(replica, index, applied)
@@ -435,7 +435,7 @@ class Engine(CoreBase):
 
     def _read_membership(self) -> None:
         """Adopts the membership that shard 0 stores, if that is newer."""
-        if (membership := self.shards[MEMBERSHIP_SHARD].replica.machine.keyspace.membership) is not None:
+        if (membership := self.shards[MEMBERSHIP_SHARD].replica.machine.keyspace.tables.membership) is not None:
             self.follow(membership)
 
     def follow(self, membership: Membership) -> None:

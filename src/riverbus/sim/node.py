@@ -383,7 +383,8 @@ class ObservedEngine(Engine):
         if replica.machine.store.gate.refused:
             replica.machine.store.gate.refused = 0
             self._observer.on_unwaited(self.settings.node, f"entry {index} of shard {replica.shard}")
-        if replica.machine.keyspace.effects_index == index:
+        scratch = replica.machine.keyspace.entry
+        if scratch.index == index and scratch.has_effects:
             self._observer.drafts.on_effects(self.settings.node, replica.machine, applied)
         if index > replica.applied_index:
             self._observer.on_early(self.settings.node, replica.shard, index, replica.term, applied)

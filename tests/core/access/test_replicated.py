@@ -36,7 +36,7 @@ def restored(machine: StateMachine, slice_bytes: int = 512) -> StateMachine:
 
 
 def lines(machine: StateMachine) -> list[str]:
-    return [user.describe() for user in machine.keyspace.users.users.values()]
+    return [user.describe() for user in machine.keyspace.tables.users.users.values()]
 
 
 def test_users_are_made_changed_and_deleted() -> None:

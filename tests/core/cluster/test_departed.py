@@ -31,7 +31,8 @@ class Leader:
             )
         self.timers = Timers()
         self.departed = Departed(self.timers)
-        replica = SimpleNamespace(machine=SimpleNamespace(keyspace=self), is_leader=True, has_submitted=False)
+        machine = SimpleNamespace(keyspace=SimpleNamespace(tables=self))
+        replica = SimpleNamespace(machine=machine, is_leader=True, has_submitted=False)
         self.shard: Any = SimpleNamespace(number=0, replica=replica, propose=self._propose)
 
     def _propose(self, command: PresenceUpdate | WebClientsLost) -> None:

@@ -62,7 +62,7 @@ def test_a_room_that_changes_while_it_is_read_in_parts_is_shown_exactly(monkeypa
             linked.link()
         turn(home, linked)
     home.advance(1)
-    logged = [member.decode() for member in home.engine.machines[0].keyspace.presence.members(CHANNEL)]
+    logged = [member.decode() for member in home.engine.machines[0].keyspace.tables.presence.members(CHANNEL)]
     assert [shown(page) for page in pages.values()] == [logged, logged]
 
 

@@ -117,7 +117,7 @@ def test_replicas_refuse_the_writes_of_a_function_that_is_gone(apply):
     space = StateMachine(Rules(), applied_index=1).keyspace
     store, flush, *_ = golden.CHANGES
     execute(space, store)
-    writes = Transaction((), (SetString(b"k", b"v"),), function_stamps=tuple(space.scripts.libraries.by_stamp))
+    writes = Transaction((), (SetString(b"k", b"v"),), function_stamps=tuple(space.tables.scripts.libraries.by_stamp))
     logged = decode_transaction(encode_part(writes))
     assert whole(apply(space, logged)) is not NULL_ARRAY
     execute(space, flush)
@@ -150,9 +150,9 @@ def test_a_backup_has_the_libraries():
     machine = StateMachine(Rules(), applied_index=1)
     for change in golden.CHANGES:
         execute(machine.keyspace, change)
-    restored = read_shard(Section(0, 1, 1), slices_of(machine)).machine.keyspace.scripts.libraries
+    restored = read_shard(Section(0, 1, 1), slices_of(machine)).machine.keyspace.tables.scripts.libraries
     assert [each.library for each in restored.by_name.values()] == golden.LIBRARIES
-    assert vars(restored) == vars(machine.keyspace.scripts.libraries)
+    assert vars(restored) == vars(machine.keyspace.tables.scripts.libraries)
 
 
 # --- transactions, rights and limits ----------------------------------------------------------------------------------

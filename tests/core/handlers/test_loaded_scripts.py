@@ -194,6 +194,6 @@ def test_a_backup_has_the_scripts_and_the_count_of_flushes():
     machine = StateMachine(Rules(), applied_index=1)
     for write in golden.LOADED_SCRIPTS:
         execute(machine.keyspace, write)
-    restored = read_shard(Section(0, 1, 1), slices_of(machine)).machine.keyspace.scripts
+    restored = read_shard(Section(0, 1, 1), slices_of(machine)).machine.keyspace.tables.scripts
     assert list(restored.sources.values()) == golden.SOURCES
-    assert vars(restored) == vars(machine.keyspace.scripts)
+    assert vars(restored) == vars(machine.keyspace.tables.scripts)

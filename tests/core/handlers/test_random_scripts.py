@@ -142,13 +142,13 @@ class Replicas:
     def _execute_directly(self, ops, space):
         seeded = (command for command in ops[0].commands if type(command) is SPop)
         numbers = [int(reply[1:]) for op in ops for reply in getattr(op, "replies", ()) if reply.startswith(b":")]
-        space.is_admitted = True
+        space.entry.is_admitted = True
         for number in numbers:
             for command, reply in self.interpreter.calls.pop(number):
                 outcomes = []
                 whole(execute_each(space, [next(seeded) if type(command) is SPop else command], outcomes, 10**9))
                 assert reply == encoded(command, outcomes[0]), (number, command)
-        space.is_admitted = False
+        space.entry.is_admitted = False
         self.counts["kept"] += len(numbers)
 
     def some_line(self, names):

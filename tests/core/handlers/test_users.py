@@ -191,7 +191,7 @@ def test_the_password_is_nowhere_to_be_seen(node: FakeNode) -> None:
     seen = [ask(node.connect(), line) for line in ("CLIENT LIST", "ACL LIST", "ACL LOG", "ACL GETUSER v", "INFO all")]
     assert "hunter2" not in repr(seen)
     assert "hunter2" not in repr(watcher.read())
-    assert "hunter2" not in repr(node.machines[0].keyspace.users.users)
+    assert "hunter2" not in repr(node.machines[0].keyspace.tables.users.users)
 
 
 # --- the tables -------------------------------------------------------------------------------------------------------

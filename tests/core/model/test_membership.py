@@ -113,8 +113,8 @@ def test_of_two_changes_of_one_membership_one_has_an_effect() -> None:
     machine = StateMachine(Rules())
     for index, membership in enumerate((THREE.invite(4), THREE.invite(5), THREE.invite(4).invite(5)), 1):
         machine.apply(index, entry_of(index, MembershipSet(to_bytes(membership))))
-    assert machine.keyspace.membership == THREE.invite(4).invite(5)
-    assert machine.keyspace.membership.version == 2
+    assert machine.keyspace.tables.membership == THREE.invite(4).invite(5)
+    assert machine.keyspace.tables.membership.version == 2
 
 
 OLD, NEW = NodeFacts(levels=Levels(1, 1)), NodeFacts("moved:7100", "moved:6380", "0.1.0", Levels(1, 2))
@@ -164,7 +164,7 @@ def test_an_entry_of_a_level_that_is_not_known_changes_nothing_and_names_what_to
     ) as caught:
         machine.apply(1, entry_of(1, command))
     assert isinstance(command, LevelSet) or "install Riverbus 0.9" in str(caught.value)
-    assert (machine.applied_index, machine.keyspace.membership, machine.level) == (0, None, 1)
+    assert (machine.applied_index, machine.keyspace.tables.membership, machine.level) == (0, None, 1)
 
 
 _NODES = st.integers(1, 5)

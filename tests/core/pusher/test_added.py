@@ -140,7 +140,7 @@ def test_the_leader_of_another_shard_drops_no_hook_of_an_app_that_it_has_yet_to_
     waiting.pop()(None)
     home.advance(1.5)
     assert (posted, waiting) == (["https://shop"], [])
-    assert [hook.channel for _, hook in home.engine.machines[1].keyspace.hooks.waiting] == [b"7:news"]
+    assert [hook.channel for _, hook in home.engine.machines[1].keyspace.tables.hooks.waiting] == [b"7:news"]
 
 
 def test_idle_apps_cost_a_second_of_a_node_and_its_gateway_nothing() -> None:

@@ -106,7 +106,7 @@ def test_a_client_with_a_name_resumes_all_its_channels(make_node, most: int) -> 
     for name in names:
         say(node, name, name)
     node.settle()
-    [offset] = node.machines[0].keyspace.web_clients.offsets.values()
+    [offset] = node.machines[0].keyspace.tables.web_clients.offsets.values()
     assert len(offset.digests) == most
     page.connect(page.pusher)
     let(node, page)

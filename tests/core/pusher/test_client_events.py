@@ -132,7 +132,7 @@ def two_pages(node: FakeNode, channel: str) -> tuple[Browser, Browser]:
 
 
 def queued(node: FakeNode) -> list[str]:
-    hooks = [hook for machine in node.machines for _, hook in machine.keyspace.hooks.waiting]
+    hooks = [hook for machine in node.machines for _, hook in machine.keyspace.tables.hooks.waiting]
     return [hook.more.decode() for hook in hooks if hook.name == "client_event"]
 
 

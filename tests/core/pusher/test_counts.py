@@ -88,7 +88,9 @@ def test_the_leader_tells_webhooks_of_new_counts_also_when_it_has_no_page(make_n
                 each.settle()
                 each.advance(1.0)
         node.settle()
-        return [(hook.channel, hook.more) for machine in node.machines for _, hook in machine.keyspace.hooks.waiting]
+        return [
+            (hook.channel, hook.more) for machine in node.machines for _, hook in machine.keyspace.tables.hooks.waiting
+        ]
 
     counts = [(b"1:chat", b'{"subscription_count":%d}' % count) for count in (2, 1, 0)]
     assert told() == counts[:1]

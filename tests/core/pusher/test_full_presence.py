@@ -49,7 +49,7 @@ def test_a_member_is_refused_and_a_user_and_a_channel_wait_for_room(full):
     full.filler.say(Quit("a"), Quit("b"))
     full.home.advance(limits.PRESENCE_RETRY_S + 0.2)
     assert json.loads(dict(told(page))["watchlist_events"])["events"] == [{"name": "online", "user_ids": ["ann"]}]
-    assert ("channel_occupied", b"1:news") in [hook[:2] for _, hook in full.machine.keyspace.hooks.waiting]
+    assert ("channel_occupied", b"1:news") in [hook[:2] for _, hook in full.machine.keyspace.tables.hooks.waiting]
 
 
 def test_retries_are_few_until_a_higher_budget_lets_all_in(full, monkeypatch):
@@ -61,7 +61,7 @@ def test_retries_are_few_until_a_higher_budget_lets_all_in(full, monkeypatch):
     assert sum(len(each.come) for each in writes) <= (3 * 16 if full.home.gateways else 0)
     monkeypatch.setattr(limits, "PRESENCE_MEMORY_PERCENT", 50)
     full.home.advance(limits.PRESENCE_RETRY_S + 0.2)
-    assert full.machine.keyspace.presence.count == 202
+    assert full.machine.keyspace.tables.presence.count == 202
     assert full.pusher.registry.counters.dropped["presence_full"] == 200
 
 

@@ -64,7 +64,7 @@ def edge_with(node: FakeNode, *webhooks: Webhook) -> tuple[PusherService, FakePo
 
 
 def waiting(node: FakeNode) -> int:
-    return sum(len(machine.keyspace.hooks.waiting) for machine in node.machines)
+    return sum(len(machine.keyspace.tables.hooks.waiting) for machine in node.machines)
 
 
 def settle_all(node: FakeNode, poster: FakePoster) -> list[dict[str, Any]]:

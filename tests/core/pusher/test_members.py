@@ -42,7 +42,7 @@ def joined(node: FakeNode, pusher: PusherService, user: str | int, info: object 
 
 
 def members_of(node: FakeNode, channel: bytes) -> list[str]:
-    return [member.decode() for member in node.machine(channel).keyspace.presence.members(channel)]
+    return [member.decode() for member in node.machine(channel).keyspace.tables.presence.members(channel)]
 
 
 def hang_up(node: FakeNode, page: Page) -> None:
@@ -306,7 +306,7 @@ def test_the_signature_covers_who_the_member_is(node: FakeNode, pusher: PusherSe
     page.join(ROOM, "ann")
     node.settle()
     wanted = [PresenceMember(CHANNEL, *read_member('{"user_id":"ann","user_info":null}'))]
-    members = node.machine(CHANNEL).keyspace.presence.members(CHANNEL)
+    members = node.machine(CHANNEL).keyspace.tables.presence.members(CHANNEL)
     assert [(member, present.info) for member, present in members.items()] == [each[1:3] for each in wanted]
 
 

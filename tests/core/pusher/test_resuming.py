@@ -171,7 +171,7 @@ def test_pages_of_a_node_that_was_taken_for_dead_are_still_known(node: FakeNode)
     let(node, page, seconds=8)
     submit_one(node, 0, WebClientsLost(7, (b"1:x7k2", b"1:nobody")))
     let(node, page, seconds=3)
-    pages = node.machines[0].keyspace.web_clients
+    pages = node.machines[0].keyspace.tables.web_clients
     assert (list(pages.held), list(pages.held[7]), pages.away) == ([7], [b"1:x7k2"], {})
     let(node, page, seconds=60)
     say(node, "news", "missed")
@@ -191,7 +191,7 @@ def test_a_page_that_does_not_read_makes_no_other_page_get_more_again(node: Fake
         let(node, quick, seconds=1)
     submit_one(node, 0, WebClientsLost(7, (b"1:slow", b"1:quick")))
     node.settle()
-    places, now_ms = node.machines[0].keyspace.web_clients.offsets, node.machines[0].time_ms
+    places, now_ms = node.machines[0].keyspace.tables.web_clients.offsets, node.machines[0].time_ms
     behind_s = [(now_ms - places[page].mark[0]) / 1000 for page in (b"1:quick", b"1:slow")]
     assert behind_s[0] <= 2 * limits.WEB_MARK_S + 2
     assert behind_s[1] >= 60
@@ -204,7 +204,7 @@ def test_a_slow_page_that_keeps_up_again_is_as_any_other(node: FakeNode) -> None
     for number in range(40):
         say(node, "news", number)
         let(node, page, seconds=1)
-    pages = node.machines[0].keyspace.web_clients
+    pages = node.machines[0].keyspace.tables.web_clients
     assert list(pages.away) == [b"1:x7k2"]
     page.session.on_writable()
     for number in range(40, 60):
@@ -235,7 +235,7 @@ def test_the_last_checkpoint_is_retried_and_replaces_earlier_ones_that_failed(no
     node.refusal = None
     let(node, seconds=3)
     assert pusher.returns.is_settled
-    place = node.machines[0].keyspace.web_clients.offsets[b"1:x7k2"]
+    place = node.machines[0].keyspace.tables.web_clients.offsets[b"1:x7k2"]
     assert (place.origin, place.mark, len(place.digests)) == (0, page.session.mark, 1)
 
 
@@ -317,7 +317,7 @@ def test_the_log_keeps_no_ever_longer_list_of_a_page_that_always_comes_back_with
         page.channels = (f"other-{number}",)
         page.cut()
     let(node, page)
-    [place] = node.machines[0].keyspace.web_clients.offsets.values()
+    [place] = node.machines[0].keyspace.tables.web_clients.offsets.values()
     assert len(place.digests or ()) <= 4
     say(node, "news", "missed")
     let(node, page)

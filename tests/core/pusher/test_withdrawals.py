@@ -121,7 +121,7 @@ def test_a_removed_member_leaves_without_a_grace_period_and_webhooks_follow(site
     site.take(ROOM)
     site.home.settle()
     space = site.home.engine.machines[site.core.shard_of(APP.prefix + ROOM.encode())].keyspace
-    assert [hook.name for _, hook in space.hooks.waiting][-2:] == ["member_removed", "channel_vacated"]
+    assert [hook.name for _, hook in space.tables.hooks.waiting][-2:] == ["member_removed", "channel_vacated"]
 
 
 def test_a_signature_on_an_older_connection_needs_a_reconnect(site) -> None:

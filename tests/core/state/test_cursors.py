@@ -96,7 +96,7 @@ def test_beyond_the_limits_the_longest_untouched_goes_and_is_counted(
     monkeypatch.setattr(cursors, "DURABLE_CURSORS_PER_NAME_MAX", 2)
     monkeypatch.setattr(cursors, "DURABLE_CONNECTIONS_MAX", 2)
     shard = Shard(level=level)
-    state = shard.machine.keyspace.cursors
+    state = shard.machine.keyspace.tables.cursors
     for name in (b"1", b"2", b"3"):
         shard.do(opening(1, C, name=name))
     shard.do(save(1, C, at(9), name=b"1"))
@@ -116,7 +116,7 @@ def test_beyond_the_limits_the_longest_untouched_goes_and_is_counted(
 def test_a_user_with_many_names_pushes_out_his_own_and_nobody_elses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cursors, "DURABLE_NAMES_MAX", 5)
     shard = Shard()
-    state = shard.machine.keyspace.cursors
+    state = shard.machine.keyspace.tables.cursors
     for user, name in ((b"ann", b"1"), (b"bob", b"1"), *((b"eve", b"%d" % number) for number in range(20))):
         shard.do(opening(1, C, name=name)._replace(user=user))
         shard.machine.invariants()
@@ -139,7 +139,7 @@ def test_a_snapshot_has_the_cursors_in_their_order(shard: Shard) -> None:
     for entry in shard.entries[late:]:
         other.apply(other.applied_index + 1, entry)
     assert other.running_hash == shard.machine.running_hash
-    ours, theirs = shard.machine.keyspace.cursors, other.keyspace.cursors
+    ours, theirs = shard.machine.keyspace.tables.cursors, other.keyspace.tables.cursors
     assert list(theirs.names.items()) == list(ours.names.items())
     assert [list(held.items()) for held in theirs.names.values()] == [
         list(held.items()) for held in ours.names.values()
@@ -195,7 +195,7 @@ def test_a_cursor_of_the_level_before_goes_on_with_one_place() -> None:
         shard.do(save(token, C, at(ms)))
     shard.do(LevelSet(LEVEL))
     shard.do(save(1, C, at(55)))
-    assert shard.machine.keyspace.cursors.names[b"default", b"n"][C].offsets == {1: at(70)}
+    assert shard.machine.keyspace.tables.cursors.names[b"default", b"n"][C].offsets == {1: at(70)}
 
 
 @pytest.mark.parametrize(("at_level", "remembered"), [(LAPSED_CURSORS - 1, 0), (LAPSED_CURSORS, 2)])
@@ -207,10 +207,10 @@ def test_the_newest_lapses_are_kept_and_are_in_a_snapshot(
     shard = Shard(level=at_level)
     for number in range(5):
         shard.do(save(1, DurableTarget("channel", b"%d" % number), at(number)))
-    lapsed = shard.machine.keyspace.cursors.lapsed
+    lapsed = shard.machine.keyspace.tables.cursors.lapsed
     assert [id_.ms for id_ in lapsed.values()] == [2, 3][:remembered]
-    assert shard.machine.keyspace.cursors.forgotten == remembered
+    assert shard.machine.keyspace.tables.cursors.forgotten == remembered
     writer, restore = shard.machine.begin_snapshot(), Restore(FOREVER)
     while (piece := writer.next_slice(300)) is not None:
         restore.feed(piece)
-    assert restore.finish().keyspace.cursors.lapsed == lapsed
+    assert restore.finish().keyspace.tables.cursors.lapsed == lapsed

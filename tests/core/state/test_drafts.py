@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from itertools import permutations
 
 import pytest
 
@@ -76,3 +77,14 @@ def test_a_stream_never_changes_without_its_stamp(seed):
                 state = key.expire_ms, key.http, plain(query(machine.keyspace, XInfoStream(name, True, 1000), START_MS))
                 assert seen.setdefault((name, stamp_of(machine.keyspace, name, machine.time_ms)), state) == state
     assert len(seen) > 20
+
+
+def test_an_assignment_to_the_wrong_part_of_a_keyspace_fails() -> None:
+    """Tests and seeded bugs are not type-checked, so such a mistake would otherwise just have no effect."""
+    real = StateMachine(RULES).keyspace
+    for space in (real, Draft(real)):
+        owners = {"count": space, "is_admitted": space.entry, "sequences": space.tables}
+        for (name, owner), (_, other) in permutations(owners.items(), 2):
+            value = getattr(owner, name)
+            with pytest.raises(AttributeError):
+                setattr(other, name, value)

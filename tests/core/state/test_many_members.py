@@ -43,8 +43,10 @@ def test_members_take_half_of_the_memory_or_the_fixed_limits(level, limit, value
     shard.do(crowd(100))
     for machine in (shard.machine, fed_with(slices_of(shard.machine)).finish()):
         space = machine.keyspace
-        assert (space.presence.count, space.is_presence_full) == (taken, True)
-        assert space.presence.capacity(space.presence_budget) == pytest.approx(space.presence.memory, abs=1000)
+        assert (space.tables.presence.count, space.tables.is_presence_full) == (taken, True)
+        assert space.tables.presence.capacity(space.tables.presence_budget) == pytest.approx(
+            space.tables.presence.memory, abs=1000
+        )
 
 
 def test_members_take_only_what_the_keys_leave(monkeypatch):
@@ -52,10 +54,10 @@ def test_members_take_only_what_the_keys_leave(monkeypatch):
     shard = Shard(SMALL)
     shard.do(SetString(b"k", bytes(80_000)))
     shard.do(crowd(100))
-    assert shard.machine.keyspace.presence.count == 20
+    assert shard.machine.keyspace.tables.presence.count == 20
     shard.do(Del((b"k",)))
     shard.do(crowd(100))
-    assert shard.machine.keyspace.presence.count == 50
+    assert shard.machine.keyspace.tables.presence.count == 50
 
 
 @pytest.mark.parametrize("rooms", [1, 2000])

@@ -45,8 +45,8 @@ def test_a_member_comes_with_its_first_node_and_goes_with_its_last(shard: Shard)
     assert told(shard, go(1, ANN)) == []
     assert told(shard, go(2, ANN)) == [MemberChange(*ANN[:3], False)]
     assert told(shard, go(1, BOB)) == [MemberChange(*BOB[:3], False)]
-    assert not shard.machine.keyspace.presence.rooms
-    assert not shard.machine.keyspace.presence.memory
+    assert not shard.machine.keyspace.tables.presence.rooms
+    assert not shard.machine.keyspace.tables.presence.memory
 
 
 def test_a_full_shard_takes_no_more_until_somebody_goes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -55,7 +55,7 @@ def test_a_full_shard_takes_no_more_until_somebody_goes(monkeypatch: pytest.Monk
     shard = Shard()
     told(shard, come(1, ANN))
     assert told(shard, come(1, BOB)) == []
-    assert not shard.machine.keyspace.presence.is_held(1, (b"c", b"bob"))
+    assert not shard.machine.keyspace.tables.presence.is_held(1, (b"c", b"bob"))
     assert told(shard, PresenceUpdate(1, (BOB,), ((b"c", b"ann"),))) == [
         MemberChange(*ANN[:3], False),
         MemberChange(*BOB[:3], True),
@@ -68,7 +68,7 @@ def test_the_hooks_that_an_app_wants_are_queued_with_the_change_itself(shard: Sh
     shard.do(come(2, ANN, PresenceMember(b"e", b"cleo")))
     shard.do(go(1, ANN, BOB, nobody))
     shard.do(go(2, ANN))
-    hooks = [(hook.name, hook.channel, hook.more) for _, hook in shard.machine.keyspace.hooks.waiting]
+    hooks = [(hook.name, hook.channel, hook.more) for _, hook in shard.machine.keyspace.tables.hooks.waiting]
     ann, bob = b'{"user_id":"ann"}', b'{"user_id":"bob"}'
     assert hooks == [
         ("channel_occupied", b"c", b"{}"),
@@ -81,16 +81,16 @@ def test_the_hooks_that_an_app_wants_are_queued_with_the_change_itself(shard: Sh
         ("channel_vacated", b"c", b"{}"),
     ]
     assert shard.do(HooksSent((1, 3, 3, 99))) == 2
-    assert list(shard.machine.keyspace.hooks.waiting.values()) == [2, 4, 5, 6, 7, 8]
+    assert list(shard.machine.keyspace.tables.hooks.waiting.values()) == [2, 4, 5, 6, 7, 8]
 
 
 def test_of_too_many_hooks_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> None:
     limit_table(monkeypatch, "HOOKS", 2)
     shard = Shard()
     assert shard.do(QueueHooks(tuple(Hook(name, b"c") for name in "abc"))) == 2
-    assert [hook.name for _, hook in shard.machine.keyspace.hooks.after(0)] == ["b", "c"]
-    assert [hook.name for _, hook in shard.machine.keyspace.hooks.after(2)] == ["c"]
-    assert shard.machine.keyspace.hooks.dropped == 1
+    assert [hook.name for _, hook in shard.machine.keyspace.tables.hooks.after(0)] == ["b", "c"]
+    assert [hook.name for _, hook in shard.machine.keyspace.tables.hooks.after(2)] == ["c"]
+    assert shard.machine.keyspace.tables.hooks.dropped == 1
 
 
 def test_a_damaged_operation_is_refused_before_it_is_proposed() -> None:
@@ -112,13 +112,13 @@ commands = st.builds(
 
 
 def seen(machine: StateMachine) -> object:
-    state = machine.keyspace.presence
+    state = machine.keyspace.tables.presence
     rooms = state.rooms.by_channel
     members = {channel: (list(state.members(channel).items()), room.hooks) for channel, room in rooms.items()}
     return (
         members,
-        list(machine.keyspace.hooks.waiting.items()),
-        machine.keyspace.hooks.next_number,
+        list(machine.keyspace.tables.hooks.waiting.items()),
+        machine.keyspace.tables.hooks.next_number,
         machine.store.memory_bytes,
     )
 

@@ -40,7 +40,12 @@ def add_user(shard: Shard, number: int) -> None:
 
 def rows_of(shard: Shard) -> list[list]:
     space = shard.machine.keyspace
-    tables = space.web_clients.offsets.items(), space.revocations.since(), space.apps.rows.values(), space.hooks.waiting
+    tables = (
+        space.tables.web_clients.offsets.items(),
+        space.tables.revocations.since(),
+        space.tables.apps.rows.values(),
+        space.tables.hooks.waiting,
+    )
     return list(map(list, tables))
 
 
@@ -56,7 +61,12 @@ def test_a_table_takes_its_part_of_the_memory_or_its_minimum(monkeypatch, level,
         add_user(shard, number)
     assert list(map(len, rows_of(shard))) == sizes
     space = shard.machine.keyspace
-    counted = [space.web_clients.dropped, space.revocations.refused, space.apps.refused, space.hooks.dropped]
+    counted = [
+        space.tables.web_clients.dropped,
+        space.tables.revocations.refused,
+        space.tables.apps.refused,
+        space.tables.hooks.dropped,
+    ]
     assert counted == [25 - size for size in sizes]
     budgets = cluster_budgets([shard.machine])
     assert all(budgets[name].share > 0.9 for name in ("web_offsets", "revocations", "app_ids", "webhooks"))

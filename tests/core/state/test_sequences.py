@@ -71,7 +71,7 @@ def test_a_transaction_may_hold_a_run(shard: Shard) -> None:
 def test_runs_of_one_entry_that_go_on_are_remembered_as_one(shard: Shard) -> None:
     for first in range(0, 100, 10):
         shard.do(run(first, 10))
-    assert shard.machine.keyspace.sequences.count == 1
+    assert shard.machine.keyspace.tables.sequences.count == 1
 
 
 def test_a_snapshot_has_the_window_and_goes_on_forgetting_alike(monkeypatch: pytest.MonkeyPatch) -> None:

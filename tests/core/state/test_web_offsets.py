@@ -77,7 +77,7 @@ def test_a_page_is_forgotten_after_some_time_but_not_while_it_is_connected(shard
     shard.tick(WEB_AWAY_MS)
     shard.do(WebClientLeft(b"here", b"2", (8, 8), (1,)))  # its node was only cut off
     assert opened(shard, b"here", b"3").mark == (8, 8)
-    assert list(shard.machine.keyspace.web_clients.offsets) == [b"here"]
+    assert list(shard.machine.keyspace.tables.web_clients.offsets) == [b"here"]
 
 
 def test_if_there_are_too_many_those_go_that_have_been_away_longest(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -87,7 +87,7 @@ def test_if_there_are_too_many_those_go_that_have_been_away_longest(monkeypatch:
         opened(shard, page, b"1")
         shard.do(WebClientLeft(page, b"1", (2, 2), ()))
     opened(shard, b"c", b"1")
-    assert list(shard.machine.keyspace.web_clients.offsets) == [b"b", b"c"]
+    assert list(shard.machine.keyspace.tables.web_clients.offsets) == [b"b", b"c"]
     opened(shard, b"d", b"1")
     assert shard.do(WebClientOpen(b"e", b"1", 1, (1, 1))) is None
     assert shard.do(WebClientLeft(b"e", b"1", (1, 1), ())) == 0
@@ -103,7 +103,7 @@ def test_hooks_that_are_written_again_are_queued_once_and_leave_half_of_the_room
     assert shard.do(HooksSeen(1, 2, hooks)) == 0
     assert shard.do(HooksSeen(2, 1, hooks[:1])) == 1
     assert shard.do(HooksSeen(1, 1, hooks)) == 0
-    assert (len(shard.machine.keyspace.hooks.waiting), shard.machine.keyspace.hooks.dropped) == (3, 2)
+    assert (len(shard.machine.keyspace.tables.hooks.waiting), shard.machine.keyspace.tables.hooks.dropped) == (3, 2)
 
 
 def test_new_client_events_evict_older_ones_and_no_hook_about_presence(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,7 +112,7 @@ def test_new_client_events_evict_older_ones_and_no_hook_about_presence(monkeypat
     shard.do(QueueHooks((Hook("member_added", b"c"),) * 3))
     hooks = (Hook("client_event", b"c"),) * 2
     assert [shard.do(HooksSeen(1, sequence, hooks)) for sequence in (1, 1, 2, 3)] == [2, 0, 2, 2]
-    assert list(shard.machine.keyspace.hooks.waiting.values()) == [1, 2, 3, 7, 8, 9]
+    assert list(shard.machine.keyspace.tables.hooks.waiting.values()) == [1, 2, 3, 7, 8, 9]
 
 
 def test_a_new_number_of_subscribers_is_a_hook_and_so_is_none_when_the_last_page_has_gone(shard: Shard) -> None:
@@ -121,7 +121,7 @@ def test_a_new_number_of_subscribers_is_a_hook_and_so_is_none_when_the_last_page
         shard.do(CountSubscribers(((b"c", count), (b"d", count))))
     shard.do(PresenceUpdate(1, gone=((b"c", b""), (b"d", b""))))
     assert shard.do(CountSubscribers(((b"c", 1),))) == 0
-    assert [(hook.name, hook.channel, hook.more) for _, hook in shard.machine.keyspace.hooks.waiting] == [
+    assert [(hook.name, hook.channel, hook.more) for _, hook in shard.machine.keyspace.tables.hooks.waiting] == [
         ("subscription_count", b"c", b'{"subscription_count":%d}' % count) for count in (3, 0, 5, 0)
     ]
 
@@ -141,7 +141,7 @@ commands = (
 
 
 def seen(shard: Shard) -> object:
-    pages, hooks = shard.machine.keyspace.web_clients, shard.machine.keyspace.hooks
+    pages, hooks = shard.machine.keyspace.tables.web_clients, shard.machine.keyspace.tables.hooks
     state = (
         list(pages.offsets.items()),
         list(pages.away),
@@ -149,7 +149,7 @@ def seen(shard: Shard) -> object:
         pages.opened,
         list(hooks.sequences.items()),
     )
-    return *state, dict(shard.machine.keyspace.presence.counted), shard.machine.store.memory_bytes
+    return *state, dict(shard.machine.keyspace.tables.presence.counted), shard.machine.store.memory_bytes
 
 
 @settings(max_examples=100, deadline=None)

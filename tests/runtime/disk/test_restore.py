@@ -42,7 +42,13 @@ def test_the_states_of_a_backup_are_those_that_were_written(seed: int) -> None:
 
 def all_of(machine: StateMachine) -> object:
     space = machine.keyspace
-    return visible(machine), space.users.users, space.cursors.names, space.publish_keys.count, space.sequences.memory
+    return (
+        visible(machine),
+        space.tables.users.users,
+        space.tables.cursors.names,
+        space.tables.publish_keys.count,
+        space.tables.sequences.memory,
+    )
 
 
 def test_a_node_opens_the_new_directory_with_the_same_state_and_another_identity(tmp_path: Path) -> None:

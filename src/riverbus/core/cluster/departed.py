@@ -39,7 +39,7 @@ class Departed:
         self.ending.pop(shard.number, None)
         self._proposed.pop(shard.number, None)  # it may have been dropped
         keyspace = shard.replica.machine.keyspace
-        held = {*keyspace.presence.origins, *keyspace.web_clients.held}
+        held = {*keyspace.tables.presence.origins, *keyspace.tables.web_clients.held}
         for number, origin in [key for key in self._missing_since if key[0] == shard.number]:
             if origin in living or origin not in held:
                 del self._missing_since[number, origin]
@@ -55,8 +55,8 @@ class Departed:
         """Proposes to remove more presence members, and then web clients, of a dead process. Call it every tick."""
         if (origin := self.ending.get(shard.number)) is None:
             return
-        presence = shard.replica.machine.keyspace.presence
-        web_clients = shard.replica.machine.keyspace.web_clients
+        presence = shard.replica.machine.keyspace.tables.presence
+        web_clients = shard.replica.machine.keyspace.tables.web_clients
         if origin in presence.origins:
             self._remove_members(shard)
             for step in range(1, _REMOVALS_PER_TICK):
@@ -74,7 +74,7 @@ class Departed:
         origin = self.ending.get(shard.number)
         if origin is None or not shard.replica.is_leader:
             return
-        presence = shard.replica.machine.keyspace.presence
+        presence = shard.replica.machine.keyspace.tables.presence
         last = self._proposed.get(shard.number)
         if last is not None and presence.is_held(last.origin, last.gone[0]):
             return

@@ -278,11 +278,11 @@ class Maintenance:
         """Counts what full tables have evicted or refused lately. Only the leader does, so it counts once."""
         space = shard.replica.machine.keyspace
         totals = {  # they begin anew with a snapshot
-            CURSORS_EVICTED: space.cursors.dropped,
-            LAPSES_FORGOTTEN: space.cursors.forgotten,
-            WEB_OFFSETS_FULL: space.web_clients.dropped,
-            REVOCATIONS_FULL: space.revocations.refused,
-            APPS_FULL: space.apps.refused,
+            CURSORS_EVICTED: space.tables.cursors.dropped,
+            LAPSES_FORGOTTEN: space.tables.cursors.forgotten,
+            WEB_OFFSETS_FULL: space.tables.web_clients.dropped,
+            REVOCATIONS_FULL: space.tables.revocations.refused,
+            APPS_FULL: space.tables.apps.refused,
         }
         before = self._evicted.get(shard.number, {})
         self._evicted[shard.number] = totals

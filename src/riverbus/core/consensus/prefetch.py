@@ -272,7 +272,7 @@ class Prefetcher:
         is_at_risk = self._attempts.has_failed or index in self._failures or self.catalog.quarantine is not None
         if is_at_risk and machine.paused is None:
             return self.apply(index, data, wants_events)
-        if self._ahead and not self._has_fetched(machine.keyspace.time_ms):
+        if self._ahead and not self._has_fetched(machine.keyspace.entry.time_ms):
             return None
         known = self._decoded.pop(index, None)
         entry = known.entry if known is not None and known.data == data else None

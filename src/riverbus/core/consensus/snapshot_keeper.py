@@ -204,7 +204,7 @@ class SnapshotKeeper:
             return
         grown = replica.logged_bytes - self._last_bytes
         # A snapshot costs as much as the state is large. So the larger the state, the longer the log may grow.
-        member_bytes = replica.machine.keyspace.presence.memory // _MEMORY_PER_MEMBER_BYTE
+        member_bytes = replica.machine.keyspace.tables.presence.memory // _MEMORY_PER_MEMBER_BYTE
         is_large = grown >= self._trailing_bytes and grown >= (self.payload_bytes + member_bytes) // 2
         is_old = grown > 0 and now - self._last_at >= self._trailing_s
         self._is_due = is_large or is_old

@@ -257,10 +257,10 @@ class Feeds:
             space = self._node.shards[self._shard].replica.machine.keyspace
             # The state is that of the entry's end. A later operation may have made room that this one did not find.
             added = {change[:2] for change in cast("list[MemberChange]", outcome) if change.has_come}
-            is_held = partial(space.presence.is_held, command.origin)
+            is_held = partial(space.tables.presence.is_held, command.origin)
             come = tuple([each for each in command.come if each[:2] in added or is_held(each[:2])])
             admitted = command if len(come) == len(command.come) else command._replace(come=come)
-            self._items.append(records.PresenceUpdated(self._shard, admitted, space.is_presence_full))
+            self._items.append(records.PresenceUpdated(self._shard, admitted, space.tables.is_presence_full))
         elif isinstance(command, Dismiss):
             self._items.append(records.UserDismissed(command))
         elif isinstance(command, WithdrawAccess):

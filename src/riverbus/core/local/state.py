@@ -63,10 +63,14 @@ class LocalState:
         if keyspace.store.rules is not view.rules[shard]:
             view.set_rules(shard, keyspace.store.rules)
         if shard == USERS_SHARD:
-            view.users, view.settings, view.revocations = keyspace.users, keyspace.settings, keyspace.revocations
-            view.apps = keyspace.apps
+            view.users, view.settings, view.revocations = (
+                keyspace.tables.users,
+                keyspace.tables.settings,
+                keyspace.tables.revocations,
+            )
+            view.apps = keyspace.tables.apps
         if shard == SCRIPTS_SHARD:
-            view.scripts = keyspace.scripts
+            view.scripts = keyspace.tables.scripts
 
     def query(self, shard: int, query: Any) -> Any:
         return ANSWERS.get(type(query), StateMachine.query)(self.machines[shard], query, self.time_ms(shard))
@@ -94,12 +98,12 @@ class LocalState:
             return True  # which takes more rights
 
     def invariants(self) -> None:
-        view, first = self.view, self.machines[USERS_SHARD].keyspace
+        view, first = self.view, self.machines[USERS_SHARD].keyspace.tables
         assert view.levels == [machine.level for machine in self.machines]
         assert view.rules == [machine.keyspace.store.rules for machine in self.machines]
         assert (view.users, view.settings, view.revocations) == (first.users, first.settings, first.revocations)
         assert view.apps is first.apps
-        assert view.scripts is self.machines[SCRIPTS_SHARD].keyspace.scripts
+        assert view.scripts is self.machines[SCRIPTS_SHARD].keyspace.tables.scripts
 
 
 def machine_of(registry: Registry, name: bytes) -> StateMachine:
@@ -305,17 +309,19 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.LeaseHolders: _lease_holders,
     queries.KeyCount: lambda machine, query, _: machine.database_sizes().get(query.database, (0, 0))[0],
     queries.LatestRules: lambda machine, *_: machine.rules,
-    queries.CursorCount: lambda machine, query, _: len(machine.keyspace.cursors.names.get(query.owner, ())),
-    queries.ResumePosition: lambda machine, query, _: machine.keyspace.web_clients.offsets.find(query.name),
-    queries.PresenceMembers: lambda machine, query, _: machine.keyspace.presence.members(query.channel),
-    queries.IsPresenceFull: lambda machine, *_: machine.keyspace.is_presence_full,
-    queries.CountedChannels: lambda machine, query, _: machine.keyspace.presence.counted.names(query.start, query.stop),
-    queries.LoggedCounts: lambda machine, *_: machine.keyspace.presence.counted,
-    queries.QueuedHooks: lambda machine, query, _: (
-        machine.keyspace.hooks.after(query.after),
-        machine.keyspace.hooks.dropped,
+    queries.CursorCount: lambda machine, query, _: len(machine.keyspace.tables.cursors.names.get(query.owner, ())),
+    queries.ResumePosition: lambda machine, query, _: machine.keyspace.tables.web_clients.offsets.find(query.name),
+    queries.PresenceMembers: lambda machine, query, _: machine.keyspace.tables.presence.members(query.channel),
+    queries.IsPresenceFull: lambda machine, *_: machine.keyspace.tables.is_presence_full,
+    queries.CountedChannels: lambda machine, query, _: machine.keyspace.tables.presence.counted.names(
+        query.start, query.stop
     ),
-    queries.EvictedHooks: lambda machine, query, _: machine.keyspace.hooks.last_evicted(query.count),
+    queries.LoggedCounts: lambda machine, *_: machine.keyspace.tables.presence.counted,
+    queries.QueuedHooks: lambda machine, query, _: (
+        machine.keyspace.tables.hooks.after(query.after),
+        machine.keyspace.tables.hooks.dropped,
+    ),
+    queries.EvictedHooks: lambda machine, query, _: machine.keyspace.tables.hooks.last_evicted(query.count),
     queries.SubscriberLag: _subscriber_lag,
     queries.ChangedChannels: _changed_channels,
 }

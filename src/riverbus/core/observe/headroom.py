@@ -30,29 +30,31 @@ def _shared(machines: Sequence[StateMachine]) -> dict[str, Fill]:
 
 def _of_shard(space: Keyspace) -> dict[str, Fill]:
     """Returns the fill of each table of one shard."""
-    connected_web_clients = len(space.web_clients.offsets) - len(space.web_clients.away)
-    connected_bytes = space.web_clients.memory - space.web_clients.away_memory
-    ids_budget = space.table_budget(limits.APP_IDS_PART)
+    connected_web_clients = len(space.tables.web_clients.offsets) - len(space.tables.web_clients.away)
+    connected_bytes = space.tables.web_clients.memory - space.tables.web_clients.away_memory
+    ids_budget = space.tables.table_budget(limits.APP_IDS_PART)
     return {
-        "presence": Fill(space.presence.memory, space.presence.capacity(space.presence_budget)),
-        "users": Fill(len(space.users.users), limits.ACL_USERS_MAX),
-        "loaded_scripts": Fill(space.scripts.size, limits.LOADED_SCRIPTS_BYTES_MAX),
+        "presence": Fill(space.tables.presence.memory, space.tables.presence.capacity(space.tables.presence_budget)),
+        "users": Fill(len(space.tables.users.users), limits.ACL_USERS_MAX),
+        "loaded_scripts": Fill(space.tables.scripts.size, limits.LOADED_SCRIPTS_BYTES_MAX),
         "web_offsets": _rows(
-            connected_web_clients, connected_bytes, OFFSET_COST, limits.WEB_OFFSETS_MIN, space.web_offsets_budget
+            connected_web_clients, connected_bytes, OFFSET_COST, limits.WEB_OFFSETS_MIN, space.tables.web_offsets_budget
         ),
         "revocations": _revocations(space),
-        "apps": Fill(len(space.apps.present), limits.APPS_MAX),
-        "app_ids": _rows(len(space.apps.rows), space.apps.memory, apps.ROW_COST, limits.APP_IDS_MIN, ids_budget),
-        "webhooks": Fill(space.hooks.memory, space.hooks.capacity(space.hooks_budget)),
+        "apps": Fill(len(space.tables.apps.present), limits.APPS_MAX),
+        "app_ids": _rows(
+            len(space.tables.apps.rows), space.tables.apps.memory, apps.ROW_COST, limits.APP_IDS_MIN, ids_budget
+        ),
+        "webhooks": Fill(space.tables.hooks.memory, space.tables.hooks.capacity(space.tables.hooks_budget)),
     }
 
 
 def _revocations(space: Keyspace) -> Fill:
     """Returns the fill of the table of revocations, without the expired rows, which make room for new ones."""
-    table = space.revocations
-    budget = space.table_budget(limits.REVOCATIONS_PART)
+    table = space.tables.revocations
+    budget = space.tables.table_budget(limits.REVOCATIONS_PART)
     fill = _rows(len(table), table.memory, revocations.ROW_COST, limits.REVOCATIONS_MIN, budget)
-    return Fill(fill.used - table.count_expired(space.time_ms // 1000), fill.limit)
+    return Fill(fill.used - table.count_expired(space.entry.time_ms // 1000), fill.limit)
 
 
 def _rows(count: int, memory: int, row_bytes_min: int, count_min: int, budget: int) -> Fill:

@@ -65,26 +65,26 @@ _IDLE_FIELDS: dict[type, str] = {
 
 def execute_whole(space: Keyspace, command: Transaction) -> Lookups[Outcome]:
     """Carries out all commands of a transaction, or none."""
-    if command.function_stamps and not space.scripts.libraries.has_all(command.function_stamps):
+    if command.function_stamps and not space.tables.scripts.libraries.has_all(command.function_stamps):
         return NULL_ARRAY
     is_script = bool(command.stamps)
     if is_script:
         if (yield from is_stale(space, command.stamps, command.time_ms)):
             return NULL_ARRAY
-        command = delayed(command, space.time_ms - command.time_ms)
+        command = delayed(command, space.entry.time_ms - command.time_ms)
     is_measured = space.store.level >= MEASURED_WORK and owes_replies(command, is_script)
     work_max = limits.TRANSACTION_WORK_MAX if is_measured else None
     refusal = yield from refusal_of(space, command, work_max)
     if refusal is not None:
         return refusal
-    space.is_admitted = True
+    space.entry.is_admitted = True
     if command.time_ms:
-        space.lag_ms = lag_of(space, command.time_ms)
+        space.entry.lag_ms = lag_of(space, command.time_ms)
     try:
         return (yield from execute.execute_unchecked(space, command))
     finally:
-        space.is_admitted = False
-        space.lag_ms = 0
+        space.entry.is_admitted = False
+        space.entry.lag_ms = 0
 
 
 def is_stale(space: Keyspace, stamps: Sequence[tuple[bytes, bytes]], ran_at_ms: int) -> Lookups[bool]:
@@ -92,8 +92,8 @@ def is_stale(space: Keyspace, stamps: Sequence[tuple[bytes, bytes]], ran_at_ms: 
 
     To expire is a change, unless the script has a hold (keys/holds.py).
     """
-    now_ms = ran_at_ms if ran_at_ms in space.expiry_holds else space.time_ms
-    writes_at_ms = space.time_ms - lag_of(space, ran_at_ms)
+    now_ms = ran_at_ms if ran_at_ms in space.expiry_holds else space.entry.time_ms
+    writes_at_ms = space.entry.time_ms - lag_of(space, ran_at_ms)
     for name, stamp in stamps:
         if is_listing_name(name) and space.level >= ISOLATED_LISTINGS:
             is_current = yield from with_pauses(space, is_listing_current(space, name, stamp, now_ms))
@@ -107,7 +107,7 @@ def is_stale(space: Keyspace, stamps: Sequence[tuple[bytes, bytes]], ran_at_ms: 
 
 def lag_of(space: Keyspace, ran_at_ms: int) -> int:
     """Returns the keyspace's `lag_ms` for the writes of a script that ran at this time. 0 stands for no script."""
-    return space.time_ms - ran_at_ms if ran_at_ms and space.level >= SCRIPT_CLOCKS else 0
+    return space.entry.time_ms - ran_at_ms if ran_at_ms and space.level >= SCRIPT_CLOCKS else 0
 
 
 def delayed(script: Transaction, delay_ms: int) -> Transaction:
@@ -137,7 +137,7 @@ def refusal_of(space: Keyspace, transaction: Transaction, work_max: int | None) 
     Without `work_max`, neither its work nor its replies can refuse it.
     """
     room = limits.OUTBOX_REPLIES_BYTES_MAX - transaction.earlier_reply_bytes
-    if space.reply_bytes:
+    if space.entry.reply_bytes:
         room -= _taken_by_entry(space, transaction)
     may_be_too_large = work_max is not None and may_reply_too_much(space, transaction.commands, work_max, room)
     if not may_be_too_large and not needs_rehearsal(space, transaction):
@@ -157,7 +157,7 @@ def _taken_by_entry(space: Keyspace, transaction: Transaction) -> int:
         return 0
     beside_one_reply = max(0, space.store.rules.shard_bytes_max - limits.OUTBOX_REPLIES_BYTES_MAX)
     most = limits.OUTBOX_REPLIES_BYTES_MAX - limits.SMALL_REPLIES_BYTES
-    return max(0, min(space.reply_bytes - beside_one_reply, most))
+    return max(0, min(space.entry.reply_bytes - beside_one_reply, most))
 
 
 def owes_replies(transaction: Transaction, is_script: bool) -> bool:
@@ -185,7 +185,7 @@ def rehearse(
     `reply_sizes` gets the bytes of its replies and of the earlier ones.
     """
     draft = Draft(space)
-    draft.lag_ms = lag_of(space, transaction.time_ms)
+    draft.entry.lag_ms = lag_of(space, transaction.time_ms)
     draft.work_max = UNLIMITED if work_max is None else work_max
     draft.pause_at = min(space.pause_at - space.work, limits.STEP_WORK)
     counts_replies = work_max is not None
@@ -256,7 +256,7 @@ def _run_on(
             elif type(command) is commands.ListKeys:
                 outcome = lister.answer(command)
             else:
-                outcome = read(draft, command, space.time_ms)
+                outcome = read(draft, command, space.entry.time_ms)
             draft.work += 1 + reply_work(outcome)
             if type(outcome) is GeneratorType:
                 outcome = yield from with_pauses(draft, outcome, draft.work_max)

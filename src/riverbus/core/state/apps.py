@@ -15,14 +15,14 @@ from riverbus.messages import OK, ErrorReply, Reply
 
 def app_set(space: Keyspace, command: commands.AppSet) -> Reply:
     """Adds an app, or changes it if it still has the command's version. Returns 0 if it does not."""
-    table = space.apps
+    table = space.tables.apps
     if command.version:
         row = table.present.get(command.app_id)
         if row is None or (row.version, row.key) != (command.version, command.app_key):
             return 0
     elif obstacle := table.obstacle(command.app_id, command.app_key):
         return ErrorReply(f"ERR {obstacle}")
-    elif lack := table.lack_of_room(space.table_budget(limits.APP_IDS_PART)):
+    elif lack := table.lack_of_room(space.tables.table_budget(limits.APP_IDS_PART)):
         table.refused += 1
         return ErrorReply(f"ERR {lack}")
     apps_begin(space, commands.AppsBegin())
@@ -31,13 +31,13 @@ def app_set(space: Keyspace, command: commands.AppSet) -> Reply:
 
 
 def app_remove(space: Keyspace, command: commands.AppRemove) -> Reply:
-    row = space.apps.present.get(command.app_id)
-    space.work += len(space.apps.present)
-    return 0 if row is None else space.apps.put(row.id, row.key, b"")
+    row = space.tables.apps.present.get(command.app_id)
+    space.work += len(space.tables.apps.present)
+    return 0 if row is None else space.tables.apps.put(row.id, row.key, b"")
 
 
 def apps_begin(space: Keyspace, command: commands.AppsBegin) -> Reply:
     """Notes in the shard's rules that the cluster has apps."""
     if not (rules := space.store.latest_rules).has_apps:
-        space.store.change_rules(msgspec.structs.replace(rules, has_apps=True), space.time_ms)
+        space.store.change_rules(msgspec.structs.replace(rules, has_apps=True), space.entry.time_ms)
     return OK

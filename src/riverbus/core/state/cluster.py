@@ -26,9 +26,9 @@ def membership_set(space: Keyspace, command: commands.MembershipSet) -> Reply:
     The first membership in a log may succeed the one that the founders stored on disk (runtime/disk/identity.py).
     """
     new = membership.from_bytes(command.table)
-    if space.membership is not None and new.version != space.membership.version + 1:
+    if space.tables.membership is not None and new.version != space.tables.membership.version + 1:
         return 0
-    space.membership = new
+    space.tables.membership = new
     return 1
 
 
@@ -50,20 +50,20 @@ def mark_restore(space: Keyspace, command: commands.MarkRestore) -> Reply:
     store = space.store
     if not store.restore_gaps.is_due:
         return 0
-    store.restore_gaps = store.restore_gaps.with_next(space.time_ms - 1)
-    space.cursors.postpone(store.restore_gaps.gaps[-1].pause_ms)
+    store.restore_gaps = store.restore_gaps.with_next(space.entry.time_ms - 1)
+    space.tables.cursors.postpone(store.restore_gaps.gaps[-1].pause_ms)
     return 1
 
 
 def change_users(space: Keyspace, command: commands.AclSetUser | commands.AclDelUser) -> Reply:
-    reply = space.users.apply(command, space.index, space.level >= USER_VERSIONS)
-    space.recount()
+    reply = space.tables.users.apply(command, space.entry.index, space.level >= USER_VERSIONS)
+    space.tables.recount()
     return reply
 
 
 def change_settings(space: Keyspace, command: commands.SettingsChange) -> Reply:
-    space.settings = {**space.settings, **dict(command.settings)}
-    space.wants_events = True  # for the rest of this entry: they may have been turned on
+    space.tables.settings = {**space.tables.settings, **dict(command.settings)}
+    space.entry.wants_events = True  # for the rest of this entry: they may have been turned on
     return OK
 
 
@@ -136,4 +136,4 @@ def memory_share(space: Keyspace, command: commands.MemoryShare) -> Reply:
 def _change_rules(space: Keyspace, commanded: tuple[ChannelRule, ...], version: int | None = None) -> None:
     rules = space.store.latest_rules
     version = rules.version + 1 if version is None else version
-    space.store.change_rules(msgspec.structs.replace(rules, commanded=commanded, version=version), space.time_ms)
+    space.store.change_rules(msgspec.structs.replace(rules, commanded=commanded, version=version), space.entry.time_ms)

@@ -69,7 +69,7 @@ def _by_type(parameter_count: int) -> dict[type[AnyCommand], Any]:
 
 
 def execute(space: Keyspace, command: AnyCommand) -> Outcome:
-    """Carries out a command of the entry that `space.time_ms` and `space.index` belong to."""
+    """Carries out a command of the entry that `space.entry.time_ms` and `space.entry.index` belong to."""
     return completed(space, WRITES[type(command)](space, command))
 
 
@@ -81,7 +81,7 @@ def query(space: Keyspace, command: AnyCommand, now_ms: int) -> Reply:
 
 def has_conflict(space: Keyspace, command: Transaction) -> bool:
     """True if a key that the transaction watches has changed."""
-    return any(space.has_changed(name, version, space.time_ms) for name, version in command.watched)
+    return any(space.has_changed(name, version, space.entry.time_ms) for name, version in command.watched)
 
 
 def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
@@ -94,7 +94,7 @@ def execute_unchecked(space: Keyspace, transaction: Transaction) -> Lookups[Outc
         return NULL_ARRAY
     outcomes: list[Outcome] = []
     room = yield from execute_each(space, transaction.commands, outcomes, limits.OUTBOX_REPLIES_BYTES_MAX)
-    space.reply_bytes += limits.OUTBOX_REPLIES_BYTES_MAX - room
+    space.entry.reply_bytes += limits.OUTBOX_REPLIES_BYTES_MAX - room
     return together(outcomes)
 
 
@@ -115,15 +115,15 @@ def execute_each(
         if (write := WRITES.get(type(command))) is not None:
             outcome = write(space, command)
         else:
-            outcome = READS[type(command)](space, command, space.time_ms) if room >= 0 else None
+            outcome = READS[type(command)](space, command, space.entry.time_ms) if room >= 0 else None
         is_small = outcome is OK or type(outcome) is int
         if type(outcome) is GeneratorType:
             outcome = yield from with_pauses(space, outcome)
             is_small = type(outcome) is int
         elif not is_small:
             space.work += reply_work(outcome)
-            if space.reply_strings is not None:
-                outcome = shared(space.reply_strings, outcome)
+            if space.entry.reply_strings is not None:
+                outcome = shared(space.entry.reply_strings, outcome)
         if type(outcome) is Deferred:
             outcomes.append(outcome)
             continue

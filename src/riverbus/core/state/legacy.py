@@ -35,13 +35,13 @@ def publish_runs(space: BaseKeyspace, command: PublishRuns) -> Deferred:
     *numbers, end = accumulate(map(len, runs), initial=command.sequence)
     count = end - command.sequence
     singles = map(PublishRun, command.channels, repeat(command.producer), numbers, map(tuple, runs))
-    if space.sequences.split(command.producer, command.sequence, count) != [(0, count, None)]:
+    if space.tables.sequences.split(command.producer, command.sequence, count) != [(0, count, None)]:
         return together([publish_run(space, each) for each in singles])
     # If all numbers are new, all runs are appended before their numbers take memory.
     parts = [(len(each.payloads), append(space, each.channel, PUBLISH, each.payloads)) for each in singles]
     for number, (count, first) in zip(numbers, parts, strict=True):
         if isinstance(first, MessageId):
-            space.remember_run(command.producer, number, count, first)
+            space.tables.remember_run(command.producer, number, count, first, space.entry.time_ms)
     return together([id_replies([part]) for part in parts])
 
 

@@ -61,7 +61,7 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
     if not parts:
         return MALFORMED
     head = parts[0]
-    if not space.scripts.libraries.has_all(head.function_stamps):
+    if not space.tables.scripts.libraries.has_all(head.function_stamps):
         return NULL_ARRAY
     is_script = any(part.stamps for part in parts)
     for part in parts:
@@ -73,7 +73,7 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
     rests: set[int] = set()  # the steps that go on with the DEL of the step before
     for part in [part for part in parts if part.commands]:
         first, *others = [part] if head.expected else _pieces(part)
-        steps.append(delayed(first, space.time_ms - head.time_ms) if is_script else first)
+        steps.append(delayed(first, space.entry.time_ms - head.time_ms) if is_script else first)
         rests.update(range(len(steps), len(steps) + len(others)))
         steps += others
     work_max = None
@@ -81,9 +81,9 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
         work_max = limits.TRANSACTION_WORK_MAX if space.level >= MEASURED_WORK else UNLIMITED
     if (refusal := (yield from rehearse(space, head, steps, work_max, is_script))) is not None:
         return refusal
-    space.lag_ms = lag_of(space, head.time_ms)
+    space.entry.lag_ms = lag_of(space, head.time_ms)
     outcomes = yield from _carry_out(space, steps, rests)
-    space.lag_ms = 0
+    space.entry.lag_ms = 0
     return together(outcomes)
 
 
@@ -103,7 +103,7 @@ def _carry_out(space: Keyspace, steps: list[Transaction], rests: set[int]) -> Lo
     """Executes admitted steps, and returns the outcomes. The steps in `rests` add to the DEL before them."""
     outcomes: list[Outcome] = []
     room = limits.OUTBOX_REPLIES_BYTES_MAX
-    space.is_admitted = True
+    space.entry.is_admitted = True
     for at, step in enumerate(steps):
         yield pause(space, step)
         room = yield from execute_each(space, step.commands, outcomes, room)
@@ -112,6 +112,6 @@ def _carry_out(space: Keyspace, steps: list[Transaction], rests: set[int]) -> Lo
             count = outcomes[-1]
             if isinstance(more, int) and isinstance(count, int):
                 outcomes[-1] = count + more
-    space.is_admitted = False
-    space.reply_bytes += limits.OUTBOX_REPLIES_BYTES_MAX - room
+    space.entry.is_admitted = False
+    space.entry.reply_bytes += limits.OUTBOX_REPLIES_BYTES_MAX - room
     return outcomes

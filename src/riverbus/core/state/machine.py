@@ -40,6 +40,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.pausing import BEHIND_GATE
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
+from riverbus.core.state.scratch import EntryScratch
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.append import open_channel
 from riverbus.core.state.streams.stream import is_of_xadd
@@ -62,7 +63,7 @@ def _decode(_: Keyspace, command: LongTransaction) -> Lookups[list[Transaction]]
 
 
 def _configure(space: Keyspace, rules: Rules) -> Outcome:
-    space.store.change_rules(rules.with_commands_of(space.store.latest_rules), space.time_ms)
+    space.store.change_rules(rules.with_commands_of(space.store.latest_rules), space.entry.time_ms)
     return Deferred(lambda: None, ())
 
 
@@ -127,13 +128,12 @@ class StateMachine:
             return AppliedEntry(self.time_ms, [])
         entry = entry or decode_entry(data)
         store, keyspace = self.store, self.keyspace
-        time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
-        keyspace.index, keyspace.wants_events = index, wants_events
-        keyspace.events, keyspace.changes, keyspace.expired = {}, [], 0
+        time_ms = max(self.time_ms, entry.time_ms)
+        scratch = keyspace.entry = EntryScratch(index, time_ms, wants_events)
         keyspace.work = 0
         keyspace.pause_at = limits.STEPPED_FROM_WORK // 2  # the end of the same turn may take a second step
         self._sizes_before = keyspace.database_sizes()
-        before = store.memory_bytes, (store.generation, store.level, keyspace.settings)
+        before = store.memory_bytes, (store.generation, store.level, keyspace.tables.settings)
 
         functions = _APPLIERS, open_channel, effect_of
         hashed = [self.running_hash, data]
@@ -148,14 +148,14 @@ class StateMachine:
             ) is None:
                 is_last = len(outcomes) == len(ops) and batch is entry.batches[-1]
                 for lookups in self._go_on(ops, outcomes, is_last):
-                    keyspace.reply_strings = keyspace.reply_strings or {}
-                    outcomes[shared_until:] = shared(keyspace.reply_strings, outcomes[shared_until:])
+                    scratch.reply_strings = scratch.reply_strings or {}
+                    outcomes[shared_until:] = shared(scratch.reply_strings, outcomes[shared_until:])
                     shared_until = len(outcomes)
                     applied_ops = chain(*[result.ops for result in results], ops[: len(outcomes)])
                     if BEHIND_GATE.issuperset(map(type, applied_ops)):
                         yield lookups
-            results.append(BatchResult(batch.origin, batch.seq, ops, outcomes, appended, keyspace.events, marks))
-            keyspace.events = {}
+            results.append(BatchResult(batch.origin, batch.seq, ops, outcomes, appended, scratch.events, marks))
+            scratch.events = {}
             if store.ranking.heaps:
                 store.ranking.changed.update(dict(appended.counts()))
         return self._finish(index, data, results, hashed, before)
@@ -181,11 +181,13 @@ class StateMachine:
         self, index: int, data: bytes, results: list[BatchResult], hashed: list[bytes], before: _Before
     ) -> AppliedEntry:
         """Ends an entry: frees what is due, advances the running hash, and returns what the entry did."""
-        store, keyspace, (memory_before, view) = self.store, self.keyspace, before
-        time_ms = self.time_ms = keyspace.time_ms
+        store, keyspace = self.store, self.keyspace
+        scratch = keyspace.entry
+        memory_before, view = before
+        time_ms = self.time_ms = scratch.time_ms
         self.lookups = NO_LOOKUPS
-        keyspace.reply_strings = None
-        keyspace.reply_bytes = 0
+        scratch.reply_strings = None
+        scratch.reply_bytes = 0
         for result in results:  # small operations cause no pause, because the entry's size bounds them
             keyspace.work += max(len(result.outcomes), len(result.appended))
         store.expire_due(time_ms)  # replicas must free the same: never change the order of these steps
@@ -193,24 +195,23 @@ class StateMachine:
         store.make_room(time_ms, memory_before)
         if store.stored_bytes:
             hashed.append(b"%d " % store.stored_bytes)
-        if keyspace.digest:
-            hashed.append(b"%d" % keyspace.digest)
-            keyspace.digest = 0
+        if scratch.digest:
+            hashed.append(b"%d" % scratch.digest)
         stored = store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped
-        keys = keyspace.count, store.key_bytes, keyspace.publish_keys.count, keyspace.sequences.count
+        keys = keyspace.count, store.key_bytes, keyspace.tables.publish_keys.count, keyspace.tables.sequences.count
         hashed.append(_pack_counters(*stored, *store.floor, *keys))
         self.running_hash = xxh3_128_digest(b"".join(hashed))
         self.applied_index = index
         return AppliedEntry(
             time_ms,
             results,
-            keyspace.events.get(store.operation, []),
-            keyspace.changes,
-            keyspace.expired,
+            scratch.events.get(store.operation, []),
+            scratch.changes,
+            scratch.expired,
             keyspace.work,
-            keyspace.flush_index == index,
+            scratch.has_flush,
             store.generation != view[0],
-            (store.generation, store.level, keyspace.settings) != view,
+            (store.generation, store.level, keyspace.tables.settings) != view,
             len(data),
         )
 
@@ -412,7 +413,9 @@ class StateMachine:
         Like any new cluster, it begins at the highest level that its only node knows.
         """
         self.store.restore_gaps.due_since = self.time_ms
-        self.store.level, self.keyspace.membership, self.keyspace.erased = LEVEL, None, 0
+        self.store.level = LEVEL
+        self.keyspace.tables.membership = None
+        self.keyspace.erased = 0
 
     def release_some(self) -> bool:
         """Frees a bounded part of a state that another one has replaced. False once nothing is left.

@@ -108,7 +108,7 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0,
         if cold and store.may_have_apart:
             uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
         if cold and (cold := _may_be_read(uses, cold, _appends_max(uses))):
-            _Probe(space, time_ms or max(now_ms, space.time_ms)).run(uses, cold)
+            _Probe(space, time_ms or max(now_ms, space.entry.time_ms)).run(uses, cold)
     except HistoryDamaged:
         pass  # a name is in quarantine, and a read of it gets the error
     finally:

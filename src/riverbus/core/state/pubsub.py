@@ -38,28 +38,28 @@ def publish_once(space: BaseKeyspace, command: commands.PublishOnce) -> Reply:
     channel, kind, payload, key = command
     digest = PublishKeys.digest(channel, key)
     window_ms = space.store.window_for(channel).rule.window_ms
-    if (known := space.publish_keys.find(digest, space.time_ms, window_ms)) is not None:
+    if (known := space.tables.publish_keys.find(digest, space.entry.time_ms, window_ms)) is not None:
         return known.to_bytes()
     first = append(space, channel, kind, (payload,))
     if isinstance(first, ErrorReply):
         return ErrorReply(first.text)  # a copy: here the running hash covers the present text (see `effect_of`)
-    space.remember_publish(digest, first)
+    space.tables.remember_publish(digest, first, space.entry.time_ms)
     return first.to_bytes()
 
 
 def publish_run(space: BaseKeyspace, command: commands.PublishRun) -> Deferred:
     """Publishes those messages of a numbered run that are new. The reply has an id or an error for each."""
     channel, producer, sequence, payloads = command
-    is_new = producer not in space.sequences.producers
-    if is_new and not space.is_admitted and refuses_producer(space, producer):
+    is_new = producer not in space.tables.sequences.producers
+    if is_new and not space.entry.is_admitted and refuses_producer(space, producer):
         return Deferred(partial(id_replies, [(len(payloads), replies.TOO_MANY_PRODUCERS)]), (len(payloads), 0))
     parts: list[tuple[int, MessageId | ErrorReply]] = []
     effect: list[int] = []
-    for offset, count, known in space.sequences.split(producer, sequence, len(payloads)):
+    for offset, count, known in space.tables.sequences.split(producer, sequence, len(payloads)):
         if known is None:
             first = append(space, channel, PUBLISH, payloads[offset : offset + count])
             if type(first) is MessageId:
-                space.remember_run(producer, sequence + offset, count, first)
+                space.tables.remember_run(producer, sequence + offset, count, first, space.entry.time_ms)
         else:
             first = known if isinstance(known, MessageId) else replies.FORGOTTEN
         parts.append((count, first))
@@ -71,7 +71,9 @@ def refuses_producer(space: BaseKeyspace, name: bytes) -> bool:
     """True if the shard could remember this producer of runs only by forgetting another."""
     if space.level < LASTING_PRODUCERS:
         return False
-    return not space.sequences.has_room_for(name, space.time_ms - space.store.window_ms_max, space.store.room)
+    return not space.tables.sequences.has_room_for(
+        name, space.entry.time_ms - space.store.window_ms_max, space.store.room
+    )
 
 
 def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Reply]:
@@ -93,44 +95,46 @@ def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Repl
 
 
 def open_cursors(space: Keyspace, command: commands.DurableOpen) -> Reply:
-    return _charged(space, space.cursors.open(command, space.time_ms, space.level, partial(_offset_now, space)))
+    return _charged(
+        space, space.tables.cursors.open(command, space.entry.time_ms, space.level, partial(_offset_now, space))
+    )
 
 
 def save_cursors(space: Keyspace, command: commands.DurableSave) -> Reply:
-    return _charged(space, space.cursors.save(command, space.time_ms, space.level))
+    return _charged(space, space.tables.cursors.save(command, space.entry.time_ms, space.level))
 
 
 def update_presence(space: Keyspace, command: commands.PresenceUpdate) -> Reply:
     space.work += limits.MEMBER_WORK * (len(command.come) + len(command.gone))
-    changes = space.presence.change(command, space.level, space.presence_budget)
+    changes = space.tables.presence.change(command, space.level, space.tables.presence_budget)
     hooks = [hook for each in changes for hook in member_hooks(each.hooks, each.channel, each.member)]
     space.work += len(hooks)
-    space.hooks.add(hooks, space.hooks_budget)
+    space.tables.hooks.add(hooks, space.tables.hooks_budget)
     return _charged(space, changes)
 
 
 def queue_hooks(space: Keyspace, command: commands.QueueHooks) -> Reply:
     space.work += len(command.hooks)
-    space.hooks.add(command.hooks, space.hooks_budget)
-    return _charged(space, len(space.hooks.waiting))
+    space.tables.hooks.add(command.hooks, space.tables.hooks_budget)
+    return _charged(space, len(space.tables.hooks.waiting))
 
 
 def see_hooks(space: Keyspace, command: commands.HooksSeen) -> Reply:
     space.work += len(command.hooks)
-    return _charged(space, space.hooks.add_seen(command, space.level, space.hooks_budget))
+    return _charged(space, space.tables.hooks.add_seen(command, space.level, space.tables.hooks_budget))
 
 
 def count_subscribers(space: Keyspace, command: commands.CountSubscribers) -> Reply:
     space.work += 2 * len(command.counts)
-    new = space.presence.recount(command)
+    new = space.tables.presence.recount(command)
     hooks = [commands.Hook("subscription_count", channel, count_of(count)) for channel, count in new]
-    space.hooks.add(hooks, space.hooks_budget)
+    space.tables.hooks.add(hooks, space.tables.hooks_budget)
     return _charged(space, len(new))
 
 
 def hooks_sent(space: Keyspace, command: commands.HooksSent) -> Reply:
     space.work += 2 * len(command.numbers)
-    return _charged(space, space.hooks.remove(command.numbers))
+    return _charged(space, space.tables.hooks.remove(command.numbers))
 
 
 def dismiss(space: Keyspace, command: commands.Dismiss) -> Reply:
@@ -151,24 +155,29 @@ def pass_replies(space: Keyspace, command: commands.ScriptReplies) -> Reply:
 
 def open_web_client(space: Keyspace, command: commands.WebClientOpen) -> Reply:
     space.work += limits.ROW_WORK
-    return _charged(space, space.web_clients.open(command, space.time_ms, space.level, space.web_offsets_budget))
+    return _charged(
+        space, space.tables.web_clients.open(command, space.entry.time_ms, space.level, space.tables.web_offsets_budget)
+    )
 
 
 def change_web_offsets(space: Keyspace, command: commands.WebClientLeft | commands.WebClientsLost) -> Reply:
     if isinstance(command, commands.WebClientLeft):
         space.work += limits.ROW_WORK
-        return _charged(space, space.web_clients.leave(command, space.time_ms, space.level, space.web_offsets_budget))
+        return _charged(
+            space,
+            space.tables.web_clients.leave(command, space.entry.time_ms, space.level, space.tables.web_offsets_budget),
+        )
     space.work += limits.ROW_WORK * len(command.web_clients)
-    return _charged(space, space.web_clients.lose(command, space.time_ms))
+    return _charged(space, space.tables.web_clients.lose(command, space.entry.time_ms))
 
 
 def advance_web_offsets(space: Keyspace, command: commands.WebClientsAt) -> Reply:
-    return _charged(space, space.web_clients.advance(command, space.time_ms, space.level))
+    return _charged(space, space.tables.web_clients.advance(command, space.entry.time_ms, space.level))
 
 
 def _charged(space: Keyspace, reply: Reply) -> Reply:
     """Recounts the shard's memory outside its keys, after a change there, and returns `reply` as it is."""
-    space.recount()
+    space.tables.recount()
     return reply
 
 
@@ -177,5 +186,5 @@ def _offset_now(space: Keyspace, target: commands.DurableTarget) -> commands.Dur
 
     For a pattern, messages of this millisecond may still come.
     """
-    last_id = max(space.store.last_id(target.name, space.time_ms), space.store.restore_gaps.last)
-    return commands.DurableOffset(whole_ms(space.time_ms - 1) if target.space == "pattern" else last_id)
+    last_id = max(space.store.last_id(target.name, space.entry.time_ms), space.store.restore_gaps.last)
+    return commands.DurableOffset(whole_ms(space.entry.time_ms - 1) if target.space == "pattern" else last_id)

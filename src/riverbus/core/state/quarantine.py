@@ -14,10 +14,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 from zlib import crc32
 
-from riverbus._native import HistoryDamaged, NotYet
+from riverbus._native import Channel, HistoryDamaged, NotYet
 from riverbus.commands import APART_PREFIX, Erase, FlushAll, FlushDatabase, Transaction, Unreadable
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import AppliedEntry
@@ -88,17 +87,22 @@ class Quarantine:
         return self._everything or self.names.get(name.removeprefix(APART_PREFIX), "")
 
     def _guard_lookups(self) -> None:
-        """Wraps the lookups of the keyspace and the store, so that they fail for quarantined names.
+        """Makes the lookups of the keyspace and the store fail for quarantined names.
 
-        The guards shadow the methods of these two objects, so that a sound state pays nothing for them.
+        The store's guard shadows its method, so that a sound state pays no call for it.
         """
-        for owner, method in ((self._space, "see"), (self._space, "find"), (self._space.store, "get")):
-            setattr(owner, method, partial(self._look_up, getattr(owner, method)))
+        store = self._space.store
+        self._space.guard = self._check_name
+        vars(store)["get"] = partial(self._look_up, store.get)
 
-    def _look_up(self, method: Callable[..., Any], name: bytes, *rest: int) -> Any:
+    def _check_name(self, name: bytes) -> None:
+        """Raises the error of a damaged read if the name is quarantined."""
         if (damage := self._damage_of(name)) and not self._is_lifted:
             raise self._error(damage)
-        return method(name, *rest)
+
+    def _look_up(self, get: Callable[[bytes], Channel | None], name: bytes) -> Channel | None:
+        self._check_name(name)
+        return get(name)
 
     def _error(self, damage: str) -> Exception:
         """Returns the exception for a read of a quarantined name.

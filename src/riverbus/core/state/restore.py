@@ -162,8 +162,8 @@ class Restore:
         self._announced = tuple(counters)
         *_, memory, _ = counters
         store.prepare_ranking(memory)  # it then grows slice by slice, and not at once in the next entry
-        self._machine.applied_index = self._keyspace.index = index
-        self._machine.time_ms = self._keyspace.time_ms = time_ms
+        self._machine.applied_index = self._keyspace.entry.index = index
+        self._machine.time_ms = self._keyspace.entry.time_ms = time_ms
         self._machine.running_hash = running_hash
 
     def _take_tombstones(self, record: bytes) -> None:

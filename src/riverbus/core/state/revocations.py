@@ -17,14 +17,16 @@ def revoke_tokens(space: Keyspace, command: commands.RevokeTokens) -> Reply:
 
 
 def withdraw_access(space: Keyspace, command: commands.WithdrawAccess) -> Reply:
-    stamp = max(space.revocations.stamp + 1, 1000 * space.time_ms)  # the time keeps it rising after all rows expired
+    stamp = max(
+        space.tables.revocations.stamp + 1, 1000 * space.entry.time_ms
+    )  # the time keeps it rising after all rows expired
     return _add_row(space, Revocation(*command, stamp))
 
 
 def _add_row(space: Keyspace, row: Revocation) -> Reply:
     space.work += limits.ROW_WORK
-    table = space.revocations
-    now_s = min(space.time_ms // 1000, row.until_s)  # one clock that is ahead drops no row
+    table = space.tables.revocations
+    now_s = min(space.entry.time_ms // 1000, row.until_s)  # one clock that is ahead drops no row
     remedy = "change the app's secret"
     has_freed_row = False
     if space.level >= SCALED_TABLES:
@@ -32,7 +34,7 @@ def _add_row(space: Keyspace, row: Revocation) -> Reply:
         remedy += ", or raise limits.retained"
     else:
         table.expire_in_order(now_s)
-    budget = space.table_budget(limits.REVOCATIONS_PART)
+    budget = space.tables.table_budget(limits.REVOCATIONS_PART)
     if not (has_freed_row or table.has_room(row, budget)):
         table.refused += 1
         return ErrorReply(f"ERR the tokens of {len(table)} users were revoked within a day: {remedy}")

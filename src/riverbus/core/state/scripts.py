@@ -13,7 +13,7 @@ from riverbus.messages import OK, ErrorReply, Reply
 
 def script_store(space: Keyspace, command: commands.ScriptStore) -> Reply:
     """Stores a loaded script unless a SCRIPT FLUSH came in between, and returns its digest."""
-    table = space.scripts
+    table = space.tables.scripts
     digest = script_digest(command.script)
     is_flushed = command.flushes != table.flushes
     if is_flushed or digest in table.sources:
@@ -25,23 +25,23 @@ def script_store(space: Keyspace, command: commands.ScriptStore) -> Reply:
 
 
 def scripts_clear(space: Keyspace, command: commands.ScriptsClear) -> Reply:
-    space.scripts.clear(space.scripts.flushes + 1)
-    return space.scripts.flushes
+    space.tables.scripts.clear(space.tables.scripts.flushes + 1)
+    return space.tables.scripts.flushes
 
 
 def change_libraries(space: Keyspace, command: commands.LibrariesChange) -> Reply:
     """Stores or removes libraries of functions, unless a name or the limit forbids that."""
-    changed = space.scripts.libraries.after(command, space.index)
+    changed = space.tables.scripts.libraries.after(command, space.entry.index)
     if isinstance(changed, ErrorReply):
         return changed
-    space.scripts.libraries = changed
+    space.tables.scripts.libraries = changed
     space.work += len(changed.functions) // limits.ELEMENTS_PER_WRITE
     return OK
 
 
 def pass_answers(space: Keyspace, command: commands.ScriptAnswers) -> Reply:
     """Returns the replies of scripts that the leader ran for another node, or None if their writes were skipped."""
-    return command if space.effects_index == space.index else None
+    return command if space.entry.has_effects else None
 
 
 def leave_unanswered(space: Keyspace, command: commands.ScriptCalls) -> Reply:

@@ -59,7 +59,7 @@ def sweep(space: Keyspace, command: Sweep) -> Reply:
     space.work += len(command.names)
     for channel in filter(None, map(store.get, command.names)):
         if store.is_hidden(channel):
-            make_implicit(store, channel, space.time_ms)
+            make_implicit(store, channel, space.entry.time_ms)
             _forget(store, channel)
         elif channel.stream is not None and store.flush_of(channel.stream):
             space.remove(channel.stream)
@@ -67,8 +67,8 @@ def sweep(space: Keyspace, command: Sweep) -> Reply:
         elif not channel.is_on_disk:
             _move_to_disk(space, channel)
         elif not channel.is_explicit:
-            _trim(store, channel, space.time_ms, min(command.cut_ms, space.time_ms))
-        elif (key := channel.stream) is not None and key.producers.have_expired(space.time_ms):
+            _trim(store, channel, space.entry.time_ms, min(command.cut_ms, space.entry.time_ms))
+        elif (key := channel.stream) is not None and key.producers.have_expired(space.entry.time_ms):
             space.touch(key)
             freed = key.producers.memory
             key.producers.clear()
@@ -85,7 +85,7 @@ def _move_to_disk(space: Keyspace, channel: Channel) -> None:
     if not belongs_on_disk(store, channel):
         return
     if key is None:
-        store.to_disk(store.open(channel.name, space.time_ms))
+        store.to_disk(store.open(channel.name, space.entry.time_ms))
     else:
         space.touch(key)
         store.to_disk(channel)

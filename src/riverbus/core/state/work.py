@@ -116,6 +116,6 @@ def _collected(space: BaseKeyspace, task: Steps, bytes_max: int) -> Steps:
         room -= size_of((chunk,), _FRAMING_BYTES)
         if room < 0:
             return REPLY_TOO_LARGE
-        items += chunk if space.reply_strings is None else shared(space.reply_strings, chunk)
+        items += chunk if space.entry.reply_strings is None else shared(space.entry.reply_strings, chunk)
         yield limits.WORK_US * reply_work(chunk)
     return items if reply.wrap is None else reply.wrap(items)

@@ -61,7 +61,7 @@ def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
         return True
 
     may_have_many_producers = store.key_bytes + growth >= PRODUCER_COST * limits.IDMP_PRODUCERS_MAX
-    if (may_have_many_producers or space.sequences.count) and _may_refuse_a_producer(space, transaction):
+    if (may_have_many_producers or space.tables.sequences.count) and _may_refuse_a_producer(space, transaction):
         return True
 
     has_limit = not _LIMITED.isdisjoint(map(type, transaction.commands))

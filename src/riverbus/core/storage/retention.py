@@ -230,7 +230,7 @@ class Retention:
         """Adds what a shard has dropped and refused since the last poll to the totals."""
         replica = shard.replica
         machine, cut = replica.machine, replica.machine.store.cut
-        keys = machine.keyspace.publish_keys
+        keys = machine.keyspace.tables.publish_keys
         refusals = cut.refused, shard.store.disk_refusals
         counts = (cut.count, cut.bytes, cut.age, cut.memory, cut.disk, *refusals, keys.pushed_out)
         seen = self._seen.get(shard.number)

@@ -274,7 +274,9 @@ def opened(paths: Sequence[Path], room: Path) -> Iterator[Salvage]:
                 if not directory.cluster:
                     with _scratch(room) as scratch:
                         directory.identify(
-                            rebuild(0, [directory], scratch).machine.keyspace.membership if directory.lasts else None
+                            rebuild(0, [directory], scratch).machine.keyspace.tables.membership
+                            if directory.lasts
+                            else None
                         )
             else:
                 sources.append(BackupSource(path))

@@ -30,7 +30,7 @@ def wait(node: FakeNode) -> None:
 
 
 def cursors(node: FakeNode) -> int:
-    return sum(machine.keyspace.cursors.count for machine in node.machines)
+    return sum(machine.keyspace.tables.cursors.count for machine in node.machines)
 
 
 @pytest.mark.parametrize("space", ["channel", "pattern", "shard"])

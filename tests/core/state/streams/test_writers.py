@@ -28,7 +28,7 @@ def write(attempt, number, *messages, end="", key=b"s"):
 
 
 def hooks_of(shard):
-    return [(hook.name, hook.more) for _, hook in shard.machine.keyspace.hooks.after(0)]
+    return [(hook.name, hook.more) for _, hook in shard.machine.keyspace.tables.hooks.after(0)]
 
 
 ENDS = {

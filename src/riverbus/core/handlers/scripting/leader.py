@@ -117,7 +117,7 @@ class _DraftRun:
         """
         caller = self._caller
         caller.scripts = scripts
-        functions = caller.real.scripts.libraries.by_stamp
+        functions = caller.real.tables.scripts.libraries.by_stamp
         first_effect = len(caller.draft.effects)
         replies: list[bytes] = []
         verdict: Verdict = "again"
@@ -239,7 +239,7 @@ class _DraftCaller(ScriptCaller):
         old.refusal = None
         if len(old.effects) == kept and not is_damaged:
             return
-        draft = self.draft = draft_of_entry(self.real, old.index, old.time_ms)
+        draft = self.draft = draft_of_entry(self.real, old.entry.index, old.entry.time_ms)
         self._lister = None
         for command in old.effects[:kept]:
             if type(command) is Publish:

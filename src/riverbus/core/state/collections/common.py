@@ -104,8 +104,8 @@ def for_adding(
 
 def create(space: BaseKeyspace, name: bytes, kind: type[KeyT]) -> KeyT:
     """Creates an empty collection, whatever the budget. The caller must fill it."""
-    space.changes.append(("", CREATED, name))
-    created = kind(name, space.store.epoch, space.index, kind.new_items())
+    space.entry.changes.append(("", CREATED, name))
+    created = kind(name, space.store.epoch, space.entry.index, kind.new_items())
     space.add(created)
     return created
 
@@ -113,16 +113,16 @@ def create(space: BaseKeyspace, name: bytes, kind: type[KeyT]) -> KeyT:
 def changed(space: BaseKeyspace, key: CollectionKey, event: str) -> None:
     """Accounts for a change of `key.items`, and deletes the key if it is empty."""
     items = key.items
-    key.version = space.index
-    space.digest += items.digest
+    key.version = space.entry.index
+    space.entry.digest += items.digest
     if growth := items.memory - key.charged:
         key.charged += growth
         space.store.charge_keys(growth)
-    if space.wants_events:
+    if space.entry.wants_events:
         space.event(key.event_class, event, key.name)
     if not items:
         space.leave(key)
-        if space.wants_events:
+        if space.entry.wants_events:
             space.event("g", "del", key.name)
 
 
@@ -135,13 +135,13 @@ def store(space: BaseKeyspace, name: bytes, kind: type[CollectionKey], items: It
     growth = COLLECTION_COST + len(name) + items.memory - (0 if old is None or type(old) is StreamKey else old.memory)
     if growth > 0 and not space.admits(growth):
         return replies.OUT_OF_MEMORY
-    key = kind(name, space.store.epoch, space.index, items)
+    key = kind(name, space.store.epoch, space.entry.index, items)
     if old is None:
         space.add(key)
     else:
         space.remove(old)
         space.adopt(key)
-    space.changes.append(("", CREATED, name))
+    space.entry.changes.append(("", CREATED, name))
     changed(space, key, event)
     return len(items)
 

@@ -34,9 +34,12 @@ from riverbus.core.state.execute import ON_STREAMS, ON_VALUES, READS, WRITES
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.keys.leases import LeaseIndex
 from riverbus.core.state.keys.lifetime import make_implicit
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import LIMIT_ERRORS, TOO_MUCH_WORK, Deferred, Outcome
+from riverbus.core.state.scratch import EntryScratch
+from riverbus.core.state.tables import PublishTables
 from riverbus.core.state.work import completed, measured
 from riverbus.messages import ErrorReply, Reply, Status
 
@@ -50,40 +53,49 @@ _LOG_WRITES = WRITES | {Publish: pubsub.publish}
 class Draft(BaseKeyspace):
     """A keyspace with copies of a few names, on which commands run without changing the shard.
 
-    It has none of a shard's tables, so it costs a few microseconds.
+    It copies none of a shard's tables, so it costs a few microseconds.
     Memory has no limit, unless `limit_memory` is called. `source_of` finds the shard of a name, if there are several.
     """
 
-    # CPython reads attributes quickly only from slots, or from an object that has at most 30 of them.
     __slots__ = (
         "_keys",
+        "_leases",
         "_partial",
+        "_real",
+        "_source_of",
+        "_tables",
+        "bytes_before_script",
+        "deleted",
         "effects",
+        "freeable",
+        "is_installable",
+        "log_writes",
         "originals",
         "outcome",
+        "refusal",
+        "reply_max",
         "size",
         "size_max",
         "values",
-        "work",
         "work_max",
     )
     store: DraftStore
     is_small = True
-    reply_max = UNLIMITED  # the bytes of a read's reply, if the node's memory allows fewer than a client may get
-    freeable: Iterator[int] = iter(())  # memory of keys that are flushed and not copied, counted when a write needs it
-    bytes_before_script = 0  # the memory in use when a script began, while it may still get an overdraft
 
     def __init__(self, real: Keyspace, source_of: Callable[[bytes, Parts], Keyspace] | None = None) -> None:
         self._keys: dict[bytes, Key] = {}
-        super().__init__(DraftStore(real.store), [self._keys] * PARTITIONS)
+        super().__init__(DraftStore(real.store), [self._keys] * PARTITIONS, EntryScratch(1, real.entry.time_ms))
         self._real = real
-        self.time_ms = real.time_ms
-        self.index = 1
         self._source_of = source_of
         self._partial: dict[bytes, tuple[Parts, list[AnyCommand]]] = {}  # logs with their parts, and their writes
+        self._tables: PublishTables | None = None  # few drafts need these two, so they are made on demand
+        self._leases: LeaseIndex | None = None
 
         self.size = 0  # like `work`, of the commands that were run
         self.work_max = self.size_max = self.pause_at = UNLIMITED
+        self.reply_max = UNLIMITED  # the bytes of a read's reply, if memory allows fewer than a client may get
+        self.freeable: Iterator[int] = iter(())  # memory of flushed keys without a copy, counted when a write needs it
+        self.bytes_before_script = 0  # the memory in use when a script began, while it may still get an overdraft
         self.refusal: ErrorReply | None = None  # the first limit that one of them has met
         self.effects: list[AnyCommand] = []  # all writes. Even one that fails may have freed an expired key
         self.outcome: Outcome = None  # of the last write
@@ -101,7 +113,7 @@ class Draft(BaseKeyspace):
         """
         self._real = real
         self.store = DraftStore(real.store)
-        self.time_ms = time_ms
+        self.entry.time_ms = time_ms
 
     def limit_memory(self) -> None:
         """Leaves further writes as much memory and disk space as the shard has."""
@@ -126,7 +138,7 @@ class Draft(BaseKeyspace):
         write = WRITES.get(kind)
         if write is None:
             space = self if has_copies else self._space_to_read(command, names)
-            outcome = READS[kind](space, command, self.time_ms)
+            outcome = READS[kind](space, command, self.entry.time_ms)
         else:
             self.effects.append(command)
             outcome = write(self, command) if has_copies else self._borrow_and_write(command, names)
@@ -226,9 +238,9 @@ class Draft(BaseKeyspace):
         if name in self._partial:
             _, writes = self._partial[name]
             writes.append(command)
-        installed = self.digest, self.expired
+        installed = self.entry.digest, self.entry.expired
         outcome = _LOG_WRITES[type(command)](self, command)
-        self.digest, self.expired = installed
+        self.entry.digest, self.entry.expired = installed
         return outcome
 
     # --- copies -------------------------------------------------------------------------------------------------------
@@ -248,15 +260,15 @@ class Draft(BaseKeyspace):
         parts = WHOLE if len(had) >= _PARTS_MAX or is_replay_long else had | parts
 
         # Replace the copy by a larger one, and replay its writes. They must be neither refused nor counted again.
-        counts = store.explicit_bytes, store.stored_bytes, self.digest, self.expired
+        counts = store.explicit_bytes, store.stored_bytes, self.entry.digest, self.entry.expired
         del self._partial[name]
         self._give_back(name)
         self._borrow_to_run(name, parts, writes)
-        self.is_admitted = True
+        self.entry.is_admitted = True
         for command in writes:
             completed(self, _LOG_WRITES[type(command)](self, command))
-        self.is_admitted = False
-        store.explicit_bytes, store.stored_bytes, self.digest, self.expired = counts
+        self.entry.is_admitted = False
+        store.explicit_bytes, store.stored_bytes, self.entry.digest, self.entry.expired = counts
 
     def _borrow_to_run(self, name: bytes, parts: Parts, writes: list[AnyCommand]) -> None:
         """Copies a key into the draft, or these parts of a stream, without counting it against memory or disk.
@@ -316,7 +328,7 @@ class Draft(BaseKeyspace):
             copy.is_explicit = True
         elif real.is_deleted(channel):
             copy.stream = channel.stream
-            make_implicit(store, copy, self.time_ms)
+            make_implicit(store, copy, self.entry.time_ms)
 
     def _give_back(self, name: bytes) -> None:
         """Forgets the copies of a name, so that it can be borrowed again."""
@@ -327,6 +339,18 @@ class Draft(BaseKeyspace):
 
     # --- where it differs from a shard's keyspace ---------------------------------------------------------------------
 
+    @property
+    def tables(self) -> PublishTables:
+        if self._tables is None:
+            self._tables = PublishTables(self.store)
+        return self._tables
+
+    @property
+    def leases(self) -> LeaseIndex:
+        if self._leases is None:
+            self._leases = LeaseIndex()
+        return self._leases
+
     def find(self, name: bytes) -> Key | None:
         return self._keys.get(name)
 
@@ -336,7 +360,7 @@ class Draft(BaseKeyspace):
 
     def take(self, name: bytes) -> Key | None:
         key = self._keys.get(name)
-        has_expired = key is not None and NO_EXPIRY < key.expire_ms <= self.time_ms - self.lag_ms
+        has_expired = key is not None and NO_EXPIRY < key.expire_ms <= self.entry.time_ms - self.entry.lag_ms
         return super().take(name) if has_expired or self.flushed else key
 
     def partition(self, number: int) -> Collection[Key]:
@@ -367,7 +391,7 @@ class Draft(BaseKeyspace):
 
         No entry ends on a draft, so it neither counts nor orders expiries.
         """
-        key.version = self.index
+        key.version = self.entry.index
         key.expire_ms = expire_ms
 
     def expiry_event(self, event: str, key: StreamKey) -> None:

@@ -27,14 +27,14 @@ from riverbus.core.state.operations import AnyCommand
 def draft_of_entry(space: Keyspace, index: int, time_ms: int) -> Draft:
     """Returns a draft on which commands have the results that they will have in this entry, which is the next one."""
     draft = Draft(space)
-    draft.index, draft.time_ms = index, time_ms
+    draft.entry.index, draft.entry.time_ms = index, time_ms
     draft.store.applies_rules = True
     draft.limit_memory()
     return draft
 
 
 def effects_of(draft: Draft) -> Transaction:
-    return Transaction((), tuple(draft.effects), drafted_for=draft.index)
+    return Transaction((), tuple(draft.effects), drafted_for=draft.entry.index)
 
 
 def keep_for_install(space: Keyspace, draft: Draft) -> None:
@@ -47,23 +47,23 @@ def keep_for_install(space: Keyspace, draft: Draft) -> None:
 def apply_effects(space: Keyspace, effects: Transaction) -> int:
     """Applies the effects and returns 1. If another entry has taken their index, it does nothing and returns 0."""
     install, space.install_draft = space.install_draft, None
-    if effects.drafted_for != space.index:
+    if effects.drafted_for != space.entry.index:
         return 0
-    if install is None or space.wants_events:
+    if install is None or space.entry.wants_events:
         _execute(space, effects.commands)
     else:
         install(space)
-    space.effects_index = space.index
+    space.entry.has_effects = True
     return 1
 
 
 def _execute(space: Keyspace, writes: Sequence[AnyCommand]) -> None:
     """Executes writes at once, without refusing any for lack of room."""
-    space.is_admitted = True
+    space.entry.is_admitted = True
     try:
         whole(execute_each(space, writes, [], limits.OUTBOX_REPLIES_BYTES_MAX))  # DRAFT_WORK bounds them
     finally:
-        space.is_admitted = False
+        space.entry.is_admitted = False
 
 
 def _install(draft: Draft, space: Keyspace) -> None:
@@ -82,10 +82,10 @@ def _install(draft: Draft, space: Keyspace) -> None:
         elif new is not None:
             new.epoch = space.store.epoch
             space.adopt(new)
-    changes = dict.fromkeys(draft.changes)
-    space.changes += [(kind, event, name) for kind, event, name in changes if event == CREATED and name in values]
-    space.digest += draft.digest
-    space.expired += draft.expired
+    changes = dict.fromkeys(draft.entry.changes)
+    space.entry.changes += [(kind, event, name) for kind, event, name in changes if event == CREATED and name in values]
+    space.entry.digest += draft.entry.digest
+    space.entry.expired += draft.entry.expired
     space.work += len(values)
     _execute(space, draft.log_writes)
 

@@ -26,7 +26,7 @@ class DraftLister(Lister):
     """
 
     def __init__(self, draft: Draft, spaces: Sequence[Keyspace], stamps: Stamps | None = None) -> None:
-        super().__init__(spaces, draft.time_ms, draft.reply_max)
+        super().__init__(spaces, draft.entry.time_ms, draft.reply_max)
         self._draft = draft
         self._stamps = stamps
         self._indexed = 0  # so many of the borrowed names are in the next three
@@ -61,7 +61,7 @@ class DraftLister(Lister):
             self._copied[database] += 1
 
     def _list(self, selection: Selection, space: Keyspace, span: range) -> Task[Listed]:
-        index = space.index
+        index = space.entry.index
         listed = yield from selection.in_span(space, span)
         if self._stamps is not None:
             self._stamps.add_listed(space, index, selection, span, listed)

@@ -71,7 +71,7 @@ class Stamps:
     def source_of(self, name: bytes, parts: Parts) -> Keyspace:
         """Records a name's version before a script reads it, to detect conflicts, and returns its keyspace."""
         real = self._keyspace_of(name)
-        state = real, real.index
+        state = real, real.entry.index
         with_groups = not parts <= ENTRIES
         if self._stamped_at.get(name) == state and not with_groups:
             return real
@@ -80,7 +80,7 @@ class Stamps:
         stamp = stamp_of(real, name, self.time_ms)
         before = self.by_name.get(name)
         channel = real.store.log_of(name)
-        has_later_ids = channel is not None and self.time_ms < channel.last_ms <= real.time_ms
+        has_later_ids = channel is not None and self.time_ms < channel.last_ms <= real.entry.time_ms
         has_changed = before is not None and not stamp.startswith(before)
         if has_later_ids or has_changed or self._is_newer_than_hold(real.find(name)):
             self.by_name[name] = NEVER
@@ -99,7 +99,7 @@ class Stamps:
     def add_listed(self, real: Keyspace, index: int, selection: Selection, span: range, listed: Listed) -> None:
         """Records the keys that a script has found in a span. It began to read them after the entry at `index`."""
         name = listing_name(selection.database, selection.pattern)
-        self._states |= {(real, index), (real, real.index)}
+        self._states |= {(real, index), (real, real.entry.index)}
         is_unchanged = self._listed[name].add(span, listed)
         self.has_listing_changed |= not is_unchanged or any(map(self._is_newer_than_hold, listed.values()))
         self.listings[name] = self._listed[name].stamp
@@ -107,7 +107,7 @@ class Stamps:
     def add_count(self, real: Keyspace, database: int) -> None:
         """Records the number of a database's keys, which a script reads now."""
         stamp = count_stamp(real, database)
-        self._states.add((real, real.index))
+        self._states.add((real, real.entry.index))
         first = self.listings.setdefault(listing_name(database, None), stamp)
         self.has_listing_changed |= stamp != first
 
@@ -122,5 +122,5 @@ class Stamps:
     def is_current(self, name: bytes) -> bool:
         """True if the name is unchanged, as far as this node knows."""
         real = self._keyspace_of(name)
-        now_ms = self.time_ms if self.held_index else max(self.time_ms, real.time_ms)
+        now_ms = self.time_ms if self.held_index else max(self.time_ms, real.entry.time_ms)
         return stamp_of(real, name, now_ms).startswith(self.by_name[name])

@@ -7,9 +7,7 @@ tables that only a shard has.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager
-from functools import cached_property
+from collections.abc import Collection, Iterable
 from zlib import crc32
 
 from msgspec.msgpack import Encoder
@@ -19,12 +17,10 @@ from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, Hook, split_name
 from riverbus.core.model.levels import ALL_OR_NOTHING, HTTP_STREAMS, STAMPS
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.ports.results import LEASE_NEWS, Event
+from riverbus.core.ports.results import LEASE_NEWS
 from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.channels.history import visible_length
-from riverbus.core.state.idempotency.keys import Producers, PublishKeys
-from riverbus.core.state.idempotency.sequences import Sequences
-from riverbus.core.state.keys.deletions import Deletions
+from riverbus.core.state.idempotency.keys import Producers
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import (
     KEY_COST,
@@ -38,6 +34,8 @@ from riverbus.core.state.keys.key import (
 )
 from riverbus.core.state.keys.leases import LeaseIndex
 from riverbus.core.state.keys.lifetime import make_implicit
+from riverbus.core.state.scratch import EntryScratch
+from riverbus.core.state.tables import PublishTables
 from riverbus.messages import MessageId
 
 _encode = Encoder().encode
@@ -46,49 +44,42 @@ _encode = Encoder().encode
 class BaseKeyspace(ABC):
     """Keys, and the ways in which commands read and change them.
 
-    `time_ms` and `index` belong to the entry that is applied now.
+    A command gets only the keyspace. From there it reaches the channels (`store`), the other replicated tables
+    (`tables`), and the scratch of the entry that is applied now (`entry`).
     """
 
-    reply_strings: dict[bytes, bytes] | None = None  # from an entry's first pause to its end; see `work.shared`
-    lag_ms = 0  # deadlines are set and met so long before `time_ms`: when the script ran whose writes are applied
-    erased = 0  # the index of the last BUS.ERASE
-    flush_index = 0  # of the last entry that deleted keys without naming them in `changes`; not replicated
+    __slots__ = (
+        "_expiries",
+        "cataloged",
+        "count",
+        "entry",
+        "erased",
+        "flushed",
+        "others",
+        "partitions",
+        "pause_at",
+        "store",
+        "work",
+    )
 
-    # Few drafts need these, so they are made on demand.
-    deletions: cached_property[Deletions] = cached_property(lambda _: Deletions())
-    leases: cached_property[LeaseIndex] = cached_property(lambda _: LeaseIndex())
-    publish_keys: cached_property[PublishKeys] = cached_property(lambda _: PublishKeys())
-    sequences: cached_property[Sequences] = cached_property(lambda _: Sequences())
-
-    def __init__(self, store: BaseStore, partitions: list[dict[bytes, Key]]) -> None:
+    def __init__(self, store: BaseStore, partitions: list[dict[bytes, Key]], entry: EntryScratch) -> None:
         self.store = store
+        self.entry = entry
         self.partitions = partitions
         self.count = 0  # like `others`, it includes the keys that FLUSHDB has deleted and that are not freed yet
         self.cataloged = 0  # the part of `count` that is in no partition
         self.others: dict[int, tuple[int, int]] = {}  # by database other than 0: its keys, and those that expire
         self.flushed: list[dict[bytes, Key]] = []  # deleted by FLUSHALL; their streams still have messages
+        self.erased = 0  # the index of the last BUS.ERASE
         self._expiries = Expiries()
-        self._other_bytes = 0
 
-        self.index = 0
-        self.time_ms = 0
-        self.wants_events = False
-        self.events: dict[int, list[Event]] = {}  # of the present batch, by the index of the operation
-        self.changes: list[Event] = []  # these three are for the present `AppliedEntry`
-        self.expired = 0
+        # The meter (work.py). Reads use it too, outside any entry. native/src/batch.rs knows both by name.
         self.work = 0
-        self.pause_at = 0  # when `work` has reached this, the turn's part of the entry is done (work.py)
-        self.digest = 0  # for the running hash: a sum over the collections and `HttpState`s that the entry has changed
-        self.is_admitted = False  # a transaction is being applied that was admitted as a whole (admission.py)
+        self.pause_at = 0  # when `work` has reached this, the turn's part of the entry is done
 
     @property
     def level(self) -> int:
         return self.store.level
-
-    @property
-    def memory(self) -> int:
-        """The memory of the keys, and of everything else in the keyspace."""
-        return self.store.key_bytes + self._other_bytes
 
     @property
     def expiring_count(self) -> int:
@@ -127,6 +118,16 @@ class BaseKeyspace(ABC):
                 del self.others[database]
 
     # --- what a shard and a draft do differently ----------------------------------------------------------------------
+
+    @property
+    @abstractmethod
+    def tables(self) -> PublishTables:
+        """The replicated tables beside the keys."""
+
+    @property
+    @abstractmethod
+    def leases(self) -> LeaseIndex:
+        """The leases by which writers hold streams."""
 
     @property
     @abstractmethod
@@ -189,7 +190,8 @@ class BaseKeyspace(ABC):
             self._unhide(name)
         key = store.find_key(name, self.partitions, self.cataloged)
         if key is not None and (
-            NO_EXPIRY < key.expire_ms <= self.time_ms - self.lag_ms or (store.database_flushes and store.flush_of(key))
+            NO_EXPIRY < key.expire_ms <= self.entry.time_ms - self.entry.lag_ms
+            or (store.database_flushes and store.flush_of(key))
         ):
             self._free(key)
             return None
@@ -197,7 +199,7 @@ class BaseKeyspace(ABC):
 
     def length_of(self, channel: Channel) -> int:
         """Counts the channel's messages that are not too old."""
-        return visible_length(channel, self.store.cut_ms(channel, self.time_ms))
+        return visible_length(channel, self.store.cut_ms(channel, self.entry.time_ms))
 
     def of(self, database: int, keys: Iterable[Key]) -> Iterable[Key]:
         """Selects the keys of one database."""
@@ -213,39 +215,30 @@ class BaseKeyspace(ABC):
             self._preserve(key)
             key.epoch = self.store.epoch
         if type(key) is StreamKey and self.store.level >= STAMPS:
-            key.revision = self.index
+            key.revision = self.entry.index
 
     def changed(self, key: Key) -> None:
         """Prepares a key for a change, and gives it a new version so that WATCH notices."""
         if key.epoch != self.store.epoch:
             self.touch(key)
-        key.version = self.index
+        key.version = self.entry.index
 
     def event(self, kind: str, event: str, name: bytes) -> None:
         """Records an event of a key, for keyspace notifications and blocked readers.
 
         Frequent commands that concern no blocked reader skip this call unless `wants_events`.
         """
-        if (self.wants_events or kind == "t") and event != "xadd":
-            self.changes.append((kind, event, name))
-        if self.wants_events:
-            self.events.setdefault(self.store.operation, []).append((kind, event, name))
+        if (self.entry.wants_events or kind == "t") and event != "xadd":
+            self.entry.changes.append((kind, event, name))
+        if self.entry.wants_events:
+            self.entry.events.setdefault(self.store.operation, []).append((kind, event, name))
 
     def admits(self, memory: int) -> bool:
         """True if a write may take so much more memory.
 
         Frequent commands skip this call if it fits into `store.room`.
         """
-        return self.is_admitted or self._reclaim(memory) or self.store.cut.refuse()
-
-    @contextmanager
-    def admitted(self) -> Iterator[None]:
-        """Lets the block write without a check of the room."""
-        was_admitted, self.is_admitted = self.is_admitted, True
-        try:
-            yield
-        finally:
-            self.is_admitted = was_admitted
+        return self.entry.is_admitted or self._reclaim(memory) or self.store.cut.refuse()
 
     def is_shrunk_by(self, key: Key | None, value: bytes) -> bool:
         """True if the value is shorter than the string that it replaces. Then a full shard takes it, too."""
@@ -264,7 +257,7 @@ class BaseKeyspace(ABC):
         growth = state.memory - (0 if key.http is None else key.http.memory)
         self.changed(key)
         key.http = state
-        self.digest += xxh3_64_intdigest(_encode(state))
+        self.entry.digest += xxh3_64_intdigest(_encode(state))
         if growth:
             self._charge_record(key, growth)
 
@@ -280,10 +273,10 @@ class BaseKeyspace(ABC):
         before = key.writer
         self.changed(key)
         key.writer = writer
-        self.digest += xxh3_64_intdigest(_encode(writer))
+        self.entry.digest += xxh3_64_intdigest(_encode(writer))
         is_append = before is not None and before.terms is writer.terms and before.attempt == writer.attempt
         if is_append:
-            self.leases.hold(key.name, writer, self.index)
+            self.leases.hold(key.name, writer, self.entry.index)
             return
         growth = writer.memory
         lease_growth = writer.lease_memory
@@ -291,14 +284,14 @@ class BaseKeyspace(ABC):
             growth -= before.memory
             lease_growth -= before.lease_memory
             self.leases.release(key.name, before)
-        self.leases.hold(key.name, writer, self.index)
+        self.leases.hold(key.name, writer, self.entry.index)
         self._charge_record(key, growth, lease_growth)
 
     def notify_writer(self, key: StreamKey) -> None:
         """Wakes the client of a stream's writer, from which somebody else is about to take the stream."""
         if key.writer is not None and (lease := self.leases.get(key.writer.terms.lease)) is not None:
-            lease.news_index = self.index
-            self.changes.append(("", "lease", LEASE_NEWS + key.writer.terms.lease))
+            lease.news_index = self.entry.index
+            self.entry.changes.append(("", "lease", LEASE_NEWS + key.writer.terms.lease))
 
     def refile(self, key: StreamKey, memory: int, log_name: bytes = b"") -> None:
         """Adds `memory` to a disk stream's key, and decides anew whether it is kept in the catalog or in memory.
@@ -333,7 +326,7 @@ class BaseKeyspace(ABC):
         return key.is_cataloged
 
     def new_string(self, name: bytes, value: bytes) -> StringKey:
-        key = StringKey(name, self.store.epoch, self.index, value)
+        key = StringKey(name, self.store.epoch, self.entry.index, value)
         self.add(key)
         return key
 
@@ -356,15 +349,15 @@ class BaseKeyspace(ABC):
         if type(key) is StringKey:
             if key.epoch != store.epoch:
                 self.touch(key)
-            key.version, key.first, key.appended = self.index, value, ()
+            key.version, key.first, key.appended = self.entry.index, value, ()
             if growth:
                 store.charge_keys(growth)
         elif key is None:
             key = self.new_string(name, value)
         else:
             self.remove(key)
-            self.adopt(key := StringKey(name, store.epoch, self.index, value))
-        if self.wants_events:
+            self.adopt(key := StringKey(name, store.epoch, self.entry.index, value))
+        if self.entry.wants_events:
             self.event("$", event, name)
         return key
 
@@ -373,9 +366,9 @@ class BaseKeyspace(ABC):
         name = channel.name.removeprefix(APART_PREFIX)
         store = self.store
         memory = KEY_COST + STREAM_COST + len(name)
-        key = StreamKey(name, store.epoch, self.index, store.flushes, {}, Producers(), memory, floor=floor)
+        key = StreamKey(name, store.epoch, self.entry.index, store.flushes, {}, Producers(), memory, floor=floor)
         channel.stream, key.log_name, key.is_on_disk = key, channel.name, channel.is_on_disk
-        key.created = self.index if store.level >= HTTP_STREAMS else 0
+        key.created = self.entry.index if store.level >= HTTP_STREAMS else 0
         self.add(key)
         return key
 
@@ -383,7 +376,7 @@ class BaseKeyspace(ABC):
         """Adds a key that is restored, is renamed or replaces another, with its expiry and without an event."""
         self.add(key, is_new=False)
         if type(key) is StreamKey and key.writer is not None:
-            self.leases.hold(key.name, key.writer, self.index)
+            self.leases.hold(key.name, key.writer, self.entry.index)
         if key.expire_ms != NO_EXPIRY:
             self._expiries.enter(key)
 
@@ -393,18 +386,15 @@ class BaseKeyspace(ABC):
         if isinstance(key, StreamKey):
             channel = self.store.get(key.log_name)
             assert channel is not None
-            make_implicit(self.store, channel, self.time_ms)
+            make_implicit(self.store, channel, self.entry.time_ms)
 
     def flush(self) -> None:
         """Deletes all keys at once. Later entries free them."""
-        old = self.partitions
+        self.flushed += filter(None, self.partitions)
         self.partitions = [{} for _ in range(PARTITIONS)]
-        for number, partition in enumerate(old):
-            if partition or self.cataloged:
-                self.deletions.forget(number, self.index)
-        self.flushed += filter(None, old)
         self.store.flushes += 1
-        self.store.database_flushes, self.flush_index = {}, self.index
+        self.store.database_flushes = {}
+        self.entry.has_flush = True
         self.count = 0
         self.others = {}
         self.store.charge_keys(-self.store.key_bytes)
@@ -415,26 +405,12 @@ class BaseKeyspace(ABC):
         """Frees the messages of a name's stream, if FLUSHALL has deleted it."""
         channel = self.store.log_of(name)
         if channel is not None and self.store.is_hidden(channel):
-            make_implicit(self.store, channel, self.time_ms)
+            make_implicit(self.store, channel, self.entry.time_ms)
 
     def _free(self, key: Key) -> None:
         """Removes a key that has expired, with its event, or one that FLUSHDB has deleted."""
         flush = self.store.flush_of(key) if self.store.database_flushes else None
         self.remove(key)
         if flush is None:
-            self.expired += 1
+            self.entry.expired += 1
             self.event("x", "expired", key.name)
-
-    def remember_publish(self, digest: bytes, id_: MessageId) -> None:
-        store = self.store
-        growth = self.publish_keys.add(digest, id_, self.time_ms, store.epoch, store.window_ms_max)
-        self._other_bytes += growth  # `recount` would make a keyed publish a tenth slower
-        store.charge(growth)
-
-    def remember_run(self, producer: bytes, first: int, count: int, id_: MessageId) -> None:
-        store = self.store
-        growth = self.sequences.add(
-            producer, first, count, id_, self.time_ms, store.window_ms_max, store.epoch, store.level
-        )
-        self._other_bytes += growth
-        store.charge(growth)

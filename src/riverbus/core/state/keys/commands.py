@@ -1,7 +1,7 @@
 """Commands on keys of any type, such as DEL, RENAME and EXPIRE, and on strings. They answer as Redis 7.2 does.
 
-Writes happen at the time of their entry, `space.time_ms`. Reads are given the time of the client that asks.
-The deadlines of a script on the slow path count from when it ran, which is `space.lag_ms` earlier.
+Writes happen at the time of their entry, `space.entry.time_ms`. Reads are given the time of the client that asks.
+The deadlines of a script on the slow path count from when it ran, which is `space.entry.lag_ms` earlier.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ def _remove_keys(space: BaseKeyspace, command: commands.FlushDatabase) -> int:
         for name in sorted(key.name for key in space.of(command.database, partition)):
             if (key := space.find(name)) is not None:
                 space.remove(key)
-                space.changes.append(("g", "del", name))
+                space.entry.changes.append(("g", "del", name))
         number += 1
     return number if number < PARTITIONS else 0
 
@@ -205,7 +205,7 @@ def copy(space: BaseKeyspace, command: commands.CopyKey) -> Reply:
         return 0
     if isinstance(key, StreamKey):
         return replies.STREAM_NOT_COPIED
-    twin = replace(key.frozen(), name=new_name, epoch=space.store.epoch, version=space.index, queued_ms=NO_EXPIRY)
+    twin = replace(key.frozen(), name=new_name, epoch=space.store.epoch, version=space.entry.index, queued_ms=NO_EXPIRY)
     growth = twin.memory - (0 if there is None or isinstance(there, StreamKey) else there.memory)
     if growth > 0 and not space.admits(growth):
         return replies.OUT_OF_MEMORY
@@ -214,7 +214,7 @@ def copy(space: BaseKeyspace, command: commands.CopyKey) -> Reply:
     space.event("n", "new", new_name)
     space.adopt(twin)
     if isinstance(twin, CollectionKey):
-        space.changes.append(("", CREATED, new_name))
+        space.entry.changes.append(("", CREATED, new_name))
     space.event("g", "copy_to", new_name)
     return 1
 
@@ -227,33 +227,33 @@ def _rename(space: BaseKeyspace, key: Key, new_name: bytes) -> None:
     space.event("n", "new", new_name)
     if not isinstance(key, StreamKey):
         space.leave(key)
-        space.adopt(replace(key, name=new_name, epoch=space.store.epoch, version=space.index))
+        space.adopt(replace(key, name=new_name, epoch=space.store.epoch, version=space.entry.index))
         if isinstance(key, CollectionKey):
-            space.changes.append(("", CREATED, new_name))
+            space.entry.changes.append(("", CREATED, new_name))
         return
     store = space.store
     source = store.get(key.log_name)
     log_name = store.log_name(new_name)
     assert source is not None
     space.leave(key)
-    target = empty_like(store, log_name, source, space.time_ms)
+    target = empty_like(store, log_name, source, space.entry.time_ms)
     former = target.last_id
     floor = max(key.floor, former)
     memory = key.memory - len(key.name) + len(new_name)
-    renamed = replace(key, name=new_name, version=space.index, memory=memory, floor=floor, log_name=log_name)
-    renamed.created = space.index if store.level >= HTTP_STREAMS else 0
+    renamed = replace(key, name=new_name, version=space.entry.index, memory=memory, floor=floor, log_name=log_name)
+    renamed.created = space.entry.index if store.level >= HTTP_STREAMS else 0
     store.set_explicit(target, True)
     store.set_key(target, renamed)
     move(store, source, target)
-    make_implicit(store, source, space.time_ms)
+    make_implicit(store, source, space.entry.time_ms)
     space.adopt(renamed)
     succession.on_renamed(space, renamed, target, former)
-    space.changes.append(("g", "rename_to", new_name))
+    space.entry.changes.append(("g", "rename_to", new_name))
 
 
 def expire(space: BaseKeyspace, command: commands.Expire) -> Reply:
     name, ms, is_absolute, condition, verb = command
-    now_ms = space.time_ms - space.lag_ms
+    now_ms = space.entry.time_ms - space.entry.lag_ms
     at_ms = ms if is_absolute else now_ms + ms
     if at_ms > I64_MAX:
         return replies.invalid_expire(verb)
@@ -268,7 +268,7 @@ def expire(space: BaseKeyspace, command: commands.Expire) -> Reply:
         if key.http is not None:
             _end_sliding(space, key, key.http)
         space.expiry_event("expire", key)
-    elif space.wants_events:
+    elif space.entry.wants_events:
         space.event("g", "expire", name)
     return 1
 
@@ -314,7 +314,7 @@ def set_(space: BaseKeyspace, command: commands.SetString) -> Reply:
     name, value, ms, is_absolute, keep_ttl, nx, xx, wants_old, verb = command
     expire_ms = NO_EXPIRY
     if ms is not None:
-        expire_ms = ms if is_absolute else space.time_ms - space.lag_ms + ms
+        expire_ms = ms if is_absolute else space.entry.time_ms - space.entry.lag_ms + ms
         if ms <= 0 or expire_ms > I64_MAX:
             return replies.invalid_expire(verb)
     key = space.take(name)
@@ -332,7 +332,7 @@ def set_(space: BaseKeyspace, command: commands.SetString) -> Reply:
         return replies.OUT_OF_MEMORY
     if expire_ms != key.expire_ms:
         space.set_expiry(key, expire_ms)
-    if space.wants_events and ms is not None:
+    if space.entry.wants_events and ms is not None:
         space.event("g", "expire", name)
     return 1 if verb == "setnx" else old if wants_old else OK
 
@@ -347,7 +347,9 @@ def getdel(space: BaseKeyspace, command: commands.GetDel) -> Reply:
 
 def getex(space: BaseKeyspace, command: commands.GetEx) -> Reply:
     ms = command.expire_ms
-    if ms is not None and (ms <= 0 or ms + (0 if command.is_absolute else space.time_ms - space.lag_ms) > I64_MAX):
+    if ms is not None and (
+        ms <= 0 or ms + (0 if command.is_absolute else space.entry.time_ms - space.entry.lag_ms) > I64_MAX
+    ):
         return replies.invalid_expire("getex")
     key = space.take(command.key)
     if not isinstance(key, StringKey):
@@ -372,7 +374,7 @@ def mset(space: BaseKeyspace, command: commands.MSet) -> Reply:
     if command.command == "msetnx" and any(space.take(name) is not None for name in command.keys):
         return 0
     memory = sum(map(len, (*command.keys, *command.values))) + KEY_COST * len(command.keys)
-    replaced = map(space.see, command.keys, repeat(space.time_ms - space.lag_ms))
+    replaced = map(space.see, command.keys, repeat(space.entry.time_ms - space.entry.lag_ms))
     only_frees = all(map(space.is_shrunk_by, replaced, command.values))
     if not (only_frees and len(set(command.keys)) == len(command.keys)) and not space.admits(memory):
         return replies.OUT_OF_MEMORY

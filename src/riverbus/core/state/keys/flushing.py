@@ -19,8 +19,8 @@ KEY_STEPS, STREAM_STEPS = 6, 24  # to remove one
 
 def flush_lazily(space: BaseKeyspace, database: int) -> None:
     """Marks all keys of a database as deleted. Later entries free them."""
-    space.store.database_flushes[database] = DatabaseFlush(space.index, *space.stored_sizes(database))
-    space.flush_index = space.index
+    space.store.database_flushes[database] = DatabaseFlush(space.entry.index, *space.stored_sizes(database))
+    space.entry.has_flush = True
 
 
 def remove_flushed(space: BaseKeyspace) -> bool:

@@ -21,10 +21,10 @@ from riverbus.messages import Reply
 def hold_expiry(space: Keyspace, command: HoldExpiry) -> Reply:
     """Begins, renews or ends a hold."""
     holds = space.expiry_holds
-    since_ms = command.since_ms or space.time_ms
+    since_ms = command.since_ms or space.entry.time_ms
     may_begin = not command.since_ms and len(holds) < limits.EXPIRY_HOLDS_MAX
     if command.ends:
         holds.pop(since_ms, None)
     elif may_begin or since_ms in holds:
-        holds[since_ms] = space.time_ms + limits.EXPIRY_HOLD_MS
-    return [since_ms, space.index] if since_ms in holds else None
+        holds[since_ms] = space.entry.time_ms + limits.EXPIRY_HOLD_MS
+    return [since_ms, space.entry.index] if since_ms in holds else None

@@ -17,19 +17,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from zlib import crc32
 
-from riverbus import limits
 from riverbus.commands import APART_PREFIX, OTHERS, Hook, split_name
-from riverbus.core.access.apps import AppTable
-from riverbus.core.access.replicated import AclState
-from riverbus.core.access.revocations import Revocations
-from riverbus.core.model.known_scripts import ScriptTable
-from riverbus.core.model.levels import NAMED_DELETIONS, SCALED_TABLES
-from riverbus.core.model.membership import Membership
+from riverbus.core.model.levels import NAMED_DELETIONS
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.store import Store
-from riverbus.core.state.cursors import Cursors
-from riverbus.core.state.hooks import HookQueue
 from riverbus.core.state.keys.base import BaseKeyspace
+from riverbus.core.state.keys.deletions import Deletions
 from riverbus.core.state.keys.disk_keys import DiskKeys
 from riverbus.core.state.keys.flushing import remove_flushed
 from riverbus.core.state.keys.key import (
@@ -38,8 +31,9 @@ from riverbus.core.state.keys.key import (
     StreamKey,
     StringKey,
 )
-from riverbus.core.state.presence import PresenceState
-from riverbus.core.state.web_offsets import WebOffsets
+from riverbus.core.state.keys.leases import LeaseIndex
+from riverbus.core.state.scratch import EntryScratch
+from riverbus.core.state.tables import ShardTables
 from riverbus.limits import DATABASES
 
 EXPIRE_STEPS = 256  # keys freed at the end of one entry
@@ -52,28 +46,28 @@ GARBAGE_MIN, GARBAGE_MAX = 32, 2048
 
 
 class Keyspace(BaseKeyspace):
-    """The keys of a shard, and its other replicated tables."""
+    """The keys of a shard."""
 
+    __slots__ = ("deletions", "disk_keys", "expiry_holds", "garbage", "guard", "install_draft", "leases", "tables")
     store: Store
-    reply_bytes = 0  # of the present entry's transactions so far
+    tables: ShardTables
+    leases: LeaseIndex
 
     def __init__(self, store: Store) -> None:
-        super().__init__(store, [{} for _ in range(PARTITIONS)])
-        self.cursors = Cursors()  # the offsets of durable subscribers
-        self.presence = PresenceState()  # the members of presence channels
-        self.hooks = HookQueue()  # events that wait to be posted to webhooks
-        self.web_clients = WebOffsets()
-        self.users = AclState()  # only in shard 0
-        self.revocations = Revocations()  # only in shard 0
-        self.apps = AppTable()  # only in shard 0
-        self.scripts = ScriptTable()  # only in shard 0
-        self.settings: dict[bytes, bytes] = {}  # only in shard 0: the settings of CONFIG SET
-        self.membership: Membership | None = None  # only in shard 0, once somebody has changed the members
+        super().__init__(store, [{} for _ in range(PARTITIONS)], EntryScratch())
+        self.tables = ShardTables(store)
+        self.deletions = Deletions()
+        self.leases = LeaseIndex()
+        self.guard: Callable[[bytes], None] | None = None  # raises for a name that may not be read (quarantine.py)
         self.install_draft: Callable[[Keyspace], None] | None = None  # at a leader; see drafts/effects.py
-        self.effects_index = 0  # of the last entry whose scripts have taken effect; not replicated
         self.expiry_holds: dict[int, int] = {}  # when each hold began, and when it ends (holds.py)
         self.garbage: list[Key] = []  # deleted, but not freed yet
         self.disk_keys = store.catalog.keys = DiskKeys(store, self._expiries, self._find_resident)
+
+    @property
+    def memory(self) -> int:
+        """The memory of the keys and of the tables."""
+        return self.store.key_bytes + self.tables.memory
 
     @property
     def expiring_count(self) -> int:
@@ -82,6 +76,8 @@ class Keyspace(BaseKeyspace):
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def find(self, name: bytes) -> Key | None:
+        if self.guard is not None:
+            self.guard(name)
         key = self.store.find_key(name, self.partitions, self.cataloged)
         return None if key is not None and self.store.database_flushes and self.store.flush_of(key) else key
 
@@ -90,6 +86,8 @@ class Keyspace(BaseKeyspace):
         return self.disk_keys.peek(name) if key is None and self.cataloged else key
 
     def see(self, name: bytes, now_ms: int) -> Key | None:
+        if self.guard is not None:
+            self.guard(name)
         key = self.store.find_key(name, self.partitions, self.cataloged)
         if key is None or NO_EXPIRY < key.expire_ms <= now_ms:
             return None
@@ -134,10 +132,10 @@ class Keyspace(BaseKeyspace):
 
         Readers over HTTP learn of a stream's new expiry, whether or not events are wanted.
         """
-        if self.wants_events:
+        if self.entry.wants_events:
             self.event("g", event, key.name)
         else:
-            self.changes.append(("g", event, key.name))
+            self.entry.changes.append(("g", event, key.name))
 
     def _reclaim(self, memory: int) -> bool:
         """Frees what FLUSHDB has deleted, until so much more memory fits. False if it does not."""
@@ -147,8 +145,8 @@ class Keyspace(BaseKeyspace):
         return True
 
     def queue_hook(self, hook: Hook) -> None:
-        self.hooks.add([hook], self.hooks_budget)
-        self.recount()
+        self.tables.hooks.add([hook], self.tables.hooks_budget)
+        self.tables.recount()
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
         """Counts a disk stream's key as cataloged or pins its channel, or undoes that."""
@@ -172,7 +170,7 @@ class Keyspace(BaseKeyspace):
             flush.spared[key.name] = None
         if key.name.startswith(OTHERS):
             self.count_in_database(key.name, 1, key.expire_ms != NO_EXPIRY)
-        if self.wants_events and is_new:
+        if self.entry.wants_events and is_new:
             self.event("n", "new", key.name)
 
     def leave(self, key: Key) -> None:
@@ -188,14 +186,14 @@ class Keyspace(BaseKeyspace):
         if self.store.level >= NAMED_DELETIONS:
             self.deletions.add(key.name, key.version)
         else:
-            self.deletions.forget(crc32(key.name) % PARTITIONS, self.index)
+            self.deletions.forget(crc32(key.name) % PARTITIONS, self.entry.index)
         if self.store.database_flushes and (flush := self.store.flush_of(key)):
             flush.keys -= 1
             flush.expiring -= key.expire_ms != NO_EXPIRY
             if not flush.keys:
                 del self.store.database_flushes[split_name(key.name)[0]]
         elif isinstance(key, StreamKey):
-            self.changes.append(("g", "del", key.name))
+            self.entry.changes.append(("g", "del", key.name))
         if self.others:
             self.count_in_database(key.name, -1, -(key.expire_ms != NO_EXPIRY))
         if key.expire_ms != NO_EXPIRY:
@@ -204,6 +202,9 @@ class Keyspace(BaseKeyspace):
     # --- all of them --------------------------------------------------------------------------------------------------
 
     def flush(self) -> None:
+        for number, partition in enumerate(self.partitions):
+            if partition or self.cataloged:
+                self.deletions.forget(number, self.entry.index)
         super().flush()
         if self.cataloged:
             self.store.hidden += self.cataloged
@@ -239,7 +240,7 @@ class Keyspace(BaseKeyspace):
     def set_expiry(self, key: Key, expire_ms: int) -> None:
         if key.epoch != self.store.epoch:
             self.touch(key)
-        key.version = self.index
+        key.version = self.entry.index
         if NO_EXPIRY < key.expire_ms <= expire_ms:
             key.expire_ms = expire_ms  # its time in the heap may be too early
             return
@@ -250,9 +251,11 @@ class Keyspace(BaseKeyspace):
     def free_due(self) -> None:
         """Ends an entry: frees keys that have expired, and then those that were flushed, within bounds."""
         expiries = self._expiries
-        due_ms = self.time_ms
+        due_ms = self.entry.time_ms
         if self.expiry_holds:
-            self.expiry_holds = {since: until for since, until in self.expiry_holds.items() if until > self.time_ms}
+            self.expiry_holds = {
+                since: until for since, until in self.expiry_holds.items() if until > self.entry.time_ms
+            }
             due_ms = min(self.expiry_holds, default=due_ms)
         if self.disk_keys.next_due[0] <= due_ms:
             self.disk_keys.load_due(due_ms, EXPIRE_STEPS)
@@ -276,41 +279,6 @@ class Keyspace(BaseKeyspace):
             return due_ms
         return max([due_ms, *[until for since, until in self.expiry_holds.items() if since < due_ms]])
 
-    # --- state other than keys ----------------------------------------------------------------------------------------
-
-    @property
-    def presence_budget(self) -> int:
-        """The memory that presence members may take. The fixed limits of presence.py may allow more."""
-        return self.presence.budget(self.level, self.store.rules.shard_bytes_max, self.store.room)
-
-    @property
-    def is_presence_full(self) -> bool:
-        return self.presence.is_full(self.level, self.presence_budget)
-
-    def table_budget(self, part: int) -> int:
-        """Returns the memory of a table that may take this part of the shard's. Its minimum may allow more."""
-        return self.store.rules.shard_bytes_max // part if self.level >= SCALED_TABLES else 0
-
-    @property
-    def web_offsets_budget(self) -> int:
-        """The memory that the offsets of web clients may take, as far as keys leave it free.
-
-        The same holds for `hooks_budget`.
-        """
-        return min(self.table_budget(limits.WEB_OFFSETS_PART), self.web_clients.memory + max(0, self.store.room))
-
-    @property
-    def hooks_budget(self) -> int:
-        return min(self.table_budget(limits.HOOKS_PART), self.hooks.memory + max(0, self.store.room))
-
-    def recount(self) -> None:
-        """Charges the store for the parts that are not keys. It must be called after one of them has changed."""
-        held = self.publish_keys.memory + self.sequences.memory + self.cursors.memory + self.presence.memory
-        held += self.hooks.memory + self.web_clients.memory
-        held += self.users.size_bytes
-        self.store.charge(held - self._other_bytes)
-        self._other_bytes = held
-
     def invariants(self) -> None:
         logs = {channel.name: channel for channel in self.store if channel.is_explicit}
         in_memory = [key for partition in self.partitions for name, key in partition.items() if name == key.name]
@@ -332,13 +300,4 @@ class Keyspace(BaseKeyspace):
         assert self.flushed or self.store.catalog.pinned.keys() == pinned
         assert self.flushed or sum(map(self.store.is_hidden, logs.values())) == self.store.hidden
         self.leases.invariants([key for key in keys if type(key) is StreamKey])
-        before = self._other_bytes
-        self.recount()
-        assert before == self._other_bytes
-        self.publish_keys.invariants()
-        self.sequences.invariants()
-        self.users.invariants()
-        self.cursors.invariants()
-        self.presence.invariants()
-        self.hooks.invariants()
-        self.web_clients.invariants()
+        self.tables.invariants()

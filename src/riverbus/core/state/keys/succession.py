@@ -43,13 +43,13 @@ def on_renamed(space: BaseKeyspace, key: StreamKey, channel: Channel, former: Me
     former = max(former, former_in_other_log(space, key))
     if channel.dropped_id <= former and former != ID_MIN:
         _mark(space, key, reused_until=former)
-    if channel.last_ms > space.time_ms:
-        _mark(space, key, unique_until=MessageId(space.time_ms, 0))
+    if channel.last_ms > space.entry.time_ms:
+        _mark(space, key, unique_until=MessageId(space.entry.time_ms, 0))
 
 
 def on_reopened(space: BaseKeyspace, key: StreamKey, channel: Channel) -> None:
     """Makes a stream the successor of itself, so that it refuses all offsets that it has given."""
-    key.created = space.index
+    key.created = space.entry.index
     if key.marking is not None:
         key.marking = replace(key.marking, mark=_new_mark(space, key))
     _mark(space, key, reused_until=channel.last_id)
@@ -63,7 +63,7 @@ def on_id_chosen(space: BaseKeyspace, key: StreamKey, before: MessageId, chosen:
     was_below_floor = ID_MIN < before <= key.floor  # its offsets are marked already, or were given below level 11
     if chosen <= key.floor and not was_below_floor:
         _mark(space, key, reused_until=key.floor)
-    may_be_forgotten = chosen.ms > space.time_ms or chosen < before  # the log will keep a lower last id
+    may_be_forgotten = chosen.ms > space.entry.time_ms or chosen < before  # the log will keep a lower last id
     if may_be_forgotten:
         _mark(space, key, unique_until=before)
 
@@ -86,7 +86,7 @@ def _mark(
     if new != old:
         space.touch(key)
         key.marking = new
-        space.changes.append(("", _MARKED, key.name))
+        space.entry.changes.append(("", _MARKED, key.name))
 
 
 def _new_mark(space: BaseKeyspace, key: StreamKey) -> int:
@@ -94,4 +94,4 @@ def _new_mark(space: BaseKeyspace, key: StreamKey) -> int:
 
     An index is not enough: it repeats after a restore, and within an entry.
     """
-    return xxh3_64_intdigest(b"%d %d %d %d" % (space.index, space.time_ms, *key.floor)) | 1
+    return xxh3_64_intdigest(b"%d %d %d %d" % (space.entry.index, space.entry.time_ms, *key.floor)) | 1

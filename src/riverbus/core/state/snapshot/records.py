@@ -196,34 +196,38 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
     What may be long is frozen here, and encoded as it is read.
     """
     forgotten = tuple((number, index) for number, index in enumerate(space.deletions.forgotten) if index)
-    cluster = _Cluster(space.level, space.membership)
+    cluster = _Cluster(space.level, space.tables.membership)
     flushes = space.store.database_flushes
-    hooks, web_clients = space.hooks, space.web_clients
+    hooks, web_clients = space.tables.hooks, space.tables.web_clients
     floors = tuple([(origin, *floor) for origin, floor in web_clients.floors.items()])
     offsets = _row_parts(web_clients.offsets.frozen().items(), at_least_one=web_clients.opened > 0)
     payloads: dict[int, Iterable[bytes]] = {
-        KEYSPACE: [_encode(_Keyspace(space.count, space.publish_keys.count, forgotten, space.sequences.count))],
-        PUBLISH_KEYS: map(_encode, chain.from_iterable(map(_used_parts, space.publish_keys.frozen()))),
-        SEQUENCES: _sequence_payloads(space.sequences.producers.copy()),
-        DORMANT: _dormant_payloads(space.sequences.dormant.frozen().items()),
-        CURSORS: _cursor_payloads(space.cursors.frozen()),
-        LAPSED: map(_encode, _parts(tuple(space.cursors.lapsed.items()))),
-        USERS: map(encode_users, _parts(list(space.users.users.values()))),  # a user never changes: it is replaced
+        KEYSPACE: [
+            _encode(_Keyspace(space.count, space.tables.publish_keys.count, forgotten, space.tables.sequences.count))
+        ],
+        PUBLISH_KEYS: map(_encode, chain.from_iterable(map(_used_parts, space.tables.publish_keys.frozen()))),
+        SEQUENCES: _sequence_payloads(space.tables.sequences.producers.copy()),
+        DORMANT: _dormant_payloads(space.tables.sequences.dormant.frozen().items()),
+        CURSORS: _cursor_payloads(space.tables.cursors.frozen()),
+        LAPSED: map(_encode, _parts(tuple(space.tables.cursors.lapsed.items()))),
+        USERS: map(
+            encode_users, _parts(list(space.tables.users.users.values()))
+        ),  # a user never changes: it is replaced
         CLUSTER: [_encode(cluster)] if cluster != _Cluster(1, None) else [],
-        SETTINGS: [_encode(space.settings)] if space.settings else [],
+        SETTINGS: [_encode(space.tables.settings)] if space.tables.settings else [],
         ERASED: [space.erased.to_bytes(8, "big")] if space.erased else [],
         FLUSHES: [_encode(flushes)] if flushes else [],
-        PRESENCE: map(_encode, space.presence.rooms.frozen().parts(MEMBERS_PER_RECORD)),
+        PRESENCE: map(_encode, space.tables.presence.rooms.frozen().parts(MEMBERS_PER_RECORD)),
         HOOKS: _hook_payloads(hooks.next_number, hooks.waiting.frozen()),
-        COUNTED: map(_encode, space.presence.counted.frozen().parts(COUNTS_PER_RECORD)),
+        COUNTED: map(_encode, space.tables.presence.counted.frozen().parts(COUNTS_PER_RECORD)),
         SEEN: [_encode(tuple(hooks.sequences.items()))] if hooks.sequences else [],
         WEB_OFFSETS: map(_encode, map(partial(_WebOffsets, web_clients.opened, floors), offsets)),
         DELETIONS: (_encode(_Deletions(at, list(some), digests)) for at, some, digests in space.deletions.frozen()),
-        REVOCATIONS: map(_encode, _row_parts(space.revocations.frozen())),
-        APPS: map(_encode, _row_parts(space.apps.rows.frozen().values())),
-        SCRIPT_FLUSHES: [_encode(space.scripts.flushes)] if space.scripts.flushes else [],
-        SCRIPT: list(space.scripts.sources.values()),  # the source as it is
-        LIBRARY: map(_encode, space.scripts.libraries.by_name.values()),
+        REVOCATIONS: map(_encode, _row_parts(space.tables.revocations.frozen())),
+        APPS: map(_encode, _row_parts(space.tables.apps.rows.frozen().values())),
+        SCRIPT_FLUSHES: [_encode(space.tables.scripts.flushes)] if space.tables.scripts.flushes else [],
+        SCRIPT: list(space.tables.scripts.sources.values()),  # the source as it is
+        LIBRARY: map(_encode, space.tables.scripts.libraries.by_name.values()),
         EXPIRY_HOLDS: [_encode(space.expiry_holds)] if space.expiry_holds else [],
     }
     return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
@@ -350,27 +354,27 @@ class KeyspaceRestore:
             self._take_publish_keys(payload)
         elif kind == SEQUENCES:
             name, below, stretches = decode(payload, type=_Sequences)
-            self._space.sequences.restore(name, below, [sequences.Stretch(*fields) for fields in stretches])
+            self._space.tables.sequences.restore(name, below, [sequences.Stretch(*fields) for fields in stretches])
         elif kind == DORMANT:
             self._take_dormant(payload)
         elif kind == CURSORS:
-            self._space.cursors.restore(decode(payload, type=tuple[FrozenCursor, ...]))
+            self._space.tables.cursors.restore(decode(payload, type=tuple[FrozenCursor, ...]))
         elif kind == LAPSED:
-            self._space.cursors.lapsed.update(decode(payload, type=tuple[tuple[bytes, MessageId], ...]))
+            self._space.tables.cursors.lapsed.update(decode(payload, type=tuple[tuple[bytes, MessageId], ...]))
         elif kind == USERS:
-            self._space.users.restore(payload)
+            self._space.tables.users.restore(payload)
         elif kind == REVOCATIONS:
-            self._space.revocations.merge(decode(payload, type=list[Row]))
+            self._space.tables.revocations.merge(decode(payload, type=list[Row]))
         elif kind == APPS:
-            self._space.apps.restore(decode(payload, type=list[AppRow]))
+            self._space.tables.apps.restore(decode(payload, type=list[AppRow]))
         elif kind in (SCRIPT_FLUSHES, SCRIPT, LIBRARY):
             self._take_code(kind, payload)
         elif kind == CLUSTER:
-            self._space.store.level, self._space.membership = decode(payload, type=_Cluster)
+            self._space.store.level, self._space.tables.membership = decode(payload, type=_Cluster)
             if self._space.level > LEVEL:
                 raise ValueError(fault_of(self._space.level))
         elif kind == SETTINGS:
-            self._space.settings = decode(payload, type=dict[bytes, bytes])
+            self._space.tables.settings = decode(payload, type=dict[bytes, bytes])
         elif kind == ERASED:
             self._space.erased = int.from_bytes(payload, "big")
         elif kind == EXPIRY_HOLDS:
@@ -378,15 +382,15 @@ class KeyspaceRestore:
         elif kind == FLUSHES:
             self._flushes = decode(payload, type=dict[int, DatabaseFlush])
         elif kind == PRESENCE:
-            self._space.presence.restore(decode(payload, type=tuple[FrozenRoom, ...]))
+            self._space.tables.presence.restore(decode(payload, type=tuple[FrozenRoom, ...]))
         elif kind == HOOKS:
-            self._space.hooks.restore(*decode(payload, type=_Hooks))
+            self._space.tables.hooks.restore(*decode(payload, type=_Hooks))
         elif kind == COUNTED:
-            self._space.presence.restore_counted(decode(payload, type=tuple[tuple[bytes, int], ...]))
+            self._space.tables.presence.restore_counted(decode(payload, type=tuple[tuple[bytes, int], ...]))
         elif kind == SEEN:
-            self._space.hooks.sequences.update(decode(payload, type=tuple[tuple[int, int], ...]))
+            self._space.tables.hooks.sequences.update(decode(payload, type=tuple[tuple[int, int], ...]))
         elif kind == WEB_OFFSETS:
-            self._space.web_clients.restore(*decode(payload, type=_WebOffsets))
+            self._space.tables.web_clients.restore(*decode(payload, type=_WebOffsets))
         elif kind == DELETIONS:
             self._space.deletions.restore(*decode(payload, type=_Deletions))
         else:
@@ -425,9 +429,9 @@ class KeyspaceRestore:
         self._close_stream()
         space = self._space
         space.store.database_flushes = self._flushes
-        space.sequences.finish()
-        space.recount()
-        counted = space.count, space.publish_keys.count, space.sequences.count
+        space.tables.sequences.finish()
+        space.tables.recount()
+        counted = space.count, space.tables.publish_keys.count, space.tables.sequences.count
         if self._announced is not None and (*self._announced[:2], self._announced.stretches) != counted:
             raise ValueError("not all keys are there")
 
@@ -440,7 +444,7 @@ class KeyspaceRestore:
 
     def _take_code(self, kind: int, payload: bytes) -> None:
         """Restores a record of the loaded scripts or the libraries."""
-        table = self._space.scripts
+        table = self._space.tables.scripts
         if kind == SCRIPT_FLUSHES:
             table.flushes = decode(payload, type=Count)
         elif kind == SCRIPT:
@@ -452,10 +456,10 @@ class KeyspaceRestore:
         for digest, time_ms, ms, seq in decode(payload, type=tuple[_UsedItem, ...]):
             if not digest:
                 raise ValueError("an empty digest")
-            self._space.publish_keys.restore(digest, Used(time_ms, ms, seq))
+            self._space.tables.publish_keys.restore(digest, Used(time_ms, ms, seq))
 
     def _take_dormant(self, payload: bytes) -> None:
-        known = self._space.sequences
+        known = self._space.tables.sequences
         for name, dormant in decode(payload, type=list[tuple[bytes, sequences.Dormant]]):
             if name in known.producers or known.dormant.get(name) is not None:
                 raise ValueError(f"producer {name!r} is there twice")

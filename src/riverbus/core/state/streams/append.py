@@ -24,7 +24,7 @@ from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, XADD, ErrorReply, Message
 
 def append(space: BaseKeyspace, name: bytes, kind: int, payloads: Sequence[bytes]) -> MessageId | ErrorReply:
     """Appends messages to a channel or a stream, unless they are refused. Returns the id of the first message."""
-    return space.store.append(Run(name, kind, payloads), space.time_ms, open_channel, space)
+    return space.store.append(Run(name, kind, payloads), space.entry.time_ms, open_channel, space)
 
 
 def open_channel(
@@ -39,14 +39,14 @@ def open_channel(
         channel = _log_for(space, name, channel, kind)
     key = None if channel is None else channel.stream
     may_be_deleted = space.flushed or store.hidden or store.database_flushes
-    if key is not None and (may_be_deleted or NO_EXPIRY < key.expire_ms <= space.time_ms):
+    if key is not None and (may_be_deleted or NO_EXPIRY < key.expire_ms <= space.entry.time_ms):
         key = key if space.take(name) is key else None
     if key is None and kind != XADD:
         if store.stored_bytes >= store.stored_max > 0:
             on_disk = store.keeps_on_disk(name, False) if channel is None else channel.is_on_disk
             if on_disk and (refusal := lack_of_room(space, name, channel, 0)) is not None:
                 return refusal
-        return store.open(name, space.time_ms), ID_MIN
+        return store.open(name, space.entry.time_ms), ID_MIN
     converted = channel.memory() if key is None and channel is not None else 0
     memory = COST_MAX + len(name) + 4 * count + body_bytes + converted
     return _open_stream(space, name, key, channel, kind, count, memory)
@@ -96,13 +96,13 @@ def _open_stream(
             key, channel = created
         if not _prepare(space, key, channel, kind, count, floor or key.floor):
             return replies.EXHAUSTED
-    key.version = space.index
+    key.version = space.entry.index
     if http is not None and http.ttl_s is not None:
         renew(space, key, http.ttl_s)
     mixes_xadd_and_publish = key.is_channel is (kind == XADD)
     if mixes_xadd_and_publish:
         note_mixed(space, key)
-    if space.wants_events and kind == XADD:
+    if space.entry.wants_events and kind == XADD:
         for _ in range(count):
             space.event("t", "xadd", key.name)
     return channel, floor or key.floor
@@ -131,7 +131,7 @@ def xadd(space: BaseKeyspace, command: XAdd) -> Reply:
     channel = store.get(name)
     key = None if channel is None else channel.stream
     may_be_deleted = space.flushed or store.hidden or store.database_flushes
-    if key is None or may_be_deleted or NO_EXPIRY < key.expire_ms <= space.time_ms:
+    if key is None or may_be_deleted or NO_EXPIRY < key.expire_ms <= space.entry.time_ms:
         if (found := space.take(name)) is not None and not isinstance(found, StreamKey):
             return replies.WRONG_TYPE
         if (key := found) is None and no_mkstream:
@@ -140,11 +140,11 @@ def xadd(space: BaseKeyspace, command: XAdd) -> Reply:
             channel = store.log_of(name) if key is None else store.get(key.log_name)
     if producer is not None:
         iid = xxh3_128_digest(body) if iid is None else iid
-        if key is not None and (first := key.producers.find(producer, iid, space.time_ms)) is not None:
+        if key is not None and (first := key.producers.find(producer, iid, space.entry.time_ms)) is not None:
             space.touch(key)
             key.producers.duplicates += 1
             return first.to_bytes()
-        if key is not None and not key.producers.has_room_for(producer, space.time_ms):
+        if key is not None and not key.producers.has_room_for(producer, space.entry.time_ms):
             return replies.TOO_MANY_PRODUCERS
         if not space.admits(COST_MAX):  # producers are in memory, also those of a disk stream
             return replies.OUT_OF_MEMORY
@@ -163,17 +163,17 @@ def xadd(space: BaseKeyspace, command: XAdd) -> Reply:
     key = key or channel.stream
     assert key is not None
     if given is None:
-        reply = store.append_entry(name, channel, body, space.time_ms, floor)
+        reply = store.append_entry(name, channel, body, space.entry.time_ms, floor)
     else:
         previous = channel.last_id
         reply = store.append_entry(name, channel, body, 0, floor)
         succession.on_id_chosen(space, key, previous, channel.last_id)
     if producer is not None and iid is not None:
         before = key.producers.memory
-        key.producers.add(producer, iid, channel.last_id, space.time_ms, store.epoch, store.level)
+        key.producers.add(producer, iid, channel.last_id, space.entry.time_ms, store.epoch, store.level)
         space.charge_stream(key, key.producers.memory - before)
     count = 0 if how is None else channel.count_to_trim(how, key.node_base, store.level >= DERIVED_NODES)
-    if how is not None and count and trim(space, key, channel, how, count) and space.wants_events:
+    if how is not None and count and trim(space, key, channel, how, count) and space.entry.wants_events:
         space.event("t", "xtrim", name)
     return reply
 

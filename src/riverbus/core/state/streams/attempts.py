@@ -43,7 +43,7 @@ def stream_take(space: BaseKeyspace, command: StreamTake) -> Reply:
     writer = _next_writer(None if found is None else found.key.writer, command)
     if (refusal := _lack_of_room(space, command.key, writer)) is not None:
         return refusal
-    with space.admitted():
+    with space.entry.admitted():
         key, channel = found = _open(space, found, command)
     space.set_writer(key, replace(writer, messages=channel.length, last_id=channel.last_id))
     expire(space, Expire(key.name, command.terms.ttl_ms, is_absolute=False))

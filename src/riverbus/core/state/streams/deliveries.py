@@ -108,7 +108,7 @@ def xreadgroup(space: BaseKeyspace, command: XReadGroup, *, shares: int = 0) -> 
         consumer = target.group.consumers.get(consumer_name) or consumer_of(space, target, consumer_name)
         if type(consumer) is not Consumer:
             return consumer
-        consumer.seen_ms = space.time_ms
+        consumer.seen_ms = space.entry.time_ms
         consumers.append(consumer)
     if claim_ms is not None:
         return _read_and_claim(space, command, targets, consumers, claim_ms)
@@ -163,14 +163,14 @@ def _hand_out(space: BaseKeyspace, target: FoundGroup, consumer: Consumer, no_ac
     advance(target, new)
     if no_ack:
         return
-    if target.group.pending.append(new, space.time_ms, consumer.number):
+    if target.group.pending.append(new, space.entry.time_ms, consumer.number):
         consumer.pending += (count := len(new))
         target.key.memory += PENDING_COST * count  # a key with groups stays in its partition
         space.store.charge_keys(PENDING_COST * count)
     else:  # after XGROUP SETID some of them may be pending already
         for id_ in new.ids():
-            _give(space, target, consumer, PendingEntry(id_, space.time_ms, 1, consumer.number))
-    consumer.active_ms = space.time_ms
+            _give(space, target, consumer, PendingEntry(id_, space.entry.time_ms, 1, consumer.number))
+    consumer.active_ms = space.entry.time_ms
 
 
 def _give(space: BaseKeyspace, target: FoundGroup, consumer: Consumer, entry: PendingEntry) -> None:
@@ -210,7 +210,7 @@ def _read_history(
             continue
         found.append(replies.entry(message.copied()))
         budget.take(1, len(message.body))
-        target.group.pending.put(PendingEntry(entry.id, space.time_ms, entry.deliveries + 1, consumer.number))
+        target.group.pending.put(PendingEntry(entry.id, space.entry.time_ms, entry.deliveries + 1, consumer.number))
     return found
 
 
@@ -261,7 +261,7 @@ def _claim_idle(
 ) -> list[Reply]:
     """Gives the consumer the entries that have been idle for `claim_ms`, and returns their replies."""
     found: list[Reply] = []
-    now_ms = space.time_ms
+    now_ms = space.entry.time_ms
     if budget.is_spent or claim_ms > now_ms:
         return found
     held = target.group.pending.delivered_until(now_ms - claim_ms, min(budget.entries, READ_GROUP_PENDING_MAX))
@@ -345,7 +345,7 @@ def xclaim(space: BaseKeyspace, command: XClaim) -> Reply:
         return replies.TOO_MUCH_WORK
     space.work += len(command.ids) // _EXAMINED_PER_WRITE
     group = touched(space, target).group
-    now_ms = space.time_ms
+    now_ms = space.entry.time_ms
     if command.last_id is not None and command.last_id > group.last_id:
         group.last_id = command.last_id
     time_ms = command.time_ms
@@ -398,7 +398,7 @@ def xautoclaim(space: BaseKeyspace, command: XAutoClaim) -> Reply:
     consumer = consumer_of(space, target, command.consumer)
     if isinstance(consumer, ErrorReply):
         return consumer
-    now_ms = space.time_ms
+    now_ms = space.entry.time_ms
     consumer.seen_ms = now_ms
     if space.level >= MEASURED_WORK and history.is_bulky(target.channel):
         command = command._replace(limit=foresee(space, target.channel, command, now_ms).limit)
@@ -496,7 +496,7 @@ def foresee(space: BaseKeyspace, channel: Channel, command: XAutoClaim, now_ms: 
     attempts = [] if group is None else _attempts(group, command)
     if not history.is_bulky(channel) or not attempts:
         return Foreseen([], [entry.id for entry in attempts], command.limit)
-    now_ms = max(now_ms, space.time_ms)
+    now_ms = max(now_ms, space.entry.time_ms)
     first_id = channel.first_id
     must_read = _must_read(space, channel, command, now_ms)
     checked_max = limits.PREFETCH_BYTES_MAX * channel.length // channel.retained_bytes  # results depend on it

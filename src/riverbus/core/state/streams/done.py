@@ -94,7 +94,7 @@ def _drop_done(space: BaseKeyspace, found: Found, chunks_max: int) -> None:
     key, channel = found
     store, cut, length = space.store, space.store.cut, channel.length
     window = store.window_for(key.name) if channel.rule.is_retired or channel.name != key.name else channel.rule
-    cut_ms = store.restore_gaps.cut_ms(space.time_ms, window.age_ms)
+    cut_ms = store.restore_gaps.cut_ms(space.entry.time_ms, window.age_ms)
     behind = channel.count_below(channel.dropped_id.next()) if _has_left_behind(channel) else 0
     while chunks_max and channel.length > behind:
         if channel.is_on_disk and not behind and not _may_drop(store, window, cut_ms, channel):

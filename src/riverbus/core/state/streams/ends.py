@@ -68,7 +68,7 @@ def fail_attempt(space: BaseKeyspace, key: StreamKey, writer: WriterState, failu
     if not terms.retry_ms:
         end_stream(space, key, writer, failure)
         return
-    lease = b"%b%d %d" % (_RETRY_LEASE, space.index, terms.retry_ms)
+    lease = b"%b%d %d" % (_RETRY_LEASE, space.entry.index, terms.retry_ms)
     waiting = terms._replace(lease=lease, lease_ms=terms.retry_ms)
     space.set_writer(key, replace(writer, terms=waiting, end=failure))
 
@@ -77,7 +77,7 @@ def end_stream(space: BaseKeyspace, key: StreamKey, writer: WriterState, end: En
     """Closes a stream with the end of its last attempt."""
     is_json = media_type((key.http or OF_XADD).content_type) == JSON  # an error would corrupt other bytes
     if end in FAILURES and is_json:
-        with space.admitted():
+        with space.entry.admitted():
             append(space, key.name, XADD, (_ERROR_ENTRIES[end],))
     _record_end(space, key, writer, end)
     _close(space, key, None)

@@ -188,7 +188,7 @@ def consumer_of(space: BaseKeyspace, target: FoundGroup, name: bytes) -> Consume
         # Pending entries have 32 bits for the number. After so many consumers, free numbers are used again.
         while (number := group.next_number % NOBODY) in group.numbers:
             group.next_number += 1
-        consumer = Consumer(name, number, space.time_ms)
+        consumer = Consumer(name, number, space.entry.time_ms)
         group.next_number += 1
         group.consumers[name] = group.numbers[consumer.number] = consumer
         space.charge_stream(target.key, CONSUMER_COST + len(name))

@@ -87,7 +87,7 @@ def remember(space: BaseKeyspace, key: StreamKey, state: HttpState, producer: St
         key.producer_table = new_producer_table()
     for id_, epoch, seq in (*state.producers, producer):
         key.producer_table.set(id_, EPOCH_AND_SEQ.pack(epoch, seq))
-    space.digest += key.producer_table.digest
+    space.entry.digest += key.producer_table.digest
     if growth := key.table_memory - before:
         space.charge_stream(key, growth)
 

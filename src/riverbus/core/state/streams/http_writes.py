@@ -86,12 +86,12 @@ def _create(space: BaseKeyspace, command: StreamWrite) -> Reply:
     memory = COST_MAX + 2 * len(name) + state.memory + 4 * len(command.bodies) + size
     if (refusal := lack_of_room(space, name, log, memory + (0 if log is None else log.memory()))) is not None:
         return refusal
-    with space.admitted():
+    with space.entry.admitted():
         key, channel = create_admitted(space, state, command)
     if command.ttl_s is not None:
         renew(space, key, command.ttl_s)
     elif command.expire_ms is not None:
-        space.set_expiry(key, max(command.expire_ms, space.time_ms))
+        space.set_expiry(key, max(command.expire_ms, space.entry.time_ms))
         space.event("g", "expire", name)
     return written(key, channel.last_id, Verdict.CREATED, NO_PRODUCER)
 
@@ -105,7 +105,7 @@ def create_admitted(space: BaseKeyspace, state: HttpState, command: StreamWrite)
     assert isinstance(found, Found)
     key, channel = found
     if not channel.length:
-        state = replace(state, start=max(key.floor.next(), MessageId(space.time_ms, 0)))
+        state = replace(state, start=max(key.floor.next(), MessageId(space.entry.time_ms, 0)))
         channel.last_ms, channel.last_seq = channel.dropped_ms, channel.dropped_seq = state.start
         key.is_channel = False
     space.set_http(key, state)

@@ -70,7 +70,7 @@ def _pages(space: BaseKeyspace, channel: Channel, wanted: XRange) -> Iterator[li
     """Yields the messages of a range in short lists."""
     _, first, last, limit, is_reverse = wanted
     left = SEQ_MAX if limit is None else limit
-    cut_ms = space.store.cut_ms(channel, space.time_ms)
+    cut_ms = space.store.cut_ms(channel, space.entry.time_ms)
     step = _PAGE_OF_RANGE * (4 if channel.retained_bytes <= OUTBOX_REPLIES_BYTES_MAX else 1)
     while first <= last and left > 0:
         page = history.read_range(channel, cut_ms, first, last, min(step, left), is_reverse)
@@ -313,7 +313,7 @@ def xinfo_stream(space: BaseKeyspace, command: XInfoStream, now_ms: int) -> Repl
         return channel
     reply = _stream_head(space, channel)
     key = channel.stream
-    view = View(channel, space.store.cut_ms(channel, space.time_ms))
+    view = View(channel, space.store.cut_ms(channel, space.entry.time_ms))
     if not command.full:
         reply[b"groups"] = len(key.groups) if key is not None else 0
         return _stream_summary(reply, [view.range(ID_MIN, ID_MAX, 1, is_reverse) for is_reverse in (False, True)])

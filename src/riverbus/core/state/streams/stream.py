@@ -58,7 +58,7 @@ def lack_of_room(space: BaseKeyspace, name: bytes, channel: Channel | None, memo
         on_disk = store.keeps_on_disk(name, True)
     if not on_disk:
         return None if space.admits(memory) else replies.OUT_OF_MEMORY
-    if store.stored_bytes < store.stored_max or space.is_admitted:
+    if store.stored_bytes < store.stored_max or space.entry.is_admitted:
         return None
     store.disk_refusals += 1
     return replies.STORED_FULL
@@ -74,13 +74,13 @@ def create(space: BaseKeyspace, name: bytes, is_for_group: bool = False, is_shar
     if (refusal := lack_of_room(space, name, channel, memory)) is not None:
         return refusal
     if channel is None:
-        channel = store.create(log_name, space.time_ms, on_disk)
+        channel = store.create(log_name, space.entry.time_ms, on_disk)
     store.preserve(channel)
     if channel.is_on_disk or channel.rule.is_retired:
         store.renew(channel)
     if on_disk and not channel.is_on_disk:
         channel = store.to_disk(channel)
-    key = space.new_stream_key(channel, make_explicit(store, channel, space.time_ms))
+    key = space.new_stream_key(channel, make_explicit(store, channel, space.entry.time_ms))
     succession.on_created(space, key, channel)
     if channel.length and store.level >= STREAM_ORIGINS:
         key.is_channel = is_for_group
@@ -94,8 +94,8 @@ def renew(space: BaseKeyspace, key: StreamKey, ttl_s: int) -> None:
 
     The expiry is set an eighth further than needed, so that few reads and appends move it.
     """
-    if key.expire_ms < space.time_ms + 1000 * ttl_s:
-        space.set_expiry(key, space.time_ms + 1125 * ttl_s)
+    if key.expire_ms < space.entry.time_ms + 1000 * ttl_s:
+        space.set_expiry(key, space.entry.time_ms + 1125 * ttl_s)
         space.expiry_event("expire", key)
 
 
@@ -162,10 +162,10 @@ def separate(space: BaseKeyspace, key: StreamKey, channel: Channel) -> None:
     In memory, both logs keep the messages, in the same chunks.
     """
     store, log_name = space.store, APART_PREFIX + key.name
-    log = empty_like(store, log_name, channel, space.time_ms)
+    log = empty_like(store, log_name, channel, space.entry.time_ms)
     space.touch(key)
     store.preserve(channel)
-    make_explicit(store, log, space.time_ms)
+    make_explicit(store, log, space.entry.time_ms)
     if channel.is_on_disk:
         _separate_on_disk(space, key, channel, log)
         return
@@ -175,8 +175,8 @@ def separate(space: BaseKeyspace, key: StreamKey, channel: Channel) -> None:
     store.messages += log.length
     store.bytes += log.retained_bytes
     log.stream, key.log_name = key, log_name
-    if not channel.length or channel.last_ms > space.time_ms:  # a history can't have ids of the future
-        make_implicit(store, channel, space.time_ms)
+    if not channel.length or channel.last_ms > space.entry.time_ms:  # a history can't have ids of the future
+        make_implicit(store, channel, space.entry.time_ms)
         return
     store.drop_messages(channel, channel.count_below(channel.dropped_id.next()))  # those that BUS.ACK left behind
     store.set_explicit(channel, False)
@@ -196,10 +196,10 @@ def _separate_on_disk(space: BaseKeyspace, key: StreamKey, channel: Channel, log
     move(store, channel, log)
     store.set_key(log, key)
     space.refile(key, 0, log.name)
-    make_implicit(store, channel, space.time_ms)
-    if not log.length or log.last_ms > space.time_ms:
+    make_implicit(store, channel, space.entry.time_ms)
+    if not log.length or log.last_ms > space.entry.time_ms:
         return
-    store.open(channel.name, space.time_ms)
+    store.open(channel.name, space.entry.time_ms)
     store.copy_newest(log, channel, channel.rule.count, min(channel.rule.bytes, RELOADED_BYTES_MAX))
     store.requeue(channel)
 
@@ -210,10 +210,10 @@ def note_mixed(space: BaseKeyspace, key: StreamKey) -> None:
     If its rule has `streams`, the operator has decided.
     """
     store = space.store
-    if store.mixed == (key.name, space.time_ms):
+    if store.mixed == (key.name, space.entry.time_ms):
         return
     if key.log_name == key.name and not key.name.startswith(OTHERS) and not store.window_for(key.name).rule.streams:
-        store.mixed = key.name, space.time_ms
+        store.mixed = key.name, space.entry.time_ms
 
 
 def mixed_warnings(spaces: Iterable[tuple[BaseKeyspace, int]]) -> dict[str, str]:

@@ -180,8 +180,8 @@ def erase(space: BaseKeyspace, command: Erase) -> Reply:
     They leave the disk, too: each node sees from `Keyspace.erased` that its log and snapshots have to be written anew
     (storage/reclaiming.py). The groups of a stream stay, and ids are never used again.
     """
-    space.erased = space.index
-    space.changes += [("", ERASED, name) for name in command.channels]
+    space.erased = space.entry.index
+    space.entry.changes += [("", ERASED, name) for name in command.channels]
     ids = command.ids
     return sum(_erase_stream(space, name, ids) + _erase_channel(space, name, ids) for name in command.channels)
 

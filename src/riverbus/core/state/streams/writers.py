@@ -87,6 +87,6 @@ def _append(
 def _keep_stream(space: BaseKeyspace, key: StreamKey, writer: WriterState) -> None:
     """Postpones the stream's expiry, once a part of its TTL has passed. A later one that somebody gave it stays."""
     ttl_ms = writer.terms.ttl_ms
-    left_ms = key.expire_ms - space.time_ms
+    left_ms = key.expire_ms - space.entry.time_ms
     if 0 < left_ms < ttl_ms - ttl_ms // _RENEWALS_PER_TTL:
         expire(space, Expire(key.name, ttl_ms, is_absolute=False))

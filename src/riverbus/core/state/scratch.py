@@ -1,0 +1,47 @@
+"""What the commands of one log entry share while it is applied. They find it as `space.entry`.
+
+None of it is in a snapshot. Each entry with commands gets a new scratch, and a draft has its own. Between entries, a
+shard keeps that of the last one, whose index and time then say how recent the keys are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from msgspec import Struct, field
+
+from riverbus.core.ports.results import Event
+
+
+class EntryScratch(Struct):
+    """An entry's position in the log, and what its commands have done so far."""
+
+    index: int = 0
+    time_ms: int = 0
+    wants_events: bool = False  # keyspace events are recorded only on demand
+
+    # The transaction that is applied now.
+    is_admitted: bool = False  # it was admitted as a whole, so its writes don't check the room (admission.py)
+    lag_ms: int = 0  # deadlines are set and met so long before `time_ms`: when the script ran whose writes are applied
+
+    # What the entry has done.
+    events: dict[int, list[Event]] = field(default_factory=dict)  # of the present batch, by the index of the operation
+    changes: list[Event] = field(default_factory=list)
+    expired: int = 0  # the number of expired keys that it has freed
+    digest: int = 0  # for the running hash: a sum over the collections and `HttpState`s that it has changed
+    has_flush: bool = False  # it has deleted keys without naming them in `changes`
+    has_effects: bool = False  # the scripts that were drafted for it have taken effect (drafts/effects.py)
+
+    # The replies that it holds until it ends.
+    reply_bytes: int = 0  # of its transactions
+    reply_strings: dict[bytes, bytes] | None = None  # from its first pause on; see `work.shared`
+
+    @contextmanager
+    def admitted(self) -> Iterator[None]:
+        """Lets the block write without a check of the room."""
+        was_admitted, self.is_admitted = self.is_admitted, True
+        try:
+            yield
+        finally:
+            self.is_admitted = was_admitted
