@@ -104,7 +104,8 @@ class Revocations:
         self._seconds.discard(key)
         self._order.discard(key)
         self.memory -= _size(key)
-        if key[2] != ONLY_TOKENS:
+        _, _, scope = key
+        if scope != ONLY_TOKENS:
             self._stamps.discard(key)
             count = len(self._stamps)
             self.stamp = self._stamps[self._stamps.between(count - 1, count)[0]] if count else 0
@@ -116,7 +117,7 @@ class Revocations:
 
         A home that lags can't take a revocation back.
         """
-        newest_s = max((row[2] for row in rows), default=0)
+        newest_s = max((until_s for _, _, until_s, *_ in rows), default=0)
         self.expire(min(now_s, newest_s), len(rows) + limits.EXPIRED_PER_WRITE)
         self.merge(rows)
 
@@ -157,5 +158,6 @@ def _row_of(key: _Key, seconds: SortedKeys[_Key], stamps: SortedKeys[_Key]) -> R
 
 
 def _size(key: _Key) -> int:
-    trees = 2 if key[2] == ONLY_TOKENS else 3
+    _, _, scope = key
+    trees = 2 if scope == ONLY_TOKENS else 3
     return trees * (ROW_COST // 2 + len("".join(key).encode()))

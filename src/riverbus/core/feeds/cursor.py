@@ -11,7 +11,6 @@ and at the start of a link, the feed waits until the gateway has been sent all r
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from functools import partial
 
 from riverbus import limits
@@ -45,9 +44,11 @@ class Watches(CountTable):
 
     def __init__(self, fanout: Fanout, all_tails: WatchedTails) -> None:
         super().__init__((*SPACES, "history", "members"), CountedPatterns())
-        self._fanout, self._all_tails = fanout, all_tails
+        self._fanout = fanout
+        self._all_tails = all_tails
         self.tails: dict[bytes, None] = {}
-        self.rooms, self.globs = self.tables["members"], self.patterns.holders
+        self.rooms = self.tables["members"]
+        self.globs = self.patterns.holders
         self.channels: dict[bytes, int] = {}  # in how many spaces each is watched
 
     def set(self, space: str, name: bytes, count: int) -> int:
@@ -102,23 +103,32 @@ class Watches(CountTable):
         tables = None if self.globs else (self.channels,)
         for runs in appended:
             found += runs.select(tables, DELIVERED)
-        return [run for run in found if self.has(run[0])] if self.globs else found
+        if not self.globs:
+            return found
+        return [(name, kind, first, payloads) for name, kind, first, payloads in found if self.has(name)]
 
 
-@dataclass(eq=False)
 class FeedCursor:
     """One gateway's position in the ring. It turns later entries into records for that gateway."""
 
-    _ring: Ring
-    _registry: Registry
-    _watches: Watches
-    _frame: feed.Frame
-    _origin: int
-    _revoked: RevocationsCursor
-    positions: list[feed.Position]  # without any it begins at the ring's end
-
-    def __post_init__(self) -> None:
-        ring, positions = self._ring, self.positions
+    def __init__(
+        self,
+        ring: Ring,
+        registry: Registry,
+        *,
+        watches: Watches,
+        frame: feed.Frame,
+        origin: int,
+        revoked: RevocationsCursor,
+        positions: list[feed.Position],
+    ) -> None:
+        """Begins after `positions`, or at the ring's end if there are none."""
+        self._ring = ring
+        self._registry = registry
+        self._watches = watches
+        self._frame = frame
+        self._origin = origin
+        self._revoked = revoked
         self.positions = positions or list(ring.ends)
         self.number = -1 if positions else ring.next  # of the next entry to read
         self._began = ring.next  # the last home has sent the ephemeral messages before this entry
@@ -145,7 +155,8 @@ class FeedCursor:
 
         Returns True if only the end of its share of the turn stopped it.
         """
-        ring, work = self._ring, 0
+        ring = self._ring
+        work = 0
         if self.number < ring.first:
             self._fall_off()
         if self.owes_revocations and self._waits_for_revocations():
@@ -209,7 +220,8 @@ class FeedCursor:
 
     def _add(self, shard: int, item: Item) -> None:
         """Adds one effect of an applied entry, such as messages, to the gateway's next frame if it concerns it."""
-        watches, add = self._watches, self._frame.add
+        watches = self._watches
+        add = self._frame.add
         if isinstance(item, list):
             runs = watches.select(item)
             if self._ring.erased and self.number < self._ring.fresh:
@@ -225,11 +237,7 @@ class FeedCursor:
             if watches.has(item.channel):
                 add(item)
         elif isinstance(item, feed.PresenceUpdated):
-            origin, come, gone = item.command
-            come = tuple([each for each in come if each.channel in watches.rooms])
-            gone = tuple([each for each in gone if each[0] in watches.rooms])
-            if come or gone or origin == self._origin:
-                add(feed.PresenceUpdated(shard, item.command._replace(come=come, gone=gone), item.is_full))
+            self._add_presence(shard, item)
         elif isinstance(item, WithdrawAccess):
             self.owes_revocations = True
         elif isinstance(item, feed.UserDismissed):
@@ -238,27 +246,50 @@ class FeedCursor:
         elif isinstance(item, feed.UsersChanged) or item.command.origin == self._origin:
             add(item)
 
+    def _add_presence(self, shard: int, item: feed.PresenceUpdated) -> None:
+        """Adds to the frame who joined or left the channels that the gateway follows. Its own update always goes."""
+        rooms = self._watches.rooms
+        update = item.command
+        come = tuple([each for each in update.come if each.channel in rooms])
+        gone = tuple([(channel, member) for channel, member in update.gone if channel in rooms])
+        if come or gone or update.origin == self._origin:
+            self._frame.add(feed.PresenceUpdated(shard, update._replace(come=come, gone=gone), item.is_full))
+
     def _add_tails(self, item: feed.TailsFed) -> None:
         """Adds to the frame the changes of those streams that the gateway follows.
 
         Entries that may have been erased since count as trimmed, until the erasure brings a new state.
         """
-        watched, erased = self._watches.tails, self._ring.erased
-        runs = [run for run in item.runs if run[0] in watched]
-        if erased:
-            runs = [run if erased.get(run[0], -1) < self.number else (*run[:2], [b""], ID_MAX) for run in runs]
-        expiries = [each for each in item.expiries if each[0] in watched] if item.expiries else []
-        states = [state for state in item.states if state[0] in watched]
+        watched = self._watches.tails
+        runs = [(name, first, bodies, gone_until) for name, first, bodies, gone_until in item.runs if name in watched]
+        if self._ring.erased:
+            for at, (name, first, _, _) in enumerate(runs):
+                if self._is_erased_since(name):
+                    runs[at] = name, first, [b""], ID_MAX
+        expiries = []
+        for name, ttl_s, expire_ms in item.expiries:
+            if name in watched:
+                expiries.append((name, ttl_s, expire_ms))
+        states = [(name, found, last_id, end) for name, found, last_id, end in item.states if name in watched]
         if states or runs or expiries:
             self._frame.add(feed.TailsFed(runs, states, expiries))
 
     def _withhold_erased(self, shard: int, runs: list[feed.FedRun]) -> list[feed.FedRun]:
         """Reports the runs of channels that were erased since as withheld, and returns the other runs."""
-        names = {run[0] for run in runs if self._ring.erased.get(run[0], -1) >= self.number}
-        if names:
-            spans = [(name, first, first.plus(len(some) - 1)) for name, _, first, some in runs if name in names]
-            self._frame.add(feed.Withheld(shard, spans))
-        return [run for run in runs if run[0] not in names]
+        kept, withheld = [], []
+        for run in runs:
+            name, _, first, payloads = run
+            if self._is_erased_since(name):
+                withheld.append((name, first, first.plus(len(payloads) - 1)))
+            else:
+                kept.append(run)
+        if withheld:
+            self._frame.add(feed.Withheld(shard, withheld))
+        return kept
+
+    def _is_erased_since(self, channel: bytes) -> bool:
+        """True if the entry that is being read, or a later one, has erased the channel."""
+        return self._ring.erased.get(channel, -1) >= self.number
 
     def send_positions(self) -> None:
         """Adds the gateway's new log position in each shard that advanced to its frame. Call it before sending that."""
@@ -280,7 +311,8 @@ class FeedCursor:
 
     def skip(self, shard: int, views: Views) -> Task[None]:
         """Skips a gap in a shard's feed, up to its newest entry, and sends which channels changed. Raises OSError."""
-        end, first = self._ring.ends[shard], self._ring.first
+        end = self._ring.ends[shard]
+        first = self._ring.first
         users = views.current().users if shard == USERS_SHARD else None
         changed, forgotten_until = yield from self._changed(shard, before(self.positions[shard]))
         if end.index > self._ring.ends[shard].index and first != self._ring.first:
@@ -296,7 +328,9 @@ class FeedCursor:
 
     def _changed(self, shard: int, after: MessageId) -> Task[tuple[dict[bytes, MessageId], MessageId]]:
         """Returns the last ids of watched channels with messages above `after`, and up to where ids are forgotten."""
-        backend, volume, watches = self._registry.backend, self._registry.reads.volume, self._watches
+        backend = self._registry.backend
+        volume = self._registry.reads.volume
+        watches = self._watches
         changed: dict[bytes, MessageId] = {}
         for some in slices(list(watches.channels)):
             for name in some:
@@ -305,12 +339,14 @@ class FeedCursor:
                     if end > after:
                         changed[name] = end
             yield 3 * len(some)
-        start, forgotten_until = (0, b""), ID_MIN
-        while watches.globs and start[0] < PARTITIONS:
-            query = ChangedChannels(start, after, b"*", limits.SCAN_NAMES_PER_STEP)
+        partition, start_name = 0, b""
+        forgotten_until = ID_MIN
+        while watches.globs and partition < PARTITIONS:
+            query = ChangedChannels((partition, start_name), after, b"*", limits.SCAN_NAMES_PER_STEP)
             found = yield from fetching(volume, partial(backend.query, shard, query), is_patient=True)
             changed |= {name: last_id for name, last_id in found.last_ids if last_id > after and watches.has(name)}
-            start, forgotten_until = found.end, found.forgotten_until
+            partition, start_name = found.end
+            forgotten_until = found.forgotten_until
             yield found.scanned
         return changed, forgotten_until
 
@@ -332,7 +368,9 @@ def _outcome(shard: int, batch: BatchResult, receivers: Callable[[bytes, int], i
 
     Only plain writes and `WebClientOpen` have results that a gateway uses.
     """
-    ops, appended, kinds = batch.ops, batch.appended, set(map(type, batch.ops))
+    ops = batch.ops
+    appended = batch.appended
+    kinds = set(map(type, batch.ops))
     if kinds == {Run} and len(appended) == len(ops):  # none is refused
         runs = appended.select()
         return feed.Outcome(shard, batch.seq, [(first, receivers(name, kind)) for name, kind, first, _ in runs])

@@ -50,7 +50,10 @@ class Feed:
         self._host = host
         self._registry = host.registry
         self._backend = host.registry.backend
-        self.number, self.link, self.name, self.is_worker = number, link, name, is_worker
+        self.number = number
+        self.link = link
+        self.name = name
+        self.is_worker = is_worker
         self.address = ""  # where the link comes from; the runtime sets it for an edge
         self.origin = 0  # until it has attached
         self.is_closed = False
@@ -219,8 +222,15 @@ class Feed:
             case records.Monitored(line):
                 registry.monitors.broadcast(Status(" ".join(line.splitlines())))
             case records.Denied(reason, context, what, user, client_line):
-                now, wall_ms = self._backend.time(), self._backend.wall_ms()
-                registry.users.log.add(reason, context, what, text_of(user), text_of(client_line), now, wall_ms)
+                registry.users.log.add(
+                    reason,
+                    context,
+                    what,
+                    user=text_of(user),
+                    client=text_of(client_line),
+                    now=self._backend.time(),
+                    wall_ms=self._backend.wall_ms(),
+                )
             case records.Reported(poll, report):
                 registry.gateways.on_report(self, poll, report)
             case records.Answer(number) if number == LIVENESS_CHECK:
@@ -265,7 +275,13 @@ class Feed:
         if self.cursor is not None or (shards and shards != list(self._backend.view.shards)):
             raise BadMessage("it resumes twice, or has other shards")
         self.cursor = FeedCursor(
-            self._host.ring, self._registry, self.watches, self.frame, self.origin, self.revoked, resume.positions
+            self._host.ring,
+            self._registry,
+            watches=self.watches,
+            frame=self.frame,
+            origin=self.origin,
+            revoked=self.revoked,
+            positions=resume.positions,
         )
         if self.cursor.ahead:
             self._backend.await_read_index(list(self.cursor.ahead), self._on_up_to_date)
@@ -277,6 +293,7 @@ class Feed:
     # --- requests ---------------------------------------------------------------------------------------------------
 
     def _on_request(self, request: records.Request) -> None:
+        """Starts to answer a gateway's request. A read of the state waits until the feed is live. Raises BadMessage."""
         backend = self._backend
         match request:
             case records.Sync():
@@ -375,7 +392,8 @@ class Feed:
 
     def _history(self, request: records.ReadHistory) -> object:
         """Returns a channel's last id, its end, and the messages that the gateway has asked for."""
-        history, channel = self._backend.history, request.channel
+        history = self._backend.history
+        channel = request.channel
         messages = request.after and history.read_after(channel, request.after, limits.BEHIND_READ_BYTES, request.kinds)
         newest = history.newest(channel, request.newest) if request.newest else []
         newest[1:] = [message._replace(body=b"") for message in newest[1:]]

@@ -163,7 +163,8 @@ class Feeds:
             operations = [each for each in check_batch(submit.batch).ops if type(each) is not Rules]
         except UnknownEntry:
             operations = []  # it is refused in its turn
-        if key in self._parked or self._reservations.delays(key[:2], operations, partial(self._unpark, *key)):
+        sender = feed, submit.shard
+        if key in self._parked or self._reservations.delays(sender, operations, partial(self._unpark, *key)):
             self._parked[key] = submit
         return key in self._parked
 
@@ -180,7 +181,8 @@ class Feeds:
 
         A batch that can't be passed on is dropped: the gateway sends it again.
         """
-        replica, links = self._node.shards[submit.shard].replica, self._node.links
+        replica = self._node.shards[submit.shard].replica
+        links = self._node.links
         batch_number = batch_number_of(feed.number, seq, submit.is_first)
         forward = CheckedForward(submit.shard, submit.term, batch_number, submit.users_index, submit.batch)
         if replica.is_leader:
@@ -235,7 +237,9 @@ class Feeds:
     # --- what the node applies and delivers -------------------------------------------------------------------------
 
     def begin_entry(self, shard: int) -> None:
-        self._shard, self._items, self._items_bytes = shard, [], 0
+        self._shard = shard
+        self._items = []
+        self._items_bytes = 0
 
     def on_runs(self, runs: Runs) -> None:
         if self._items and isinstance(last := self._items[-1], list):
@@ -254,13 +258,7 @@ class Feeds:
         """Records for the gateways what an applied command has changed in presence, web clients or apps."""
         assert self._items is not None
         if isinstance(command, PresenceUpdate):
-            space = self._node.shards[self._shard].replica.machine.keyspace
-            # The state is that of the entry's end. A later operation may have made room that this one did not find.
-            added = {change[:2] for change in cast("list[MemberChange]", outcome) if change.has_come}
-            is_held = partial(space.tables.presence.is_held, command.origin)
-            come = tuple([each for each in command.come if each[:2] in added or is_held(each[:2])])
-            admitted = command if len(come) == len(command.come) else command._replace(come=come)
-            self._items.append(records.PresenceUpdated(self._shard, admitted, space.tables.is_presence_full))
+            self._items.append(self._presence_record(command, cast("list[MemberChange]", outcome)))
         elif isinstance(command, Dismiss):
             self._items.append(records.UserDismissed(command))
         elif isinstance(command, WithdrawAccess):
@@ -272,6 +270,16 @@ class Feeds:
             self._items.append(records.OffsetsLost(command))
         elif isinstance(command, AppSet | AppRemove):
             self.ring.apps_changed = self.ring.next
+
+    def _presence_record(self, command: PresenceUpdate, changes: list[MemberChange]) -> records.PresenceUpdated:
+        """Returns the record of an applied update, without the members for whom the table had no room."""
+        space = self._node.shards[self._shard].replica.machine.keyspace
+        # The state is that of the entry's end. A later operation may have made room that this one did not find.
+        added = {(change.channel, change.member) for change in changes if change.has_come}
+        is_held = partial(space.tables.presence.is_held, command.origin)
+        come = tuple([each for each in command.come if (key := (each.channel, each.member)) in added or is_held(key)])
+        admitted = command if len(come) == len(command.come) else command._replace(come=come)
+        return records.PresenceUpdated(self._shard, admitted, space.tables.is_presence_full)
 
     def on_user_changed(self, name: str, user: User | None) -> None:
         assert self._items is not None
@@ -321,11 +329,12 @@ class Feeds:
         Call it after the registry's, when the node's own subscribers have all that was applied.
         """
         has_entries = self._offered_until != self.ring.next
-        if not (has_entries or self.has_news or self.awake or self.registry.connections.replied):
+        concerns_all = has_entries or self.has_news
+        if not (concerns_all or self.awake or self.registry.connections.replied):
             return  # the view changes only by an entry, by a command that is answered, or by a reload
         unread = self._offered_until = self.ring.next
         view = self.views.current() if self.linked else None
-        if has_entries or self.has_news or view is not self._view:
+        if concerns_all or view is not self._view:
             self.awake.update(dict.fromkeys(self._open))
         pulse = self._pulse() if self.has_news and self.linked else None
         self._view = view
@@ -348,7 +357,8 @@ class Feeds:
         if feed.end_turn():
             self._touch()
         table = self._backend.view.revocations
-        if not are_owed and (feed.revoked.table is not table or feed.revoked.changes != table.changes):
+        lacks_revocations = feed.revoked.table is not table or feed.revoked.changes != table.changes
+        if lacks_revocations and not are_owed:
             self._send_revocations(feed)
         if (pulse is None and feed.view is view) or feed.room_bytes <= 0:
             return
@@ -358,11 +368,15 @@ class Feeds:
             feed.frame.add(self.views.since(feed.view))
             feed.view = view
         if pulse is not None:
-            if pulse.is_unfit and not feed.is_worker and self._node.is_last_resort():
-                pulse = msgspec.structs.replace(pulse, is_unfit=False)  # or the edge would go from home to home
-            shards = self._node.shards  # during an election all homes may lack entries, and none is better
-            is_catching_up = any(pulse.is_unfit or self._led_term(shards[each].replica) for each in feed.lacking)
-            feed.frame.add(msgspec.structs.replace(pulse, is_catching_up=True) if is_catching_up else pulse)
+            self._send_pulse(feed, pulse)
+
+    def _send_pulse(self, feed: Feed, pulse: records.Pulse) -> None:
+        """Adds the heartbeat to a feed's frame, with what tells this gateway whether to look for another home."""
+        if pulse.is_unfit and not feed.is_worker and self._node.is_last_resort():
+            pulse = msgspec.structs.replace(pulse, is_unfit=False)  # or the edge would go from home to home
+        shards = self._node.shards  # during an election all homes may lack entries, and none is better
+        is_catching_up = any(pulse.is_unfit or self._led_term(shards[each].replica) for each in feed.lacking)
+        feed.frame.add(msgspec.structs.replace(pulse, is_catching_up=True) if is_catching_up else pulse)
 
     def _send_revocations(self, feed: Feed) -> None:
         """Sends the next revocations. A home that is behind the gateway waits, as it would not find its newest ones."""
@@ -389,7 +403,8 @@ class Feeds:
 
     def _pulse(self) -> records.Pulse:
         """Returns the heartbeat for gateways: the shards' terms, times and leaders, and this node's health."""
-        shards, topology = self._node.shards, self._backend.topology()
+        shards = self._node.shards
+        topology = self._backend.topology()
         return records.Pulse(
             [self._led_term(shard.replica) if shard.is_current else 0 for shard in shards],
             [self._backend.time_ms(shard.number) for shard in shards],
@@ -412,7 +427,8 @@ class Feeds:
             feed = self._open.get(number)
             if feed is not None and feed.flush():
                 self._touch()
-            if feed is None or not feed.origin or (feed.is_idle and feed.view is self._view):
+            may_sleep = feed is None or not feed.origin or (feed.is_idle and feed.view is self._view)
+            if may_sleep:
                 del self.awake[number]
         self._meter.feeding_s += max(0.0, self._meter.clock() - started - fixed_s)
         while self._behind:

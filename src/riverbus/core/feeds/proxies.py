@@ -47,15 +47,15 @@ _OUTPUT_TOO_LARGE = ErrorReply(
 def state_of(session: Session) -> ClientState:
     """Returns the state that a gateway's session and its proxy copy from each other, with `adopt`."""
     return ClientState(
-        bytes_of(session.user),
-        session.is_authenticated,
-        3 if session.protocol == 3 else 2,
-        session.database,
-        session.name,
-        dict(session.library),
-        sorted(session.flags),
-        session.moving_endpoint,
-        session.user_created,
+        user=bytes_of(session.user),
+        is_authenticated=session.is_authenticated,
+        protocol=3 if session.protocol == 3 else 2,
+        database=session.database,
+        name=session.name,
+        library=dict(session.library),
+        flags=sorted(session.flags),
+        moving_endpoint=session.moving_endpoint,
+        user_created=session.user_created,
     )
 
 
@@ -70,8 +70,11 @@ def adopt(session: Session, state: ClientState) -> None:
         session.take_user(name)
     if state.user_created is not None:
         session.user_created = state.user_created
-    session.database, session.name, session.library = state.database, state.name, dict(state.library)
-    session.flags, session.moving_endpoint = set(state.flags), state.moving_endpoint
+    session.database = state.database
+    session.name = state.name
+    session.library = dict(state.library)
+    session.flags = set(state.flags)
+    session.moving_endpoint = state.moving_endpoint
     if session.is_authenticated:
         session.renew_rights(is_forced=True)
     else:
@@ -119,7 +122,8 @@ class Proxy:
         self.is_gone = False  # the client has hung up, or the link has ended
         self.is_at_edge = proxies.is_edge
         self.check_liveness = proxies.check_liveness
-        self._ready, self._wake = proxies.ready, proxies.wake
+        self._ready = proxies.ready
+        self._wake = proxies.wake
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
         self._receipt = Receipt(client, 0, False)
@@ -145,7 +149,9 @@ class Proxy:
             self.mark_ready()
 
     def abort(self) -> None:
-        self._unsent, self._unsent_bytes, self._is_aborted = [], 0, True
+        self._unsent = []
+        self._unsent_bytes = 0
+        self._is_aborted = True
         self.mark_ready()
 
     def held_bytes(self) -> int:
@@ -179,11 +185,14 @@ class Proxy:
 
         The end of the batch, or of the connection, is reported only with the last of them.
         """
-        replies, session = Replies(self.client, self._take_record()), self.session
+        replies = Replies(self.client, self._take_record())
+        session = self.session
         if self._unsent:
             self.mark_ready()
-        elif self.is_busy and not session.is_closed and not session.is_closing and _has_settled(session):
-            self.is_busy, replies.is_settled, replies.is_pinned = False, True, session.is_pinned
+        elif self.is_busy and _has_settled(session):
+            self.is_busy = False
+            replies.is_settled = True
+            replies.is_pinned = session.is_pinned
             if (state := state_of(session)) != self.known:
                 self.known = replies.state = state
         if replies.data or replies.is_settled:
@@ -214,6 +223,9 @@ class Proxy:
 
 
 def _has_settled(session: Session) -> bool:
+    """True if the session stays open, and has answered all of its commands."""
+    if session.is_closed or session.is_closing:
+        return False
     return session.pipeline.is_idle and session.is_settled and not session.writes_in_flight and not session.has_output
 
 
@@ -240,14 +252,16 @@ class Proxies:
         return proxy
 
     def open(self, opening: OpenProxy) -> None:
-        registry, client = self._registry, opening.client
+        registry = self._registry
+        client = opening.client
         if client in self.by_client:
             raise BadMessage(f"client {client} has a proxy already")
         if len(self.by_client) >= limits.FEED_PROXIES_MAX:
             raise BadMessage(f"it has more than {limits.FEED_PROXIES_MAX} proxies")
         proxy = self.by_client[client] = Proxy(client, self)
         id_ = self._claim_id(client)
-        addresses, opened_at = (opening.address, opening.local_address), registry.backend.time() - opening.age_s
+        addresses = (opening.address, opening.local_address)
+        opened_at = registry.backend.time() - opening.age_s
         proxy.session = registry.by_id[id_] = ProxySession(registry, id_, proxy, self._encoders, *addresses, opened_at)
         proxy.session.watches_output = True
 
@@ -300,14 +314,17 @@ class Proxies:
         if ending.how == "release":
             self._release(proxy)
         elif ending.how == "hang_up":
-            self.hung_up[proxy], proxy.is_gone = None, True
+            self.hung_up[proxy] = None
+            proxy.is_gone = True
         elif not proxy.session.is_closed:
             if proxy.session.durable is not None:
                 proxy.session.unsubscribe_all()
             proxy.session.let_go()
 
     def _release(self, proxy: Proxy) -> None:
-        session, proxy.is_released, proxy.is_gone = proxy.session, True, True
+        session = proxy.session
+        proxy.is_released = True
+        proxy.is_gone = True
         del self.by_client[proxy.client], proxy.session  # a reference cycle, which nobody collects
         self.ready.pop(proxy, None)
         self.hung_up.pop(proxy, None)
@@ -332,11 +349,13 @@ class Proxies:
         """
         self._frame.add(Ask(LIVENESS_CHECK, b""))
         self._liveness_checks.append((self._registry.backend.time(), done))
-        return self._liveness_checks[0][0]
+        asked_at, _ = self._liveness_checks[0]
+        return asked_at
 
     def on_liveness_answer(self) -> None:
         if self._liveness_checks:
-            self._liveness_checks.popleft()[1]()
+            _, done = self._liveness_checks.popleft()
+            done()
 
     def send(self, room_bytes: int) -> None:
         """Adds the proxies' output to the frame, in order of arrival, until that has about `room_bytes`."""

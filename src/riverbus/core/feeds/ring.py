@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import msgspec
 
@@ -138,6 +138,12 @@ class Ring:
         assert self.held_bytes == sum(entry.held_bytes for entry in self.entries.values())
 
 
+class _ViewChanges(NamedTuple):
+    earlier: View
+    later: View
+    record: View  # it brings a gateway from the one to the other
+
+
 class Views:
     """The `View` that gateways get: rules, users, apps, and what CLIENT PAUSE and MONITOR ask of all sessions."""
 
@@ -145,12 +151,13 @@ class Views:
         self._pusher = pusher
         self._sources: tuple[object, ...] = ()
         self._view: View | None = None
-        self._changes: tuple[View, View, View] | None = None  # an earlier view, a later one, and the record between
+        self._changes: _ViewChanges | None = None
 
     def current(self) -> View:
         """Returns the levels, rules, users, apps and settings for gateways: the same object until one changes."""
         registry = self._pusher.registry
-        view, pause = registry.backend.view, registry.pause
+        view = registry.backend.view
+        pause = registry.pause
         sources = (
             *view.levels,
             *view.rules,
@@ -178,11 +185,12 @@ class Views:
 
     def _changes_between(self, last: View, view: View) -> View:
         """Returns `view` without the apps that `last` has too. Most gateways need the same."""
-        if self._changes is None or self._changes[0] is not last or self._changes[1] is not view:
+        if self._changes is None or self._changes.earlier is not last or self._changes.later is not view:
             left = {app.key: app for app in last.apps}
             changed = [app for app in view.apps if left.pop(app.key, None) is not app]
-            self._changes = last, view, msgspec.structs.replace(view, apps=changed, removed_apps=list(left))
-        return self._changes[2]
+            record = msgspec.structs.replace(view, apps=changed, removed_apps=list(left))
+            self._changes = _ViewChanges(last, view, record)
+        return self._changes.record
 
     def _users(self) -> list[User]:
         users = self._pusher.registry.users
@@ -190,18 +198,19 @@ class Views:
 
     def _make(self) -> View:
         registry = self._pusher.registry
-        backend, pause = registry.backend, registry.pause
+        backend = registry.backend
+        pause = registry.pause
         return View(
-            list(backend.view.levels),
-            [rules_to_bytes(rules.spelled_out()) for rules in backend.view.rules],
-            encode_users(self._users()),
-            list(self._pusher.apps.values()),
-            {name: text.encode(errors="replace").decode() for name, text in backend.access().config().items()},
-            registry.monitors.are_on,
-            max(0.0, pause.until - backend.time()) if pause.is_on else 0.0,
-            pause.writes_only,
-            (registry.settings.slow_usec, registry.settings.slowlog_entries),
-            registry.settings.stream_node_entries,
+            levels=list(backend.view.levels),
+            rules=[rules_to_bytes(rules.spelled_out()) for rules in backend.view.rules],
+            users=encode_users(self._users()),
+            apps=list(self._pusher.apps.values()),
+            config={name: text.encode(errors="replace").decode() for name, text in backend.access().config().items()},
+            is_monitored=registry.monitors.are_on,
+            paused_s=max(0.0, pause.until - backend.time()) if pause.is_on else 0.0,
+            pauses_only_writes=pause.writes_only,
+            slowlog=(registry.settings.slow_usec, registry.settings.slowlog_entries),
+            stream_node_entries=registry.settings.stream_node_entries,
         )
 
 

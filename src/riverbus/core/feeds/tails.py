@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from itertools import chain
-from operator import itemgetter
 
 from riverbus._native import Channel
 from riverbus.core.local.state import machine_of, machines_of, read_time_ms
@@ -47,17 +46,13 @@ class WatchedTails:
         """Returns what the entry that was just applied has done to the watched streams, or None if nothing."""
         if applied.has_flushed:
             return TailsLost(shard)
-        watched, store = self.names, machine.store
+        watched = self.names
+        store = machine.store
         runs = [run for batch in applied.results for run in batch.appended.select((watched,))]
-        changed = {run[0]: None for run in runs if run[1] != XADD}
+        changed = {name: None for name, kind, _, _ in runs if kind != XADD}
         if applied.changes:
-            grown = set(map(itemgetter(0), runs))
-            changed |= {
-                name: None
-                for _, event, name in applied.changes
-                if name in watched and event not in _LEAVES_ENTRIES and not (event == "xtrim" and name in grown)
-            }
-        expiring = {it[2]: None for it in applied.changes if it[2] in self.paged} if self.paged else {}
+            changed |= self._changed_by_events(applied, grown={name for name, _, _, _ in runs})
+        expiring = {name: None for _, _, name in applied.changes if name in self.paged} if self.paged else {}
         if not runs and not changed and not expiring:
             return None
         log_of = store.log_of if store.may_have_apart else store.get
@@ -76,12 +71,22 @@ class WatchedTails:
         except OSError:
             return TailsLost(shard)
 
+    def _changed_by_events(self, applied: AppliedEntry, grown: set[bytes]) -> dict[bytes, None]:
+        """Returns the watched streams whose state must be sent anew, by the entry's keyspace events."""
+        changed: dict[bytes, None] = {}
+        for _, event, name in applied.changes:
+            if name in self.names and event not in _LEAVES_ENTRIES:
+                is_told_by_run = event == "xtrim" and name in grown
+                if not is_told_by_run:
+                    changed[name] = None
+        return changed
+
 
 def size_of_record(record: TailsFed | TailsLost) -> int:
     """Returns about how many bytes of memory a record holds."""
     if isinstance(record, TailsLost):
         return 0
-    bodies = chain.from_iterable(map(itemgetter(2), record.runs))
+    bodies = chain.from_iterable([bodies for _, _, bodies, _ in record.runs])
     return _RUN_COST * (len(record.runs) + len(record.states) + len(record.expiries)) + sum(map(len, bodies))
 
 
@@ -97,7 +102,8 @@ def state_of(machine: StateMachine, name: bytes) -> TailState:
 
 def page_for(registry: Registry, request: ReadPage) -> tuple[StreamPage, TailState | None]:
     """Reads a part of a stream for a gateway, and its tail's state if the gateway follows it. It may need the disk."""
-    backend, key = registry.backend, request.key
+    backend = registry.backend
+    key = request.key
     page = backend.query(backend.shard_of(key), ReadStream(key, request.after, request.incarnation, request.bytes_max))
     return page, state_of(machine_of(registry, key), key) if request.follows else None
 

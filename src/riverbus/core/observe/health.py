@@ -220,7 +220,7 @@ def snapshot_warnings(shards: Sequence[Shard]) -> dict[str, str]:
     failures = [shard.keeper.last_failure for shard in shards if shard.keeper.last_failure]
     if not failures:
         return {}
-    reason = failures[0].rpartition(": ")[2]  # before it stands the snapshot's number, which changes with each try
+    _, _, reason = failures[0].rpartition(": ")  # before it stands the snapshot's number, which changes with each try
     return {"snapshots": f"snapshots can't be written, so the log grows: {reason}"}
 
 
@@ -243,17 +243,22 @@ def unready_reasons(
     leaders = {it.leader for it in replicas.values()} - {0, settings.node}
     if unlinked := sorted(leader for leader in leaders if not links.is_up(leader)):
         reasons.append(f"no link to leading nodes {_names(unlinked)}")
-    leading = {n: it.machine.rules for n, it in replicas.items() if it.is_leader}
-    if rules is not None and is_budget_fitted:  # it may move at any time
-        leading = {number: held.with_memory(rules.shard_bytes_max) for number, held in leading.items()}
-    ruleless = [number for number, held in leading.items() if rules is not None and not held.is_configured_as(rules)]
-    add("the channel rules of shards {} are not agreed yet", ruleless)
+    if rules is not None:
+        add("the channel rules of shards {} are not agreed yet", _led_with_other_rules(shards, rules, is_budget_fitted))
     add("receiving a snapshot of shards {}", [s.number for s in shards if s.install.is_behind])
     reasons += [f"shard {s.number} waits for a repair: {halt}" for s in shards if (halt := s.replica.prefetcher.halt)]
     returning = [s.number for s in shards if s.recovery.is_under_way]
     add("may have forgotten what it had in memory, and asks the leaders of shards {}", returning)
     add("catching up in shards {}", [s.number for s in shards if _lag(s) > _LAG_ENTRIES_MAX])
     return reasons
+
+
+def _led_with_other_rules(shards: Sequence[Shard], rules: Rules, is_budget_fitted: bool) -> list[int]:
+    """Returns the numbers of the shards that this node leads, and that don't have `rules` yet."""
+    leading = {shard.number: shard.replica.machine.rules for shard in shards if shard.replica.is_leader}
+    if is_budget_fitted:  # it may move at any time
+        leading = {number: held.with_memory(rules.shard_bytes_max) for number, held in leading.items()}
+    return [number for number, held in leading.items() if not held.is_configured_as(rules)]
 
 
 def _names(peers: Sequence[int]) -> str:

@@ -156,5 +156,6 @@ class Cleaning:
         elif not statistics.get("purges_pending"):
             is_cut = [self._shards[number].keeper.cut_behind(erased) for number, erased in waiting.items()]
             if all(is_cut) and self._reclaiming.can_rewrite:
-                self._under_way, self._cleans = waiting, statistics["cleans"]
+                self._under_way = waiting
+                self._cleans = statistics["cleans"]
                 self._log.clean()

@@ -169,7 +169,9 @@ class Retention:
 
     def rules_for(self, shard: Shard) -> Rules | None:
         """Returns the agreed rules, with the budget that the shard should have now."""
-        rules, machine, count = self._agreement.rules, shard.replica.machine, len(self._shards)
+        rules = self._agreement.rules
+        machine = shard.replica.machine
+        count = len(self._shards)
         if rules is None or not self._agreement.is_budget_fitted:
             return rules
         current = (rules if machine.rules == Rules() else machine.rules).shard_bytes_max  # a new log has none yet
@@ -229,15 +231,17 @@ class Retention:
     def _count(self, shard: Shard) -> None:
         """Adds what a shard has dropped and refused since the last poll to the totals."""
         replica = shard.replica
-        machine, cut = replica.machine, replica.machine.store.cut
+        machine = replica.machine
+        cut = replica.machine.store.cut
         keys = machine.keyspace.tables.publish_keys
         refusals = cut.refused, shard.store.disk_refusals
         counts = (cut.count, cut.bytes, cut.age, cut.memory, cut.disk, *refusals, keys.pushed_out)
-        seen = self._seen.get(shard.number)
+        seen_machine, seen_counts = self._seen.get(shard.number, (None, ()))
         self._seen[shard.number] = machine, counts
-        if seen is None or seen[0] is not machine or not replica.has_committed_in_term:
+        if seen_machine is not machine or not replica.has_committed_in_term:
             return  # entries that a start replays were counted before the restart
-        *dropped, by_memory, by_disk, pushed_out = (now - before for now, before in zip(counts, seen[1], strict=True))
+        growth = [now - before for now, before in zip(counts, seen_counts, strict=True)]
+        *dropped, by_memory, by_disk, pushed_out = growth
         if pushed_out:
             self._short_keys[shard.number] = self._timers.now, keys.reach_ms
         newly = dict(zip(REASONS, dropped, strict=True))
@@ -251,7 +255,9 @@ class Retention:
                 self._refused_at[lack] = self._timers.now
 
     def warnings(self) -> dict[str, str]:
-        now, found = self._timers.now, {}
+        """Returns, by subject, what a lack of memory or disk has lately cut or refused, each with its remedy."""
+        now = self._timers.now
+        found = {}
         retained = self._shards[0].replica.machine.rules.shard_bytes_max * len(self._shards) / MIB
         cure = f"raise limits.retained, which is {retained:.4g} MiB"
         fitting = min(filter(None, self._agreement.capacities), default=inf) / MIB

@@ -122,11 +122,14 @@ class _ShardSweeper:
 
         None begins while another runs, or during the pause after one.
         """
-        store, now = self._store, self._node.timers.now
+        store = self._store
+        now = self._node.timers.now
         if self._task is not None or now < self._rests_until:
             return False
         if self._generation != store.generation:
-            self._generation, self._due_ms, self._move_at = store.generation, 0, 0.0
+            self._generation = store.generation
+            self._due_ms = 0
+            self._move_at = 0.0
         self._is_urgent = False
         if self._needs_room:
             self._task = self._make_room()
@@ -142,7 +145,8 @@ class _ShardSweeper:
         """Takes one step of the scan for channels to trim or move. Returns its cost, or None if the scan has ended."""
         if self._store.is_midway and self.is_valid:
             return _WAITED
-        reads, step = self._node.storage.reads, None
+        reads = self._node.storage.reads
+        step = None
         try:
             if self._task is not None and self.is_valid:
                 step = next(self._task, None)
@@ -164,7 +168,8 @@ class _ShardSweeper:
 
         It proposes again after a while, because a leader may drop a proposal if too much is waiting.
         """
-        node, store = self._node, self._store
+        node = self._node
+        store = self._store
         again_at = 0.0
         while not node.flushes_keep_up:
             yield _WAITED
@@ -195,10 +200,12 @@ class _ShardSweeper:
 
     def _scan(self, picks: Callable[[Channel, int], bool], room_ms: int = 0) -> Task[None]:
         """Sweeps the streams that FLUSHALL or FLUSHDB has deleted, and the other channels for which `picks` is true."""
-        store, space = self._store, self._shard.replica.machine.keyspace
+        store = self._store
+        space = self._shard.replica.machine.keyspace
 
         def take(page: Page) -> list[tuple[bytes, ...]]:
-            channels, now_ms = [it for it in page.channels() if it.is_on_disk], self._now_ms
+            channels = [it for it in page.channels() if it.is_on_disk]
+            now_ms = self._now_ms
             self._node.scanned += len(channels)
             return [*_batches(it for it in channels if (store.is_deleted(it) if it.is_explicit else picks(it, now_ms)))]
 
@@ -209,7 +216,8 @@ class _ShardSweeper:
 
     def _tidy(self, ages: Ages | None = None) -> Task[None]:
         """Sweeps the disk channels that hold more than their rules allow. `ages` gets all that are no streams."""
-        store, replica = self._store, self._shard.replica
+        store = self._store
+        replica = self._shard.replica
         if store.past_cuts.changes and store.past_cuts.changes[-1].time_ms == replica.machine.time_ms:
             index = replica.applied_index  # a scan covers only the changes of rules before its millisecond
             while replica.applied_index == index:
@@ -253,7 +261,9 @@ class _ShardSweeper:
 
         One scan frees what nobody misses, and finds how far history must be cut. A second one cuts.
         """
-        store, ages, began = self._store, Ages(self._now_ms), self._node.timers.now
+        store = self._store
+        ages = Ages(self._now_ms)
+        began = self._node.timers.now
         yield from self._tidy(ages)
         if store.has_deleted or not is_short(store):
             return
@@ -265,11 +275,13 @@ class _ShardSweeper:
 
     def _unpin(self) -> Task[None]:
         """Sweeps the streams whose IDMP producers have all expired, so that their keys can leave memory."""
-        catalog, names = self._store.catalog, list(self._store.catalog.pinned)
+        catalog = self._store.catalog
+        names = list(self._store.catalog.pinned)
         for at in range(0, len(names), limits.SWEEP_NAMES_MAX):
             if self._needs_room:
                 break
-            channels, now_ms = filter(None, map(catalog.peek, names[at : at + limits.SWEEP_NAMES_MAX])), self._now_ms
+            channels = filter(None, map(catalog.peek, names[at : at + limits.SWEEP_NAMES_MAX]))
+            now_ms = self._now_ms
             if idle := tuple(it.name for it in channels if it.stream and it.stream.producers.have_expired(now_ms)):
                 yield from self._carry_out(Sweep(idle))
             else:
@@ -291,7 +303,8 @@ class _ShardSweeper:
 
         Channels stay in memory if they would fill over 3/4 of the disk's budget: a move must cut nothing.
         """
-        node, store = self._node, self._store
+        node = self._node
+        store = self._store
         partitions = iter(store.partitions)
         waiting = deque[Channel]()
         began = node.timers.now
@@ -315,7 +328,8 @@ class _ShardSweeper:
                     if size >= limits.SWEEP_BYTES_MAX:
                         break
             if names:
-                self._is_urgent, self._due_ms = True, 0
+                self._is_urgent = True
+                self._due_ms = 0
                 yield from self._carry_out(Sweep(tuple(names)))
             else:
                 yield _WORKED
@@ -361,7 +375,9 @@ class Ages:
 
         If there are fewer, it is the time of the newest; or 0.
         """
-        ages, rate, left = sorted(self._steps, reverse=True), 0.0, float(max(1, size))
+        ages = sorted(self._steps, reverse=True)
+        rate = 0.0
+        left = float(max(1, size))
         for older, newer in pairwise(ages):
             rate += self._steps[older]
             if rate * (older - newer) >= left:

@@ -192,10 +192,10 @@ def _as_it_never_came(subscriptions: Subscriptions, subscription: Subscription, 
     until = subscription.until
     moment = standing.moment
     if since < moment and (until is None or moment <= until):
-        found = subscriptions.outcome(subscription, standing._replace(moment=since))
-        if found[0] == answers.NOT_YET and until is not None and until - moment < moment - since:
+        what, when = subscriptions.outcome(subscription, standing._replace(moment=since))
+        if what == answers.NOT_YET and until is not None and until - moment < moment - since:
             return answers.GONE, until
-        return found
+        return what, when
     return subscriptions.outcome(subscription, standing)
 
 

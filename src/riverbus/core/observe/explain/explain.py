@@ -234,8 +234,8 @@ def _time_ms(log: Log, shard: int, index: int) -> int:
     while index <= last:
         _, kind, data = log.entry(shard, index)
         if kind == ENTRY_NORMAL and data:
-            time_ms: int = ENTRY.unpack_from(data)[1]
-            return time_ms
+            _, time_ms, _ = ENTRY.unpack_from(data)
+            return int(time_ms)
         index += 1
     return 1 << 64
 

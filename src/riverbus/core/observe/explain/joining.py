@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -21,6 +21,13 @@ _decode_trip = msgspec.json.Decoder(Trip).decode
 _decode_followed = msgspec.json.Decoder(answers.Followed).decode
 
 
+class _Away(NamedTuple):
+    """One node's report that a client was not subscribed when the message came."""
+
+    node: str
+    missed: Missed
+
+
 def timeline_of(channel: str, id_: str, reports: Mapping[str, Any]) -> answers.Timeline:
     """Returns a message's steps in order, and the subscribers that missed it."""
     trips = {node: _decode_trip(raw) for node, raw in reports["nodes"].items()}
@@ -30,31 +37,37 @@ def timeline_of(channel: str, id_: str, reports: Mapping[str, Any]) -> answers.T
     first_ms = steps[0].at_ms if steps else 0
     entry = next(iter(entries.values()), None)
     behind = [node for node, trip in trips.items() if trip.entry is None and id_of(trip.last_id) < id_of(id_)]
-    past = [node for node, trip in trips.items() if node not in behind and (trip.entry is None or trip.entry.is_older)]
-    heard = {origin for trip in trips.values() for origin in trip.heard}  # an edge may have another home now
-    past += [
-        f"{node}/{name}" for node, it in trips.items() for origin, name in it.forgetful.items() if origin not in heard
-    ]
+    past = _forgetful(trips, behind)
     unsure = [*behind, *past, *reports["silent"]]
     behind += [f"{node}/{name}" for node, trip in trips.items() for name in trip.lagging]
     is_under_way = any(what in trip.delivered for trip in trips.values() for what in answers.PENDING)
     missed = [] if entry is None else list(_absent(trips, first_ms, unsure))
     return answers.Timeline(
-        channel,
-        id_,
-        bool(entries),
-        any(trip.is_kept for trip in trips.values()),
-        not (reports["silent"] or behind or is_under_way),
-        _summary(trips, entries, missed, unsure),
-        {} if entry is None else {"shard": entry.shard, "index": entry.index, "term": entry.term},
-        leader,
-        steps,
-        {node: trip.delivered for node, trip in trips.items() if trip.entry is not None},
-        missed,
-        sum(trip.left_out for trip in trips.values()),
-        list(_remarks(trips, behind, past)) if entries else [],
-        reports["silent"],
+        channel=channel,
+        id=id_,
+        is_known=bool(entries),
+        is_kept=any(trip.is_kept for trip in trips.values()),
+        is_settled=not (reports["silent"] or behind or is_under_way),
+        summary=_summary(trips, entries, missed, unsure),
+        entry={} if entry is None else {"shard": entry.shard, "index": entry.index, "term": entry.term},
+        leader=leader,
+        steps=steps,
+        deliveries={node: trip.delivered for node, trip in trips.items() if trip.entry is not None},
+        missed=missed,
+        left_out=sum(trip.left_out for trip in trips.values()),
+        remarks=list(_remarks(trips, behind, past)) if entries else [],
+        silent=reports["silent"],
     )
+
+
+def _forgetful(trips: Mapping[str, Trip], behind: Sequence[str]) -> list[str]:
+    """Returns the nodes and gateways that no longer know whom they gave the message. Those `behind` never had it."""
+    nodes = [node for node, trip in trips.items() if node not in behind and (trip.entry is None or trip.entry.is_older)]
+    heard = {origin for trip in trips.values() for origin in trip.heard}  # an edge may have another home now
+    gateways = [
+        f"{node}/{name}" for node, it in trips.items() for origin, name in it.forgetful.items() if origin not in heard
+    ]
+    return nodes + gateways
 
 
 def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: str) -> list[Step]:
@@ -101,7 +114,7 @@ def _absent(trips: Mapping[str, Trip], first_ms: int, unsure: Sequence[str]) -> 
         answers.digest_of(each.who): each.at_ms for each in sorted(gone, key=lambda each: each.at_ms)
     }
     listed: set[object] = set()
-    away: dict[object, tuple[str, Missed]] = {}
+    away: dict[object, _Away] = {}
     for node, trip in trips.items():
         for at, missed in enumerate(trip.missed):
             digest = answers.digest_of(missed.who) if missed.who.name else (node, at)
@@ -112,7 +125,7 @@ def _absent(trips: Mapping[str, Trip], first_ms: int, unsure: Sequence[str]) -> 
                 listed.add(digest)
                 yield Absent(node, missed.who, missed.what, text, has_elsewhere=digest in had)
             elif digest not in had:
-                away[digest] = _nearer(away.get(digest), (node, missed))
+                away[digest] = _nearer(away.get(digest), _Away(node, missed))
     for node, missed in [away[digest] for digest in away if digest not in listed]:
         what, text = missed.what, text_of(missed, first_ms)
         if unsure:
@@ -120,17 +133,17 @@ def _absent(trips: Mapping[str, Trip], first_ms: int, unsure: Sequence[str]) -> 
         yield Absent(node, missed.who, what, text)
 
 
-def _nearer(known: tuple[str, Missed] | None, new: tuple[str, Missed]) -> tuple[str, Missed]:
+def _nearer(known: _Away | None, new: _Away) -> _Away:
     """Joins two reports of a client that was away: when it left last, and when it came back."""
     if known is None:
         return new
-    gone = [each for each in (known, new) if each[1].what == answers.GONE]
+    gone = [each for each in (known, new) if each.missed.what == answers.GONE]
     if not gone:
-        return min(known, new, key=lambda each: each[1].at_ms)
+        return min(known, new, key=lambda each: each.missed.at_ms)
     backs = [each.back_ms if each.what == answers.GONE else each.at_ms for _, each in (known, new)]
-    node, last = max(gone, key=lambda each: each[1].at_ms)
+    node, last = max(gone, key=lambda each: each.missed.at_ms)
     last.back_ms = min([ms for ms in backs if ms is not None], default=None)
-    return node, last
+    return _Away(node, last)
 
 
 def text_of(missed: Missed, first_ms: int) -> str:
@@ -250,14 +263,14 @@ class Answers:
                 joined.append(DescribedPortion(str(cut), last, count, what, TEXTS[what]))
         nodes = self._followed.items()
         return answers.Following(
-            channel,
-            subscriber,
-            self._summary(subscriber, joined),
-            {node: followed.connections for node, followed in nodes if followed.connections},
-            joined,
-            {node: followed.refusals for node, followed in nodes if followed.refusals},
-            {node: followed.others for node, followed in nodes if followed.others},
-            self._silent,
+            channel=channel,
+            subscriber=subscriber,
+            summary=self._summary(subscriber, joined),
+            connections={node: followed.connections for node, followed in nodes if followed.connections},
+            portions=joined,
+            refusals={node: followed.refusals for node, followed in nodes if followed.refusals},
+            others={node: followed.others for node, followed in nodes if followed.others},
+            silent=self._silent,
         )
 
     def _check_is_one(self, subscriber: str) -> None:

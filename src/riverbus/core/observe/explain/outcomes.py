@@ -59,6 +59,11 @@ class Subscription(NamedTuple):
     until: int | None
     session: Subscriber | None
 
+    def takes(self, kind: int) -> bool:
+        """True if messages of this kind go to such a subscription."""
+        space, _, _ = self.key
+        return space in SPACES[kind]
+
 
 class Subscriptions:
     """All subscriptions to one channel that this node knows, with the notes about them."""
@@ -80,23 +85,31 @@ class Subscriptions:
 
         One that ends between two steps is in the journal's notes, which are read last.
         """
+        yield from self._gather_present()
+        yield from self._gather_notes()
+
+    def _gather_present(self) -> Task[None]:
         for key, sessions in self._registry.fanout.receiving([self._channel]):
+            space, channel, pattern = key
             for session in sessions:
                 yield 5
-                since = session.subscribed[key[0]].get(key[1] if key[2] is None else key[2])
+                since = session.subscribed[space].get(channel if pattern is None else pattern)
                 if since is None:
                     continue
                 party = session.party
                 living = session if party.ended is None else None
                 self.all.append(Subscription(party, key, since, party.ended, living))
-        patterns: dict[bytes, bool] = {}
+
+    def _gather_notes(self) -> Task[None]:
+        """Collects from the journal the ended subscriptions, and how far lagging subscribers have read."""
+        patterns: dict[bytes, bool] = {}  # whether each matches the channel
         for note in list(self._journal.notes):
             yield 1
-            if isinstance(note, CaughtUp) and note.key[1] == self._channel:
+            if isinstance(note, CaughtUp) and self._is_of_channel(note.key):
                 self._reads[id(note.party), note.key].append(note)
             elif isinstance(note, GaveUp):
                 for key, after in note.cursors.items():
-                    if key[1] == self._channel:
+                    if self._is_of_channel(key):
                         self._given_up[id(note.party), key].append((after, note.moment))
             elif isinstance(note, WasSubscribed):
                 if note.party.unconfirmed or note.party.ended is None:
@@ -109,6 +122,10 @@ class Subscriptions:
                     key = (note.space, self._channel, pattern)
                     living = None if note.party.is_web_client else self._registry.by_id.get(note.party.id)
                     self.all.append(Subscription(note.party, key, note.since, note.until, living))
+
+    def _is_of_channel(self, key: Key) -> bool:
+        _, channel, _ = key
+        return channel == self._channel
 
     def take_cost(self) -> int:
         """Returns the estimated microseconds of work since the last call."""
@@ -165,7 +182,7 @@ class Subscriptions:
     def _best(self, id_: MessageId, run: RunOf, moment: int) -> str:
         """Returns the best outcome that any subscription had for a message."""
         standing = Standing(id_, run, moment)
-        found = [self.outcome(each, standing)[0] for each in self.all if each.key[0] in SPACES[run.kind]]
+        found = [self.outcome(each, standing)[0] for each in self.all if each.takes(run.kind)]
         if all(what in answers.AWAY for what in found) and any(_was_there(each, moment) for each in self.all):
             return answers.OTHER_KIND
         return min(found, key=answers.OUTCOMES.index, default=answers.GONE)
@@ -227,6 +244,7 @@ class Subscriptions:
         pattern, only the messages of this channel count.
         """
         party, own, since, _, session = subscription
+        own_space, _, _ = own
         encoder = party.encoder if session is None else session.encoder
         if encoder is None or party.is_web_client:
             return
@@ -235,21 +253,20 @@ class Subscriptions:
         for name in (*self._names[id(party)], *living):
             pattern = name.name if name.space == "pattern" else None
             has_left = name not in living and (party.ended is None or name.until < party.ended)
-            if name.since >= handed:
-                yield len(encoder.encode(Push((_WORDS[name.space] + b"subscribe", name.name, 1))))
-            if has_left and name.until >= handed:
-                yield len(encoder.encode(Push((_WORDS[name.space] + b"unsubscribe", name.name, 1))))
+            yield from _confirmation_sizes(encoder, name, handed, has_left)
             if pattern is not None and not Glob(pattern).matches(self._channel):
                 continue
-            key = (name.space, self._channel if pattern is not None else name.name, pattern)
+            channel = name.name if pattern is None else self._channel
+            key = (name.space, channel, pattern)
             is_own = key == own and name.since == since
             begin = standing.moment if is_own else max(handed, name.since)
             # Within one entry, this copy comes later.
-            is_behind = begin == handed and _ORDER[name.space] > _ORDER[own[0]]
+            is_behind = begin == handed and _ORDER[name.space] > _ORDER[own_space]
             upto = self._offset_in(party, session, name, key)
-            for run, entry in self._journal.runs(self._registry.backend.shard_of(key[1]), key[1], begin):
+            for run, entry in self._journal.runs(self._registry.backend.shard_of(channel), channel, begin):
                 is_later = run.first > standing.id if is_own else entry.moment > begin or is_behind
-                if is_later and entry.moment <= name.until and (upto is None or run.last <= upto):
+                was_handed = entry.moment <= name.until and (upto is None or run.last <= upto)
+                if is_later and was_handed:
                     yield _size(encoder, key, run, run.length)
 
     def _offset_in(self, party: Party, session: Subscriber | None, name: WasSubscribed, key: Key) -> MessageId | None:
@@ -281,6 +298,14 @@ def _subscribed(session: Subscriber) -> list[WasSubscribed]:
         for space, names in session.subscribed.items()
         for name, since in names.items()
     ]
+
+
+def _confirmation_sizes(encoder: ReplyEncoder, name: WasSubscribed, handed: int, has_left: bool) -> Iterator[int]:
+    """Yields the sizes of the answers to a name's SUBSCRIBE and UNSUBSCRIBE that were sent from `handed` on."""
+    if name.since >= handed:
+        yield len(encoder.encode(Push((_WORDS[name.space] + b"subscribe", name.name, 1))))
+    if has_left and name.until >= handed:
+        yield len(encoder.encode(Push((_WORDS[name.space] + b"unsubscribe", name.name, 1))))
 
 
 def _size(encoder: ReplyEncoder, key: Key, run: RunOf, count: int) -> int:

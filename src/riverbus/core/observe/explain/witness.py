@@ -14,19 +14,21 @@ from riverbus.core.model.glob import Glob
 from riverbus.core.model.membership import name_of
 from riverbus.core.observe.explain import answers
 from riverbus.core.observe.explain.answers import Connection, Followed, Missed, RefusedTo, Sent, Trip, Who, digest_of
-from riverbus.core.observe.explain.outcomes import SPACES, Standing, Subscription, Subscriptions
+from riverbus.core.observe.explain.outcomes import Standing, Subscription, Subscriptions
 from riverbus.core.sessions.registry import Registry
 from riverbus.limits import EXPLAINED_MAX
 from riverbus.messages import MessageId
 
 NEWEST = 20
+_ID_LENGTH_MAX = 41  # two numbers of 64 bits, and a hyphen
 Judge = Callable[[Subscriptions, Subscription, Standing], tuple[str, int]]
 
 
 def id_of(text: str) -> MessageId:
     """Parses the id of a message. Raises ValueError."""
     ms, _, seq = text.partition("-")
-    if not (ms.isdecimal() and ms.isascii() and (seq or "0").isdecimal() and len(text) <= 41):
+    has_numbers = ms.isdecimal() and ms.isascii() and (seq or "0").isdecimal()
+    if not has_numbers or len(text) > _ID_LENGTH_MAX:
         raise ValueError(f"{text[:60]!r} is no id of a message: it looks like 1700000000000-0")
     return MessageId(int(ms), int(seq or 0))
 
@@ -81,7 +83,7 @@ class Witness(ABC):
         allowed: dict[int | str, float] = {}
         for subscription in subscriptions.all:
             yield subscriptions.take_cost()
-            if subscription.key[0] not in SPACES[standing.run.kind]:
+            if not subscription.takes(standing.run.kind):
                 continue
             outcome, moment = judge(subscriptions, subscription, standing)
             who = who_of(subscription.party)

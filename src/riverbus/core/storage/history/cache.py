@@ -62,7 +62,8 @@ class Flusher:
         """Begins to flush the shard's changed history to disk, if `may_begin`."""
         if self.may_begin:
             self.catalog.begin_flush(with_pinned=False)
-            self._steps, self._index = self.catalog.finish_flush(self._start), self.shard.replica.applied_index
+            self._steps = self.catalog.finish_flush(self._start)
+            self._index = self.shard.replica.applied_index
             self._wake()
 
     def step(self) -> bool:
@@ -77,15 +78,18 @@ class Flusher:
         try:
             next(self._steps)
         except StopIteration:
-            self._steps, self.flushed_index = None, self._index
+            self._steps = None
+            self.flushed_index = self._index
         except OSError:
             catalog.abort_flush()
-            self._steps, self._retry_at = None, self._timers.now + FLUSH_RETRY_S
+            self._steps = None
+            self._retry_at = self._timers.now + FLUSH_RETRY_S
         return True
 
     def on_replaced(self, old: Catalog) -> None:
         old.abort_flush()
-        self._steps, self.flushed_index = None, 0
+        self._steps = None
+        self.flushed_index = 0
 
 
 class Cache:
@@ -152,7 +156,8 @@ class Cache:
 
     def on_turn(self) -> None:
         """Advances and begins flushes, evicts channels, and updates the backpressure."""
-        work, self._work, self.has_turn = self._work, 0, False
+        work, self._work = self._work, 0
+        self.has_turn = False
         for flusher in self.flushers:
             for _ in range(1 + work // _WORK_PER_FLUSH_STEP):
                 if not flusher.step():
@@ -173,7 +178,8 @@ class Cache:
             return
         keeper = flusher.shard.keeper
         may_snapshot = flusher.catalog.failure is None and all(each.keeper.writer is None for each in self._shards)
-        if may_snapshot and (keeper.is_worthwhile or self._disk.is_log_too_large) and keeper.begin(self._timers.now):
+        prefers_snapshot = may_snapshot and (keeper.is_worthwhile or self._disk.is_log_too_large)
+        if prefers_snapshot and keeper.begin(self._timers.now):
             self.wake()
         else:
             flusher.begin()
@@ -181,7 +187,8 @@ class Cache:
 
     def _evict(self, steps: int) -> bool:
         """Evicts channels of the fullest shard if the cache is above its target. True if it has freed something."""
-        catalogs, before = [each.catalog for each in self.flushers], self.resident_bytes
+        catalogs = [each.catalog for each in self.flushers]
+        before = self.resident_bytes
         if (excess := before - int(_EVICT_TO * self._resident_bytes_max)) > 0:
             fullest = max(
                 (each for each in catalogs if each.store.resident_bytes), key=lambda each: each.evictable_bytes
@@ -193,7 +200,8 @@ class Cache:
 
     def _push_back(self) -> None:
         """Reports to `DiskWatch` whether flushes lag, and resumes replicas and proposals once there is room."""
-        pressure, could_propose = self._pressure, self._disk.may_propose
+        pressure = self._pressure
+        could_propose = self._disk.may_propose
         self._disk.on_flushes(self._timers.now, pressure >= _LAGGING_AT, self.failure)
         for shard in self._shards:
             if shard.replica.is_stalled and pressure < 1:

@@ -71,7 +71,8 @@ def segments_to_merge(segments: Sequence[Size], room: float) -> slice | None:
     for start in range(len(segments)):
         total = largest = 0.0
         for stop, segment in enumerate(segments[start : start + _MERGED_MAX], start + 1):
-            total, largest = total + segment.live + 1, max(largest, segment.live + 1)
+            total = total + segment.live + 1
+            largest = max(largest, segment.live + 1)
             if total > room:
                 break
             if total / largest > best_growth:
@@ -117,6 +118,12 @@ class Compactor:
         return self._flusher.catalog.archive
 
     @property
+    def last_flush(self) -> int:
+        """Returns the number of the newest flush that the trees have."""
+        number, *_ = self.archive.manifest
+        return number
+
+    @property
     def retired_bytes(self) -> int:
         """Returns the size of the trees that only snapshots still name."""
         live, named = trees_of(self.archive), trees_of(*self._shard.keeper.archives.values())
@@ -131,16 +138,18 @@ class Compactor:
     @property
     def _basis(self) -> tuple[int, list[int]]:
         """Returns the last flush and the ids of the layers. A sample of dead data holds until they change."""
-        return self.archive.manifest[0], [tree.id for tree in self.archive.layers]
+        return self.last_flush, [tree.id for tree in self.archive.layers]
 
     def find_dead(self, is_urgent: bool) -> None:
         """Samples how much of each tree is dead when that is due, and flushes if the history has shrunk much."""
-        now, stored = self._timers.now, self._shard.store.stored_bytes
+        now = self._timers.now
+        stored = self._shard.store.stored_bytes
         self._stored_peak = max(self._stored_peak, stored)
         if now < self._sample_at and not is_urgent:
             return
         if self._sampled != self._basis and self._sampler.is_free:
-            self._sampled, self._sample_at = self._basis, now + _PERIOD_S
+            self._sampled = self._basis
+            self._sample_at = now + _PERIOD_S
             self._sampler.run(self.archive.live_shares(), self._on_sampled)
         has_shrunk = stored < self._stored_peak * (1 - _dead_share_max(is_urgent) / 2)
         if has_shrunk and self.archive.segments and self._flusher.may_begin:
@@ -169,7 +178,8 @@ class Compactor:
         return [] if chosen is None else trees[chosen]
 
     def compact(self, kind: Kind, trees: list[Tree], done: Callable[[], None] = lambda: None) -> None:
-        job, ids = self.archive.compact(trees), [tree.id for tree in trees]
+        job = self.archive.compact(trees)
+        ids = [tree.id for tree in trees]
 
         def on_done(_: object) -> None:
             self.compactions += 1
@@ -183,7 +193,9 @@ class Compactor:
 
     def release(self, is_urgent: bool) -> None:
         """Asks for a snapshot, if the space that it frees is worth one."""
-        now, shard, retired = self._timers.now, self._shard, self.retired_bytes
+        now = self._timers.now
+        shard = self._shard
+        retired = self.retired_bytes
         if not retired or shard.keeper.is_wanted:
             self._retired_since = None
             return
@@ -259,7 +271,7 @@ class Erasure:
             if self._flusher.flushed_index < this.erased:
                 self._flusher.begin()
                 return
-            this.last_flush = self._compactor.archive.manifest[0]
+            this.last_flush = self._compactor.last_flush
         if this.doomed is not None or self._next_segment() is None:
             this.doomed = unused if this.doomed is None else this.doomed & unused
             if not this.doomed:
@@ -267,17 +279,26 @@ class Erasure:
                 self._record(this.erased)
 
     def _next_segment(self) -> Tree | None:
+        """Returns the oldest segment that may still hold erased messages, or None."""
         if (this := self._pass) is None or this.last_flush is None or this.clean_flushes >= this.last_flush:
             return None
-        rest = (tree for tree in self._compactor.archive.segments if tree.flushes[1] > this.clean_flushes)
-        return next((tree for tree in rest if tree.flushes[0] <= this.last_flush), None)
+        for tree in self._compactor.archive.segments:
+            first, last = tree.flushes
+            if last > this.clean_flushes and first <= this.last_flush:
+                return tree
+        return None
 
     def compact(self, room: float) -> None:
         """Begins to rewrite the next segment that may hold erased messages, if its live bytes fit into `room`."""
-        this, tree = self._pass, self._next_segment()
-        if this is None or tree is None or (live := self._compactor.size_of(tree).live) > room or live == inf:
+        this = self._pass
+        tree = self._next_segment()
+        if this is None or tree is None:
             return
-        last = tree.flushes[1]
+        live = self._compactor.size_of(tree).live
+        is_damaged = live == inf
+        if is_damaged or live > room:
+            return
+        _, last = tree.flushes
 
         def on_done() -> None:
             this.clean_flushes = last

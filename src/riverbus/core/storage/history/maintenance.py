@@ -69,8 +69,10 @@ class HistoryMaintenance:
 
     def on_tick(self) -> None:
         self.cache.on_tick()
-        now, progress = self._timers.now, self._flushes + sum(each.compactions for each in self._compactors)
-        is_due, is_erasing = now >= self._poll_at, self.is_erasing
+        now = self._timers.now
+        progress = self._flushes + sum(each.compactions for each in self._compactors)
+        is_due = now >= self._poll_at
+        is_erasing = self.is_erasing
         if is_due:
             self._poll_at = now + _PERIOD_S
             self._poll()
@@ -117,7 +119,8 @@ class HistoryMaintenance:
         if any(each.workers[kind].job is not None for each in self._compactors):
             return
         promised = sum(expected - written for written, expected in (each.progress for each in self._compactors))
-        room, turns = max(0, self._disk.compaction_room_bytes - promised), self._turns[kind]
+        room = max(0, self._disk.compaction_room_bytes - promised)
+        turns = self._turns[kind]
         for _ in self._shards:
             turns.rotate()
             compactor = self._compactors[turns[0]]

@@ -42,7 +42,8 @@ class Scrub:
 
     def poll(self, trees: Mapping[int, Tree]) -> None:
         """Updates when each tree is due, and starts to verify the one that is most overdue."""
-        now, wall_s = self._timers.now, self._timers.wall_ms / 1000
+        now = self._timers.now
+        wall_s = self._timers.wall_ms / 1000
         due_at = {each: self._due_at.get(each) or now + (crc32(b"%d" % each) - wall_s) % SCRUB_S for each in trees}
         damaged = [each for each, tree in trees.items() if tree.damage]
         self._confirmed.intersection_update(damaged)
@@ -87,7 +88,8 @@ class Repair:
         self._timers = timers
         self._asked: dict[int, tuple[int, float]] = {}  # by shard: how often, and when it may ask again
         self._poll_at = 0.0
-        self._last_damage, self._warn_until = "", 0.0
+        self._last_damage = ""
+        self._warn_until = 0.0
 
     @property
     def is_halted(self) -> bool:
@@ -102,7 +104,8 @@ class Repair:
             if not (damage := damage_of(shard)):
                 self._asked.pop(shard.number, None)
                 continue
-            self._last_damage, self._warn_until = damage, self._timers.now + _WARNING_S
+            self._last_damage = damage
+            self._warn_until = self._timers.now + _WARNING_S
             if shard.replica.is_alone:
                 shard.replica.apply_rest()  # its last peer may have left while it was halted
             elif not shard.install.is_under_way:
