@@ -63,11 +63,9 @@ class LocalState:
         if keyspace.store.rules is not view.rules[shard]:
             view.set_rules(shard, keyspace.store.rules)
         if shard == USERS_SHARD:
-            view.users, view.settings, view.revocations = (
-                keyspace.tables.users,
-                keyspace.tables.settings,
-                keyspace.tables.revocations,
-            )
+            view.users = keyspace.tables.users
+            view.settings = keyspace.tables.settings
+            view.revocations = keyspace.tables.revocations
             view.apps = keyspace.tables.apps
         if shard == SCRIPTS_SHARD:
             view.scripts = keyspace.tables.scripts

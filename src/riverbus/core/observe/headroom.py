@@ -30,22 +30,21 @@ def _shared(machines: Sequence[StateMachine]) -> dict[str, Fill]:
 
 def _of_shard(space: Keyspace) -> dict[str, Fill]:
     """Returns the fill of each table of one shard."""
-    connected_web_clients = len(space.tables.web_clients.offsets) - len(space.tables.web_clients.away)
-    connected_bytes = space.tables.web_clients.memory - space.tables.web_clients.away_memory
-    ids_budget = space.tables.table_budget(limits.APP_IDS_PART)
+    tables = space.tables
+    connected_web_clients = len(tables.web_clients.offsets) - len(tables.web_clients.away)
+    connected_bytes = tables.web_clients.memory - tables.web_clients.away_memory
+    ids_budget = tables.table_budget(limits.APP_IDS_PART)
     return {
-        "presence": Fill(space.tables.presence.memory, space.tables.presence.capacity(space.tables.presence_budget)),
-        "users": Fill(len(space.tables.users.users), limits.ACL_USERS_MAX),
-        "loaded_scripts": Fill(space.tables.scripts.size, limits.LOADED_SCRIPTS_BYTES_MAX),
+        "presence": Fill(tables.presence.memory, tables.presence.capacity(tables.presence_budget)),
+        "users": Fill(len(tables.users.users), limits.ACL_USERS_MAX),
+        "loaded_scripts": Fill(tables.scripts.size, limits.LOADED_SCRIPTS_BYTES_MAX),
         "web_offsets": _rows(
-            connected_web_clients, connected_bytes, OFFSET_COST, limits.WEB_OFFSETS_MIN, space.tables.web_offsets_budget
+            connected_web_clients, connected_bytes, OFFSET_COST, limits.WEB_OFFSETS_MIN, tables.web_offsets_budget
         ),
         "revocations": _revocations(space),
-        "apps": Fill(len(space.tables.apps.present), limits.APPS_MAX),
-        "app_ids": _rows(
-            len(space.tables.apps.rows), space.tables.apps.memory, apps.ROW_COST, limits.APP_IDS_MIN, ids_budget
-        ),
-        "webhooks": Fill(space.tables.hooks.memory, space.tables.hooks.capacity(space.tables.hooks_budget)),
+        "apps": Fill(len(tables.apps.present), limits.APPS_MAX),
+        "app_ids": _rows(len(tables.apps.rows), tables.apps.memory, apps.ROW_COST, limits.APP_IDS_MIN, ids_budget),
+        "webhooks": Fill(tables.hooks.memory, tables.hooks.capacity(tables.hooks_budget)),
     }
 
 

@@ -95,9 +95,8 @@ def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Repl
 
 
 def open_cursors(space: Keyspace, command: commands.DurableOpen) -> Reply:
-    return _charged(
-        space, space.tables.cursors.open(command, space.entry.time_ms, space.level, partial(_offset_now, space))
-    )
+    reply = space.tables.cursors.open(command, space.entry.time_ms, space.level, partial(_offset_now, space))
+    return _charged(space, reply)
 
 
 def save_cursors(space: Keyspace, command: commands.DurableSave) -> Reply:
@@ -105,30 +104,34 @@ def save_cursors(space: Keyspace, command: commands.DurableSave) -> Reply:
 
 
 def update_presence(space: Keyspace, command: commands.PresenceUpdate) -> Reply:
+    tables = space.tables
     space.work += limits.MEMBER_WORK * (len(command.come) + len(command.gone))
-    changes = space.tables.presence.change(command, space.level, space.tables.presence_budget)
+    changes = tables.presence.change(command, space.level, tables.presence_budget)
     hooks = [hook for each in changes for hook in member_hooks(each.hooks, each.channel, each.member)]
     space.work += len(hooks)
-    space.tables.hooks.add(hooks, space.tables.hooks_budget)
+    tables.hooks.add(hooks, tables.hooks_budget)
     return _charged(space, changes)
 
 
 def queue_hooks(space: Keyspace, command: commands.QueueHooks) -> Reply:
+    tables = space.tables
     space.work += len(command.hooks)
-    space.tables.hooks.add(command.hooks, space.tables.hooks_budget)
-    return _charged(space, len(space.tables.hooks.waiting))
+    tables.hooks.add(command.hooks, tables.hooks_budget)
+    return _charged(space, len(tables.hooks.waiting))
 
 
 def see_hooks(space: Keyspace, command: commands.HooksSeen) -> Reply:
+    tables = space.tables
     space.work += len(command.hooks)
-    return _charged(space, space.tables.hooks.add_seen(command, space.level, space.tables.hooks_budget))
+    return _charged(space, tables.hooks.add_seen(command, space.level, tables.hooks_budget))
 
 
 def count_subscribers(space: Keyspace, command: commands.CountSubscribers) -> Reply:
+    tables = space.tables
     space.work += 2 * len(command.counts)
-    new = space.tables.presence.recount(command)
+    new = tables.presence.recount(command)
     hooks = [commands.Hook("subscription_count", channel, count_of(count)) for channel, count in new]
-    space.tables.hooks.add(hooks, space.tables.hooks_budget)
+    tables.hooks.add(hooks, tables.hooks_budget)
     return _charged(space, len(new))
 
 
@@ -154,21 +157,20 @@ def pass_replies(space: Keyspace, command: commands.ScriptReplies) -> Reply:
 
 
 def open_web_client(space: Keyspace, command: commands.WebClientOpen) -> Reply:
+    tables = space.tables
     space.work += limits.ROW_WORK
-    return _charged(
-        space, space.tables.web_clients.open(command, space.entry.time_ms, space.level, space.tables.web_offsets_budget)
-    )
+    reply = tables.web_clients.open(command, space.entry.time_ms, space.level, tables.web_offsets_budget)
+    return _charged(space, reply)
 
 
 def change_web_offsets(space: Keyspace, command: commands.WebClientLeft | commands.WebClientsLost) -> Reply:
+    tables = space.tables
     if isinstance(command, commands.WebClientLeft):
         space.work += limits.ROW_WORK
-        return _charged(
-            space,
-            space.tables.web_clients.leave(command, space.entry.time_ms, space.level, space.tables.web_offsets_budget),
-        )
+        reply = tables.web_clients.leave(command, space.entry.time_ms, space.level, tables.web_offsets_budget)
+        return _charged(space, reply)
     space.work += limits.ROW_WORK * len(command.web_clients)
-    return _charged(space, space.tables.web_clients.lose(command, space.entry.time_ms))
+    return _charged(space, tables.web_clients.lose(command, space.entry.time_ms))
 
 
 def advance_web_offsets(space: Keyspace, command: commands.WebClientsAt) -> Reply:

@@ -17,9 +17,8 @@ def revoke_tokens(space: Keyspace, command: commands.RevokeTokens) -> Reply:
 
 
 def withdraw_access(space: Keyspace, command: commands.WithdrawAccess) -> Reply:
-    stamp = max(
-        space.tables.revocations.stamp + 1, 1000 * space.entry.time_ms
-    )  # the time keeps it rising after all rows expired
+    # The time keeps the stamp rising after all rows have expired.
+    stamp = max(space.tables.revocations.stamp + 1, 1000 * space.entry.time_ms)
     return _add_row(space, Revocation(*command, stamp))
 
 

@@ -273,11 +273,10 @@ def opened(paths: Sequence[Path], room: Path) -> Iterator[Salvage]:
                 sources.append(directory := DirectorySource(path, room, stack))
                 if not directory.cluster:
                     with _scratch(room) as scratch:
-                        directory.identify(
-                            rebuild(0, [directory], scratch).machine.keyspace.tables.membership
-                            if directory.lasts
-                            else None
-                        )
+                        membership = None
+                        if directory.lasts:
+                            membership = rebuild(0, [directory], scratch).machine.keyspace.tables.membership
+                        directory.identify(membership)
             else:
                 sources.append(BackupSource(path))
         for source in sources:  # without its identity, a directory has only the shards that are found in it

@@ -43,9 +43,8 @@ def _set(space: BaseKeyspace, name: bytes, field: bytes, value: bytes, event: st
 
 
 def hsetnx(space: BaseKeyspace, command: commands.HSetNx) -> Reply:
-    if isinstance(
-        fields := common.table_of(space, command.key, HashKey, space.entry.time_ms - space.entry.lag_ms), ErrorReply
-    ):
+    fields = common.table_of(space, command.key, HashKey, space.entry.time_ms - space.entry.lag_ms)
+    if isinstance(fields, ErrorReply):
         return fields
     return 0 if command.field in fields else _set(space, *command, "hset") or 1
 
@@ -55,9 +54,8 @@ def _number(space: BaseKeyspace, name: bytes, field: bytes) -> bytes | ErrorRepl
 
     A value that is too long for a number is not copied, and comes back empty.
     """
-    if isinstance(
-        fields := common.table_of(space, name, HashKey, space.entry.time_ms - space.entry.lag_ms), ErrorReply
-    ):
+    fields = common.table_of(space, name, HashKey, space.entry.time_ms - space.entry.lag_ms)
+    if isinstance(fields, ErrorReply):
         return fields
     text = fields.get(field) if fields.value_size(field) <= FLOAT_BYTES_MAX else b""
     return b"0" if text is None else text

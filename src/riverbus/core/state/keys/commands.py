@@ -347,9 +347,8 @@ def getdel(space: BaseKeyspace, command: commands.GetDel) -> Reply:
 
 def getex(space: BaseKeyspace, command: commands.GetEx) -> Reply:
     ms = command.expire_ms
-    if ms is not None and (
-        ms <= 0 or ms + (0 if command.is_absolute else space.entry.time_ms - space.entry.lag_ms) > I64_MAX
-    ):
+    from_ms = 0 if command.is_absolute else space.entry.time_ms - space.entry.lag_ms
+    if ms is not None and (ms <= 0 or from_ms + ms > I64_MAX):
         return replies.invalid_expire("getex")
     key = space.take(command.key)
     if not isinstance(key, StringKey):
