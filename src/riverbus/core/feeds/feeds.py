@@ -371,7 +371,7 @@ class Feeds:
             self._send_pulse(feed, pulse)
 
     def _send_pulse(self, feed: Feed, pulse: records.Pulse) -> None:
-        """Adds the heartbeat to a feed's frame, with what tells this gateway whether to look for another home."""
+        """Adds the heartbeat to a feed's frame. The gateway decides by it whether to look for another home."""
         if pulse.is_unfit and not feed.is_worker and self._node.is_last_resort():
             pulse = msgspec.structs.replace(pulse, is_unfit=False)  # or the edge would go from home to home
         shards = self._node.shards  # during an election all homes may lack entries, and none is better

@@ -76,8 +76,8 @@ class WatchedTails:
         changed: dict[bytes, None] = {}
         for _, event, name in applied.changes:
             if name in self.names and event not in _LEAVES_ENTRIES:
-                is_told_by_run = event == "xtrim" and name in grown
-                if not is_told_by_run:
+                is_reported_by_run = event == "xtrim" and name in grown
+                if not is_reported_by_run:
                     changed[name] = None
         return changed
 
