@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import cast
 
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.cluster.changes import Changed, Edit
@@ -42,7 +43,7 @@ class LevelGate:
     def __post_init__(self) -> None:
         self.is_open = False
         self._raised_at: dict[int, int] = {}  # by shard: an index at which its state had a served level
-        self._stored_commit: int = self._shards[USERS_SHARD].replica.raft.status()["commit"]
+        self._stored_commit = cast("int", self._shards[USERS_SHARD].replica.raft.status()["commit"])
         self._is_changing = False
         self._retry_at = 0.0
         self._failure = ""  # of the last change
