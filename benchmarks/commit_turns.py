@@ -63,7 +63,9 @@ def main() -> None:
         end_turn(driver)
         if (engine := driver.engine) is None:
             return
-        after = Progress(engine.applied_entries, engine.flushed_batch, engine.completed_batch, time.thread_time())
+        after = Progress(
+            engine.host.applied_entries, engine.batches.flushed, engine.batches.completed, time.thread_time()
+        )
         kind = kind_of(before, after)
         counts.turns[kind] += 1
         counts.seconds[kind] += after.seconds - before.seconds

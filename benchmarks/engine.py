@@ -70,8 +70,8 @@ class LoneEngine:
         engine.timers.fire()
         engine.do_work()
         engine.do_work()  # a lone publish waits for one empty turn, and no time passes
-        while engine.flushed_batch > engine.completed_batch or engine.turns.dirty or engine.registry.queue:
-            if engine.flushed_batch == engine.completed_batch:  # a round waits for more to come
+        while engine.batches.flushed > engine.batches.completed or engine.turns.dirty or engine.registry.queue:
+            if engine.batches.flushed == engine.batches.completed:  # a round waits for more to come
                 self._now += limits.LINGER_S
                 self._begin()
             self.log.sync()

@@ -59,7 +59,7 @@ class Trio:
         for node, engine in self.engines.items():
             for peer in self.engines.keys() - {node}:
                 engine.begin_turn(self.now, START_MS)
-                engine.on_peer_up(peer)
+                engine.inbox.on_peer_up(peer)
         leader = self.engines[LEADER]
         for shard in leader.shards:
             shard.replica.raft.campaign()
@@ -98,7 +98,7 @@ class Trio:
             is_over = True
             for node, engine in self.engines.items():
                 received = [(peer, post.waiting.pop(node)) for peer, post in self.posts.items() if node in post.waiting]
-                if not received and engine.flushed_batch == engine.completed_batch and not engine.turns.dirty:
+                if not received and engine.batches.flushed == engine.batches.completed and not engine.turns.dirty:
                     continue
                 is_over = False
                 self.now += limits.LINGER_S / len(self.engines)
@@ -106,7 +106,7 @@ class Trio:
                 start = time.process_time()
                 engine.begin_turn(self.now, START_MS + int(self.now * 1000))
                 for peer, messages in received:
-                    engine.on_messages(peer, messages)
+                    engine.inbox.on_messages(peer, messages)
                 engine.on_log()
                 engine.timers.fire()
                 engine.do_work()

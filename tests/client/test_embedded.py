@@ -134,7 +134,7 @@ async def test_an_error_of_its_own_ends_it_and_is_named(monkeypatch: pytest.Monk
         def fail(*_: object) -> None:
             raise AssertionError("broken for the test")
 
-        monkeypatch.setattr("riverbus.core.engine.Engine.on_applied", fail)
+        monkeypatch.setattr("riverbus.core.turn.host.ReplicaHost.on_applied", fail)
         with pytest.raises(riverbus.OutcomeUnknown):
             await bus.publish("c", "x")
         with pytest.raises(riverbus.Unreachable, match="broken for the test"):

@@ -124,7 +124,7 @@ class _RelayLinks(NoLinks):
     """Takes relayed messages to `FakeNode.peers`."""
 
     def send(self, peer: FakeNode, message) -> None:
-        peer.engine.on_messages(2, [message])
+        peer.engine.inbox.on_messages(2, [message])
 
     def is_up(self, peer: FakeNode) -> bool:
         return True
@@ -207,7 +207,7 @@ class FakeNode(LoneNode):
                 each.replica.want_clock_entry()
             engine.mark(each.number)
             engine.turns.end()
-            engine.flushed_batch = self.log.flush()
+            engine.batches.flush()
             self.sync_log()
 
     def release_passwords(self) -> None:
@@ -254,7 +254,7 @@ class FakeNode(LoneNode):
 
     @property
     def is_busy(self) -> bool:
-        registry, due_at = self.engine.registry, self.engine.timers.next_at()
+        registry, due_at = self.engine.registry, self.engine.timers.next_at
         is_held = any(self.queues) or self.waiting_reads or self.questions
         is_due = due_at is not None and due_at <= self.now
         return bool(
@@ -285,7 +285,7 @@ class FakeNode(LoneNode):
         replica = self.engine.shards[shard].replica
         machine.applied_index = replica.applied_index
         old = replica.replace_machine(machine)
-        self.engine.on_rewound(replica, old)
+        self.engine.host.on_rewound(replica, old)
 
     def connect(self, version: int = 2, name: str = "client") -> FakeClient:
         return FakeClient(self, version, name)

@@ -43,11 +43,11 @@ IDS = "IDS 64 " + " ".join([f"1-{seq}" for seq in range(64)])
 
 
 def entries_for(node: Node, client: Client, data: bytes) -> int:
-    before = node.engine.applied_entries
+    before = node.engine.host.applied_entries
     send(node, client, data)
     assert not node.counts["errors"]
     assert not node.engine.shards[0].route.pending_bytes
-    return node.engine.applied_entries - before
+    return node.engine.host.applied_entries - before
 
 
 @pytest.mark.parametrize(

@@ -154,6 +154,6 @@ def test_tasks_and_ticks_find_all_gates_open_while_entries_pause_back_to_back(he
 
 def test_a_pipeline_of_light_writes_that_are_not_plain_takes_few_entries():
     node, client = node_with()
-    before = node.engine.applied_entries
+    before = node.engine.host.applied_entries
     send(node, client, requests("LPOP missing") * 250)
-    assert node.engine.applied_entries - before <= 4
+    assert node.engine.host.applied_entries - before <= 4

@@ -146,7 +146,7 @@ def test_data_that_a_write_under_way_brings_counts_as_stored(growing: bytes) -> 
     node, client = node_with(
         request("SET", "large", LARGE), request("SELECT", 1), request("SET", "k", LARGE), request("SELECT", 0)
     )
-    other, before = Client(node), node.engine.applied_entries
+    other, before = Client(node), node.engine.host.applied_entries
 
     def both() -> None:
         other.send(growing)
@@ -154,7 +154,7 @@ def test_data_that_a_write_under_way_brings_counts_as_stored(growing: bytes) -> 
 
     node.turn(both)
     send(node, client, b"")
-    assert node.engine.applied_entries - before >= 5
+    assert node.engine.host.applied_entries - before >= 5
     assert not node.counts["errors"]
     assert not node.engine.shards[0].route.pending_bytes
 
@@ -162,17 +162,17 @@ def test_data_that_a_write_under_way_brings_counts_as_stored(growing: bytes) -> 
 def test_data_that_is_gone_counts_no_longer() -> None:
     reads = request("GETEX", "k", "PERSIST") * 5
     node, client = node_with(request("SET", "k", LARGE) + reads, request("DEL", "k"))
-    before = node.engine.applied_entries
+    before = node.engine.host.applied_entries
     send(node, client, reads)
-    assert node.engine.applied_entries - before == 1
+    assert node.engine.host.applied_entries - before == 1
 
 
 def test_claims_of_one_large_entry_among_small_ones_do_not_share_an_entry_by_the_hundred() -> None:
     node, client = large_pending(["1-1"])
     send(node, client, request("XADD", "s", "*", "f", "v") * 2000)
-    before = node.engine.applied_entries
+    before = node.engine.host.applied_entries
     send(node, client, request("XAUTOCLAIM", "s", "g", "d", 0, 0, "COUNT", 1) * 100)
-    assert node.engine.applied_entries - before >= 100 / 16
+    assert node.engine.host.applied_entries - before >= 100 / 16
     assert not node.counts["errors"]
 
 
@@ -265,6 +265,6 @@ def test_reads_of_groups_that_have_caught_up_share_an_entry() -> None:
     node, client = large_pending(["1-1"])
     send(node, client, request("XADD", "s", "2-1", "small", "one"))
     send(node, client, request(*["XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">"]))
-    before = node.engine.applied_entries
+    before = node.engine.host.applied_entries
     send(node, client, request(*["XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">"]) * 5)
-    assert node.engine.applied_entries - before == 1
+    assert node.engine.host.applied_entries - before == 1

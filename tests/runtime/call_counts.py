@@ -157,7 +157,7 @@ async def _wait_for_leader(nodes: list[Node]) -> None:
 
 def _busy_logs(nodes: list[Node]) -> list[int]:
     engines = [node.engine for node in nodes if node.engine is not None]
-    return [engine.log.fileno() for engine in engines if engine.flushed_batch > engine.completed_batch]
+    return [engine.log.fileno() for engine in engines if engine.batches.flushed > engine.batches.completed]
 
 
 # --- loads: each connects its clients, and returns a round of CLIENTS messages ----------------------------------------

@@ -56,7 +56,7 @@ async def test_snapshots_go_faster_while_nearly_nobody_publishes(tmp_path: Path)
     assert store is not None
     node._poll(engine)
     for entries in (IDLE_ENTRIES_PER_S + 1, 0, 1000, IDLE_ENTRIES_PER_S):
-        engine.applied_entries += entries
+        engine.host.applied_entries += entries
         node._poll(engine)
         found.append(store.bytes_per_s)
     await node.close()

@@ -13,8 +13,8 @@ def a_learner_takes_the_vote_of_a_removed_node(stage):
     removed, successor = stage.followers[:2]
     stage.change_members(lambda membership: membership.pin(0, stage.leader.id))
     stage.change_members(lambda membership: membership.turn(successor.id, "learner"))
-    stage.reach(lambda: engine.regrouping.is_as_wanted(shard))
-    with patch.object(engine.regrouping, "_take_step"):
+    stage.reach(lambda: engine.membership.regrouping.is_as_wanted(shard))
+    with patch.object(engine.membership.regrouping, "_take_step"):
         stage.change_members(lambda membership: membership.turn(successor.id, "voter"))
         stage.change_members(lambda membership: membership.remove(removed.id))
     stage.reach(lambda: removed.id not in shard.replica.electorate.halves[0])

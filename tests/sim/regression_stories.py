@@ -68,7 +68,7 @@ def a_removed_node_sends_its_clients_away_while_a_shard_still_has_it(stage):
     stage.begin()
     removed = stage.followers[0]
     Operator(stage.world, Random(0)).stop()  # it changes nothing, but retires nodes as runtime/node.py does
-    with patch.object(stage.leader.engine.regrouping, "_take_step"):
+    with patch.object(stage.leader.engine.membership.regrouping, "_take_step"):
         stage.change_members(lambda membership: membership.remove(removed.id))
         arrived = stage.play("wait 3", "ann?")
     assert removed.is_alive

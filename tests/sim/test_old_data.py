@@ -89,7 +89,7 @@ def restart(nodes):
 
 
 def progress_of(world):
-    disks = [(node.engine.flushed_batch, node.disk.durable_batch, node.disk.membership) for node in world.nodes]
+    disks = [(node.engine.batches.flushed, node.disk.durable_batch, node.disk.membership) for node in world.nodes]
     return disks, [shard.replica.applied_index for shard in shards_of(world)]
 
 

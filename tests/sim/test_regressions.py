@@ -61,7 +61,7 @@ def test_a_node_waits_for_its_first_write_by_the_right_number() -> None:
     engine = story.world.nodes[0].engine
     assert engine is not None
     awaited = [shard.replica.awaits_batch for shard in engine.shards]
-    assert awaited == [engine.flushed_batch] * len(engine.shards)
+    assert awaited == [engine.batches.flushed] * len(engine.shards)
 
 
 def test_a_trickle_falls_behind_by_seconds_not_minutes() -> None:
@@ -124,5 +124,5 @@ def test_a_removed_node_is_needed_until_its_removal_is_on_disk() -> None:
     assert engine is not None
     replica = engine.shards[0].replica
     assert clock.run_until(clock.now + 60.0, lambda: three.id not in replica.electorate.peers)
-    assert engine.regrouping.departing == {three.id}
-    assert clock.run_until(clock.now + 1.0, lambda: not engine.regrouping.departing)
+    assert engine.membership.regrouping.departing == {three.id}
+    assert clock.run_until(clock.now + 1.0, lambda: not engine.membership.regrouping.departing)

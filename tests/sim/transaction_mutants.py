@@ -5,7 +5,6 @@ from unittest.mock import patch
 
 from riverbus.commands.transactions import WATCH_RELEASES
 from riverbus.core.consensus import reservations
-from riverbus.core.engine import Engine
 from riverbus.core.handlers.short_transactions import ShortTransactions
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.sessions.watch_turns import WatchTurns
@@ -13,6 +12,7 @@ from riverbus.core.state.channels.store import Store
 from riverbus.core.state.drafts import stamps
 from riverbus.core.state.execute import execute
 from riverbus.core.state.keys.deletions import Deletions
+from riverbus.core.turn.host import ReplicaHost
 from riverbus.sim.swarm import Window
 from tests.sim import transaction_stories as stories
 from tests.sim.mutants import Mutant
@@ -49,12 +49,12 @@ def deletions_leave_nothing():
 @contextmanager
 def reads_between_steps():
     """A long entry counts as applied from its first step on, for read barriers and for lookups."""
-    on_read_ready = Engine.on_read_ready
+    on_read_ready = ReplicaHost.on_read_ready
 
-    def hasty(engine, shard, context, index):
-        on_read_ready(engine, shard, context, index - engine.shards[shard].store.is_midway)
+    def hasty(host, shard, context, index):
+        on_read_ready(host, shard, context, index - host.shards[shard].store.is_midway)
 
-    with patch.object(Engine, "on_read_ready", hasty), patch.object(Store, "refuse_lookup", lambda _: None):
+    with patch.object(ReplicaHost, "on_read_ready", hasty), patch.object(Store, "refuse_lookup", lambda _: None):
         yield
 
 

@@ -125,7 +125,7 @@ class Driver(Turning):
             storage=self.storage,
         )
         engine = self.engine = Engine(settings, log, links, snapshots, self.accounts, self.turn.touch)
-        engine.meter.clock = time.thread_time
+        engine.host.meter.clock = time.thread_time
         self._opened.callback(self._close_engine, log)
         encoders = Resp2Encoder(), Resp3Encoder()
         self.clients = ClientServer(
@@ -146,7 +146,7 @@ class Driver(Turning):
         self._begin_turn()  # the engine has to know the time before its first input
         engine.configure(settings.rules, settings.stated, capacity_of(config))
         for peer in filter(links.is_up, engine.members.peers):
-            engine.on_peer_up(peer)
+            engine.inbox.on_peer_up(peer)
         self._poll(engine)
         self._set_tick()
         self.turn.touch()
@@ -218,18 +218,18 @@ class Driver(Turning):
     def _after_work(self) -> None:
         if (engine := self.engine) is None:
             return
-        if engine.flushed_batch > engine.completed_batch and not self._timed_batch:
-            self._timed_batch, self._timed_since = engine.flushed_batch, time.perf_counter()
-        while self.data is None and engine.flushed_batch > engine.completed_batch:
+        if engine.batches.flushed > engine.batches.completed and not self._timed_batch:
+            self._timed_batch, self._timed_since = engine.batches.flushed, time.perf_counter()
+        while self.data is None and engine.batches.flushed > engine.batches.completed:
             engine.log.sync()  # in memory there is no disk to wait for
             engine.on_log()
             engine.do_work()
 
     def _take_commits(self, engine: Engine, act: Callable[..., None], *arguments: object) -> float:
         """Like `take`, for an input that may commit entries. Counts the time if it does, and returns when it began."""
-        started, applied = time.perf_counter(), engine.applied_entries
+        started, applied = time.perf_counter(), engine.host.applied_entries
         self.take(act, *arguments)
-        if engine.applied_entries != applied:
+        if engine.host.applied_entries != applied:
             self.applies.observe(time.perf_counter() - started)
         return started
 
@@ -237,7 +237,7 @@ class Driver(Turning):
         if (engine := self.engine) is None:
             return
         started = self._take_commits(engine, engine.on_log)
-        if 0 < self._timed_batch <= engine.completed_batch:
+        if 0 < self._timed_batch <= engine.batches.completed:
             self._timed_batch = 0
             self.flushes.observe(started - self._timed_since)
 
@@ -267,8 +267,8 @@ class Driver(Turning):
         self._poll_at = self.loop.time() + _POLL_S
         engine.fanout.traffic.poll(self.loop.time())
         engine.registry.gateways.ask_for_reports()
-        is_idle = engine.applied_entries - self._applied_entries <= limits.IDLE_ENTRIES_PER_S
-        self._applied_entries = engine.applied_entries
+        is_idle = engine.host.applied_entries - self._applied_entries <= limits.IDLE_ENTRIES_PER_S
+        self._applied_entries = engine.host.applied_entries
         if (store := self._snapshot_store) is not None:
             store.bytes_per_s = limits.SNAPSHOT_IDLE_BYTES_PER_S if is_idle else limits.SNAPSHOT_BYTES_PER_S
         self._measure_disk(engine)
@@ -289,11 +289,11 @@ class Driver(Turning):
 
     def on_up(self, peer: int) -> None:
         if self.engine is not None:
-            self.take(self.engine.on_peer_up, peer)
+            self.take(self.engine.inbox.on_peer_up, peer)
 
     def on_down(self, peer: int) -> None:
         if self.engine is not None:
-            self.take(self.engine.on_peer_down, peer)
+            self.take(self.engine.inbox.on_peer_down, peer)
 
     def on_large_frame(self, peer: int) -> None:
         if self.engine is not None:
@@ -305,7 +305,7 @@ class Driver(Turning):
         Without an engine the messages are lost, which Raft tolerates. Publishes then have an unknown outcome.
         """
         if self.engine is not None:
-            self._take_commits(self.engine, self.engine.on_messages, peer, messages)
+            self._take_commits(self.engine, self.engine.inbox.on_messages, peer, messages)
 
 
 def shortage_of(room: os.statvfs_result, reserve_bytes: int) -> str:

@@ -146,7 +146,7 @@ class LocalMember:
         if membership.version and (is_news or departing != self._departing):
             self._departing = departing
             self._links.follow(membership, departing)
-        if engine.regrouping.has_all_shards and not engine.regrouping.is_caught_up:
+        if engine.membership.regrouping.has_all_shards and not engine.membership.regrouping.is_caught_up:
             self._record_caught_up(engine)
         engine.disk.identity_failure = self._identity.failure
         now = self._loop.time()
@@ -162,16 +162,18 @@ class LocalMember:
         """Writes down that the node has all shards. Once that is on the disk, the node may vote."""
         self._identity.seat()
         if self._identity.is_caught_up:
-            engine.regrouping.is_caught_up = True
+            engine.membership.regrouping.is_caught_up = True
             log.info("this node has all shards", node=self._identity.node_id)
 
     @staticmethod
     def _must_stay(engine: Engine) -> set[int] | None:
         """Peers that were removed, and on whose votes a shard still counts. None if this node can't know."""
-        if not engine.regrouping.is_caught_up:
+        if not engine.membership.regrouping.is_caught_up:
             return None
         return {
-            peer for peer in engine.regrouping.departing if engine.members.membership.member_of(node_of(peer)) is None
+            peer
+            for peer in engine.membership.regrouping.departing
+            if engine.members.membership.member_of(node_of(peer)) is None
         }
 
     async def _be_found(self) -> None:

@@ -187,7 +187,7 @@ class Node(OperatedNode):
 
     async def _wait_for_level(self) -> None:
         """Returns when the level gate is open, or the node has stopped. A long wait is logged with its reasons."""
-        if self.ready_engine().level_gate.is_open:
+        if self.ready_engine().membership.level_gate.is_open:
             return
         reached = self._level_reached = self.loop.create_future()
         await self._wait_for(reached, OPEN_S)
@@ -281,7 +281,7 @@ class Node(OperatedNode):
 
     async def _drain(self, engine: Engine) -> None:
         has_handed_over = asyncio.Event()
-        self.take(engine.drain.begin, self.loop.time(), has_handed_over.set)
+        self.take(engine.membership.drain.begin, self.loop.time(), has_handed_over.set)
         try:
             async with asyncio.timeout(self.config.node.leave / 1000):
                 await has_handed_over.wait()
@@ -392,7 +392,7 @@ class Node(OperatedNode):
         super()._end_turn()
         if self._sentinel is not None:
             self._sentinel.end_turn()
-        if self._level_reached is not None and self.engine is not None and self.engine.level_gate.is_open:
+        if self._level_reached is not None and self.engine is not None and self.engine.membership.level_gate.is_open:
             self._level_reached.set_result(None)
             self._level_reached = None
         if self._opening is not None and self.engine is not None and not self.engine.unready():
@@ -404,7 +404,7 @@ class Node(OperatedNode):
         super()._poll(engine)
         if self.member is not None:
             self.member.poll(engine)
-        if engine.regrouping.is_removed and self._retiring is None:
+        if engine.membership.regrouping.is_removed and self._retiring is None:
             self._retiring = spawn(self.loop, self._retire(engine), "retiring")
         self._note_guards()
         self._poll_watches(engine)
@@ -422,7 +422,7 @@ class Node(OperatedNode):
 
     def on_membership(self, membership: Membership) -> None:
         if self.engine is not None:
-            self.take(self.engine.follow, membership)
+            self.take(self.engine.membership.follow, membership)
         elif self.links is not None:
             self.links.follow(membership)
 

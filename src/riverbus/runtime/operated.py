@@ -73,7 +73,7 @@ class OperatedNode(Driver, Service):
         self._warnings.poll(status.warnings_by_subject)
         self._watch.poll(status, now, engine.registry.users.log, engine.registry.counters.last_dropped)
         self._pulse.poll(status, now, engine.wall_ms())
-        self._machine.poll(status, engine.flushed_batch)
+        self._machine.poll(status, engine.batches.flushed)
         self._patrol.poll(engine)
         self._rule_watch.poll(engine, self.config)
         if self._lag is not None:
@@ -136,7 +136,7 @@ class OperatedNode(Driver, Service):
         status.reasons = self.unready()
         status.stalls, status.backup_at = self.stalls.count, self._backup_at
         status.learner_lag_s = self._lag_s()
-        status.loop_work_s = engine.meter.totals()
+        status.loop_work_s = engine.host.meter.totals()
         status.replicas_differ = REPLICAS in engine.noticed
         if self.workers is not None:  # the engine knows only what they leave of it
             status.sessions.memory_bytes_max = self.workers.memory_bytes
@@ -153,7 +153,7 @@ class OperatedNode(Driver, Service):
         return fullest([cluster_budgets(engine.machines), node_budgets(status, engine.disk, self.config), ports])
 
     def unready(self) -> list[str]:
-        waits_for_level = self.engine is not None and not self.engine.level_gate.is_open
+        waits_for_level = self.engine is not None and not self.engine.membership.level_gate.is_open
         if self.engine is None or not (self._takes_clients or waits_for_level):
             awaited = [] if self.links is None or self.links.identity.is_bootstrapped else self.links.awaited()
             if self.member is not None and self.member.trouble is not None:
@@ -179,7 +179,7 @@ class OperatedNode(Driver, Service):
     def serving_engine(self) -> Engine:
         """Returns the engine, for a write or a backup. Raises BusError while the data is below a served level."""
         engine = self.ready_engine()
-        if not engine.level_gate.is_open:
+        if not engine.membership.level_gate.is_open:
             raise NotAccepted("; ".join(self.unready()))
         return engine
 
@@ -222,7 +222,7 @@ class OperatedNode(Driver, Service):
         trouble = "its disk is full" if engine.disk.is_full else ""
         if not trouble and self.links is not None and self.links.bulk is not None and self.links.bulk.progress:
             trouble = f"it is fetching {self.links.bulk.progress}"
-        elif failures and not engine.regrouping.is_caught_up:
+        elif failures and not engine.membership.regrouping.is_caught_up:
             trouble = f"it can't get all shards: {failures[0]}"
         return Seen([] if self.links is None else self.links.visitors.report(), trouble, self._lag_s())
 

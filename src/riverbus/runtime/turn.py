@@ -56,7 +56,9 @@ class Turn:
         if not self.has_begun:
             self.has_begun = True
             self._begin()
-            self.touch()
+            if not self._is_scheduled:  # as `touch`, which would cost each turn a call
+                self._is_scheduled = True
+                self._loop.call_soon(self._run)
 
     async def call(self, act: Callable[..., None], *arguments: object) -> Any:
         """Calls `act(*arguments, done)` in a turn, and returns what it passes to `done`. An exception is raised."""

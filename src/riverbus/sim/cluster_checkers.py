@@ -49,7 +49,7 @@ class MemberChecker:
 
     def watch(self, engine: Engine) -> None:
         """Note what is wanted whenever the engine proposes a step."""
-        take_step = engine.regrouping._take_step
+        take_step = engine.membership.regrouping._take_step
 
         def watched(shard: Shard, error: BusError | None) -> None:
             take_step(shard, error)
@@ -57,7 +57,7 @@ class MemberChecker:
             key = shard.number, last_index
             self._wanted.setdefault(key, []).append(set(engine.members.membership.voters))
 
-        engine.regrouping._take_step = watched  # type: ignore[method-assign]
+        engine.membership.regrouping._take_step = watched  # type: ignore[method-assign]
 
     def on_group(self, shard: int, index: int, before: Electorate, now: Electorate) -> None:
         """Checks the change of a shard's voters that a replica has applied with the entry `index` (M1, M6)."""

@@ -268,7 +268,7 @@ class Network:
                 return
             for node in (first, second):  # the node that knows more updates the other (runtime/peers/links.py)
                 if node.engine is not None:
-                    node.input().follow(newest)
+                    node.input().membership.follow(newest)
         elif not may_link(first.disk.identity, second.disk.identity):
             return
         if not first.disk.identity.is_founded:

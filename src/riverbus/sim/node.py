@@ -20,16 +20,19 @@ from riverbus.commands import LevelSet
 from riverbus.core.consensus.members import Electorate, Members
 from riverbus.core.consensus.reach import BusyTime
 from riverbus.core.consensus.replica import Replica
+from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
 from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.model.levels import LEVEL, OURS
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
+from riverbus.core.ports.interfaces import Snapshots
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.sessions.lua import Codec, LuaInterpreter
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import CODES, refusal_at
+from riverbus.core.turn.host import ReplicaHost
 from riverbus.limits import COMMIT_WAIT_S, TICK_S
 from riverbus.messages.peer import PeerMessage
 from riverbus.messages.pusher import App
@@ -98,18 +101,18 @@ class SimNode(SimProcess):
 
     @property
     def takes_clients(self) -> bool:
-        has_level = self.engine is not None and self.engine.level_gate.is_open
+        has_level = self.engine is not None and self.engine.membership.level_gate.is_open
         return has_level and self.is_serving and not self.is_stopping and not self.is_removed
 
     @property
     def is_removed(self) -> bool:
         """True if the node knows that it is no member any more. It then sends its clients away."""
-        return self.engine is not None and self.engine.regrouping.is_removed
+        return self.engine is not None and self.engine.membership.regrouping.is_removed
 
     @property
     def is_draining(self) -> bool:
         """True if the node was asked to stop. It may still serve."""
-        return self.engine is not None and self.engine.drain.is_asked
+        return self.engine is not None and self.engine.membership.drain.is_asked
 
     def configure(self, rules: Rules) -> None:
         """Changes the node's configured channel rules. A running node reloads them."""
@@ -188,7 +191,7 @@ class SimNode(SimProcess):
 
     def leave(self, on_done: Callable[[], None]) -> None:
         """SIGTERM: the node hands over its shards. Then it may `stop` (runtime/node.py)."""
-        self.while_running(lambda: self.input().drain.begin(self.monotonic_s(), on_done))
+        self.while_running(lambda: self.input().membership.drain.begin(self.monotonic_s(), on_done))
 
     def stop(self) -> None:
         """Begins to stop the node. Clients' connections close first, while the node still applies and delivers."""
@@ -258,7 +261,7 @@ class SimNode(SimProcess):
 
     def _start_io(self) -> None:
         assert self.engine is not None
-        if self.engine.flushed_batch > self.engine.completed_batch and not self._is_syncing:
+        if self.engine.batches.flushed > self.engine.batches.completed and not self._is_syncing:
             self._sync()
 
     def _after_turn(self, next_at: float | None) -> None:
@@ -284,9 +287,9 @@ class SimNode(SimProcess):
         engine = self.input()
         if (membership := engine.members.membership).version:
             self.disk.membership = membership
-        if not engine.regrouping.is_caught_up and engine.regrouping.has_all_shards:
+        if not engine.membership.regrouping.is_caught_up and engine.membership.regrouping.has_all_shards:
             self.disk.is_caught_up = True
-            engine.regrouping.is_caught_up = True
+            engine.membership.regrouping.is_caught_up = True
         engine.disk.on_poll("the log's disk is full" if self.disk.is_full else "")
         engine.on_tick()
         if engine.checker is not None:
@@ -319,14 +322,14 @@ class SimNode(SimProcess):
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None:
         if self.engine is None:
             return
-        self.while_running(lambda: self.input().on_messages(peer, messages))
+        self.while_running(lambda: self.input().inbox.on_messages(peer, messages))
 
     def on_peer_up(self, peer: int) -> None:
-        self.while_running(lambda: self.input().on_peer_up(peer))
+        self.while_running(lambda: self.input().inbox.on_peer_up(peer))
 
     def on_peer_down(self, peer: int) -> None:
         if self.engine is not None:
-            self.while_running(lambda: self.input().on_peer_down(peer))
+            self.while_running(lambda: self.input().inbox.on_peer_down(peer))
 
 
 class ObservedBusyTime(BusyTime):
@@ -346,17 +349,17 @@ class ObservedEngine(Engine):
 
     def __init__(self, node: SimNode, settings: Settings, observer: Observer) -> None:
         self.checker = HistoryChecker(node, observer.reference, observer.violations) if node.has_history else None
-        self._blocking_reads = 0  # before the entry that is being applied
         self._observer = observer
         self._drops_draft = node.drops_draft
-        self._level = settings.facts.levels.high  # the highest that its release knows
-        self._groups: dict[int, Electorate] = {}  # by shard: the group after the last applied entry
         self._held: dict[int, int] = {}  # by shard: see MemoryAcks
         links = SimLinks(node.network, node.id)
         super().__init__(settings, node.disk.log, links, SimSnapshots(node), OpenAccess({}), node.touch)
         observer.members.watch(self)
         if observer.time_checker is not None:
             observer.time_checker.watch(self.clocks)
+
+    def _new_host(self, snapshots: Snapshots) -> ReplicaHost:
+        return ObservedHost(self, snapshots, self._reservations, self._touch, self._observer, self._drops_draft)
 
     def is_draft_held_up(self, shard: int) -> bool:
         """True if the shard's scripts wait for an event that will bring a turn: a commit, the disk, or their delay."""
@@ -366,71 +369,10 @@ class ObservedEngine(Engine):
         may_be_screened = replica.is_alone and replica.machine.catalog.has_cold
         return drafter.is_busy and (has_begun or may_be_screened or not is_log_applied)
 
-    def may_apply(self, shard: int) -> bool:
-        """True if the shard may apply its next entry.
-
-        The engine asks right before each entry, so this also notes the count of blocking reads, and may drop a draft.
-        """
-        self._blocking_reads = self.settings.storage.volume.blocking_reads
-        keyspace = self.shards[shard].replica.machine.keyspace
-        if keyspace.install_draft is not None and self._drops_draft():
-            keyspace.install_draft = None
-        return Engine.may_apply(self, shard)
-
-    def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
-        if self.checker is not None and self.settings.storage.volume.blocking_reads > self._blocking_reads:
-            self.checker.on_blocked(replica, index, applied)
-        if replica.machine.store.gate.refused:
-            replica.machine.store.gate.refused = 0
-            self._observer.on_unwaited(self.settings.node, f"entry {index} of shard {replica.shard}")
-        scratch = replica.machine.keyspace.entry
-        if scratch.index == index and scratch.has_effects:
-            self._observer.drafts.on_effects(self.settings.node, replica.machine, applied)
-        if index > replica.applied_index:
-            self._observer.on_early(self.settings.node, replica.shard, index, replica.term, applied)
-        else:
-            self._observe(replica, index, applied)
-        Engine.on_applied(self, replica, index, applied)  # `super()` makes an object each time
-
-    def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
-        self._observe(replica, index, applied)
-        super().on_committed(replica, index, applied)
-
-    def on_rewound(self, replica: Replica, old: StateMachine) -> None:
-        self._observer.rewinds += 1
-        super().on_rewound(replica, old)
-        self._blocking_reads = self.settings.storage.volume.blocking_reads
-
-    def _observe(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
-        if self.checker is not None:
-            self.checker.on_committed(replica, index)
-        term = replica.raft.term_of(index)
-        self._observer.on_applied(self.settings.node, replica.shard, index, term, replica.running_hash, applied)
-        if self._level < LEVEL and any(_is_beyond(self._level, op) for batch in applied.results for op in batch.ops):
-            self._observer.on_newer(self.settings.node, f"entry {index} of shard {replica.shard}")
-        if (now := replica.electorate) is not (before := self._groups.get(replica.shard)):
-            self._groups[replica.shard] = now
-            if before is not None and now != before:
-                self._observer.members.on_group(replica.shard, index, before, now)
-
-    def on_leader(self, replica: Replica) -> None:
-        self._observer.on_role(self.settings.node, replica.shard, replica.role, replica.term, replica.leader)
-        if replica.is_leader:
-            last = self.log.last_index(replica.shard)
-            self._observer.on_leading(self.settings.node, replica.shard, replica.term, replica.raft.term_of, last)
-        super().on_leader(replica)
-
-    def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
-        self._observer.snapshots_installed += 1
-        self._groups.pop(replica.shard, None)
-        if replica.machine.level > self._level:
-            self._observer.on_newer(self.settings.node, f"a snapshot of shard {replica.shard}")
-        super().on_snapshot_installed(replica, old)
-
     def do_work(self) -> None:
-        before = self.flushed_batch
+        before = self.batches.flushed
         Engine.do_work(self)
-        batch = self.flushed_batch
+        batch = self.batches.flushed
         for shard in self.shards:
             if (acks := shard.memory_acks).is_on:
                 self._observer.members.on_logged(self.settings.node, shard.number, self.log.last_index(shard.number))
@@ -442,6 +384,90 @@ class ObservedEngine(Engine):
             for shard in self.shards:
                 if shard.replica.awaits_batch == batch:
                     self._observer.on_flushed(self.settings.node, shard.number, log_state(shard.replica, batch))
+
+
+class ObservedHost(ReplicaHost):
+    """The production host, which also reports what its replicas do to the observer."""
+
+    def __init__(
+        self,
+        engine: ObservedEngine,
+        snapshots: Snapshots,
+        reservations: Reservations,
+        touch: Callable[[], None],
+        observer: Observer,
+        drops_draft: Callable[[], bool],
+    ) -> None:
+        self._node = engine.settings.node
+        self._volume = engine.settings.storage.volume
+        self._checker = engine.checker
+        self._blocking_reads = 0  # before the entry that is being applied
+        self._observer = observer
+        self._drops_draft = drops_draft
+        self._level = engine.settings.facts.levels.high  # the highest that its release knows
+        self._groups: dict[int, Electorate] = {}  # by shard: the group after the last applied entry
+        super().__init__(engine, snapshots, reservations, touch)
+
+    def may_apply(self, shard: int) -> bool:
+        """True if the shard may apply its next entry.
+
+        A replica asks right before each entry, so this also notes the count of blocking reads, and may drop a draft.
+        """
+        self._blocking_reads = self._volume.blocking_reads
+        keyspace = self.shards[shard].replica.machine.keyspace
+        if keyspace.install_draft is not None and self._drops_draft():
+            keyspace.install_draft = None
+        return ReplicaHost.may_apply(self, shard)
+
+    def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        if self._checker is not None and self._volume.blocking_reads > self._blocking_reads:
+            self._checker.on_blocked(replica, index, applied)
+        if replica.machine.store.gate.refused:
+            replica.machine.store.gate.refused = 0
+            self._observer.on_unwaited(self._node, f"entry {index} of shard {replica.shard}")
+        scratch = replica.machine.keyspace.entry
+        if scratch.index == index and scratch.has_effects:
+            self._observer.drafts.on_effects(self._node, replica.machine, applied)
+        if index > replica.applied_index:
+            self._observer.on_early(self._node, replica.shard, index, replica.term, applied)
+        else:
+            self._observe(replica, index, applied)
+        ReplicaHost.on_applied(self, replica, index, applied)  # `super()` makes an object each time
+
+    def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        self._observe(replica, index, applied)
+        super().on_committed(replica, index, applied)
+
+    def on_rewound(self, replica: Replica, old: StateMachine) -> None:
+        self._observer.rewinds += 1
+        super().on_rewound(replica, old)
+        self._blocking_reads = self._volume.blocking_reads
+
+    def _observe(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        if self._checker is not None:
+            self._checker.on_committed(replica, index)
+        term = replica.raft.term_of(index)
+        self._observer.on_applied(self._node, replica.shard, index, term, replica.running_hash, applied)
+        if self._level < LEVEL and any(_is_beyond(self._level, op) for batch in applied.results for op in batch.ops):
+            self._observer.on_newer(self._node, f"entry {index} of shard {replica.shard}")
+        if (now := replica.electorate) is not (before := self._groups.get(replica.shard)):
+            self._groups[replica.shard] = now
+            if before is not None and now != before:
+                self._observer.members.on_group(replica.shard, index, before, now)
+
+    def on_leader(self, replica: Replica) -> None:
+        self._observer.on_role(self._node, replica.shard, replica.role, replica.term, replica.leader)
+        if replica.is_leader:
+            last = self._engine.log.last_index(replica.shard)
+            self._observer.on_leading(self._node, replica.shard, replica.term, replica.raft.term_of, last)
+        super().on_leader(replica)
+
+    def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
+        self._observer.snapshots_installed += 1
+        self._groups.pop(replica.shard, None)
+        if replica.machine.level > self._level:
+            self._observer.on_newer(self._node, f"a snapshot of shard {replica.shard}")
+        super().on_snapshot_installed(replica, old)
 
 
 def _is_beyond(level: int, op: object) -> bool:

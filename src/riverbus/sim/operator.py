@@ -196,7 +196,7 @@ class Operator:
         """Does no member need the node, as far as the nodes with all groups know? A removed node may not have heard."""
         members = {member.peer for member in self._newest.members}
         engines = [each.engine for each in self._nodes if each.id in members and each.engine is not None]
-        caught_up = [engine for engine in engines if engine.regrouping.is_caught_up]
+        caught_up = [engine for engine in engines if engine.membership.regrouping.is_caught_up]
         if node.id in members or not caught_up:
             return False
         return all(node.id not in shard.replica.relied_on for engine in caught_up for shard in engine.shards)
@@ -227,7 +227,7 @@ class Operator:
         engines = [node.engine for node in nodes if node.engine is not None]
         if len(engines) < len(nodes) or {node.id for node in nodes} != {member.peer for member in self._newest.members}:
             return False
-        return all(engine.regrouping.is_as_wanted(shard) for engine in engines for shard in engine.shards)
+        return all(engine.membership.regrouping.is_as_wanted(shard) for engine in engines for shard in engine.shards)
 
 
 def _is_outlived(voters: Collection[int], lost: Set[int]) -> bool:

@@ -170,7 +170,7 @@ def test_the_changes_of_a_turn_are_one_frame_with_each_name_once():
 def test_a_browser_is_told_to_the_watchers_before_it_is_confirmed(make_node):
     node, links = make_node(), FakeLinks(2)
     node.engine.count_sender = CountSender(links, node.fanout)
-    node.on_messages(2, [WatchCounts(Watch.RESYNC)])
+    node.inbox.on_messages(2, [WatchCounts(Watch.RESYNC)])
     browser = Browser(edge_of(node))
     browser.read()
     confirmed = []

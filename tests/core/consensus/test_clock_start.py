@@ -15,7 +15,7 @@ def node(number, wall_ms, *shard_times_ms):
     shards = [
         Mock(replica=Mock(machine=Mock(time_ms=ms, **{"store.restore_gaps.is_due": False}))) for ms in shard_times_ms
     ]
-    return Clocks(Mock(members=Members.founding(number, (1, 2, 3))), shards, links, timers), links
+    return Clocks(Mock(members=Members.founding(number, (1, 2, 3)), shards=len(shards)), shards, links, timers), links
 
 
 def test_a_clock_that_is_behind_any_shard_is_not_used_for_an_idle_one():

@@ -43,12 +43,12 @@ def test_rounds_share_a_flush_and_the_last_one_is_flushed_without_a_tick(
     story: Story, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Engine, "on_tick", lambda _: None)
-    before = [(engine.flushed_batch, engine.applied_entries) for engine in engines(story)]
+    before = [(engine.batches.flushed, engine.host.applied_entries) for engine in engines(story)]
     publish(story, 100)
     for engine, (batch, entries) in zip(engines(story), before, strict=True):
-        assert 10 <= engine.flushed_batch - batch <= 0.6 * (engine.applied_entries - entries)
+        assert 10 <= engine.batches.flushed - batch <= 0.6 * (engine.host.applied_entries - entries)
     story.carry_out(f"wait {4 * MEMORY_FLUSH_S}")
-    assert all(engine.shards[0].replica.awaits_batch <= engine.flushed_batch for engine in engines(story))
+    assert all(engine.shards[0].replica.awaits_batch <= engine.batches.flushed for engine in engines(story))
 
 
 @pytest.mark.parametrize("command", ["SET key value", "BUS.PUBLISH ticks x", "PUBLISH kept x", "XLEN kept"])

@@ -210,7 +210,7 @@ def test_the_same_publishes_in_fewer_batches_are_not_waited_for() -> None:
         for size in sizes:
             builder, seq = BatchBuilder(origin=99), next(numbers)
             builder.add_run(b"news", PUBLISH, [b"x"] * size)
-            leader.on_messages(follower, [CheckedForward(0, replica.term, seq, UNCHECKED, builder.finish(seq))])
+            leader.inbox.on_messages(follower, [CheckedForward(0, replica.term, seq, UNCHECKED, builder.finish(seq))])
         leader.do_work()
         leader.do_work()
         assert replica.proposed_index == before + 1, "no time has passed"
@@ -223,7 +223,7 @@ def test_a_commit_that_has_begun_leaves_no_timer_behind() -> None:
         node.arrive(arrivals)
         node.turn()
     assert node.sizes == [2, 2]
-    assert node.timers.next_at() is None
+    assert node.timers.next_at is None
 
 
 @pytest.mark.parametrize("up_s", [10, 700, 90_000])
@@ -237,7 +237,7 @@ def test_a_wait_ends_with_its_timer_whatever_the_clock_says(up_s: int) -> None:
             node.arrive(expected)
             while not node.turn():
                 if not node.has_turn:  # asleep
-                    wake_at = node.timers.next_at()
+                    wake_at = node.timers.next_at
                     assert wake_at is not None, "publishes wait, and nothing will bring a turn"
                     node.now = max(wake_at, node.now)
 

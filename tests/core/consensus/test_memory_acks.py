@@ -37,7 +37,7 @@ class Node:
         self.log = Log()
         self.log.metas = metas if metas is not None else {}
         self.terms: dict[int, int] = {}  # of entries; else the replica's
-        self.flushed_batch = self.completed_batch = 4
+        self.flushed = self.completed = 4
         self.held: list[tuple[int, int]] = []
         self.sent: list[tuple[int, PeerMessage]] = []
         self.replica: Any = SimpleNamespace(
@@ -51,7 +51,7 @@ class Node:
         log: Any = self.log
         self.acks = MemoryAcks(cast(Any, self.replica), route, log, links, self)
         self.acks.on_rules()
-        self.completed_batch = self.flushed_batch = 5  # the mark is on disk
+        self.completed = self.flushed = 5  # the mark is on disk
 
     def follow(self, leader: int, term: int) -> None:
         self.replica.is_leader, self.replica.leader, self.replica.term = False, leader, term
@@ -152,20 +152,20 @@ def test_nobody_is_counted_before_its_term_is_on_disk() -> None:
     node.replica.awaits_batch = 6
     node.append()
     assert node.sent == []
-    node.completed_batch = 6
+    node.completed = 6
     node.append(0)
     assert node.sent == [(2, Received(0, 9, 11))]
 
 
 def test_nobody_is_counted_before_the_mark_is_on_disk() -> None:
     node = Node()
-    node.completed_batch = 4
+    node.completed = 4
     assert node.log.metas == {MARK_KEY: b"1"}
     node.append()
     node.acks.on_received(2, 7, 11)
     node.acks.on_turn()
     assert node.held == []
-    node.completed_batch = 5
+    node.completed = 5
     node.acks.on_turn()
     assert node.held == [(7, 11)]
 

@@ -14,6 +14,7 @@ from riverbus.core.consensus.intake import writes_in
 from riverbus.core.consensus.route import Route
 from riverbus.core.journal.journal import Journal
 from riverbus.core.model.counters import Counters
+from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import MEMORY, QUORUM, Rules
 from riverbus.core.ports.writes import Write
 from riverbus.core.state.entries import DamagedEntry, encode_entry
@@ -79,7 +80,7 @@ def new_route(pending_bytes_max: int = MIB) -> Route:
     machine = StateMachine(Rules())
     rights = RightsCheck(Mock(), lambda: 5, Mock())
     with patch.multiple("riverbus.limits", NODE_INFLIGHT_BYTES_MAX=pending_bytes_max, UNDER_WAY_BYTES_MIN=256 * KIB):
-        return Route(ORIGIN, 1, Counters(), Journal(), rights, Mock(machine=machine), audience)
+        return Route(ORIGIN, 1, Counters(), Journal(), rights, RequestBudget(), Mock(machine=machine), audience)
 
 
 def submit(route: Route, channel: bytes = b"c", payloads: tuple[bytes, ...] = (b"x",), now: float = 0.0) -> Waiter:

@@ -108,7 +108,7 @@ def test_a_newcomer_does_not_wait_for_a_snapshot_that_began_without_it(monkeypat
             log.flush()
             log.sync()
             answers += newcomer.persisted(log.completed())
-            node.engine.on_messages(2, [RaftMessage(0, data) for _, data in answers])
+            node.engine.inbox.on_messages(2, [RaftMessage(0, data) for _, data in answers])
 
     node.snapshots.backlog_bytes = GIB  # the disk is slow
     assert shard.keeper.begin(node.now)
@@ -166,7 +166,7 @@ def test_the_log_is_kept_for_a_peer_that_has_yet_to_fetch_the_history(monkeypatc
     monkeypatch.setattr("tests.core.lone_node.NoLinks.is_up", lambda _, peer: peer in up)
     monkeypatch.setattr("tests.core.lone_node.NoLinks.send", lambda *_: None)
     node = DiskNode(snapshot_log_bytes=MIB)
-    monkeypatch.setattr(node.engine.regrouping, "on_tick", lambda *_: None)  # it would remove the peer
+    monkeypatch.setattr(node.engine.membership.regrouping, "on_tick", lambda *_: None)  # it would remove the peer
     replica = node.engine.shards[0].replica
 
     def first_after_writes() -> int:

@@ -24,7 +24,7 @@ def test_all_reachable_nodes_are_asked_and_their_answers_gathered() -> None:
     assert told == []
     questions.on_answer(asked_id(links), 3, b"three")
     assert told == [[b"two", b"three"]]
-    assert timers.next_at() is None
+    assert timers.next_at is None
 
 
 def test_nobody_in_reach_is_an_answer_at_once() -> None:

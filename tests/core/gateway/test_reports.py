@@ -120,9 +120,9 @@ def test_the_loops_meter_counts_only_what_exceeds_the_fixed_cost(
     server: Server, step_s: float, parts: set[str]
 ) -> None:
     client = named(server.one, "a")
-    server.engine.meter.clock = count(0.0, step_s).__next__
+    server.engine.host.meter.clock = count(0.0, step_s).__next__
     client.do("PUBLISH news 1")
-    assert {part for part, seconds in server.engine.meter.totals().items() if seconds} == parts
+    assert {part for part, seconds in server.engine.host.meter.totals().items() if seconds} == parts
 
 
 def test_a_gateway_that_stands_still_lags_and_holds_up_no_answer(server: Server) -> None:

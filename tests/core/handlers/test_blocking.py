@@ -130,7 +130,7 @@ def test_first_attempts_that_copy_much_get_steps_of_their_own(node, client, monk
     index = shard.replica.applied_index
     monkeypatch.setattr(limits, "STEPPED_FROM_WORK", 128)
     monkeypatch.setattr(limits, "STEP_WORK", 128)
-    monkeypatch.setattr(node.engine, "on_long_entry", on_pause := Mock(wraps=node.engine.on_long_entry))
+    monkeypatch.setattr(node.engine.host, "on_long_entry", on_pause := Mock(wraps=node.engine.host.on_long_entry))
     consumers = in_one_turn(node, *[f"XREADGROUP GROUP {group} c BLOCK 0 STREAMS s >" for group in "abc"])
     for _ in range(20):
         node.advance(limits.COMMIT_WAIT_S)

@@ -39,7 +39,7 @@ class Node(FakeNode):
 
     @property
     def has_log_work(self):
-        return super().has_log_work and (not self.storage.jobs or self.flushed_batch > self.completed_batch)
+        return super().has_log_work and (not self.storage.jobs or self.batches.flushed > self.batches.completed)
 
     def settle(self):
         super().settle()

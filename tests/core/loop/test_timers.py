@@ -18,7 +18,7 @@ def test_what_is_due_fires_in_order_of_time_then_of_scheduling(times: list[int],
     timers.fire()
     assert fired == sorted((at, order) for order, at in enumerate(times) if at <= now)
     later = [at for at in times if at > now]
-    assert timers.next_at() == (min(later) if later else None)
+    assert timers.next_at == (min(later) if later else None)
 
 
 def test_a_cancelled_timer_does_not_fire_and_is_not_waited_for() -> None:
@@ -27,7 +27,7 @@ def test_a_cancelled_timer_does_not_fire_and_is_not_waited_for() -> None:
     first = timers.schedule(1, lambda: fired.append("first"))
     timers.schedule(2, lambda: fired.append("second"))
     first.cancel()
-    assert timers.next_at() == 2
+    assert timers.next_at == 2
     timers.now = 5
     timers.fire()
     assert fired == ["second"]
@@ -59,4 +59,4 @@ def test_cancelled_timers_do_not_pile_up_behind_one_that_waits() -> None:
     for _ in range(10_000):
         timers.schedule(2, print).cancel()
     assert len(timers._heap) < 2000
-    assert timers.next_at() == 1
+    assert timers.next_at == 1

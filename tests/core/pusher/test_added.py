@@ -161,13 +161,13 @@ def test_idle_apps_cost_a_second_of_a_node_and_its_gateway_nothing() -> None:
 
 def test_changes_of_many_apps_are_followed_once_for_an_entry_and_use_up_the_turn(monkeypatch) -> None:
     home, follows, works = added_to(), [], []
-    engine, on_applied = home.engine, home.engine.on_applied
+    engine, on_applied = home.engine, home.engine.host.on_applied
     apps = [App(id=str(number), key=str(number), secret="s", prefix=b"%d:" % number) for number in range(10, 510)]
     for app in apps[3:]:
         engine.view.apps.put(app.id, app.key, msgspec.json.encode(app))
     served = engine.pusher.added.served
     monkeypatch.setattr(engine.pusher.added, "served", lambda table: follows.append(table.version) or served(table))
-    monkeypatch.setattr(engine, "on_applied", lambda *given: works.append(given[-1].work) or on_applied(*given))
+    monkeypatch.setattr(engine.host, "on_applied", lambda *given: works.append(given[-1].work) or on_applied(*given))
     for app in apps[:3]:
         submit_one(engine, 0, AppSet(app.id, app.key, 0, msgspec.json.encode(app)), lambda _: None)
     home.settle()

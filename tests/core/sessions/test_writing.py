@@ -14,6 +14,7 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.engine import Engine
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.sessions.transaction import QueuedTransaction
+from riverbus.core.turn.host import ReplicaHost
 from riverbus.limits import APPLIED_PER_TURN, BATCH_COMMANDS_MAX, COMMANDS_PER_TURN, PUBLISH_RUN_BYTES_MAX
 from riverbus.sim.clients import command
 from riverbus.sim.ports import OpenAccess
@@ -341,14 +342,14 @@ def test_a_node_that_catches_up_counts_each_command_of_a_batch_as_work(form: str
     story, applied = Story(), Counter[int]()
     for line in (*SETUP, "crash 3", f"ann: {in_turn(['text'], 4 * APPLIED_PER_TURN, form)}"):
         say(story, line)
-    on_applied = Engine.on_applied
+    on_applied = ReplicaHost.on_applied
 
-    def count(engine: Engine, replica: Replica, index: int, entry: AppliedEntry) -> None:
+    def count(host: ReplicaHost, replica: Replica, index: int, entry: AppliedEntry) -> None:
         commands = [op for batch in entry.results for op in batch.ops if isinstance(op, tuple)]
-        applied[engine.registry.turn] += len(commands)
-        on_applied(engine, replica, index, entry)
+        applied[host._registry.turn] += len(commands)
+        on_applied(host, replica, index, entry)
 
-    with patch.object(Engine, "on_applied", count):
+    with patch.object(ReplicaHost, "on_applied", count):
         say(story, "start 3")
         say(story, "wait 2")
     assert max(applied.values()) < 4 * APPLIED_PER_TURN <= applied.total()

@@ -28,7 +28,7 @@ def outcome_of(command, results):
     writes = Writes(SimpleNamespace(backend=backend, counters=Counters()), lambda _, some: outcomes.extend(some))
     writes.add(command, None)
     writes.submit()
-    while (at := timers.next_at()) is not None:
+    while (at := timers.next_at) is not None:
         assert at < 11
         timers.now = at
         timers.fire()

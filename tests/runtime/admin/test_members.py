@@ -44,6 +44,8 @@ def test_a_node_that_was_removed_and_left_alone_does_not_call_for_a_majority(
     replica = SimpleNamespace(shard=0, leader=0, electorate=Electorate(((1, 2, 3),)))
     regrouping = SimpleNamespace(is_removed=bool(removed), departing=(), refused="", is_as_wanted=lambda _: False)
     shards = [SimpleNamespace(replica=replica)]
-    engine: Any = SimpleNamespace(members=members, links=links, regrouping=regrouping, shards=shards)
+    engine: Any = SimpleNamespace(
+        members=members, links=links, membership=SimpleNamespace(regrouping=regrouping), shards=shards
+    )
     found = with_seen(members_of(engine, lambda _: "closed by the peer"), {"nodes": {}})
     assert str(found["trouble"])[:26] == trouble

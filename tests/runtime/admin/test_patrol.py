@@ -30,7 +30,7 @@ class Watched:
         self.engine: Any = SimpleNamespace(
             members=SimpleNamespace(membership=founded(dict.fromkeys(self.facts, "a" * 32), {}, level)),
             shards=[SimpleNamespace(replica=SimpleNamespace(electorate=None))],
-            regrouping=SimpleNamespace(is_as_wanted=lambda _: self.is_as_wanted),
+            membership=SimpleNamespace(regrouping=SimpleNamespace(is_as_wanted=lambda _: self.is_as_wanted)),
             maintenance=SimpleNamespace(agreement=SimpleNamespace(facts=self.facts)),
         )
         self.patrol = Patrol(lambda: self.now)

@@ -121,7 +121,7 @@ async def test_a_reader_finds_no_name_at_any_route(tmp_path: Path) -> None:
             "marked-subject": "a warning of the future, about marked-future",
         }
         node.engine.shards[0].install.last_failure = f"stream {b'marked-stream'!r} has no key"
-        node.engine.last_bad_message = repr(KeyError("it's marked-message"))
+        node.engine.inbox.last_bad_message = repr(KeyError("it's marked-message"))
         seen = {READING: "", OPERATING: ""}
         for path in {path for method, path in paths(node) if method == "GET" and "{" not in path} - {"/backup"}:
             for token in seen:

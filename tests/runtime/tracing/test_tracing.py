@@ -55,7 +55,8 @@ def parts_of(node: Node) -> list[object]:
     engine, links, clients = node.engine, node.links, node.clients
     assert engine is not None
     shards = [part for shard in engine.shards for part in (shard.replica, shard.route, shard.keeper, shard.install)]
-    return [engine, engine.replicas, engine.turns.group_commit, engine.registry, engine.fanout, links, clients, *shards]
+    own = [engine.replicas, engine.batches, engine.turns.group_commit, engine.registry, engine.fanout]
+    return [engine, *own, links, clients, *shards]
 
 
 def replaced(node: Node) -> int:

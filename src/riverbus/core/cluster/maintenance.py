@@ -67,13 +67,13 @@ class Maintenance:
     _unready: Callable[[], list[str]]  # why this node can't serve now
     _counters: Counters
     _requests: RequestBudget
+    _gateway_origins: Callable[[], set[int]]  # of the cluster's living gateways
 
     def __post_init__(self) -> None:
         self._next_at = self._unstalled_at = 0.0
         self.history = HistoryMaintenance(self._shards, self._settings.storage, self._timers, self._disk)
         self.repair = Repair(self._shards, self._settings.members, self._links, self._timers)
         self.cleaning = Cleaning(self._shards, Reclaiming(self._shards, self._disk))
-        self.gateway_origins: Callable[[], set[int]] = set  # of the cluster's living gateways
         self._health = Health(True, Stage.STARTS, self._settings.origin)  # this node's
         self.successors = Successors(self._settings.members, self._timers, self._clocks)
         self._leads_since: dict[int, float] = {}  # by shard
@@ -256,7 +256,7 @@ class Maintenance:
                 continue
             self._leads_since.setdefault(shard.number, now)
             if shard.replica.has_committed_in_term:
-                living = {self._settings.origin, *self.successors.origins, *self.gateway_origins()}
+                living = {self._settings.origin, *self.successors.origins, *self._gateway_origins()}
                 self._departed.poll(shard, living, now)
                 self._propose_missing(shard)
             has_moved = has_moved or self._maybe_transfer(shard, is_writable)

@@ -47,7 +47,7 @@ class Relayer:
         self._counters = registry.counters
         self._gathered: list[Command] = []
         self._bytes = 0
-        self._messages = 0  # the number of messages in `_gathered`
+        self.unsent = 0  # the number of messages in `_gathered`
 
     def publish(self, write: Write) -> None:
         """Answers first, then delivers to the subscribers here, and to the other nodes at the end of the turn."""
@@ -67,13 +67,13 @@ class Relayer:
         if self._members.peers:
             self._gathered.append(command)
             self._bytes += len(channel) + size + _FRAMING_BYTES * len(payloads)
-            self._messages += len(payloads)
+            self.unsent += len(payloads)
             if self._bytes > limits.RELAY_BYTES_TARGET:
                 self.flush()
 
     def flush(self) -> None:
         """Sends the gathered messages, at the end of a turn. It is cheap when there are none."""
-        if not self._messages:
+        if not self.unsent:
             return
         frame = Relay(CODEC.encode(0, 0, self._gathered, 0))
         self._gathered = []
@@ -82,8 +82,8 @@ class Relayer:
             if self._links.is_up(peer) and self._links.backlog_bytes(peer) < limits.RELAY_BACKLOG_BYTES_MAX:
                 self._links.send(peer, frame)
             else:
-                self._counters.dropped[RELAY_DROPPED] += self._messages
-        self._messages = 0
+                self._counters.dropped[RELAY_DROPPED] += self.unsent
+        self.unsent = 0
 
     def on_relay(self, relay: Relay) -> None:
         """Delivers the messages that another node has relayed. Raises DamagedEntry."""

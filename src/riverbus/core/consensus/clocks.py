@@ -86,8 +86,8 @@ class Clocks:
         self._links = links
         self._timers = timers
         self._offsets: dict[int, float | None] = {}  # of the peers that have answered
-        self._times: list[SteadyTime | None] = [None] * len(shards)
-        self._doubtful: list[SteadyTime | None] = [None] * len(shards)  # after a pause, until other nodes answer
+        self._times: list[SteadyTime | None] = [None] * settings.shards
+        self._doubtful: list[SteadyTime | None] = [None] * settings.shards  # after a pause, until other nodes answer
         self._next_at = 0.0
         self._given_us = 0  # the last result of `next_time_us`
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from riverbus._native import ENTRY_NORMAL, BadMessage, Log
 from riverbus.core.consensus.members import Electorate
-from riverbus.core.consensus.replica import Batches, Replica
+from riverbus.core.consensus.replica import LogBatches, Replica
 from riverbus.core.consensus.route import Route
 from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.ports.interfaces import Links
@@ -42,7 +42,7 @@ class MemoryAcks:
     _route: Route
     _log: Log
     _links: Links
-    _batches: Batches
+    _batches: LogBatches
 
     def __post_init__(self) -> None:
         self.is_on = False
@@ -71,7 +71,7 @@ class MemoryAcks:
         if self.is_on and not self.is_marked:
             self.is_marked = True
             self._log.put_meta(self._replica.shard, MARK_KEY, b"1")
-            self._certain_from = self._batches.flushed_batch + 1
+            self._certain_from = self._batches.flushed + 1
         self.has_turn = self.is_on or self.is_marked
 
     def on_received(self, peer: int, term: int, index: int) -> None:
@@ -105,7 +105,7 @@ class MemoryAcks:
             self._maybe_unmark()
             return None
         self._begin_term()
-        is_certain = self._batches.completed_batch >= self._certain_from
+        is_certain = self._batches.completed >= self._certain_from
         if not is_certain or not replica.leader or replica.raft.term_of(last) != replica.term:
             return None
         self._counted = max(last, self._counted)

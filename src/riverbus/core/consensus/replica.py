@@ -21,16 +21,17 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple, Protocol, cast
 
 from riverbus import limits
-from riverbus._native import ENTRY_CONF_CHANGE, LEADER, Groups, NotLeader, ProposalDropped, Raft, Ready
+from riverbus._native import ENTRY_CONF_CHANGE, LEADER, Groups, Log, NotLeader, ProposalDropped, Raft, Ready
 from riverbus.commands import LongTransaction
 from riverbus.core.consensus.batch_numbers import IS_BATCH_NUMBER
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.prefetch import BrokenState, Prefetcher
 from riverbus.core.loop.meter import ENTRY_FIXED_S, LoopMeter
-from riverbus.core.ports.interfaces import Links
+from riverbus.core.ports.interfaces import Clock, Links
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.entries import BATCH, SCRIPTS_OP, encode_entry, operations_in
 from riverbus.core.state.machine import StateMachine
@@ -40,6 +41,7 @@ from riverbus.messages.peer import Proposed, Rejected
 
 _ENTRY_FRAMING_BYTES = 32  # what an entry costs in the log besides its data, about
 _new = tuple.__new__  # makes a named tuple in half the time
+_ABSENT_KEY = b"unused"  # a meta key of the log that never has a value
 
 
 class Early(NamedTuple):
@@ -50,19 +52,63 @@ class Early(NamedTuple):
     hash_before: bytes
 
 
-class Batches(Protocol):
-    """The numbers of the log's last batches."""
+class LogBatches:
+    """Hands the log's batches to its thread, and knows which of them are on disk. All shards share them."""
 
-    flushed_batch: int  # handed to the log's thread
-    completed_batch: int  # on disk
+    def __init__(self, log: Log, clock: Clock) -> None:
+        """Writes what the log has gathered so far, and blocks until that is on disk."""
+        self._log = log
+        self._clock = clock
+        self.flushed = log.flush()  # the number of the last batch that the log's thread has got
+        log.sync()
+        self.completed = log.completed()  # the number of the last batch on disk
+
+    def flush(self) -> None:
+        """Hands what was written since the last flush to the log's thread, as one batch."""
+        self.flushed = self._log.flush()
+
+    def poll(self) -> bool:
+        """Updates `completed`. True if more batches have reached the disk. Raises LogError if the disk failed."""
+        before = self.completed
+        self.completed = self._log.completed()
+        return self.completed != before
+
+    def persist_commit_indexes(self, done: Callable[[bool], None]) -> None:
+        """Writes the shards' commit indexes to the disk, so that a restart replays all that is committed now.
+
+        `done` gets False if that takes more than LOG_SYNC_WAIT_S.
+        """
+        self._await_batch(self._force_batch(), self._clock.time() + limits.LOG_SYNC_WAIT_S, done)
+
+    def _force_batch(self) -> int:
+        """Makes the next flush write a batch, and returns its number.
+
+        Raft can learn a commit index again, so the log spends no sync on one: it waits for a batch with something else.
+        Deleting a key that never exists is such a write, and changes nothing.
+        """
+        self._log.put_meta(0, _ABSENT_KEY, None)
+        return self.flushed + 1
+
+    def _await_batch(self, batch: int, deadline: float, done: Callable[[bool], None]) -> None:
+        """Calls `done` with whether the batch is on disk in time. It polls, so that no other batch pays for waiters."""
+        now = self._clock.time()
+        is_on_disk = self.completed >= batch
+        if is_on_disk or now >= deadline:
+            done(is_on_disk)
+        else:
+            self._clock.schedule(now + limits.LOG_SYNC_POLL_S, partial(self._await_batch, batch, deadline, done))
 
 
-class Host(Batches, Protocol):
-    """What a replica needs of the engine that holds it."""
+class Host(Protocol):
+    """What a replica needs of the node that holds it. turn/host.py implements it."""
 
     replicas: Replicas
+    batches: LogBatches
     meter: LoopMeter
-    mark: Callable[[int], None]  # see `ShardTurns.mark`
+    wants_events: Callable[[], bool]  # see `Applied.wants_events`
+
+    def mark(self, shard: int) -> None:
+        """Notes that the shard has work for the end of the turn."""
 
     def may_apply(self, shard: int) -> bool:
         """True if this turn has room to apply an entry. If not, `apply_rest` is called in the next one."""
@@ -72,8 +118,6 @@ class Host(Batches, Protocol):
 
     def on_long_entry(self) -> None:
         """Notes that an entry takes several turns. What reads the state before it writes has to wait for it."""
-
-    def wants_events(self) -> bool: ...
 
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         """Takes the results of an entry that was just applied, to answer and deliver them.
@@ -197,7 +241,7 @@ class Replica:
     @property
     def relied_on(self) -> set[int]:
         """Returns peers whose votes may count: also those from before a change that is not on this node's disk yet."""
-        is_on_disk = self._host.completed_batch >= self._changed_in
+        is_on_disk = self._host.batches.completed >= self._changed_in
         return self.electorate.peers if is_on_disk else self.electorate.peers | self._former
 
     @property
@@ -466,7 +510,7 @@ class Replica:
     def _change_members(self, index: int, kind: int, data: bytes) -> None:
         """Gives Raft a committed change of members, and remembers the former ones until it is on disk."""
         self._former = self.relied_on
-        self._changed_in = self._host.flushed_batch + 1
+        self._changed_in = self._host.batches.flushed + 1
         self.raft.apply_conf(index, kind, data)
 
     def _begin_rest(self) -> None:

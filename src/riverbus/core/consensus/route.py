@@ -114,6 +114,7 @@ class BaseRoute(ABC):
     _counters: Counters
     _journal: Journal
     _rights: RightsCheck
+    request_budget: RequestBudget  # of its process
 
     _last_seq = 0  # of the batch that was made last, without IN_MEMORY. Numbers have no holes
 
@@ -129,7 +130,6 @@ class BaseRoute(ABC):
         self._blind_until = 0  # a snapshot has replaced the log up to here
         self.flying_bytes = 0
         self._has_hole = False  # batches were taken back. The leader takes a later one only as the first in flight
-        self.request_budget = RequestBudget()  # its process puts its own here
         self._pace = Pace(limits.UNDER_WAY_BYTES_MIN // self._shards)
         self.pending_bytes = 0
         self.room_bytes: float = self._pending_bytes_max  # for what is pending; see `is_full`

@@ -28,6 +28,7 @@ from riverbus.core.journal.journal import Journal
 from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.membership import NodeFacts
+from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.interfaces import Links, Snapshots
 from riverbus.core.state.backup import Section
@@ -187,14 +188,11 @@ class Shard:
         self.route.invariants()
 
 
-def bootstrap(settings: Settings, log: Log) -> tuple[int, int]:
-    """Founds the shards of a new log. Returns the log's last batch, and its last one on disk."""
+def bootstrap(settings: Settings, log: Log) -> None:
+    """Founds the shards of a new log. The caller flushes it."""
     for number in range(settings.shards):
         if not settings.is_joining and not Raft.is_bootstrapped(log, number):
             Raft.bootstrap(log, number, list(settings.members.voters))
-    flushed = log.flush()
-    log.sync()
-    return flushed, log.completed()
 
 
 def begin_group(log: Log, section: Section, node: int) -> None:
@@ -250,6 +248,7 @@ def open_shard(
     counters: Counters,
     journal: Journal,
     rights: RightsCheck,
+    request_budget: RequestBudget,
 ) -> Shard:
     """Restores a shard from its newest snapshot, and builds its replica and the parts that work for it."""
 
@@ -288,9 +287,9 @@ def open_shard(
     trailing = settings.snapshot_log_bytes, settings.snapshot_log_s
     keeper = SnapshotKeeper(replica, log, snapshots, *trailing, flush, links.is_up, install)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
-    route = Route(settings.origin, settings.shards, counters, journal, rights, replica, audience)
+    route = Route(settings.origin, settings.shards, counters, journal, rights, request_budget, replica, audience)
     early = EarlyApplier(replica, log)
-    memory_acks = MemoryAcks(replica, route, log, links, host)
+    memory_acks = MemoryAcks(replica, route, log, links, host.batches)
     recovery = Recovery(replica, log, links, memory_acks.is_marked)
     memory_acks.on_rules()
     screen = Screen(replica, partial(settings.storage.run, lane="apply", done=mark))

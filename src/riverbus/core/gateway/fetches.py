@@ -143,11 +143,11 @@ class HomeReads(ColdReads):
     """
 
     fetches_max = limits.GATEWAY_FETCHES_MAX
-    registry: Delivery
 
-    def __init__(self, deadline: Deadline) -> None:
+    def __init__(self, deadline: Deadline, registry: Callable[[], Delivery]) -> None:
         super().__init__(Volume.in_memory(0), self._start)
         self._deadline = deadline
+        self._registry = registry  # a function, because the registry is made with these reads
         self.awaited: Remote | None = None
 
     def _start(self, job: Any, done: Callable[[], None]) -> None:
@@ -158,12 +158,13 @@ class HomeReads(ColdReads):
 
         Until then its fetch counts against `fetches_max`.
         """
-        queue = self.registry.queue
+        registry = self._registry()
+        queue = registry.queue
         if queue.left > 0:
             queue.spend(_WAKE_US)
             done()
         else:
-            self.registry.spawn(_waking(done))
+            registry.spawn(_waking(done))
 
     def take_awaited(self) -> Remote | None:
         """Returns and forgets the answered request to the home that the read now being retried has waited for."""

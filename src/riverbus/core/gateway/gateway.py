@@ -64,6 +64,7 @@ class Gateway(CoreBase):
     registry: GatewayRegistry
     routes: list[GatewayRoute]
     _access: HomeAccess
+    _has_feeds = True
 
     def __init__(
         self,
@@ -82,15 +83,13 @@ class Gateway(CoreBase):
         self.deadline = Deadline(limits.EDGE_CUT_OFF_S)
         self._access = HomeAccess(categories, random_bytes)
         self._set_shards(1)
-        self._reads = HomeReads(self.deadline)
+        self._reads = HomeReads(self.deadline, lambda: self.registry)
         self._home = HomeLink(origin, touch)
         self._known_streams = KnownStreams(self._home)
         self.history = RemoteHistory(self, self._home, self._reads, self._known_streams)
-        self.registry = registry = GatewayRegistry(self, self._reads, origin, self._home)
-        self._reads.registry = registry
-        self._forwarding, registry.warming = registry.forwarding, self._known_streams
-        self.pusher = PusherService(registry, origin)
-        self.pusher.provider_keys.follow_home(self._read_keys)
+        self.registry = registry = GatewayRegistry(self, self._reads, origin, self._home, self._known_streams)
+        self._forwarding = registry.forwarding
+        self.pusher = PusherService(registry, origin, keys_from_home=self._read_keys)
         self.pages = RemoteSource(registry, self._home, registry.tails)
         self.streams = StreamService(self.pusher, self.pages)
         self.rooms = Rooms(self.pusher, self._home, self._reads)
@@ -240,7 +239,6 @@ class Gateway(CoreBase):
             for n in range(shards):
                 rights = RightsCheck(self, lambda: positions[USERS_SHARD].index, partial(self._dirty.add, n))
                 self.routes.append(GatewayRoute(n, shards, self.origin, self._home, self.registry, rights))
-                self.routes[-1].request_budget = self.registry.request_budget
         if (welcome.cluster_id, welcome.shards) == (self._cluster_id, len(self.routes)):
             self.home = welcome.node
         else:

@@ -13,11 +13,11 @@ import msgspec
 from riverbus.commands import Command, Publish, PublishRun, StreamWrite, WebClientOpen, XAdd, written_of
 from riverbus.core.consensus.batch_numbers import RightsCheck
 from riverbus.core.consensus.route import BaseRoute, refusal_of
-from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.journal.journal import RUN
 from riverbus.core.model.presence import WebOffset
 from riverbus.core.ports.writes import Result, payloads_of
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.entries import OF_GATEWAY
 from riverbus.messages import XADD, ErrorReply, MessageId, Repeated, RunIds, Status
 from riverbus.messages.feed import Outcome, Submit
@@ -29,9 +29,9 @@ class GatewayRoute(BaseRoute):
     _last_seq = OF_GATEWAY
 
     def __init__(
-        self, shard: int, shards: int, origin: int, home: HomeLink, registry: Delivery, rights: RightsCheck
+        self, shard: int, shards: int, origin: int, home: HomeLink, registry: Registry, rights: RightsCheck
     ) -> None:
-        super().__init__(origin, shards, registry.counters, registry.journal, rights)
+        super().__init__(origin, shards, registry.counters, registry.journal, rights, registry.request_budget)
         self.shard = shard
         self._home = home
         self._backend = registry.backend

@@ -35,10 +35,15 @@ from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 class LocalState:
     """Answers queries and reads of history from this node's state machines. It implements `History`."""
 
-    time_ms: Callable[[int], int]  # of a shard. The engine sets it, once it has its clocks
-    next_time_us: Callable[[], int]  # likewise
-
-    def __init__(self, shards: int, shard_of: Callable[[bytes], int]) -> None:
+    def __init__(
+        self,
+        shards: int,
+        shard_of: Callable[[bytes], int],
+        time_ms: Callable[[int], int],
+        next_time_us: Callable[[], int],
+    ) -> None:
+        self.time_ms = time_ms  # of a shard
+        self.next_time_us = next_time_us
         self.machines: list[StateMachine] = []
         self.shard_of = shard_of
         self.view = ClusterView(shards, shard_of)

@@ -20,9 +20,12 @@ class Timer(msgspec.Struct, order=True):
     at: float
     order: int  # unique, so callbacks are never compared
     callback: Callable[[], None] | None
+    owner: Timers | None = None
 
     def cancel(self) -> None:
         self.callback = None
+        if self.owner is not None and self.at == self.owner.next_at:
+            self.owner.find_next()
 
 
 class Timers:
@@ -32,6 +35,7 @@ class Timers:
         self.now = 0.0  # monotonic seconds
         self.wall_ms = 0  # what this machine's clock shows, which may be wrong: Unix milliseconds
         self.wall_micros = 0  # the microseconds of that millisecond
+        self.next_at: float | None = None  # when the next timer is due. Not a method: each turn reads it twice
         self._heap: list[Timer] = []
         self._count = 0
         self._purge_at = _PURGE_MIN
@@ -42,25 +46,25 @@ class Timers:
             heapq.heapify(self._heap)
             self._purge_at = _PURGE_MIN + 2 * len(self._heap)
         self._count += 1
-        timer = Timer(at, self._count, callback)
+        timer = Timer(at, self._count, callback, self)
         heapq.heappush(self._heap, timer)
+        self.next_at = self._heap[0].at
         return timer
 
     def fire(self) -> None:
         """Runs all callbacks that are due. What one of them schedules for now runs at the next call."""
         heap, now = self._heap, self.now
-        if not heap or (heap[0].at > now and heap[0].callback is not None):
-            return  # most turns end here
         due: list[Timer] = []
         while heap and (heap[0].callback is None or heap[0].at <= now):
             due.append(heapq.heappop(heap))
+        self.next_at = heap[0].at if heap else None
         for timer in due:
             if (callback := timer.callback) is not None:
                 timer.callback = None
                 callback()
 
-    def next_at(self) -> float | None:
-        """Returns when the next timer is due, or None if there is none."""
+    def find_next(self) -> None:
+        """Drops the cancelled timers at the top of the heap, and updates `next_at`."""
         while self._heap and self._heap[0].callback is None:
             heapq.heappop(self._heap)
-        return self._heap[0].at if self._heap else None
+        self.next_at = self._heap[0].at if self._heap else None

@@ -8,11 +8,9 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from riverbus._native import LEADER, Log
-from riverbus.core.cluster.drain import Drain
 from riverbus.core.cluster.interest import CountWatcher
-from riverbus.core.cluster.level_gate import LevelGate
 from riverbus.core.cluster.maintenance import Maintenance
-from riverbus.core.cluster.regrouping import Regrouping
+from riverbus.core.cluster.membership_keeper import MembershipKeeper
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.group_commit import ShardTurns
@@ -36,6 +34,13 @@ assert LEADER == 2, "the names of roles are in the order of raft-rs' StateRole"
 _LAG_ENTRIES_MAX = 10_000  # committed and not yet applied here: with more a node is not ready
 
 
+class BadMessages(Protocol):
+    """The messages of other nodes that broke the protocol."""
+
+    bad_messages: int
+    last_bad_message: str | None
+
+
 class Reporting(Clock, Protocol):
     """The engine, as its status and its readiness need it."""
 
@@ -48,15 +53,14 @@ class Reporting(Clock, Protocol):
     pusher: PusherService
     clocks: Clocks
     maintenance: Maintenance
-    bad_messages: int
-    last_bad_message: str | None
     disk: DiskWatch
-    drain: Drain
-    level_gate: LevelGate
-    regrouping: Regrouping
+    membership: MembershipKeeper
     turns: ShardTurns
     count_watcher: CountWatcher
     noticed: dict[str, str]
+
+    @property
+    def inbox(self) -> BadMessages: ...
 
 
 def node_status(engine: Reporting) -> Status:
@@ -79,8 +83,8 @@ def node_status(engine: Reporting) -> Status:
         gateways=gateways_status(engine.registry),
         log=engine.log.statistics(),
         log_stalled=engine.log.stalled(),
-        bad_messages=engine.bad_messages,
-        last_bad_message=engine.last_bad_message,
+        bad_messages=engine.inbox.bad_messages,
+        last_bad_message=engine.inbox.last_bad_message,
         disk_full=engine.disk.is_full,
         why_disk_full=engine.disk.why_full,
         ready=not reasons,
@@ -278,8 +282,13 @@ def why_unready(engine: Reporting) -> list[str]:
     reasons = unready_reasons(engine.settings, engine.shards, engine.links, rules, is_fitted)
     is_level_a_cause = not reasons or not engine.members.membership.is_served  # else it only follows from the others
     if is_level_a_cause:
-        reasons += engine.level_gate.unready()
-    return [*engine.drain.unready(), *engine.regrouping.unready(), *engine.disk.unready(), *reasons]
+        reasons += engine.membership.level_gate.unready()
+    return [
+        *engine.membership.drain.unready(),
+        *engine.membership.regrouping.unready(),
+        *engine.disk.unready(),
+        *reasons,
+    ]
 
 
 def is_unfit(engine: Reporting) -> bool:
@@ -289,7 +298,7 @@ def is_unfit(engine: Reporting) -> bool:
     """
     is_cut_off = engine.pusher.is_alone or not engine.turns.has_majority
     is_broken = engine.disk.unready() or engine.maintenance.repair.is_halted
-    return bool(is_cut_off or engine.drain.unready() or engine.regrouping.unready() or is_broken)
+    return bool(is_cut_off or engine.membership.drain.unready() or engine.membership.regrouping.unready() or is_broken)
 
 
 def is_last_resort(engine: Reporting) -> bool:
@@ -318,7 +327,7 @@ def node_warnings(engine: Reporting) -> dict[str, str]:
         **engine.maintenance.disk_budget.warnings(),
         **engine.clocks.warnings(),
         **engine.count_watcher.warnings(),
-        **engine.drain.warnings(),
+        **engine.membership.drain.warnings(),
         **engine.disk.warnings(),
         **engine.maintenance.history.warnings(),
         **engine.maintenance.repair.warnings(),

@@ -66,20 +66,18 @@ class _KeySource(msgspec.Struct, eq=False):
 
 
 class ProviderKeys:
-    fetch: FetchKeys  # a node's runtime sets it, and a gateway calls `follow_home`
+    fetch: FetchKeys  # a node's runtime sets it
 
-    def __init__(self, registry: Registry) -> None:
+    def __init__(self, registry: Registry, from_home: FetchKeys | None = None) -> None:
         self._registry = registry
         self._backend = registry.backend
         self._sources: dict[str, _KeySource] = {}
         self._refresh_s = limits.JWKS_REFRESH_S
         self._gap_s = limits.JWKS_GAP_S
-
-    def follow_home(self, ask: FetchKeys) -> None:
-        """Takes the keys from a gateway's home, which may be asked far more often than a provider."""
-        self.fetch = ask
-        self._refresh_s = limits.JWKS_HOME_POLL_S
-        self._gap_s = limits.TICK_S
+        if from_home is not None:  # a gateway's home may be asked far more often than a provider
+            self.fetch = from_home
+            self._refresh_s = limits.JWKS_HOME_POLL_S
+            self._gap_s = limits.TICK_S
 
     def configure(self, apps: Iterable[App]) -> None:
         """Begins to fetch the keys that these apps need, and forgets all others."""

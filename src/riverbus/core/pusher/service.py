@@ -33,7 +33,7 @@ from riverbus.core.pusher.holders import AccessHolders
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted, wants
 from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import AppTraffic, Handlers, WebEncoder
-from riverbus.core.pusher.provider_keys import ProviderKeys
+from riverbus.core.pusher.provider_keys import FetchKeys, ProviderKeys
 from riverbus.core.pusher.resuming import NamedSession, Returns
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, EVENTS, WEB_CLIENTS, Rates, Tally
@@ -63,17 +63,25 @@ _MALFORMED = 4302  # the client may go on
 
 
 class PusherService:
-    def __init__(self, registry: Registry, origin: int) -> None:
+    def __init__(
+        self,
+        registry: Registry,
+        origin: int,
+        *,
+        persist_commit_indexes: Callable[[Callable[[bool], None]], None] = lambda done: done(True),
+        keys_from_home: FetchKeys | None = None,
+    ) -> None:
         """Puts the service together, and attaches it to the registry.
 
-        `origin` is this process's boot id, a random number of 64 bits.
+        `origin` is this process's boot id, a random number of 64 bits. A node passes `persist_commit_indexes` (see
+        `LogBatches`), and a gateway `keys_from_home`.
         """
         self.registry = registry
-        self.provider_keys = ProviderKeys(registry)
+        self.provider_keys = ProviderKeys(registry, keys_from_home)
         self.tokens = Tokens(lambda: registry.backend.view.revocations, self.provider_keys.keys_of)
         self.token_waits = TokenWaits(registry, self.tokens, self.provider_keys)
         self.holders = AccessHolders(registry.backend)
-        self.sync_log: Callable[[Callable[[bool], None]], None] = lambda done: done(True)  # a node sets it
+        self.persist_commit_indexes = persist_commit_indexes
         self._followed_stamp = registry.backend.view.revocations.stamp
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)

@@ -149,7 +149,8 @@ def _confirm_in_cluster(pusher: PusherService, given: Given) -> Task[_Confirmati
 def _confirm_at_node(pusher: PusherService, given: Given) -> Task[_Confirmation]:
     """Catches up, and then asks the gateways. One that attaches later gets the row before any event."""
     found = yield from _confirm_here(pusher, given)
-    if not (yield from awaiting(pusher.registry, pusher.sync_log)):  # or a restart could hide the row for a while
+    is_on_disk = yield from awaiting(pusher.registry, pusher.persist_commit_indexes)
+    if not is_on_disk:  # a restart could hide the row for a while
         found.unconfirmed[""] = "its disk is too slow"
     for _, name, answer in (yield from ask_gateways(_AT_GATEWAY, given, _Confirmation, wait_s=GATEWAY_WAIT_S)):
         found.include(name, answer)

@@ -60,7 +60,6 @@ class Applied:
     def __post_init__(self) -> None:
         self._fanout, self._blocked = self._delivery.fanout, self._delivery.blocked
 
-    @property
     def wants_events(self) -> bool:
         """True if the state has to record every keyspace event, for notifications or for CLIENT TRACKING."""
         return bool(self._settings.event_flags or self._blocked.tracked)

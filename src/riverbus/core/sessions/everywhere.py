@@ -29,6 +29,16 @@ _NODE_WAIT_S = GATEWAY_WAIT_S + limits.COMMAND_DEADLINE_S
 AskNodes = Callable[[Sequence[int], bytes, float, Callable[[list[bytes]], None]], None]  # as `Questions.ask`
 
 
+class OtherNodes(NamedTuple):
+    """How a node lists its peers, and asks them."""
+
+    numbers: Callable[[], Sequence[int]]
+    ask: AskNodes
+
+
+NO_OTHER_NODES = OtherNodes(tuple, lambda _nodes, _question, _deadline, done: done([]))
+
+
 class Gathered(NamedTuple, Generic[Found]):
     answers: dict[int, Found]  # by peer number
     unreached: dict[str, str]  # the reasons, by names such as `3`, `1/worker-2` and `2/edge paris`
@@ -40,14 +50,14 @@ class _NodePart(msgspec.Struct):
 
 
 class Everywhere:
-    """Runs jobs in the whole cluster. The engine sets `peer_nodes` and `ask_nodes`."""
+    """Runs jobs in the whole cluster."""
 
-    def __init__(self, node: Delivery, lost_edges: LostEdges) -> None:
+    def __init__(self, node: Delivery, lost_edges: LostEdges, others: OtherNodes) -> None:
         self._node = node
         self._backend = node.backend
         self._lost_edges = lost_edges
-        self.peer_nodes: Callable[[], Sequence[int]] = tuple
-        self.ask_nodes: AskNodes = lambda _nodes, _question, _deadline, done: done([])
+        self.peer_nodes = others.numbers
+        self._ask_nodes = others.ask
 
     def add(self, job: str, part: Callable[[Given], Task[object]]) -> None:
         """Lets other nodes ask for this one's part of a job."""
@@ -77,7 +87,7 @@ class Everywhere:
 
         if gate.is_closed:
             question = cluster_query.encode(cluster_query.About(job, dict(given)))
-            self.ask_nodes(asked, question, self._backend.time() + _NODE_WAIT_S, on_answers)
+            self._ask_nodes(asked, question, self._backend.time() + _NODE_WAIT_S, on_answers)
             self._node.ask_for_turn()
         if own is not None:
             answer, unreached = yield from self._with_unreached(own)

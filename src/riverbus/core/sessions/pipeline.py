@@ -362,7 +362,7 @@ class Pipeline:
         may_skip_queueing = self._is_ordinary and session.tracking is None
         if begin_batch is None or not may_skip_queueing or self._queue.left <= 0:
             return None
-        transactions = begin_batch()
+        transactions = begin_batch(session.registry)
         taken = transactions.take_all(session, behind, at)
         transactions.submit()
         return taken

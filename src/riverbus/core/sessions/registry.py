@@ -34,7 +34,7 @@ from riverbus.core.sessions.client_ids import client_ids
 from riverbus.core.sessions.client_memory import ClientMemory
 from riverbus.core.sessions.clients import Clients
 from riverbus.core.sessions.command_logs import Monitors, Slowlog
-from riverbus.core.sessions.everywhere import Everywhere
+from riverbus.core.sessions.everywhere import NO_OTHER_NODES, Everywhere, OtherNodes
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
@@ -89,13 +89,23 @@ class Registry(Delivery):
         replicas: Any = None,
         reads: ColdReads | None = None,
         origin: int = 0,
+        *,
+        direct: Iterable[type] | None = None,
+        batched: Mapping[type, type[Batched]] | None = None,
+        short_transactions: Callable[[Registry], TransactionBatch] | None = None,
+        warming: Warming | None = None,
+        others: OtherNodes = NO_OTHER_NODES,
     ) -> None:
+        """Makes a registry without sessions.
+
+        Commands of the `direct` types, by default all, may skip the pipeline. Those of `batched` start in batches.
+        """
         super().__init__(backend, reads)
         self.handlers = handlers  # core/handlers/table.py
         self.batched: dict[Batched, None] = {}  # those that wait for a read index or for the log
         self.replicas = replicas  # opaque here: for the handlers that need more than the port (core/local/state.py)
-        self.warming: Warming | None = None  # None while all history is in memory, and no entry takes several turns
-        self.short_transactions: Callable[[], TransactionBatch] | None = None  # begins a batch. Only a node has it
+        self.warming = warming  # None while all history is in memory, and no entry takes several turns
+        self.short_transactions = short_transactions  # begins a batch. Only a node has it
         self.settings = NodeSettings()
         self.slowlog = Slowlog(self.settings)
         self.masters = Masters(backend, self.fanout, self.settings)
@@ -109,7 +119,7 @@ class Registry(Delivery):
         self.request_budget = RequestBudget()
         self.interpreter: Interpreter | None = None  # the runtime provides it where scripts can run
         self.scripting = Scripting(backend, self.users)
-        self.watch_turns = WatchTurns(backend)
+        self.watch_turns = WatchTurns(backend, others.numbers)
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
         self.by_user: dict[str, list[Session]] = {}  # made on demand, and valid until a login or the turn's end
@@ -121,9 +131,9 @@ class Registry(Delivery):
         self.turn = 0  # the number of turns that have ended
         self.seeds = 0  # how many random numbers commands have drawn
         self.ids = client_ids(origin)
-        self.take_directly(handlers, {})
+        self._take_directly(handlers if direct is None else direct, batched or {})
         self.gateways = Gateways(self, self.slowlog)
-        self.everywhere = Everywhere(self, self.gateways.lost_edges)
+        self.everywhere = Everywhere(self, self.gateways.lost_edges, others)
         Clients(self, self).add_reports()
 
     def open(
@@ -141,7 +151,7 @@ class Registry(Delivery):
         self.counters.connections_opened += 1
         return session
 
-    def take_directly(self, types: Iterable[type], kinds: Mapping[type, type[Batched]]) -> None:
+    def _take_directly(self, types: Iterable[type], kinds: Mapping[type, type[Batched]]) -> None:
         """Registers with the Rust crate which types of commands may start without their connection's pipeline.
 
         These are the plain writes and the reads among `types`, and those that `kinds` gives a class for batches.
@@ -161,7 +171,7 @@ class Registry(Delivery):
         left = self._start_directly(sessions, inputs)
         has_multi = left and Multi in [type(commands[0]) for commands in left.values()]
         if has_multi and self.short_transactions:
-            transactions = self.short_transactions()
+            transactions = self.short_transactions(self)
             transactions.take_inputs(left)
             transactions.submit()
         for session, commands in left.items():

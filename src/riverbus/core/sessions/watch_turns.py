@@ -47,8 +47,8 @@ class _Turn:
 class WatchTurns:
     """Gives clients that WATCH a contended key their turns: those of one node, and of its gateways."""
 
-    def __init__(self, backend: Backend) -> None:
-        self.peer_nodes: Callable[[], Sequence[int]] = tuple  # the engine sets it
+    def __init__(self, backend: Backend, peer_nodes: Callable[[], Sequence[int]]) -> None:
+        self._peer_nodes = peer_nodes
         self._backend = backend
         self._by_client: dict[Hashable, _Turn] = {}
         self._queues: dict[bytes, list[_Turn]] = {}  # by key, in order of arrival
@@ -114,7 +114,7 @@ class WatchTurns:
         if is_first and not turn.has_reserved:
             turn.has_reserved = True
             # Other nodes hear of a commit later than the leader, so their last writes take one more.
-            passes = 2 if self.peer_nodes() else 1
+            passes = 2 if self._peer_nodes() else 1
             self._submit(turn, WATCH_RESERVES, partial(self._on_logged, turn, passes))
 
     def _on_logged(self, turn: _Turn, passes_left: int, result: Result) -> None:

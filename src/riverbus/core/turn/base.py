@@ -36,6 +36,7 @@ class CoreBase(ABC):
     _dirty: set[int]  # shards for which the end of this turn has something to do
     _access: Access
     _group_commit: GroupCommit
+    _has_feeds = False  # this is a gateway, or a node that has had one
 
     def __init__(self, touch: Callable[[], None], links: Links | None = None) -> None:
         """Sets up the timers. `links` lead to the other nodes, and a gateway has none."""
@@ -60,15 +61,18 @@ class CoreBase(ABC):
         Other nodes are written before clients, so they have a new subscriber count before a client has its
         confirmation. `after_work` runs when the work is done, and no client has heard of it yet.
         """
-        self.timers.fire()
+        timers = self.timers
+        if timers.next_at is not None and timers.next_at <= timers.now:
+            timers.fire()
         self.do_work()
         if after_work is not None:
             after_work()
         if self._links is not None:
             self._links.flush()
         write_clients()
-        self._write_feeds()
-        return self.timers.next_at()
+        if self._has_feeds:
+            self._write_feeds()
+        return timers.next_at
 
     @abstractmethod
     def do_work(self) -> None:

@@ -26,6 +26,7 @@ from riverbus.core.model.membership import name_of
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.entries import DamagedEntry
+from riverbus.core.turn.host import ReplicaHost
 from riverbus.messages import peer as kinds
 
 
@@ -48,10 +49,7 @@ class Receiving(Protocol):
     feeds: Feeds
     held_scripts: HeldScripts
     mark: Callable[[int], None]
-    bad_messages: int
-    last_bad_message: str | None
-
-    def on_rejected(self, shard: int, seq: int, code: str, reason: str) -> None: ...
+    host: ReplicaHost
 
 
 class PeerInbox:
@@ -60,6 +58,8 @@ class PeerInbox:
     def __init__(self, engine: Receiving, touch: Callable[[], None]) -> None:
         self._engine = engine
         self._touch = touch
+        self.bad_messages = 0
+        self.last_bad_message: str | None = None
 
     def on_messages(self, peer: int, messages: Sequence[kinds.PeerMessage]) -> None:
         """Handles one peer's messages in order. One that breaks the protocol is counted, and otherwise ignored."""
@@ -73,8 +73,8 @@ class PeerInbox:
                     break
                 self._on_message(peer, message)
             except (BadMessage, DamagedEntry) as error:
-                engine.bad_messages += 1
-                engine.last_bad_message = f"node {name_of(peer)}: {error}"
+                self.bad_messages += 1
+                self.last_bad_message = f"node {name_of(peer)}: {error}"
         engine.replicas.advance()
         self._touch()
 
@@ -111,7 +111,7 @@ class PeerInbox:
                 if not feed_of(seq):
                     self._shard(number).route.on_proposed(seq, index)
             case kinds.Rejected(number, seq, code, reason):
-                engine.on_rejected(self._shard(number).number, seq, code, reason)
+                engine.host.on_rejected(self._shard(number).number, seq, code, reason)
             case kinds.Ask(asked, question):
                 if asked == CLOCK_ASK:
                     engine.links.send(peer, kinds.Answer(asked, engine.clocks.answer(question)))

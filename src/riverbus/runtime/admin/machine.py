@@ -175,9 +175,9 @@ class MachineWatch:
 
     def _flush_waits_s(self, engine: Engine) -> float:
         """For how long the disk has not finished what it was given."""
-        if engine.completed_batch >= engine.flushed_batch or not self._samples:
+        if engine.batches.completed >= engine.batches.flushed or not self._samples:
             return 0.0
-        since = next((each.at for each in self._samples if each.flushed > engine.completed_batch), None)
+        since = next((each.at for each in self._samples if each.flushed > engine.batches.completed), None)
         return 0.0 if since is None else round(time.monotonic() - since, 1)
 
     def _behind_s(self, engine: Engine) -> dict[str, float]:

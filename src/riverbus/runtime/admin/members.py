@@ -27,16 +27,18 @@ def members_of(engine: Engine, trouble_with: Callable[[int], str]) -> MembersAns
 
     `trouble_with` says why a peer has no link. A node that was removed misses nobody: the others leave it.
     """
-    membership, shards, is_removed = engine.members.membership, engine.shards, engine.regrouping.is_removed
-    done = sum(engine.regrouping.is_as_wanted(shard) for shard in shards)
+    membership, shards, is_removed = engine.members.membership, engine.shards, engine.membership.regrouping.is_removed
+    done = sum(engine.membership.regrouping.is_as_wanted(shard) for shard in shards)
     listed = [
-        member for member in membership.listed if member.role != "gone" or member.peer in engine.regrouping.departing
+        member
+        for member in membership.listed
+        if member.role != "gone" or member.peer in engine.membership.regrouping.departing
     ]
     return {
         "version": membership.version,
         "shards": len(shards),
         "shards_done": done,
-        "refused": engine.regrouping.refused,
+        "refused": engine.membership.regrouping.refused,
         "is_removed": is_removed,
         "lacks": [] if is_removed else lacking(engine),
         "members": [
@@ -165,7 +167,7 @@ def upgrade_of(engine: Engine) -> Upgrade:
     shards_done = sum(shard.replica.machine.level >= membership.level for shard in engine.shards)
     obstacles = membership.obstacles(newest, facts) if newest > membership.level else []
     if not membership.is_served:
-        todo = "; ".join(engine.level_gate.unready())
+        todo = "; ".join(engine.membership.level_gate.unready())
     elif obstacles:
         todo = f"level {newest} has to wait: {'; '.join(obstacles)}"
     elif newest > membership.level:

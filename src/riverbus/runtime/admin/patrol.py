@@ -81,7 +81,7 @@ class Patrol:
             for member in membership.listed
             if member.role != "gone" and not member.incarnation
         ]
-        is_done = not invited and all(map(engine.regrouping.is_as_wanted, engine.shards))
+        is_done = not invited and all(map(engine.membership.regrouping.is_as_wanted, engine.shards))
         stage = is_done, invited, membership.roles, [shard.replica.electorate for shard in engine.shards]
         if is_done or stage != self._stage:
             self._stage, self._moved_at = stage, self._time()

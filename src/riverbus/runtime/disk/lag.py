@@ -64,7 +64,7 @@ class LagWatch:
     def poll(self) -> None:
         """Begins a check, unless one is under way. Call it once a second, in a turn."""
         engine = self._engine
-        if self._is_learner and engine.regrouping.is_caught_up and not self._is_asking:
+        if self._is_learner and engine.membership.regrouping.is_caught_up and not self._is_asking:
             self._is_asking = True
             engine.await_read_index(range(len(engine.shards)), partial(self._on_index, engine.time(), engine.wall_ms()))
 

@@ -161,7 +161,7 @@ class EmbeddedNode(Driver):
 
     def is_serving(self) -> bool:
         """True if the node runs, and has applied enough of its log to take clients (core/cluster/level_gate.py)."""
-        return self.engine is not None and self.engine.level_gate.is_open
+        return self.engine is not None and self.engine.membership.level_gate.is_open
 
     def connect(self, protocol: asyncio.Protocol) -> None:
         """Connect a client's protocol with a session of this node. Raises ConnectionError if it takes no clients."""

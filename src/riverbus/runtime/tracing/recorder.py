@@ -15,10 +15,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from time import perf_counter_ns as clock
-from typing import Any, TypeAlias, cast
+from typing import Any, TypeAlias
 
 from riverbus import limits
-from riverbus._native import Log
 from riverbus.core.consensus.batch_numbers import SEQ_MASK, feed_of
 from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.consensus.shard import Shard
@@ -39,23 +38,6 @@ _SHORT_NS = 10_000  # a shorter call that has no values is not worth a record
 _plain_parser = RedisProtocol.receive_data
 
 
-@dataclass(eq=False)
-class _TimedLog:
-    """Wraps a log, and reports when each of its flushes began."""
-
-    _log: Log
-    _on_flushed: Callable[[int, int], None]
-
-    def flush(self) -> int:
-        start = clock()
-        batch = self._log.flush()
-        self._on_flushed(start, batch)
-        return batch
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._log, name)
-
-
 class Recorder:
     def __init__(self, engine: Engine, clients: ClientServer, turn: Turn, links: PeerLinks) -> None:
         self.records = bytearray()
@@ -69,7 +51,6 @@ class Recorder:
         self._waits: dict[int, int] = {}  # by shard: since when its oldest write waits to be in a batch
         self._reason = self._reason_at = 0
         self._handed: deque[tuple[int, int]] = deque()  # batches that the log's thread has, and since when
-        self._handed_batch = engine.flushed_batch
         self._stored_at = 0
         self._synced_ns = engine.log.statistics()["sync_ns_total"]
         self._replace(RedisProtocol, "receive_data", self._parser)
@@ -86,9 +67,7 @@ class Recorder:
         self._replace(engine.turns.group_commit, "is_waiting", partial(self._waiting, engine.turns.group_commit))
         for shard in engine.shards:
             self._watch(shard)
-        log = engine.log
-        self._undo.append(lambda: setattr(engine, "log", log))
-        engine.log = cast(Log, _TimedLog(log, self._on_flushed))  # its class is native: it takes no other functions
+        self._replace(engine.batches, "flush", self._flushing)
 
     @staticmethod
     def is_on() -> bool:
@@ -200,7 +179,7 @@ class Recorder:
         engine, registry = self._engine, self._engine.registry
         levels = {
             Queue.WRITES: sum(shard.route.pending_bytes for shard in engine.shards),
-            Queue.BATCHES: engine.flushed_batch - engine.completed_batch,
+            Queue.BATCHES: engine.batches.flushed - engine.batches.completed,
             Queue.PEERS: sum(self._links.backlog_bytes(peer) for peer in engine.members.peers),
             Queue.CLIENTS: registry.connections.receivers,
             Queue.BEHIND: len(registry.queue),
@@ -250,12 +229,20 @@ class Recorder:
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
-    def _on_flushed(self, start: int, batch: int) -> None:
-        if batch > self._handed_batch:
-            now = clock()
-            self._handed_batch = batch
-            self._handed.append((batch, now))
-            self._add(start, now, Step.HAND_OVER)
+    def _flushing(self, flush: Function) -> Function:
+        """Wraps the log's flush, so that it records each batch that it hands to the log's thread."""
+        batches = self._engine.batches
+
+        def timed() -> None:
+            start = clock()
+            before = batches.flushed
+            flush()
+            if batches.flushed > before:
+                now = clock()
+                self._handed.append((batches.flushed, now))
+                self._add(start, now, Step.HAND_OVER)
+
+        return timed
 
     def _storing(self, on_log: Function) -> Function:
         """Wraps `on_log`, so that it records its own time and that of the finished flushes.
@@ -271,7 +258,7 @@ class Recorder:
             on_log()
             self._add(start, clock(), Step.STORED)
             began, count, last = 0, 0, 0
-            while self._handed and self._handed[0][0] <= engine.completed_batch:
+            while self._handed and self._handed[0][0] <= engine.batches.completed:
                 last, at = self._handed.popleft()
                 began, count = began or max(at, self._stored_at), count + 1
             if count:

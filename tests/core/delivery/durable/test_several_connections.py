@@ -152,7 +152,7 @@ def give_up_untold(node: FakeNode, client: FakeClient, target: DurableTarget) ->
     assert client.session.durable is not None
     shard, cursor = node.shard_of(b"c"), DurableCursor(*client.session.durable.owner, 1, 1000, target, None)
     node.queues[shard].insert(0, Write([DurableSave((cursor,))], lambda _: None))
-    with patch.object(node.registry, "applied", wants_events=False):
+    with patch.object(node.registry, "applied"):
         node.commit(shard, most=1)
 
 

@@ -1,0 +1,68 @@
+"""The parts of a node that follow the membership, correct it, and let the node come and go.
+
+A membership comes from shard 0, or earlier from a peer. Either way it enters through `follow`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edit, MemberFacts
+from riverbus.core.cluster.drain import ClientAddresses, Drain
+from riverbus.core.cluster.interest import CountWatcher
+from riverbus.core.cluster.level_gate import LevelGate
+from riverbus.core.cluster.maintenance import Maintenance
+from riverbus.core.cluster.regrouping import Regrouping
+from riverbus.core.consensus.clocks import Clocks
+from riverbus.core.consensus.shard import Settings, Shard
+from riverbus.core.model.membership import Membership
+from riverbus.core.ports.interfaces import Backend
+
+
+class MembershipKeeper:
+    """Adopts each new membership, and drives the parts that act on it."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        shards: Sequence[Shard],
+        backend: Backend,
+        maintenance: Maintenance,
+        clocks: Clocks,
+        count_watcher: CountWatcher,
+        unready: Callable[[], list[str]],
+    ) -> None:
+        self._members = members = settings.members
+        self._shard = shards[MEMBERSHIP_SHARD]
+        self._backend = backend
+        self._maintenance = maintenance
+        self._clocks = clocks
+        self._count_watcher = count_watcher
+        is_caught_up = not settings.is_joining
+        self.regrouping = Regrouping(members, shards, maintenance.successors, backend.await_read_index, is_caught_up)
+        self.follow_stored()  # the gate judges its level
+        self.level_gate = LevelGate(members, shards, maintenance.agreement, self.change)
+        self.drain = Drain(members, shards, maintenance, self.change, unready)
+        self.addresses = ClientAddresses(settings, shards, maintenance, self.drain)
+        self._facts = MemberFacts(members, self._shard, maintenance.agreement, self.change)
+
+    def on_tick(self, now: float, flushed_batch: int, completed_batch: int) -> None:
+        self.regrouping.on_tick(now, flushed_batch, completed_batch)
+        self.drain.on_tick(now)
+        self._facts.on_tick(now)
+
+    def change(self, edit: Edit, changed: Changed) -> None:
+        """Proposes an edit of the membership. `changed` gets the outcome."""
+        Change(self._backend, self._members, edit, changed).begin()
+
+    def follow_stored(self) -> None:
+        """Adopts the membership that shard 0 stores, if that is newer."""
+        if (membership := self._shard.replica.machine.keyspace.tables.membership) is not None:
+            self.follow(membership)
+
+    def follow(self, membership: Membership) -> None:
+        """Adopts this membership, unless a newer one is known."""
+        if self._members.follow(membership):
+            self._maintenance.on_members()
+            self._clocks.on_members()
+            self._count_watcher.poll()

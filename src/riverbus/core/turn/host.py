@@ -1,0 +1,274 @@
+"""The host of a node's replicas: it opens them, gives them room to apply entries, and passes on what they report.
+
+A turn applies about APPLIED_PER_TURN of work. A shard that finds no room waits for the next turn, and is then served
+before those with newer commits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
+
+from riverbus import limits
+from riverbus._native import Log
+from riverbus.commands import MembershipSet, Transaction
+from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.cluster.changes import MEMBERSHIP_SHARD
+from riverbus.core.cluster.idle_streams import IdleStreams
+from riverbus.core.cluster.maintenance import Maintenance
+from riverbus.core.cluster.membership_keeper import MembershipKeeper
+from riverbus.core.consensus.batch_numbers import RightsCheck, feed_of
+from riverbus.core.consensus.drafting import Drafter
+from riverbus.core.consensus.group_commit import ShardTurns
+from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.replica import LogBatches, Replica, Replicas
+from riverbus.core.consensus.reservations import Reservations
+from riverbus.core.consensus.shard import Settings, Shard, open_shard
+from riverbus.core.feeds.feeds import Feeds
+from riverbus.core.local.state import LocalState, report_replacement
+from riverbus.core.local.warming import Warmer
+from riverbus.core.loop.timers import Timers
+from riverbus.core.ports.interfaces import Links, Snapshots
+from riverbus.core.ports.results import AppliedEntry
+from riverbus.core.sessions.registry import Registry
+from riverbus.core.state.machine import StateMachine
+from riverbus.core.turn.memory_shards import MemoryShards
+
+
+class Hosting(Protocol):
+    """The engine, as the host of its replicas needs it."""
+
+    settings: Settings
+    log: Log
+    links: Links
+    timers: Timers
+    batches: LogBatches
+    local: LocalState
+    registry: Registry
+
+    # These are made from the shards, so they don't exist yet while the host opens those.
+    drafters: list[Drafter]
+    turns: ShardTurns
+    mark: Callable[[int], None]
+    intake: Intake
+    feeds: Feeds
+    maintenance: Maintenance
+    idle_streams: IdleStreams
+    membership: MembershipKeeper
+
+
+class ReplicaHost:
+    """Holds a node's shards, and implements their replicas' `Host`."""
+
+    def __init__(
+        self, engine: Hosting, snapshots: Snapshots, reservations: Reservations, touch: Callable[[], None]
+    ) -> None:
+        self._engine = engine
+        self._origin = engine.settings.origin
+        self._local = engine.local
+        self._registry = registry = engine.registry
+        self._journal = registry.journal
+        self._reservations = reservations
+        self._touch = touch
+        self.batches = engine.batches
+        self.meter = registry.queue.meter
+        self.wants_events: Callable[[], bool] = registry.applied.wants_events
+        self.applied_entries = 0
+        self.work = 0  # of the entries that this turn has applied
+        self._is_room_reserved = False  # for the shards that have waited since an earlier turn
+        self.waiting: dict[int, None] = {}  # shards with committed entries for which a turn had no room
+        self.cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
+        self.shards: list[Shard] = [self._open_shard(number, snapshots) for number in range(engine.settings.shards)]
+        self.replicas = Replicas([shard.replica for shard in self.shards], engine.links)
+        self.in_memory = MemoryShards(self.shards, self.replicas, self.batches, engine.timers, touch)
+        self._attach_machines()
+
+    def _open_shard(self, number: int, snapshots: Snapshots) -> Shard:
+        engine, registry = self._engine, self._registry
+        rights = RightsCheck(registry.backend, self._users_index, partial(self.mark, number))
+        return open_shard(
+            number,
+            engine.settings,
+            engine.log,
+            engine.links,
+            snapshots,
+            host=self,
+            audience=registry.fanout,
+            counters=registry.counters,
+            journal=registry.journal,
+            rights=rights,
+            request_budget=registry.request_budget,
+        )
+
+    def _users_index(self) -> int:
+        return self.shards[USERS_SHARD].replica.applied_index
+
+    def _attach_machines(self) -> None:
+        self._local.attach([shard.replica.machine for shard in self.shards])
+
+    def mark(self, shard: int) -> None:
+        self._engine.mark(shard)
+
+    # --- reads that may have to wait ----------------------------------------------------------------------------------
+
+    def on_tick(self) -> None:
+        """Finds the replicas with history on disk, and spares reads their check if nothing can make them wait."""
+        self.cold = [shard.replica for shard in self.shards if shard.replica.machine.catalog.has_cold]
+        may_wait = self.cold or any(shard.replica.prefetcher.is_stepping for shard in self.shards)
+        self._registry.warming = Warmer(self._local, self._registry.reads) if may_wait else None
+
+    def on_long_entry(self) -> None:
+        """Makes reads check whether they have to wait, because an entry is being applied in steps."""
+        self._registry.warming = self._registry.warming or Warmer(self._local, self._registry.reads)
+
+    # --- the room of a turn -------------------------------------------------------------------------------------------
+
+    def may_apply(self, shard: int) -> bool:
+        """True if this turn has room for another entry. Otherwise it queues the shard for the next turn."""
+        if self.work < limits.APPLIED_PER_TURN and not self._is_room_reserved:
+            return True
+        self.apply_later(shard)
+        return False
+
+    def apply_later(self, shard: int) -> None:
+        self.waiting[shard] = None
+        self._touch()
+
+    def apply_waiting(self) -> None:
+        """Applies what earlier turns had no room for, first in the shard that has waited longest."""
+        self._is_room_reserved = False
+        for number in list(self.waiting):
+            if self.work >= limits.APPLIED_PER_TURN:
+                self._touch()
+                return
+            del self.waiting[number]
+            self.shards[number].replica.apply_rest()
+
+    def renew_room(self) -> None:
+        """Gives the next turn its room. Call it at the end of a turn with `work` or `waiting` shards."""
+        self.work = 0
+        self._is_room_reserved = bool(self.waiting)
+
+    # --- what the replicas report -------------------------------------------------------------------------------------
+
+    def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        """Passes an applied entry on to its writers, subscribers, gateways and the journal."""
+        engine = self._engine
+        shard = self.shards[replica.shard]
+        origin = self._origin
+        self.applied_entries += 1
+        if applied.has_new_view:
+            self._local.push_view(replica.shard)
+        is_early = index > replica.applied_index
+        if self._journal.is_on:
+            term = replica.term if is_early else replica.applied_term
+            self._journal.add(shard.number, index, term, applied, origin, is_early)
+        is_fed = engine.feeds.is_on
+        if is_fed:
+            engine.feeds.begin_entry(shard.number)
+        for batch in applied.results:
+            if Transaction in map(type, batch.ops):
+                self._reservations.on_batch(batch, applied.time_ms)
+                self._registry.watch_turns.on_batch(batch)
+            if batch.origin == origin:
+                # Replies come first: a publisher that also subscribes gets its message after the reply.
+                if is_early:
+                    shard.route.on_applied_early(batch)
+                else:
+                    shard.route.on_applied(batch)
+            self._registry.applied.on_batch(batch)
+            if shard.number == MEMBERSHIP_SHARD and MembershipSet in map(type, batch.ops):
+                engine.membership.follow_stored()
+        self._registry.applied.on_entry(applied)
+        if shard.number in engine.idle_streams.watches:
+            engine.idle_streams.watches[shard.number].on_applied(applied)
+        if replica.machine.keyspace.tables.users.changed_index == index:
+            engine.intake.users_changed = index
+        if is_fed:
+            engine.feeds.end_entry(replica, index, applied)
+        self.work += applied.work + self._registry.fanout.take_pattern_work()
+        if replica.machine.keyspace.store.resident_bytes:
+            engine.maintenance.history.cache.on_applied(replica, applied.work)
+        if is_early:
+            self._touch()  # the next round may begin
+        else:
+            self._follow_commit(shard, index, applied)
+
+    def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        """Answers the writers that waited for the commit of an entry that was applied early."""
+        shard = self.shards[replica.shard]
+        for batch in applied.results:
+            if batch.origin == self._origin:
+                shard.route.on_applied(batch)
+        self._follow_commit(shard, index, applied)
+
+    def _follow_commit(self, shard: Shard, index: int, applied: AppliedEntry) -> None:
+        """Wakes the reads and writes that waited for this commit, and acts on changed rules."""
+        engine = self._engine
+        if not applied.results:  # it may be a new leader's first entry: reads and writes have waited for it
+            shard.barriers.ask_again(engine.timers.now)
+            engine.mark(shard.number)
+        if applied.size_bytes >= limits.LARGE_WRITE_BYTES:
+            engine.turns.on_large_entry(shard)
+        if shard.route.on_entry(index, shard.replica.applied_term):
+            engine.mark(shard.number)
+        if shard.barriers.known:
+            shard.barriers.on_applied()
+        if not engine.membership.level_gate.is_open:
+            engine.membership.level_gate.maybe_open()
+        if applied.has_new_rules:
+            engine.maintenance.on_rules(shard)
+            self.in_memory.on_rules(shard)
+
+    def on_rewound(self, replica: Replica, old: StateMachine) -> None:
+        """Switches all parts to a shard's rebuilt state, and frees the `old` one."""
+        engine = self._engine
+        self._attach_machines()
+        shard = self.shards[replica.shard]
+        shard.keeper.abort()
+        engine.maintenance.history.on_replaced(replica.shard, old)
+        report_replacement(self._registry, replica.shard, old, replica.machine)
+        engine.feeds.on_state_replaced(replica, is_rewound=True)
+        shard.install.free(old)
+        engine.mark(shard.number)
+
+    def on_proposed(self, shard: int, seq: int, index: int) -> None:
+        self.shards[shard].route.on_proposed(seq, index)
+
+    def on_rejected(self, shard: int, seq: int, code: str, reason: str) -> None:
+        """Passes a leader's refusal of a batch to the gateway or the route that sent it."""
+        engine = self._engine
+        if feed_of(seq):
+            engine.feeds.on_rejected(shard, seq, code, reason)
+        else:
+            self.shards[shard].route.on_rejected(seq, code, reason)
+        engine.mark(shard)
+
+    def on_read_ready(self, shard: int, context: bytes, index: int) -> None:
+        self.shards[shard].barriers.on_ready(context, index)
+
+    def on_leader(self, replica: Replica) -> None:
+        engine = self._engine
+        if replica.leader:
+            self._journal.on_leader(replica.shard, replica.term, replica.leader)
+        engine.drafters[replica.shard].reset()
+        engine.maintenance.on_leader(self.shards[replica.shard])
+        engine.feeds.has_news = True
+        engine.mark(replica.shard)
+
+    def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
+        """Switches all parts to the state from a peer's snapshot, and frees the `old` one."""
+        engine = self._engine
+        self._attach_machines()
+        shard = self.shards[replica.shard]
+        shard.keeper.on_installed(shard.install.index)
+        engine.maintenance.history.on_replaced(replica.shard, old)
+        shard.route.on_snapshot(replica.applied_index)
+        shard.barriers.on_applied()
+        engine.intake.users_changed = self._users_index()
+        engine.membership.follow_stored()
+        self.in_memory.on_rules(shard)
+        report_replacement(self._registry, replica.shard, old, replica.machine)
+        engine.feeds.on_state_replaced(replica, is_rewound=False)
+        shard.install.free(old)
