@@ -1,25 +1,17 @@
-"""`python -m benchmarks.answers`: how many AI answers do three nodes carry, from our Python writer to live readers?
+"""How many AI answers do three nodes carry, from our Python writer to live readers?
 
 It also measures what waiting answers cost, and an answer to a distant bus. answer_loads.py has the loads.
-It replaces docs/benchmarks/answers.md, unless a row has an error.
-Exit code 1: a row has an error or is below its floor.
 """
 
 from __future__ import annotations
 
-import argparse
-import signal
-import sys
 from collections.abc import Callable
-from dataclasses import replace
 from math import isqrt
 
 import uvloop
-from rich.console import Console
 
 from benchmarks import answer_loads as loads
-from benchmarks import report
-from benchmarks.harness import FULL, Budget, Row, interleave
+from benchmarks.harness import Budget, Row, interleave
 from benchmarks.peers import riverbus_nodes
 
 P99_S_MAX = 0.3
@@ -77,20 +69,3 @@ def measure(budget: Budget) -> list[Row]:
         _cost(f"what {WAITING:,} waiting answers add to the busiest node", "% of a core", 5, 100 * cores),
         _cost("an answer of 2 s at 200 tokens/s, to a bus that is 20 ms away", "ms", 2500, 1000 * distant_s),
     ]
-
-
-def main(arguments: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="benchmarks.answers", description=__doc__)
-    parser.add_argument("--pairs", type=int, default=1, choices=range(1, 10), help="a minute each (%(default)s)")
-    budget = replace(FULL, pairs=parser.parse_args(arguments).pairs)
-    rows = measure(budget)
-    report.show(rows, Console(width=None if sys.stdout.isatty() else 180))
-    if not any(row.error for row in rows):
-        entries = report.entries_of(rows, report.machine())
-        report.save_apart("answers", report.TITLES["answers"], entries, has_details=True)
-    return 1 if any(row.fails(budget) for row in rows) else 0
-
-
-if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # leave every `with`: the servers stop
-    sys.exit(main())

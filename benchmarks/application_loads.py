@@ -78,6 +78,7 @@ class Traffic:
     prefill: str = ""  # a command that is sent for each NAME beforehand
     names: int = NAMES
     over_http: bool = False  # each NAME is a JSON stream, which a PUT creates beforehand
+    synced_replicas: int = 0  # the last command is WAITAOF, whose reply must count the primary and so many replicas
 
     @contextmanager
     def __call__(self, servers: list[Cluster], budget: Budget) -> Iterator[Run]:
@@ -109,6 +110,7 @@ class Traffic:
             members=MEMBERS,
             writers=self.writers,
             pipeline=self.pipeline,
+            synced_replicas=self.synced_replicas,
             patience=self.patience_seconds,
             **options,
         ) as generator:
@@ -206,8 +208,9 @@ class JobQueue:
             yield lambda seconds: _result(queue.do(seconds))
 
 
-def queue_at_leader(servers: list[Cluster], budget: Budget) -> AbstractContextManager[Run]:
-    return QUEUE(servers[:1], budget)
+def at_leader(load: Load) -> Load:
+    """Returns the load with all its clients at the first node."""
+    return lambda servers, budget: load(servers[:1], budget)
 
 
 @contextmanager

@@ -28,7 +28,7 @@ from benchmarks import application_loads as loads
 from benchmarks import guards, peers, report
 from benchmarks.costs import Profiler, cpu_seconds, print_profile
 from benchmarks.harness import FULL, QUICK, Budget, Row, Samples, interleave, scratch_directory
-from benchmarks.peers import CENTRIFUGO, DURABLE_STREAMS, NATS, REDIS, THIS, Checkout, Cluster
+from benchmarks.peers import CENTRIFUGO, DURABLE_STREAMS, NATS, REDIS, THIS, VALKEY_SYNCED, Checkout, Cluster
 from benchmarks.slowdown import slowed
 
 PROFILE_SECONDS = 0.5
@@ -73,6 +73,7 @@ _PEERS: dict[str, Start] = {
     _DURABLE_REDIS: _redis(is_durable=True),
     _VOLATILE_REDIS: _redis(is_durable=False),
     _DURABLE_SECURED_REDIS: _redis(is_durable=True, is_secured=True),
+    VALKEY_SYNCED: lambda _: _listed(peers.valkey_with_replicas()),
     NATS: lambda _: _listed(peers.nats_cluster(NATS, republishes=True)),
     CENTRIFUGO: lambda _: _listed(peers.centrifugo()),
     _DURABLE_CENTRIFUGO: _durable_centrifugo,
@@ -133,7 +134,7 @@ CASES: dict[str, AnyCase] = {
         0.9,
         _AT_LEADER,
         _three_nodes,
-        loads.queue_at_leader,
+        loads.at_leader(loads.QUEUE),
     ),
     "bullmq": _job_queue("BullMQ", 0.3),
     "bull": _job_queue("Bull"),

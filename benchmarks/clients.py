@@ -2,7 +2,7 @@
 
 Riverbus' client against redis-py and nats-py, each at one server of its own kind, on asyncio as it comes, with messages
 of 100 B. The program is a process of its own (`python -m benchmarks.clients NAME CASE PORT COUNT`). Its processor time
-says what the client costs, whatever the server does. redis-py publishes by pipelines, nats-py by `publish` and `flush`.
+says what the client costs, whatever the server does. "The Python client" in docs/benchmarks/README.md has the calls.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -37,21 +38,21 @@ REDIS, NATS = "redis-py", "nats-py"
 PACKAGES = PEERS.parent / "python"  # nats-py, by `make peers`
 PAYLOAD = b"x" * 100
 TOGETHER = 256  # messages that are published at once, and all answered before the next ones
-MESSAGES = 30_000  # of one case
+CHANNELS = [f"{CHANNEL}.{at}" for at in range(TOGETHER)]
+MESSAGES = {"many": 30_000, "spread": 10_000, "receive": 30_000}
 CASES = {
     "many": f"publish, {TOGETHER} in each call",
     "spread": f"publish, {TOGETHER} calls at once, each to another channel",
     "receive": "receive",
 }
-AGAINST = dict.fromkeys(CASES, "many") | {"receive": "receive"}  # the peers' case that each is compared with
 CHILD_SECONDS_MAX = 60
 
 
 def measure(budget: Budget) -> list[Row]:
     def figures(name: str, port: int) -> dict[str, float]:
         found: dict[str, float] = {}
-        for case in CASES if name == "riverbus" else dict.fromkeys(AGAINST.values()):
-            rate, microseconds = run_program(name, case, port, budget.scaled(MESSAGES))
+        for case in CASES:
+            rate, microseconds = run_program(name, case, port, budget.scaled(MESSAGES[case]))
             found |= {f"{case} rate": rate, f"{case} cost": microseconds}
         return found
 
@@ -72,9 +73,9 @@ def measure(budget: Budget) -> list[Row]:
             row = Row("clients", f"Python: {text}", "messages/s", name)
             row.details = {
                 "CPU us": pairs.ours.get(f"{case} cost"),
-                f"{name}'s CPU us": pairs.peers[name].get(f"{AGAINST[case]} cost"),
+                f"{name}'s CPU us": pairs.peers[name].get(f"{case} cost"),
             }
-            rows.append(pairs.fill(row, f"{case} rate", f"{AGAINST[case]} rate"))
+            rows.append(pairs.fill(row, f"{case} rate"))
     return rows
 
 
@@ -120,11 +121,11 @@ def pour(name: str, port: int, count: int) -> None:
 
 @contextlib.contextmanager
 def nats_server() -> Iterator[int]:
-    """Its port. It keeps nothing."""
+    """Runs one server with JetStream, and yields its port."""
     program = find_program("nats-server", "make peers")
     with scratch_directory() as directory:
         port, log = free_ports(1), directory / "log"
-        with child([program, "-a", "127.0.0.1", "-p", str(port)], log) as process:
+        with child([program, "-a", "127.0.0.1", "-p", str(port), "-js", "-sd", str(directory)], log) as process:
             wait_until(lambda: b"INFO" in _first_line(port), "nats-server", process, log)
             yield port
 
@@ -136,82 +137,115 @@ def _first_line(port: int) -> bytes:
 
 # --- the program that is measured -------------------------------------------------------------------------------------
 
-Publish = Callable[[int], Awaitable[Any]]
+Work = Callable[[int], Awaitable[Any]]  # publishes or receives so many messages
+
+
+def _single_calls(publish: Callable[[str, bytes], Awaitable[Any]]) -> Work:
+    return lambda size: asyncio.gather(*[publish(channel, PAYLOAD) for channel in CHANNELS[:size]])
+
+
+async def _receive(messages: AsyncIterator[Any], count: int) -> None:
+    for _ in range(count):
+        await anext(messages)
 
 
 @contextlib.asynccontextmanager
-async def riverbus_client(port: int, case: str) -> AsyncIterator[tuple[Publish, Any]]:
+async def riverbus_client(port: int, case: str) -> AsyncIterator[Work]:
     import riverbus
 
     async with riverbus.connect(f"redis://127.0.0.1:{port}") as bus:
         if case == "many":
-            yield lambda size: bus.publish_many(CHANNEL, [PAYLOAD] * size), None
+            yield lambda size: bus.publish_many(CHANNEL, [PAYLOAD] * size)
         elif case == "spread":
-            names = [f"{CHANNEL}.{at}" for at in range(TOGETHER)]
-            yield lambda size: asyncio.gather(*[bus.publish(name, PAYLOAD) for name in names[:size]]), None
+            yield _single_calls(bus.publish)
         else:
             async with bus.subscribe(CHANNEL) as messages:
-                yield _nothing, messages
+                yield partial(_receive, messages)
 
 
 @contextlib.asynccontextmanager
-async def redis_client(port: int, case: str) -> AsyncIterator[tuple[Publish, Any]]:
+async def redis_client(port: int, case: str) -> AsyncIterator[Work]:
     from redis.asyncio import Redis
 
-    async with Redis(port=port) as client, client.pubsub(ignore_subscribe_messages=True) as subscriber:
+    async def publish_many(size: int) -> None:
+        pipeline = client.pipeline(transaction=False)
+        for _ in range(size):
+            pipeline.publish(CHANNEL, PAYLOAD)
+        await pipeline.execute()
 
-        async def publish(size: int) -> None:
-            pipeline = client.pipeline(transaction=False)
-            for _ in range(size):
-                pipeline.publish(CHANNEL, PAYLOAD)
-            await pipeline.execute()
-
-        if case == "receive":
-            await subscriber.subscribe(CHANNEL)
-        yield publish, subscriber.listen()
+    # Each call in flight takes a connection. A socket timeout would cost a task for each send.
+    async with Redis(host="127.0.0.1", port=port, max_connections=TOGETHER, socket_timeout=None) as client:
+        if case == "many":
+            yield publish_many
+        elif case == "spread":
+            yield _single_calls(client.publish)
+        else:
+            async with client.pubsub() as subscriber:
+                await subscriber.subscribe(CHANNEL)
+                messages = subscriber.listen()
+                await anext(messages)  # the confirmation
+                yield partial(_receive, messages)
 
 
 @contextlib.asynccontextmanager
-async def nats_client(port: int, case: str) -> AsyncIterator[tuple[Publish, Any]]:
+async def nats_client(port: int, case: str) -> AsyncIterator[Work]:
     import nats  # type: ignore[import-not-found,unused-ignore]
 
-    client = await nats.connect(f"nats://127.0.0.1:{port}")
-
-    async def publish(size: int) -> None:
+    async def publish_many(size: int) -> None:
         for _ in range(size):
             await client.publish(CHANNEL, PAYLOAD)
         await client.flush()
 
-    try:
-        subscription = await client.subscribe(CHANNEL) if case == "receive" else None
-        await client.flush()  # the server knows of it
-        yield publish, None if subscription is None else subscription.messages
-    finally:
-        await client.close()
+    async with await nats.connect(f"nats://127.0.0.1:{port}") as client:
+        if case == "many":
+            yield publish_many
+        elif case == "spread":
+            jetstream = client.jetstream()  # core NATS acknowledges no publish
+            await jetstream.add_stream(name="BENCH", subjects=[f"{CHANNEL}.*"])
+            yield _single_calls(jetstream.publish)
+        else:
+            counter = _CallbackCounter()
+            await client.subscribe(CHANNEL, cb=counter.on_message)
+            await client.flush()  # the server knows of it
+            yield counter.receive
 
 
-async def _nothing(size: int) -> None: ...
+class _CallbackCounter:
+    """Receives by nats-py's callback. Its iterator starts a task for each message, and is several times slower."""
+
+    def __init__(self) -> None:
+        self._awaited = 0
+        self._is_awaited = asyncio.Event()
+        self._has_all = asyncio.Event()
+
+    async def on_message(self, _: object) -> None:
+        if not self._awaited:  # none is handled before the clock runs
+            await self._is_awaited.wait()
+        self._awaited -= 1
+        if not self._awaited:
+            self._is_awaited.clear()
+            self._has_all.set()
+
+    async def receive(self, count: int) -> None:
+        self._awaited = count
+        self._has_all.clear()
+        self._is_awaited.set()
+        await self._has_all.wait()
 
 
 async def program(name: str, case: str, port: int, count: int) -> None:
     opened = {"riverbus": riverbus_client, REDIS: redis_client, NATS: nats_client}[name](port, case)
-    async with opened as (publish, messages):
+    async with opened as work:
         if case == "receive":
             print("ready", flush=True)
-            await anext(messages)
+            await work(1)
             count -= 1
         else:
-            await publish(TOGETHER)
+            await work(TOGETHER)
+        step = count if case == "receive" else TOGETHER
         started_at, used = time.perf_counter(), time.process_time()
-        if case == "receive":
-            left = count
-            async for _ in messages:
-                left -= 1
-                if not left:
-                    break
-        else:
-            for start in range(0, count, TOGETHER):
-                await publish(min(TOGETHER, count - start))
+        for start in range(0, count, step):
+            await work(min(step, count - start))
         seconds, used = time.perf_counter() - started_at, time.process_time() - used
         print(json.dumps([count / seconds, used / count * 1e6]), flush=True)
 

@@ -18,7 +18,7 @@ import ssl
 import sys
 import time
 import urllib.request
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -51,6 +51,7 @@ CENTRIFUGO = "Centrifugo"
 DURABLE_STREAMS = "durable-streams 0.1.5, fsync"
 REDIS = "redis-server"
 VALKEY = "valkey-server"
+VALKEY_SYNCED = "Valkey, 2 replicas, WAITAOF"
 # The only user of a secured server. The names of the loads match the second pattern of each kind.
 USER, PASSWORD = "application", "of-this-measurement-only"
 RIGHTS = (
@@ -102,7 +103,11 @@ def redis_server(name: str = REDIS, is_durable: bool = False, snapshots: str = "
 
 @contextlib.contextmanager
 def redis_node(
-    name: str = REDIS, is_durable: bool = False, snapshots: str = "", is_secured: bool = False
+    name: str = REDIS,
+    is_durable: bool = False,
+    snapshots: str = "",
+    is_secured: bool = False,
+    flags: Sequence[str] = (),
 ) -> Iterator[Cluster]:
     """`name` is REDIS or VALKEY. Durable: it waits for its disk before it answers (appendfsync always).
 
@@ -111,7 +116,7 @@ def redis_node(
     program = find_program(name, "make peers" if name == VALKEY else "apt-get install redis-server")
     with scratch_directory() as directory:
         port, log = free_ports(1), directory / "log"
-        options = ["--bind", "127.0.0.1", "--save", snapshots, "--dir", str(directory)]
+        options = ["--bind", "127.0.0.1", "--save", snapshots, "--dir", str(directory), *flags]
         options += ["--appendonly", "yes", "--appendfsync", "always"] if is_durable else ["--appendonly", "no"]
         ca = None
         if is_secured:
@@ -122,6 +127,31 @@ def redis_node(
         with child([program, "--port", str(0 if is_secured else port), *options], log) as process:
             wait_until(lambda: resp_call(port, "PING", ca=ca) == "+PONG", name, process, log)
             yield Cluster("resp", port, [], process.pid, ca=ca)
+
+
+@contextlib.contextmanager
+def valkey_with_replicas() -> Iterator[Cluster]:
+    """Runs a primary and two replicas, each with `appendfsync always`. Clients connect to the primary."""
+    start = partial(redis_node, VALKEY, is_durable=True)
+    with start(flags=("--repl-diskless-sync-delay", "0")) as primary:
+        following = ("--replicaof", "127.0.0.1", str(primary.leader))
+        with start(flags=following), start(flags=following):
+            _wait_for_three_disks(primary)
+            yield primary
+
+
+def _wait_for_three_disks(primary: Cluster) -> None:
+    """Waits until both replicas confirm an fsync, which they can't before they have written their first AOF."""
+    write = encode_command(b"SET", b"warm", b"up") + encode_command(b"WAIT", b"2", b"50")
+    until = time.monotonic() + START_SECONDS_MAX
+    link = socket.create_connection(("127.0.0.1", primary.leader), START_SECONDS_MAX)
+    with link, link.makefile("rb") as stream:
+        while time.monotonic() < until:
+            link.sendall(write + encode_command(b"WAITAOF", b"1", b"2", b"50"))
+            lines = [stream.readline().strip() for _ in range(5)]
+            if lines == [b"+OK", b":2", b"*2", b":1", b":2"]:
+                return
+    raise BenchmarkError(f"Valkey's replicas had not synced after {START_SECONDS_MAX:.0f} s")
 
 
 def resp_call(port: int, *arguments: str, ca: Path | None = None) -> str:

@@ -26,7 +26,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from benchmarks.harness import FULL, BenchmarkError, Row, find_program
-from benchmarks.peers import NATS_SYNCED
+from benchmarks.peers import NATS_SYNCED, VALKEY_SYNCED
 
 TREE = Path(__file__).parent.parent
 RESULTS = TREE / "docs" / "benchmarks"
@@ -39,16 +39,25 @@ _MEASURED = (
 )
 _HEADLINE = re.compile(r"(?<=<!-- benchmarks.report -->\n).*?(?=<!-- end -->)", re.DOTALL)
 # The README's two tables. Each row has the start of a result's text, and what the README calls it.
-EQUAL_PEERS = "**Against a peer that also syncs to a majority:**"
+EQUAL_PEERS = "**Against peers that also sync to a majority's disks:**"
+_EQUAL_PEER_NAMES = (NATS_SYNCED, VALKEY_SYNCED)
 EQUAL_HEADLINES = {
     "3 nodes, 50 publishers to 100 channels": "3 nodes, 50 publishers that each wait for the reply",
     "3 nodes, 1 publisher, 256 in flight": "3 nodes, one publisher with 256 in flight",
     "3 nodes, publish to deliver at 1,000/s, p50": "3 nodes, publish to deliver at 1,000/s, p50",
-    "3 nodes, publish to deliver at 1,000/s, p99": "the same, p99",
+    "3 nodes, publish to deliver at 1,000/s, p99": "3 nodes, publish to deliver at 1,000/s, p99",
+    "3 nodes, at the leader: SET EX, 50 ": "3 nodes, `SET` from 50 clients",
+    "3 nodes, at the leader: SET EX, 1 ": "3 nodes, `SET` from one client",
+    "3 nodes, at the leader: XADD": "3 nodes, `XADD` and `EXPIRE` to 5,000 blocked readers",
+    "3 nodes, at the leader: MULTI": "3 nodes, `MULTI` of four writes",
+    "3 nodes, at the leader: a script": "3 nodes, a script of `XADD`, `EXPIRE` and `PUBLISH`",
+    "3 nodes, at the leader: a queue": "3 nodes, a queue's script of 10 calls",
 }
+_FAILOVER = "Even with `WAITAOF`, Valkey's failover [can lose writes](docs/benchmarks/README.md#the-same-promise)."
 WEAKER_PEERS = "**What durability costs**, against peers that sync to one disk or to none:"
 WEAKER_HEADLINES = {
     "1 node, 1 publisher with 1,024 in flight to 100 ": "1 node, 100 subscribers, 1,024 in flight",
+    "1 node, 1 publisher with 64 in flight to 10 ": "1 node, 10 subscribers, 64 in flight",
     "rooms: ": "1 node, `PUBLISH` to 5,000 channels with a subscriber each",
     "rooms, 3 nodes": "the same with 3 nodes",
     "tokens: ": "1 node, `XADD` and `EXPIRE` to 5,000 blocked readers",
@@ -191,6 +200,7 @@ def save_apart(module: str, title: str, entries: Sequence[Entry], *, has_details
 
 TITLES = {
     "applications": "Application loads",
+    "same_promise": "The same promise",
     "publish_channels": "Publishing to a cluster",
     "streams_group": "Consumer groups",
     "pipelines": "Pipelines of XADD",
@@ -234,24 +244,24 @@ def _details_section(entries: Sequence[Entry]) -> list[str]:
 
 
 def headlines(entries: Sequence[Entry]) -> str:
-    """Returns the README's two tables. The row with the worst ratio of all ends the table of its peer."""
+    """Returns the README's two tables. Each ends with the worst of all results against its kind of peer."""
     rows = [row for row in map(row_of, entries) if row.ratio and not row.error]
-    worst = min(rows, key=_advantage, default=None)
-    equal = _headline_table([row for row in rows if row.peer_name == NATS_SYNCED], EQUAL_HEADLINES, worst)
-    weaker = _headline_table([row for row in rows if row.peer_name != NATS_SYNCED], WEAKER_HEADLINES, worst)
+    equal = _headline_table([row for row in rows if row.peer_name in _EQUAL_PEER_NAMES], EQUAL_HEADLINES)
+    weaker = _headline_table([row for row in rows if row.peer_name not in _EQUAL_PEER_NAMES], WEAKER_HEADLINES)
     where = "Servers and load generator shared {cores} cores ({cpu}).".format_map(entries[0]["on"])
-    return "\n\n".join([EQUAL_PEERS, equal, WEAKER_PEERS, weaker, where]) + "\n"
+    return "\n\n".join([EQUAL_PEERS, equal, _FAILOVER, WEAKER_PEERS, weaker, where]) + "\n"
 
 
-def _headline_table(rows: Sequence[Row], texts: dict[str, str], worst: Row | None) -> str:
+def _headline_table(rows: Sequence[Row], texts: dict[str, str]) -> str:
     chosen = {}
     for start, text in texts.items():
         if found := [row for row in rows if row.figure.startswith(start)]:
             chosen[text] = found[0]
-    if worst is not None and worst in rows:
+    if rows:
+        worst = min(rows, key=_advantage)
         text = next((text for text, row in chosen.items() if row is worst), worst.figure)
         chosen.pop(text, None)
-        chosen[f"the worst of all results: {text}"] = worst
+        chosen[f"the worst against such peers: {text}"] = worst
     cells = ([text, *_figures(row)[1:]] for text, row in chosen.items())
     return "\n".join(_table(("load", "Riverbus", "peer", "ratio"), cells, "---:"))
 

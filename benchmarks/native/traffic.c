@@ -5,6 +5,7 @@
  * Each member marker gets a random number of its own, below `members`.
  * A writer sends `pipeline` requests and reads all their replies before it sends again.
  * With `ca`, connections use TLS. With `user` and `password`, they begin with AUTH.
+ * With `synced_replicas`, a request ends with WAITAOF, whose reply must count the primary and at least so many replicas.
  * With `sse`, readers follow JSON streams by the Durable Streams protocol at `http_ports`. Servers end those after 60 s.
  *
  * Each line on stdin is a number of seconds, and optionally a shorter pipeline for that time.
@@ -46,6 +47,7 @@ static struct {
     struct ports ports, http_ports; /* connections are dealt over those of their protocol in turn */
     long writers, names, pipeline, replies; /* replies: to one request */
     long members;                           /* of a collection */
+    long synced_replicas;                   /* 0: requests have no WAITAOF */
     double patience;                        /* seconds, for connecting and for the last messages */
     const char *request, *payload;
     const char *ca, *user, *password; /* ca: a PEM file with the authority of the server's certificate */
@@ -120,6 +122,15 @@ static void on_reply(struct connection *writer) {
     if (now < writing_until) write_pipeline(writer);
 }
 
+/* Voids the run unless this reply of WAITAOF counts enough disks. After a timeout it counts fewer, and is no error. */
+static void check_synced(const char *reply, size_t size) {
+    char text[64] = "";
+    long primary, replicas;
+    memcpy(text, reply, size < sizeof text ? size : sizeof text - 1);
+    if (sscanf(text, "*2 :%ld :%ld", &primary, &replicas) != 2) die("not a reply of WAITAOF: %s", text);
+    if (primary != 1 || replicas < options.synced_replicas) die("synced by %ld primary and %ld replicas", primary, replicas);
+}
+
 /* --- readers ---------------------------------------------------------------------------------------------------------- */
 
 static void on_message(struct connection *reader, const char *payload, size_t size) {
@@ -180,6 +191,8 @@ static size_t take_resp(struct connection *connection, char *data, size_t size) 
     } else if (!connection->is_ready) {
         on_ready(connection);
     } else if (!connection->is_reader) {
+        bool ends_request = (connection->awaited - 1) % options.replies == 0;
+        if (ends_request && options.synced_replicas > 0) check_synced(data, at);
         on_reply(connection);
     } else if (!options.xread && count == 3) { /* "message", the channel, the payload */
         on_message(connection, strings[2].data, strings[2].size);
@@ -357,6 +370,7 @@ static void parse(const char *argument) {
     else if (KEY("members")) options.members = atol(value);
     else if (KEY("pipeline")) options.pipeline = atol(value);
     else if (KEY("replies")) options.replies = atol(value);
+    else if (KEY("synced_replicas")) options.synced_replicas = atol(value);
     else if (KEY("patience")) options.patience = atof(value);
     else if (KEY("request")) options.request = value, request_size = strlen(value);
     else if (KEY("payload")) options.payload = value, payload_size = strlen(value);

@@ -96,16 +96,30 @@ def test_the_headlines_end_with_the_worst_row(cost, worst):
     *_, table, _ = report.headlines(report.entries_of(rows, ON)).split("\n\n")
     _, _, first, *_, last = lines = table.splitlines()
     assert first.startswith(f"| {report.WEAKER_HEADLINES['rooms: ']} | 2 deliveries/s | 1 redis | 2.00x |")
-    assert last.startswith(f"| the worst of all results: {worst} |")
+    assert last.startswith(f"| the worst against such peers: {worst} |")
     assert sum("POST /events" in line for line in lines) == 1
 
 
 def test_only_a_peer_that_syncs_to_a_majority_stands_in_the_first_table():
     load = replace(a_row(), figure="3 nodes, 1 publisher, 256 in flight")
     rows = [load.take([1.0], [2.0]), replace(load, peer_name=report.NATS_SYNCED).take([1.0], [0.5])]
-    _, equal, _, weaker, _ = report.headlines(report.entries_of(rows, ON)).split("\n\n")
+    _, equal, _, _, weaker, _ = report.headlines(report.entries_of(rows, ON)).split("\n\n")
     assert [line.split("|")[-2] for line in equal.splitlines()[2:]] == [" 2.00x "]
     assert [line.split("|")[-2] for line in weaker.splitlines()[2:]] == [" 0.50x "]
+
+
+def test_each_table_ends_with_the_worst_row_of_its_own_peers():
+    ratios = {report.NATS_SYNCED: 0.8, report.VALKEY_SYNCED: 0.4, "redis": 0.1, "Centrifugo": 0.2}
+    rows = [replace(a_row(), peer_name=name).take([ratio], [1.0]) for name, ratio in ratios.items()]
+    _, equal, _, _, weaker, _ = report.headlines(report.entries_of(rows, ON)).split("\n\n")
+    assert equal.endswith(f"{report.VALKEY_SYNCED} | 0.40x |")
+    assert weaker.endswith("redis | 0.10x |")
+
+
+def test_the_readme_shows_every_fan_out():
+    figures = {each["figure"] for each in report.recorded(report.RESULTS) if each["benchmark"] == "fanout"}
+    assert len(figures) > 1
+    assert all(figure.startswith(tuple(report.WEAKER_HEADLINES)) for figure in figures)
 
 
 def test_an_unforeseen_error_spoils_only_its_own_samples():
