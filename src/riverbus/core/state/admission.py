@@ -221,11 +221,7 @@ def _run_on(
     reply_sizes: list[int] | None,
 ) -> Lookups[Reply]:
     """Runs the commands on an empty draft, and returns the first refusal."""
-    is_measured = draft.work_max < UNLIMITED
-    room = limits.OUTBOX_REPLIES_BYTES_MAX - transaction.earlier_reply_bytes
-    if is_measured:
-        room -= reply_bytes([])  # of the array itself
-    taken_by_entry = _taken_by_entry(space, transaction) if is_measured else -UNLIMITED
+    room = _ReplyRoom(space, transaction, counts_replies, is_measured=draft.work_max < UNLIMITED)
     skipped = () if counts_replies else execute.READS  # a read matters only for its reply and its work
 
     for part in parts:
@@ -236,46 +232,82 @@ def _run_on(
             return replies.TOO_MUCH_WORK
     _set_memory_limits(draft, space, transaction, is_script)
 
-    expected = iter(transaction.expected)
-    lister = DraftLister(draft, [space])
-    unflushed = {None, *range(limits.DATABASES)}
+    rehearsal = _Rehearsal(draft, space, transaction, room)
     for part in parts:
         if part is not transaction:
             yield pause(draft, part)
-        for command in part.commands:
-            if type(command) in skipped:
-                continue
+        refusal = yield from rehearsal.run([each for each in part.commands if type(each) not in skipped])
+        if refusal is not None:
+            return refusal
+    if reply_sizes is not None:
+        reply_sizes.append(limits.OUTBOX_REPLIES_BYTES_MAX - room.left)
+    return None
+
+
+class _ReplyRoom:
+    """The bytes that the replies of a rehearsed transaction may still take."""
+
+    def __init__(self, space: Keyspace, transaction: Transaction, counts_replies: bool, is_measured: bool) -> None:
+        self._counts_replies = counts_replies
+        self._is_measured = is_measured
+        self._taken_by_entry = _taken_by_entry(space, transaction) if is_measured else -UNLIMITED
+        self.left = limits.OUTBOX_REPLIES_BYTES_MAX - transaction.earlier_reply_bytes
+        if is_measured:
+            self.left -= reply_bytes([])  # of the array itself
+
+    def take(self, outcome: Outcome) -> Reply:
+        """Counts a reply. Returns the transaction's refusal if it does not fit, or else None."""
+        if self._counts_replies:
+            self.left -= _counted_bytes(outcome, self._is_measured)
+            if self.left < 0:
+                return REPLY_TOO_LARGE
+        return replies.NO_ROOM_FOR_REPLIES if self.left < self._taken_by_entry else None
+
+
+class _Rehearsal:
+    """Runs the parts of a transaction, one after the other, on a draft that has copies of all their keys."""
+
+    def __init__(self, draft: Draft, space: Keyspace, transaction: Transaction, room: _ReplyRoom) -> None:
+        self._draft = draft
+        self._space = space
+        self._room = room
+        self._expected = iter(transaction.expected)
+        self._lister = DraftLister(draft, [space])
+        # The databases in which a flush would still make room.
+        self._unflushed = set() if transaction.ignores_memory else {None, *range(limits.DATABASES)}
+
+    def run(self, queued: Sequence[AnyCommand]) -> Lookups[Reply]:
+        """Runs commands with pauses, and returns the first refusal, or None."""
+        draft = self._draft
+        for command in queued:
             if draft.work >= draft.pause_at:
                 yield pause(draft)
-            is_flush = isinstance(command, commands.FlushAll | commands.FlushDatabase)
-            if is_flush and unflushed and not transaction.ignores_memory:
-                _count_flush(space, draft, command, unflushed)
-            read = execute.READS.get(type(command))
-            if read is None:
-                outcome = _rehearse_write(space, draft, command)
-            elif type(command) is commands.ListKeys:
-                outcome = lister.answer(command)
-            else:
-                outcome = read(draft, command, space.entry.time_ms)
+            outcome = self._start(command)
             draft.work += 1 + reply_work(outcome)
             if type(outcome) is GeneratorType:
                 outcome = yield from with_pauses(draft, outcome, draft.work_max)
 
-            if read is None:
-                refusal = _refusal_after_write(space, draft, outcome, next(expected, None))
+            if type(command) not in execute.READS:
+                refusal = _refusal_after_write(self._space, draft, outcome, next(self._expected, None))
                 if refusal is not None:
                     return refusal
             if outcome is replies.TOO_MUCH_WORK or draft.work > draft.work_max:
                 return replies.TOO_MUCH_WORK
-            if counts_replies:
-                room -= _counted_bytes(outcome, is_measured)
-                if room < 0:
-                    return REPLY_TOO_LARGE
-            if room < taken_by_entry:
-                return replies.NO_ROOM_FOR_REPLIES
-    if reply_sizes is not None:
-        reply_sizes.append(limits.OUTBOX_REPLIES_BYTES_MAX - room)
-    return None
+            if (refusal := self._room.take(outcome)) is not None:
+                return refusal
+        return None
+
+    def _start(self, command: AnyCommand) -> Outcome:
+        """Carries a command out on the draft. A long one returns its task."""
+        is_flush = isinstance(command, commands.FlushAll | commands.FlushDatabase)
+        if is_flush and self._unflushed:
+            _count_flush(self._space, self._draft, command, self._unflushed)
+        read = execute.READS.get(type(command))
+        if read is None:
+            return _rehearse_write(self._space, self._draft, command)
+        if type(command) is commands.ListKeys:
+            return self._lister.answer(command)
+        return read(self._draft, command, self._space.entry.time_ms)
 
 
 def _set_memory_limits(draft: Draft, space: Keyspace, transaction: Transaction, is_script: bool) -> None:

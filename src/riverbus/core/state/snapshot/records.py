@@ -73,9 +73,13 @@ PRESENCE, HOOKS = 28, 29
 LAPSED = 47
 EXPIRY_HOLDS = 78
 COUNTED, SEEN, WEB_OFFSETS = range(40, 43)  # older releases lack these: they occur only at levels that those refuse
-RECORDS = (*range(KEYSPACE, HOOKS + 1), COUNTED, SEEN, WEB_OFFSETS, SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS)
-RECORDS += (DELETIONS, LAPSED, HTTP_TABLE, DORMANT, REVOCATIONS, APPS, SCRIPT_FLUSHES, SCRIPT, LIBRARY)
-RECORDS += (EXPIRY_HOLDS,)
+_OF_KEYSPACE = (KEYSPACE, ERASED, EXPIRY_HOLDS, FLUSHES, DELETIONS)
+_OF_KEYS = (STRING, COLLECTION, ELEMENTS, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, HTTP_TABLE)
+_OF_PUBLISHERS = (PUBLISH_KEYS, SEQUENCES, DORMANT)
+_OF_SUBSCRIBERS = (CURSORS, LAPSED, PRESENCE, COUNTED, HOOKS, SEEN, WEB_OFFSETS)
+_OF_CLUSTER = (USERS, REVOCATIONS, APPS, SETTINGS, CLUSTER)
+_OF_CODE = (SCRIPT_FLUSHES, SCRIPT, LIBRARY)
+RECORDS = _OF_KEYS + _OF_KEYSPACE + _OF_PUBLISHERS + _OF_SUBSCRIBERS + _OF_CLUSTER + _OF_CODE
 TABLE_ROWS = (HOOKS, WEB_OFFSETS, REVOCATIONS, APPS)  # these have ROWS_PER_RECORD
 ITEMS_PER_RECORD = 512
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
@@ -195,39 +199,36 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
 
     What may be long is frozen here, and encoded as it is read.
     """
+    tables = space.tables
     forgotten = tuple((number, index) for number, index in enumerate(space.deletions.forgotten) if index)
-    cluster = _Cluster(space.level, space.tables.membership)
+    cluster = _Cluster(space.level, tables.membership)
     flushes = space.store.database_flushes
-    hooks, web_clients = space.tables.hooks, space.tables.web_clients
+    hooks, web_clients = tables.hooks, tables.web_clients
     floors = tuple([(origin, *floor) for origin, floor in web_clients.floors.items()])
     offsets = _row_parts(web_clients.offsets.frozen().items(), at_least_one=web_clients.opened > 0)
     payloads: dict[int, Iterable[bytes]] = {
-        KEYSPACE: [
-            _encode(_Keyspace(space.count, space.tables.publish_keys.count, forgotten, space.tables.sequences.count))
-        ],
-        PUBLISH_KEYS: map(_encode, chain.from_iterable(map(_used_parts, space.tables.publish_keys.frozen()))),
-        SEQUENCES: _sequence_payloads(space.tables.sequences.producers.copy()),
-        DORMANT: _dormant_payloads(space.tables.sequences.dormant.frozen().items()),
-        CURSORS: _cursor_payloads(space.tables.cursors.frozen()),
-        LAPSED: map(_encode, _parts(tuple(space.tables.cursors.lapsed.items()))),
-        USERS: map(
-            encode_users, _parts(list(space.tables.users.users.values()))
-        ),  # a user never changes: it is replaced
+        KEYSPACE: [_encode(_Keyspace(space.count, tables.publish_keys.count, forgotten, tables.sequences.count))],
+        PUBLISH_KEYS: map(_encode, chain.from_iterable(map(_used_parts, tables.publish_keys.frozen()))),
+        SEQUENCES: _sequence_payloads(tables.sequences.producers.copy()),
+        DORMANT: _dormant_payloads(tables.sequences.dormant.frozen().items()),
+        CURSORS: _cursor_payloads(tables.cursors.frozen()),
+        LAPSED: map(_encode, _parts(tuple(tables.cursors.lapsed.items()))),
+        USERS: map(encode_users, _parts(list(tables.users.users.values()))),  # a user never changes: it is replaced
         CLUSTER: [_encode(cluster)] if cluster != _Cluster(1, None) else [],
-        SETTINGS: [_encode(space.tables.settings)] if space.tables.settings else [],
+        SETTINGS: [_encode(tables.settings)] if tables.settings else [],
         ERASED: [space.erased.to_bytes(8, "big")] if space.erased else [],
         FLUSHES: [_encode(flushes)] if flushes else [],
-        PRESENCE: map(_encode, space.tables.presence.rooms.frozen().parts(MEMBERS_PER_RECORD)),
+        PRESENCE: map(_encode, tables.presence.rooms.frozen().parts(MEMBERS_PER_RECORD)),
         HOOKS: _hook_payloads(hooks.next_number, hooks.waiting.frozen()),
-        COUNTED: map(_encode, space.tables.presence.counted.frozen().parts(COUNTS_PER_RECORD)),
+        COUNTED: map(_encode, tables.presence.counted.frozen().parts(COUNTS_PER_RECORD)),
         SEEN: [_encode(tuple(hooks.sequences.items()))] if hooks.sequences else [],
         WEB_OFFSETS: map(_encode, map(partial(_WebOffsets, web_clients.opened, floors), offsets)),
         DELETIONS: (_encode(_Deletions(at, list(some), digests)) for at, some, digests in space.deletions.frozen()),
-        REVOCATIONS: map(_encode, _row_parts(space.tables.revocations.frozen())),
-        APPS: map(_encode, _row_parts(space.tables.apps.rows.frozen().values())),
-        SCRIPT_FLUSHES: [_encode(space.tables.scripts.flushes)] if space.tables.scripts.flushes else [],
-        SCRIPT: list(space.tables.scripts.sources.values()),  # the source as it is
-        LIBRARY: map(_encode, space.tables.scripts.libraries.by_name.values()),
+        REVOCATIONS: map(_encode, _row_parts(tables.revocations.frozen())),
+        APPS: map(_encode, _row_parts(tables.apps.rows.frozen().values())),
+        SCRIPT_FLUSHES: [_encode(tables.scripts.flushes)] if tables.scripts.flushes else [],
+        SCRIPT: list(tables.scripts.sources.values()),  # the source as it is
+        LIBRARY: map(_encode, tables.scripts.libraries.by_name.values()),
         EXPIRY_HOLDS: [_encode(space.expiry_holds)] if space.expiry_holds else [],
     }
     return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
@@ -283,27 +284,35 @@ def records_of(key: Key) -> Iterator[Record]:
     """Yields the records of a frozen key."""
     if isinstance(key, StringKey):
         yield STRING, _encode(_String(key.name, key.version, key.expire_ms, key.value))
-        return
-    if isinstance(key, CollectionKey):
+    elif isinstance(key, CollectionKey):
         yield COLLECTION, _encode(_head_of(key))
         for chunk in chunks_of(key.items, Deque.values if isinstance(key, ListKey) else Table.flat, 0, len(key.items)):
             yield ELEMENTS, _encode(chunk)
-        return
+    else:
+        yield STREAM, _encode(_stream_fields(key))
+        yield from _records_of_parts(key)
+
+
+def _stream_fields(key: StreamKey) -> tuple[object, ...]:
+    """Returns the fields of a `_Stream` record, without the unused ones at its end, which lower levels can't read."""
     producers = key.producers
     idmp = (producers.duration_s, producers.size, producers.added, producers.duplicates)
     counts = len(key.groups), len(producers.by_name), key.memory
     fields = key.name, key.version, key.expire_ms, key.max_deleted, key.floor, key.node_base, idmp, *counts
     revision = key.revision if key.revision > key.version else 0
     if key.writer is not None:
-        yield STREAM, _encode((*fields, key.is_channel, revision, key.created, key.http, key.marking, key.writer))
-    elif key.marking is not None:
-        yield STREAM, _encode((*fields, key.is_channel, revision, key.created, key.http, key.marking))
-    elif key.created or key.http is not None:
-        yield STREAM, _encode((*fields, key.is_channel, revision, key.created, key.http))
-    elif revision:
-        yield STREAM, _encode((*fields, key.is_channel, revision))
-    else:
-        yield STREAM, _encode(fields if key.is_channel is None else (*fields, key.is_channel))
+        return *fields, key.is_channel, revision, key.created, key.http, key.marking, key.writer
+    if key.marking is not None:
+        return *fields, key.is_channel, revision, key.created, key.http, key.marking
+    if key.created or key.http is not None:
+        return *fields, key.is_channel, revision, key.created, key.http
+    if revision:
+        return *fields, key.is_channel, revision
+    return fields if key.is_channel is None else (*fields, key.is_channel)
+
+
+def _records_of_parts(key: StreamKey) -> Iterator[Record]:
+    """Yields the records of a stream's groups and producers."""
     for group in key.groups.values():
         counts = group.next_number, len(group.numbers), group.pending.length
         yield GROUP, _encode(_Group(group.name, group.last_id, group.entries_read, *counts))
@@ -313,7 +322,7 @@ def records_of(key: Key) -> Iterator[Record]:
         while (block := group.pending.record(at)) is not None:
             yield PENDING, block
             at += 1
-    for name, producer in producers.by_name.items():
+    for name, producer in key.producers.by_name.items():
         for used in _used_parts(producer.used):
             yield PRODUCER, _encode(_Producer(name, used))
     if (table := key.producer_table) is not None:
@@ -348,53 +357,75 @@ class KeyspaceRestore:
         """Restores one record, by its kind."""
         if (self._announced is None) != (kind == KEYSPACE) or (self._collection is None) == (kind == ELEMENTS):
             raise ValueError("the keyspace's records are not in order")
+        if kind in _OF_KEYS:
+            self._take_of_key(kind, payload)
+        elif kind in _OF_PUBLISHERS:
+            self._take_of_publishers(kind, payload)
+        elif kind in _OF_SUBSCRIBERS:
+            self._take_of_subscribers(kind, payload)
+        elif kind in _OF_CLUSTER:
+            self._take_of_cluster(kind, payload)
+        elif kind in _OF_CODE:
+            self._take_code(kind, payload)
+        else:
+            self._take_of_keyspace(kind, payload)
+
+    def _take_of_keyspace(self, kind: int, payload: bytes) -> None:
+        """Restores a record about the keys as a whole."""
         if kind == KEYSPACE:
             self._take_head(payload)
-        elif kind == PUBLISH_KEYS:
-            self._take_publish_keys(payload)
-        elif kind == SEQUENCES:
-            name, below, stretches = decode(payload, type=_Sequences)
-            self._space.tables.sequences.restore(name, below, [sequences.Stretch(*fields) for fields in stretches])
-        elif kind == DORMANT:
-            self._take_dormant(payload)
-        elif kind == CURSORS:
-            self._space.tables.cursors.restore(decode(payload, type=tuple[FrozenCursor, ...]))
-        elif kind == LAPSED:
-            self._space.tables.cursors.lapsed.update(decode(payload, type=tuple[tuple[bytes, MessageId], ...]))
-        elif kind == USERS:
-            self._space.tables.users.restore(payload)
-        elif kind == REVOCATIONS:
-            self._space.tables.revocations.merge(decode(payload, type=list[Row]))
-        elif kind == APPS:
-            self._space.tables.apps.restore(decode(payload, type=list[AppRow]))
-        elif kind in (SCRIPT_FLUSHES, SCRIPT, LIBRARY):
-            self._take_code(kind, payload)
-        elif kind == CLUSTER:
-            self._space.store.level, self._space.tables.membership = decode(payload, type=_Cluster)
-            if self._space.level > LEVEL:
-                raise ValueError(fault_of(self._space.level))
-        elif kind == SETTINGS:
-            self._space.tables.settings = decode(payload, type=dict[bytes, bytes])
         elif kind == ERASED:
             self._space.erased = int.from_bytes(payload, "big")
         elif kind == EXPIRY_HOLDS:
             self._space.expiry_holds = decode(payload, type=dict[Count, Count])
         elif kind == FLUSHES:
             self._flushes = decode(payload, type=dict[int, DatabaseFlush])
-        elif kind == PRESENCE:
-            self._space.tables.presence.restore(decode(payload, type=tuple[FrozenRoom, ...]))
-        elif kind == HOOKS:
-            self._space.tables.hooks.restore(*decode(payload, type=_Hooks))
-        elif kind == COUNTED:
-            self._space.tables.presence.restore_counted(decode(payload, type=tuple[tuple[bytes, int], ...]))
-        elif kind == SEEN:
-            self._space.tables.hooks.sequences.update(decode(payload, type=tuple[tuple[int, int], ...]))
-        elif kind == WEB_OFFSETS:
-            self._space.tables.web_clients.restore(*decode(payload, type=_WebOffsets))
-        elif kind == DELETIONS:
-            self._space.deletions.restore(*decode(payload, type=_Deletions))
         else:
-            self._take_of_key(kind, payload)
+            self._space.deletions.restore(*decode(payload, type=_Deletions))
+
+    def _take_of_publishers(self, kind: int, payload: bytes) -> None:
+        """Restores a record of the tables that deduplicate publishes."""
+        if kind == PUBLISH_KEYS:
+            self._take_publish_keys(payload)
+        elif kind == SEQUENCES:
+            name, below, stretches = decode(payload, type=_Sequences)
+            self._space.tables.sequences.restore(name, below, [sequences.Stretch(*fields) for fields in stretches])
+        else:
+            self._take_dormant(payload)
+
+    def _take_of_subscribers(self, kind: int, payload: bytes) -> None:
+        """Restores a record of durable cursors, presence, hooks, or the offsets of web clients."""
+        tables = self._space.tables
+        if kind == CURSORS:
+            tables.cursors.restore(decode(payload, type=tuple[FrozenCursor, ...]))
+        elif kind == LAPSED:
+            tables.cursors.lapsed.update(decode(payload, type=tuple[tuple[bytes, MessageId], ...]))
+        elif kind == PRESENCE:
+            tables.presence.restore(decode(payload, type=tuple[FrozenRoom, ...]))
+        elif kind == COUNTED:
+            tables.presence.restore_counted(decode(payload, type=tuple[tuple[bytes, int], ...]))
+        elif kind == HOOKS:
+            tables.hooks.restore(*decode(payload, type=_Hooks))
+        elif kind == SEEN:
+            tables.hooks.sequences.update(decode(payload, type=tuple[tuple[int, int], ...]))
+        else:
+            tables.web_clients.restore(*decode(payload, type=_WebOffsets))
+
+    def _take_of_cluster(self, kind: int, payload: bytes) -> None:
+        """Restores a record of the cluster's users, revocations, apps, settings, or level and members."""
+        tables = self._space.tables
+        if kind == USERS:
+            tables.users.restore(payload)
+        elif kind == REVOCATIONS:
+            tables.revocations.merge(decode(payload, type=list[Row]))
+        elif kind == APPS:
+            tables.apps.restore(decode(payload, type=list[AppRow]))
+        elif kind == SETTINGS:
+            tables.settings = decode(payload, type=dict[bytes, bytes])
+        else:
+            self._space.store.level, tables.membership = decode(payload, type=_Cluster)
+            if self._space.level > LEVEL:
+                raise ValueError(fault_of(self._space.level))
 
     def _take_of_key(self, kind: int, payload: bytes) -> None:
         """Restores a record that is a key, or a part of the key that is being read."""

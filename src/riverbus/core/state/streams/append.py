@@ -124,58 +124,116 @@ def _prepare(space: BaseKeyspace, key: StreamKey, channel: Channel, kind: int, c
 
 
 def xadd(space: BaseKeyspace, command: XAdd) -> Reply:
-    name, body, given, is_seq_auto, no_mkstream, how, producer, iid = command
-    if given is not None and given == ID_MIN and not is_seq_auto:
+    """Appends an entry to a stream, which it creates if need be, and then trims it. Returns the entry's id.
+
+    The usual case, `*` on a stream that exists, is written out here, because each call would cost every message.
+    """
+    name, body, chosen_id, is_seq_auto, no_mkstream, trim_rule, producer, _ = command
+    if chosen_id == ID_MIN and not is_seq_auto:
         return replies.ID_ZERO
     store = space.store
+    now_ms = space.entry.time_ms
+
     channel = store.get(name)
     key = None if channel is None else channel.stream
     may_be_deleted = space.flushed or store.hidden or store.database_flushes
-    if key is None or may_be_deleted or NO_EXPIRY < key.expire_ms <= space.entry.time_ms:
-        if (found := space.take(name)) is not None and not isinstance(found, StreamKey):
-            return replies.WRONG_TYPE
-        if (key := found) is None and no_mkstream:
-            return None
-        if store.may_have_apart:
-            channel = store.log_of(name) if key is None else store.get(key.log_name)
-    if producer is not None:
-        iid = xxh3_128_digest(body) if iid is None else iid
-        if key is not None and (first := key.producers.find(producer, iid, space.entry.time_ms)) is not None:
-            space.touch(key)
-            key.producers.duplicates += 1
-            return first.to_bytes()
-        if key is not None and not key.producers.has_room_for(producer, space.entry.time_ms):
-            return replies.TOO_MANY_PRODUCERS
-        if not space.admits(COST_MAX):  # producers are in memory, also those of a disk stream
-            return replies.OUT_OF_MEMORY
+    if key is None or may_be_deleted or NO_EXPIRY < key.expire_ms <= now_ms:
+        taken = _take_stream(space, name, channel, no_mkstream)
+        if taken is None or isinstance(taken, ErrorReply):
+            return taken
+        key, channel = taken
+    if producer is not None and (answer := _duplicate_or_refusal(space, key, producer, command)) is not None:
+        return answer
+
     memory = COST_MAX + len(name) + 4 + len(body)
-    floor = None
-    if given is not None:
-        top = _top(space, channel)
-        floor = _id_before(given, is_seq_auto, top)
-        if floor is None:
-            refusal = replies.EXHAUSTED if top == ID_MAX else replies.ID_TOO_SMALL
-            return lack_of_room(space, name, channel, memory) or refusal
-    opened = _open_stream(space, name, key, channel, XADD, 1, memory, floor)
+    if chosen_id is None:
+        opened = _open_stream(space, name, key, channel, XADD, 1, memory)
+    else:
+        opened = _open_for_id(space, command, key, channel, memory)
     if isinstance(opened, ErrorReply):
         return opened
     channel, floor = opened
     key = key or channel.stream
     assert key is not None
-    if given is None:
-        reply = store.append_entry(name, channel, body, space.entry.time_ms, floor)
+
+    if chosen_id is None:
+        reply = store.append_entry(name, channel, body, now_ms, floor)
     else:
         previous = channel.last_id
-        reply = store.append_entry(name, channel, body, 0, floor)
+        reply = store.append_entry(name, channel, body, 0, floor)  # without a time, it gets the id after `floor`
         succession.on_id_chosen(space, key, previous, channel.last_id)
-    if producer is not None and iid is not None:
-        before = key.producers.memory
-        key.producers.add(producer, iid, channel.last_id, space.entry.time_ms, store.epoch, store.level)
-        space.charge_stream(key, key.producers.memory - before)
-    count = 0 if how is None else channel.count_to_trim(how, key.node_base, store.level >= DERIVED_NODES)
-    if how is not None and count and trim(space, key, channel, how, count) and space.entry.wants_events:
-        space.event("t", "xtrim", name)
+    if producer is not None:
+        _remember(space, key, producer, command, channel.last_id)
+
+    if trim_rule is not None:
+        excess = channel.count_to_trim(trim_rule, key.node_base, store.level >= DERIVED_NODES)
+        trimmed = excess and trim(space, key, channel, trim_rule, excess)
+        if trimmed and space.entry.wants_events:
+            space.event("t", "xtrim", name)
     return reply
+
+
+def _take_stream(
+    space: BaseKeyspace, name: bytes, channel: Channel | None, must_exist: bool
+) -> tuple[StreamKey | None, Channel | None] | ErrorReply | None:
+    """Returns a stream's key and log, as far as they exist, after freeing a key that has expired or was flushed.
+
+    `channel` is the one of that name. Returns WRONGTYPE for another type of key, and None if a needed key is missing.
+    """
+    key = space.take(name)
+    if key is not None and not isinstance(key, StreamKey):
+        return replies.WRONG_TYPE
+    if key is None and must_exist:
+        return None
+    store = space.store
+    if store.may_have_apart:
+        channel = store.log_of(name) if key is None else store.get(key.log_name)
+    return key, channel
+
+
+def _idempotent_id(command: XAdd) -> bytes:
+    """Returns the id that IDMP gives, or for IDMPAUTO a digest of the fields."""
+    return xxh3_128_digest(command.body) if command.idempotent_id is None else command.idempotent_id
+
+
+def _duplicate_or_refusal(space: BaseKeyspace, key: StreamKey | None, producer: bytes, command: XAdd) -> Reply:
+    """Returns the reply to an idempotent XADD that must not append, or None if it may.
+
+    A duplicate is counted, and gets the id of the first entry. An XADD that could not be remembered is refused.
+    """
+    if key is not None:
+        now_ms = space.entry.time_ms
+        first = key.producers.find(producer, _idempotent_id(command), now_ms)
+        if first is not None:
+            space.touch(key)
+            key.producers.duplicates += 1
+            return first.to_bytes()
+        if not key.producers.has_room_for(producer, now_ms):
+            return replies.TOO_MANY_PRODUCERS
+    if not space.admits(COST_MAX):  # producers are in memory, also those of a disk stream
+        return replies.OUT_OF_MEMORY
+    return None
+
+
+def _remember(space: BaseKeyspace, key: StreamKey, producer: bytes, command: XAdd, id_: MessageId) -> None:
+    """Records the id that an idempotent XADD has got, and charges the stream for that."""
+    store = space.store
+    before = key.producers.memory
+    key.producers.add(producer, _idempotent_id(command), id_, space.entry.time_ms, store.epoch, store.level)
+    space.charge_stream(key, key.producers.memory - before)
+
+
+def _open_for_id(
+    space: BaseKeyspace, command: XAdd, key: StreamKey | None, channel: Channel | None, memory: int
+) -> tuple[Channel, Id] | ErrorReply:
+    """Prepares a stream for an id that the client has chosen. Returns its log and the id just before, or an error."""
+    assert command.id is not None
+    top = _top(space, channel)
+    floor = _id_before(command.id, command.is_seq_auto, top)
+    if floor is None:
+        refusal = replies.EXHAUSTED if top == ID_MAX else replies.ID_TOO_SMALL
+        return lack_of_room(space, command.key, channel, memory) or refusal
+    return _open_stream(space, command.key, key, channel, XADD, 1, memory, floor)
 
 
 def _top(space: BaseKeyspace, channel: Channel | None) -> Id:

@@ -338,6 +338,10 @@ def _deliveries_after(command: XNack, deliveries: int) -> int:
 
 
 def xclaim(space: BaseKeyspace, command: XClaim) -> Reply:
+    """Gives the named pending entries to a consumer, and returns those that it got.
+
+    An entry whose message is gone is acknowledged instead.
+    """
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
         return target or replies.no_group(command.key, command.group)
@@ -348,11 +352,7 @@ def xclaim(space: BaseKeyspace, command: XClaim) -> Reply:
     now_ms = space.entry.time_ms
     if command.last_id is not None and command.last_id > group.last_id:
         group.last_id = command.last_id
-    time_ms = command.time_ms
-    if command.idle_ms is not None:
-        time_ms = now_ms - command.idle_ms
-    if time_ms is None or not 0 <= time_ms <= now_ms:
-        time_ms = now_ms
+    time_ms = _claimed_at(command, now_ms)
     consumer = consumer_of(space, target, command.consumer)
     if isinstance(consumer, ErrorReply):
         return consumer
@@ -363,19 +363,34 @@ def xclaim(space: BaseKeyspace, command: XClaim) -> Reply:
             acknowledge(space, target.key, command.group, [id_])
             continue
         entry = group.pending.find(id_)
-        if entry is None and not command.force:
+        if not _may_claim(command, entry, now_ms):
             continue
-        if entry is not None and command.min_idle_ms and now_ms - entry.time_ms < command.min_idle_ms:
-            continue
-        count = 1 if entry is None else entry.deliveries
-        if command.retry_count is not None and command.retry_count >= 0:
-            count = command.retry_count
-        elif not command.just_id:
-            count += 1
+        count = _deliveries_after_claim(command, entry)
         _give(space, target, consumer, PendingEntry(id_, time_ms, count, consumer.number))
         consumer.active_ms = now_ms
         found.append(id_.to_bytes() if command.just_id else replies.entry(message.copied()))
     return found
+
+
+def _claimed_at(command: XClaim, now_ms: int) -> int:
+    """Returns the time of delivery that IDLE or TIME sets. If it is missing, negative or in the future, it is now."""
+    time_ms = command.time_ms if command.idle_ms is None else now_ms - command.idle_ms
+    return time_ms if time_ms is not None and 0 <= time_ms <= now_ms else now_ms
+
+
+def _may_claim(command: XClaim, entry: PendingEntry | None, now_ms: int) -> bool:
+    """True if the entry has been idle for long enough. A message that is not pending needs FORCE."""
+    if entry is None:
+        return command.force
+    return not command.min_idle_ms or now_ms - entry.time_ms >= command.min_idle_ms
+
+
+def _deliveries_after_claim(command: XClaim, entry: PendingEntry | None) -> int:
+    """Returns a claimed entry's count of deliveries. RETRYCOUNT sets it, and JUSTID counts as no delivery."""
+    if command.retry_count is not None and command.retry_count >= 0:
+        return command.retry_count
+    before = 1 if entry is None else entry.deliveries
+    return before if command.just_id else before + 1
 
 
 def _claims_too_much(space: BaseKeyspace, channel: Channel, command: XClaim) -> bool:
@@ -391,6 +406,10 @@ def _claims_too_much(space: BaseKeyspace, channel: Channel, command: XClaim) -> 
 
 
 def xautoclaim(space: BaseKeyspace, command: XAutoClaim) -> Reply:
+    """Gives a consumer the pending entries from `start` on that have been idle for long enough, within a budget.
+
+    Returns the id at which to go on (0-0 at the end), the entries, and the ids of those whose messages are gone.
+    """
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
         return target or replies.no_group(command.key, command.group)

@@ -100,22 +100,15 @@ def renew(space: BaseKeyspace, key: StreamKey, ttl_s: int) -> None:
 
 
 def xsetid(space: BaseKeyspace, command: XSetId) -> Reply:
+    """Sets the last id of a stream, and on request its count of added entries and its highest deleted id."""
     if command.max_deleted is not None and command.last_id < command.max_deleted:
         return replies.SETID_BELOW_GIVEN_DELETED
     found = find(space, command.key)
     if not isinstance(found, Found):
         return found or replies.NO_SUCH_KEY
     key, channel = found
-    if command.last_id < key.max_deleted:
-        return replies.SETID_BELOW_DELETED
-    if channel.length:
-        [top] = read_range(channel, -1, ID_MIN, channel.last_id, 1, reverse=True)
-        if command.last_id < top.id:
-            return replies.SETID_BELOW_TOP
-        if command.entries_added is not None and channel.length > command.entries_added:
-            return replies.SETID_ADDED_BELOW_LENGTH
-    if channel.stored() > RELOADED_BYTES_MAX and command.last_id < channel.last_id:
-        return replies.SETID_TOO_LARGE
+    if (refusal := _xsetid_refusal(command, key, channel)) is not None:
+        return refusal
     space.store.preserve(channel)
     space.touch(key)
     succession.on_id_chosen(space, key, channel.last_id, command.last_id)
@@ -130,6 +123,21 @@ def xsetid(space: BaseKeyspace, command: XSetId) -> Reply:
         key.max_deleted = command.max_deleted
     space.event("t", "xsetid", command.key)
     return OK
+
+
+def _xsetid_refusal(command: XSetId, key: StreamKey, channel: Channel) -> ErrorReply | None:
+    """Returns the error if the new values contradict the stream, or if it is too large for its id to be lowered."""
+    if command.last_id < key.max_deleted:
+        return replies.SETID_BELOW_DELETED
+    if channel.length:
+        [top] = read_range(channel, -1, ID_MIN, channel.last_id, 1, reverse=True)
+        if command.last_id < top.id:
+            return replies.SETID_BELOW_TOP
+        if command.entries_added is not None and channel.length > command.entries_added:
+            return replies.SETID_ADDED_BELOW_LENGTH
+    if channel.stored() > RELOADED_BYTES_MAX and command.last_id < channel.last_id:
+        return replies.SETID_TOO_LARGE
+    return None
 
 
 def xcfgset(space: BaseKeyspace, command: XCfgSet) -> Reply:
