@@ -1,6 +1,7 @@
 """Seeded bugs in drafts and in the slow path of scripts, each with the story that finds it."""
 
 from math import inf
+from operator import attrgetter
 from unittest.mock import Mock, patch
 
 import msgspec
@@ -81,7 +82,7 @@ def install_forgets(part):
     install = effects._install
 
     def forgetful(draft, space):
-        getattr(draft, part).clear()
+        attrgetter(part)(draft).clear()
         install(draft, space)
 
     return patch.object(effects, "_install", forgetful)
@@ -114,7 +115,7 @@ def install_forgets_deletions():
 
 
 def install_forgets_wake_ups():
-    return install_forgets("changes")
+    return install_forgets("entry.changes")
 
 
 SCRIPT_MUTANTS = {
