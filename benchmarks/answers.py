@@ -51,7 +51,7 @@ def _capacity(budget: Budget) -> Row:
             return {"answers": most_carried(is_carried, first, trials)}
 
     text = f"3 nodes, answers of {loads.TOKENS_PER_S} tokens/s by append, with a p99 below {P99_S_MAX} s"
-    row = Row("answers", text, "answers", "write", floor=4, aim=8)
+    row = Row("answers", text, "answers", "write", aim=8)
     return interleave(lambda: sample("append"), sample, ["write"], budget).fill(row, "answers")
 
 

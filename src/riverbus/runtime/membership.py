@@ -58,7 +58,7 @@ class LocalMember:
     async def take(self, durable_log: Log) -> Log:
         """Waits until the cluster is founded, or joins it, and returns the log to use from then on.
 
-        Raises Removed, OSError.
+        A node that joins closes and deletes the given log. Raises Removed, OSError.
         """
         known = asyncio.ensure_future(self._links.wait_bootstrapped())
         joined: asyncio.Future[Membership] | None = None

@@ -201,7 +201,7 @@ class PusherJs:
     # --- what the user does -------------------------------------------------------------------------------------------
 
     def choose(self, socket: WebSocketClient) -> None:
-        """Reload, go away for a while, lose the network, or stop reading."""
+        """Takes the client's next random action, such as a reload. Only subclasses have any."""
 
     def _wander(self) -> None:
         if self.web_clients.is_stopped:

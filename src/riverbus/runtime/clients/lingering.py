@@ -34,7 +34,7 @@ class Lingering:
         transport.linger(limits.LINGER_BYTES_MAX)
 
     def has_room_for(self, unsent_bytes: int, budget: RequestBudget) -> bool:
-        """True if one more connection may keep so much output. It is outside of `limits.client_memory`."""
+        """True if one more connection may keep so much output, which `limits.client_memory` does not count."""
         if unsent_bytes < limits.CLIENT_MEMORY_SMALL_BYTES:
             return True
         kept_bytes = sum(sink.transport.get_write_buffer_size() for sink in self._sinks)

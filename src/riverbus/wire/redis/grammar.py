@@ -150,7 +150,7 @@ def one_of(*words: str) -> Callable[[bytes], str]:
 
 
 def counted(not_positive: str, too_few: str) -> Size:
-    """The size of a count and that many values, as in `IDS <numids> <id> ...`. The arguments are error texts."""
+    """Returns a function that sizes a count with its values, as in `IDS <numids> <id> ...`. The texts are errors."""
 
     def size(args: list[bytes], at: int) -> int:
         count = 1 + integer(args[at], not_positive, at_least=1)
