@@ -252,6 +252,11 @@ impl Group {
         self.retained_bytes + self.metas.values().map(|value| value.len() as u64).sum::<u64>()
     }
 
+    /// The bytes of the entries that are not known to be on disk yet.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.bytes_after(self.durable, u64::MAX)
+    }
+
     /// Whether a Raft log exists here: made by bootstrap, by a snapshot, or grown.
     pub fn is_bootstrapped(&self) -> bool {
         self.record.last_index > 0

@@ -285,9 +285,13 @@ impl LogCore {
         Ok(())
     }
 
-    pub fn sizes(&self) -> [(&'static str, u64); 2] {
+    pub fn sizes(&self) -> [(&'static str, u64); 3] {
         let sum = |bytes: fn(&Group) -> u64| self.groups.values().map(bytes).sum();
-        [("cache_bytes", sum(Group::cache_bytes)), ("live_bytes", sum(Group::live_bytes))]
+        [
+            ("cache_bytes", sum(Group::cache_bytes)),
+            ("live_bytes", sum(Group::live_bytes)),
+            ("unwritten_bytes", sum(Group::unwritten_bytes)),
+        ]
     }
 
     fn change(&mut self, group: u64, must_sync: bool) -> &mut Change {

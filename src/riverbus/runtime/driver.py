@@ -277,7 +277,8 @@ class Driver(Turning):
         if self.data is None:
             return
         disk = os.statvfs(self.data)
-        room = room_of(self.data, disk, self.config.limits.disk_reserve)
+        unwritten_bytes = engine.log.statistics()["unwritten_bytes"]
+        room = room_of(self.data, disk, self.config.limits.disk_reserve, unwritten_bytes)
         engine.disk.on_poll(shortage_of(disk, room.reserve_bytes - room.temporary_bytes))  # snapshots may borrow it
         engine.disk.on_room(
             room, [machine.store.memory_bytes for machine in engine.machines], engine.maintenance.history.room()

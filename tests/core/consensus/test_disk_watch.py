@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from riverbus.core.consensus.disk_watch import DiskRoom, DiskWatch, HistoryRoom
 from riverbus.limits import DISK_HANGS_S, MIB
 from riverbus.messages.peer import RaftMessage
+
+# eraftpb.Message: an append from node 1 to node 2 in term 1, with one entry of 2,048 bytes
+APPEND = RaftMessage(0, bytes.fromhex("0803 1002 1801 2001 3a8310 228010") + bytes(2048))
 
 
 def test_a_log_that_waits_for_room_means_a_full_disk_and_not_one_that_hangs() -> None:
@@ -54,11 +59,18 @@ def test_writes_between_two_measurements_are_paced_and_counted() -> None:
 
 
 def test_a_follower_out_of_room_waits_for_deleted_files_before_it_takes_entries_again():
-    # eraftpb.Message: an append from node 1 to node 2 in term 1, with one entry of 2,048 bytes
-    append = RaftMessage(0, bytes.fromhex("0803 1002 1801 2001 3a8310 228010") + bytes(2048))
     disk, taken = DiskWatch(), []
     for now, free_mib in ((0.0, 20), (0.1, 2), (3.0, 2), (6.0, 2)):
         disk.on_room(DiskRoom(48 * MIB, free_mib * MIB, MIB, 20 * MIB, {0: 8 * MIB}, 8 * MIB), [8 * MIB])
         disk.on_reclaiming(now, is_under_way=False)
-        taken.append(disk.takes(append))
+        taken.append(disk.takes(APPEND))
     assert taken == [True, False, False, True]
+
+
+@pytest.mark.parametrize(("unwritten_mib", "is_taken"), [(0, True), (8, True), (9, False)])
+def test_a_follower_counts_the_entries_that_a_slow_disk_has_yet_to_write(unwritten_mib, is_taken):
+    disk = DiskWatch()
+    disk.on_room(DiskRoom(48 * MIB, 20 * MIB, MIB, 20 * MIB, {0: 8 * MIB}, 0, unwritten_mib * MIB), [8 * MIB])
+    disk.on_reclaiming(0.0, is_under_way=True)
+    assert disk.takes(APPEND) == is_taken
+    assert not disk.is_full, "they may be written already, and so count twice"

@@ -62,6 +62,17 @@ def test_no_snapshot_is_taken_at_the_index_of_one_that_is_being_fetched(monkeypa
         assert shard.keeper.begin(node.now) == (index != fetched)
 
 
+def test_a_snapshot_that_was_fetched_in_vain_makes_room_for_the_next(monkeypatch) -> None:
+    node, shard = node_with_a_message()
+    own = shard.replica.applied_index
+    stored = [own - 1, own, own + 1]
+    monkeypatch.setattr(node.snapshots, "indexes", lambda _: list(stored))
+    monkeypatch.setattr(node.snapshots, "delete", lambda _, index: stored.remove(index))
+    monkeypatch.setattr("riverbus.core.consensus.snapshot_install.Raft", Mock(peek_snapshot=lambda _: (own + 2,)))
+    shard.install.on_raft_snapshot(2, b"a message")
+    assert stored == [own - 1, own]
+
+
 def test_who_asked_is_told_why_a_snapshot_can_not_be_written() -> None:
     node, shard = node_with_a_message()
     told: list[str | None] = []

@@ -145,6 +145,20 @@ def test_compaction_drops_the_front_and_keeps_its_term(kind: Kind) -> None:
     log.close()
 
 
+def test_entries_count_as_unwritten_until_their_batch_is_on_disk(kind: Kind) -> None:
+    log = kind.make()
+    raft = elected(log)
+    raft.propose(bytes(10_000))
+    raft.ready()
+    assert 10_000 <= log.statistics()["unwritten_bytes"] < 10_100
+    log.flush()
+    assert log.statistics()["unwritten_bytes"] >= 10_000
+    log.sync()
+    log.completed()
+    assert log.statistics()["unwritten_bytes"] == 0
+    log.close()
+
+
 def test_reads_below_the_cache_come_from_the_store(kind: Kind) -> None:
     log = kind.make()
     raft = elected(log)

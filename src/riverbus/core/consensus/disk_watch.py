@@ -43,6 +43,7 @@ class DiskRoom(NamedTuple):
     log_bytes: int
     snapshot_bytes: Mapping[int, int]  # by shard: of its newest snapshot
     temporary_bytes: int  # of snapshots that are unfinished, or about to be deleted
+    unwritten_bytes: int = 0  # of entries that the log has accepted, and that may not be in its files yet
 
     @property
     def margin_bytes(self) -> int:
@@ -91,7 +92,7 @@ class DiskWatch:
         self._tick_bytes = inf  # a leader may still propose so much before the next measurement
         self.may_propose = True  # if not, writes wait for the next tick
         self._append_bytes = inf  # a follower may still append so much
-        self._had_room_at = -inf
+        self._waits_for_room_until = -inf
         self._can_make_room = False
 
     def on_tick(self, now: float, flushed: int, completed: int, stall: str | None, slowdown: int = 1) -> None:
@@ -132,11 +133,12 @@ class DiskWatch:
         self._room = room
         free = room.free_bytes - history.flush_bytes
         usable, needed, margin = free + room.temporary_bytes, room.needed_bytes(states), room.margin_bytes
-        self._append_bytes = min(usable - needed, free) - margin // 2
-        spare_bytes = min(usable - max(room.reserve_bytes, needed + margin), self._append_bytes)
+        writable_bytes = min(usable - needed, free) - margin // 2
+        self._append_bytes = writable_bytes - room.unwritten_bytes
+        spare_bytes = min(usable - max(room.reserve_bytes, needed + margin), writable_bytes)
         self.spare_bytes = spare_bytes - history.compaction_bytes
         # A compaction must not be what makes the disk full. Once it is, one may borrow the reserve.
-        self.compaction_room_bytes = spare_bytes if self.spare_bytes >= 0 else self._append_bytes
+        self.compaction_room_bytes = spare_bytes if self.spare_bytes >= 0 else writable_bytes
         self.is_tight = self.spare_bytes < _TIGHT_BYTES
         self._tick_bytes = max(self.spare_bytes * _TICK_SHARE, _SMALL_BYTES)
         self._judge()
@@ -147,8 +149,13 @@ class DiskWatch:
         A follower that can't make room takes all entries: the next one may free space.
         """
         if self._append_bytes > 0:
-            self._had_room_at = now
-        self._can_make_room = is_under_way or now - self._had_room_at < _ROOM_WAIT_S
+            self.expect_room(now)
+        self._can_make_room = is_under_way or now < self._waits_for_room_until
+
+    def expect_room(self, now: float) -> None:
+        """Makes a follower drop the entries that don't fit for the next seconds, because space is about to be freed."""
+        self._waits_for_room_until = now + _ROOM_WAIT_S
+        self._can_make_room = True
 
     def on_logged(self, size: int) -> None:
         """Deducts bytes that went to the log from the room that was last measured. Call it while `is_tight`."""

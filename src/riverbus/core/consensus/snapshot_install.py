@@ -96,7 +96,15 @@ class SnapshotInstall:
         if self.index in self._snapshots.indexes(self._replica.shard):
             self._begin_restore(self._snapshots.read(self._replica.shard, self.index))
         else:
+            self._delete_uninstalled()
             self._fetch(leader, self.index)
+
+    def _delete_uninstalled(self) -> None:
+        """Deletes snapshots that were fetched in vain, before a restart or an election. The next one needs the room."""
+        shard = self._replica.shard
+        for index in self._snapshots.indexes(shard):
+            if index > self._replica.applied_index:
+                self._snapshots.delete(shard, index)
 
     def on_copy_offered(self, peer: int, index: int) -> None:
         """Starts to fetch a peer's copy of the state, unless an install is under way.

@@ -356,4 +356,3 @@ class SnapshotKeeper:
             cut = index
         if cut:
             self._replica.raft.compact(cut)
-            self.log.purge()

@@ -3,6 +3,9 @@
 A pass begins when the log is half as large as the spare space (consensus/disk_watch.py). It snapshots the shards, cuts
 their logs without a tail, and deletes the files that this empties. It waits for no follower: one that is behind gets a
 snapshot. `Cleaning` uses the same means to remove erased messages.
+
+Regular snapshots cut logs too, and so does the install of a leader's snapshot. Their files are deleted here as well,
+because a purge may first copy entries, and so needs room.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ class Reclaiming:
         self._due: list[Shard] = []  # the present pass has yet to begin their snapshots
         self._begun: list[Shard] = []
         self._retry_at = 0.0
+        self._first_indexes = self._read_first_indexes()  # as last seen
         self._is_cut = False  # since files were last deleted
         self._has_garbage = True  # the log's files may have entries that were cut
         self._is_busy = False
@@ -43,13 +47,16 @@ class Reclaiming:
         return 4 * self._log.statistics()["live_bytes"] < self._disk.free_bytes
 
     def on_tick(self, now: float, is_wanted: bool) -> None:
-        """Advances the pass that frees the log's space, or begins one if it is due.
+        """Advances the pass that frees the log's space, or begins one if it is due. Else it purges after cuts.
 
         `is_wanted`: the log should be shortened even if the disk has room for it.
         """
         is_due = is_wanted or self._disk.is_log_too_large
         if is_due or self._is_busy:
             self._is_busy = self._go_on(now) or (is_due and self._begin(now))
+        else:
+            self._purge()
+            self._notice_cuts()
         self._disk.on_reclaiming(now, self._is_busy)
 
     def _begin(self, now: float) -> bool:
@@ -64,10 +71,23 @@ class Reclaiming:
 
     def _go_on(self, now: float) -> bool:
         """Goes on freeing the log's disk space: cuts logs, begins snapshots, or deletes files. False if all is done."""
-        if [shard for shard in self._shards if shard.keeper.cut()]:
-            self._is_cut = self._has_garbage = True
+        for shard in self._shards:
+            shard.keeper.cut()
+        if self._notice_cuts():
             return True  # the cuts have to reach the disk first
         return self._snapshot(now) or self._delete_files()
+
+    def _notice_cuts(self) -> bool:
+        """Notes that there are files to delete if any log was cut since the last call. True if one was."""
+        first_indexes = self._read_first_indexes()
+        if first_indexes == self._first_indexes:
+            return False
+        self._first_indexes = first_indexes
+        self._is_cut = self._has_garbage = True
+        return True
+
+    def _read_first_indexes(self) -> list[int]:
+        return [self._log.first_index(shard.number) for shard in self._shards]
 
     def _snapshot(self, now: float) -> bool:
         """Begins as many of the due snapshots as fit. False when all are done."""
@@ -100,18 +120,22 @@ class Reclaiming:
         statistics = self._log.statistics()
         if statistics.get("purges_pending"):
             return True
-        is_cut, self._is_cut = self._is_cut, False
         live_bytes = statistics["live_bytes"]
         # The copies must not be what makes the disk full.
         is_short = live_bytes <= _REWRITTEN_BYTES_MAX and not 0 <= self._disk.spare_bytes < 4 * live_bytes
         if self._has_garbage and is_short and self.can_rewrite:
-            self._has_garbage = False
+            self._is_cut = self._has_garbage = False
             self._log.clean()
             return True
-        if is_cut and live_bytes < self._disk.free_bytes:
-            self._log.purge()
-            return True
-        return False
+        return self._purge()
+
+    def _purge(self) -> bool:
+        """Has the log delete the files that cuts have emptied. False if nothing was cut, or if it lacks the room."""
+        if not self._is_cut or self._log.statistics()["live_bytes"] >= self._disk.free_bytes:
+            return False
+        self._is_cut = False
+        self._log.purge()
+        return True
 
 
 class Cleaning:

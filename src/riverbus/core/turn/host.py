@@ -263,6 +263,7 @@ class ReplicaHost:
         self._attach_machines()
         shard = self.shards[replica.shard]
         shard.keeper.on_installed(shard.install.index)
+        engine.disk.expect_room(engine.timers.now)  # the old snapshot and the old log can go
         engine.maintenance.history.on_replaced(replica.shard, old)
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()

@@ -72,7 +72,7 @@ class DiskStorage(Storage):
             thread.close()
 
 
-def room_of(data: Path, disk: os.statvfs_result, reserve_bytes: int) -> DiskRoom:
+def room_of(data: Path, disk: os.statvfs_result, reserve_bytes: int, unwritten_bytes: int) -> DiskRoom:
     """Measures how a data directory uses its file system."""
     # A fetched part is left out: it may stay for long, so its space can't be counted on.
     files = {name: size for name, size in _sizes(data / "snapshots").items() if not FETCHED.fullmatch(name)}
@@ -86,6 +86,7 @@ def room_of(data: Path, disk: os.statvfs_result, reserve_bytes: int) -> DiskRoom
         log_bytes=sum(_sizes(data / "log").values()),
         snapshot_bytes=newest,
         temporary_bytes=own_bytes - sum(newest.values()),
+        unwritten_bytes=unwritten_bytes,
     )
 
 
