@@ -19,6 +19,7 @@ from riverbus.core.cluster.idle_streams import IdleStreams
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.membership_keeper import MembershipKeeper
 from riverbus.core.consensus.batch_numbers import RightsCheck, feed_of
+from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
 from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.intake import Intake
@@ -44,6 +45,7 @@ class Hosting(Protocol):
     links: Links
     timers: Timers
     batches: LogBatches
+    disk: DiskWatch
     local: LocalState
     registry: Registry
 
