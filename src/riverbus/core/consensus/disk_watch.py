@@ -153,7 +153,7 @@ class DiskWatch:
         self._can_make_room = is_under_way or now < self._waits_for_room_until
 
     def expect_room(self, now: float) -> None:
-        """Makes a follower drop the entries that don't fit for the next seconds, because space is about to be freed."""
+        """Gives the node _ROOM_WAIT_S to free space. Until then, a follower drops the entries that don't fit."""
         self._waits_for_room_until = now + _ROOM_WAIT_S
         self._can_make_room = True
 

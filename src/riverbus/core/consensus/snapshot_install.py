@@ -100,7 +100,7 @@ class SnapshotInstall:
             self._fetch(leader, self.index)
 
     def _delete_uninstalled(self) -> None:
-        """Deletes snapshots that were fetched in vain, before a restart or an election. The next one needs the room."""
+        """Deletes fetched snapshots whose install a restart or an election prevented, to make room for the next."""
         shard = self._replica.shard
         for index in self._snapshots.indexes(shard):
             if index > self._replica.applied_index:

@@ -4,8 +4,8 @@ A pass begins when the log is half as large as the spare space (consensus/disk_w
 their logs without a tail, and deletes the files that this empties. It waits for no follower: one that is behind gets a
 snapshot. `Cleaning` uses the same means to remove erased messages.
 
-Regular snapshots cut logs too, and so does the install of a leader's snapshot. Their files are deleted here as well,
-because a purge may first copy entries, and so needs room.
+Regular snapshots cut logs too, and so does the install of a leader's snapshot. The log's files are purged here
+after those cuts as well. A purge may copy live entries before it deletes a file, so it waits for enough free space.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Reclaiming:
             self._is_busy = self._go_on(now) or (is_due and self._begin(now))
         else:
             self._purge()
-            self._notice_cuts()
+            self._notice_cuts()  # for the next tick: a purge before the cut is flushed would copy dead entries
         self._disk.on_reclaiming(now, self._is_busy)
 
     def _begin(self, now: float) -> bool:
