@@ -16,6 +16,7 @@ from tests.deploy import image
 from tests.deploy.chart import GUIDE_VALUES, render
 from tests.deploy.containers import Network, network
 from tests.deploy.pods import NAMESPACE, Manifest, Pods, port_of, probes_of
+from tests.kit import greeting
 from tools.manifests import HELM
 
 ROOT = Path(__file__).parents[2]
@@ -52,13 +53,6 @@ from urllib.request import Request, urlopen
 
 print(urlopen(Request(sys.argv[1], headers={"Authorization": "Bearer " + sys.argv[2]}), timeout=30).read().decode())
 """
-BROWSER = """
-import sys
-from websockets.sync.client import connect
-
-with connect(f"{sys.argv[1]}/app/app-key?protocol=7", origin="https://shop.example") as socket:
-    assert "pusher:connection_established" in socket.recv(30)
-"""
 # Prints the address that a node tells Cluster clients as its own.
 ADVERTISED = """
 import sys, redis
@@ -78,10 +72,16 @@ def check_what_the_page_shows(lan: Network, tool: str) -> None:
         assert re.sub(r"\d", "0", found) == re.sub(r"\d", "0", answer) + "\n"
 
 
+def check_browser(lan: Network, name: str, server: str, environment: dict[str, str] | None = None) -> None:
+    program = Path(greeting.__file__).read_text()
+    command = ["python", "-c", program, f"{server}/app/app-key?protocol=7", "https://shop.example"]
+    assert "pusher:connection_established" in lan.run(name, command, environment)
+
+
 def check_edge(lan: Network, name: str) -> None:
     lan.run(name, ["python", "-c", KUBELET, READY])
     assert lan.run(name, ["riverbus", "log", "chat", "--url", f"{LOGIN}127.0.0.1:6380"]) == "hello\n"
-    lan.run(name, ["python", "-c", BROWSER, "ws://127.0.0.1:6001"])
+    check_browser(lan, name, "ws://127.0.0.1:6001")
 
 
 def nodes_with_edges() -> dict[str, Any]:
@@ -139,7 +139,7 @@ def test_the_cluster_of_the_compose_file_keeps_a_message_and_stops_when_it_is_to
         for name in ("node-1", "node-2", "node-3"):
             (published, resp), (_, http) = (port.rsplit(":", 1) for port in services[name]["ports"])
             assert lan.run("settings", ["python", "-c", ADVERTISED, f"{LOGIN}{name}:{resp}"]) == published
-            lan.run("settings", ["python", "-c", BROWSER, f"ws://{name}:{http}"])
+            check_browser(lan, "settings", f"ws://{name}:{http}")
         check_edge(lan, "edge-2")
         lan.run("edge-2", image.health_check(), image.environment())
         nodes = lan.containers[2:7]
@@ -172,7 +172,7 @@ def test_the_cluster_of_the_kubernetes_manifests_keeps_a_message_and_is_scaled(
         service, _ = yaml.safe_load_all((DEPLOY / "kubernetes" / "services.yaml").read_text())
         resp, http = (f"{hosts['riverbus-1']}:{port_of(nodes, it['targetPort'])}" for it in service["spec"]["ports"])
         assert lan.run("kubelet", ["python", "-c", ADVERTISED, LOGIN + resp]) == resp.replace(":", ".shop.svc:")
-        lan.run("kubelet", ["python", "-c", BROWSER, f"ws://{http}"])
+        check_browser(lan, "kubelet", f"ws://{http}")
         joined = [pods.start(nodes, fourth), pods.start(nodes, fifth)]
         for name in ("riverbus-2", "riverbus-4", "riverbus-5"):
             lan.run("kubelet", ["python", "-c", KUBELET, *probes_of(nodes, hosts[name])])
@@ -211,7 +211,7 @@ def test_the_cluster_of_the_chart_serves_clients_probes_and_prometheus_over_tls(
         assert backend == {"name": "a-riverbus-edge", "port": {"name": "http"}}
         for workload, metric in ((nodes, "riverbus_node_ready"), (edges, "riverbus_edge_ready")):
             name = workload["metadata"]["name"]
-            lan.run("client", ["python", "-c", BROWSER, f"wss://{name}:{port_of(workload, 'http')}"], trust)
+            check_browser(lan, "client", f"wss://{name}:{port_of(workload, 'http')}", trust)
             (scrape,) = objects["PodMonitor", name]["spec"]["podMetricsEndpoints"]
             token, ca = scrape["authorization"]["credentials"], scrape["tlsConfig"]["ca"]["secret"]
             assert secrets[ca["name"]][ca["key"]] == authority.pem

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 import redis
-from websockets.sync.client import connect
 
 from tests.deploy import image
 from tests.deploy.containers import network
 from tests.kit.deadlines import deadline
+from tests.kit.greeting import greeting
 from tests.kit.ports import free_port_range
 from tests.kit.processes import DEADLINE_S, POLL_S, environment, is_starting, riverbus
 from tests.runtime.certificates import strict_client
@@ -100,8 +100,8 @@ def test_a_secure_cluster_starts_from_the_docs_and_is_renewed_and_grows(tmp_path
         with redis.from_url(url) as client:
             assert client.execute_command("BUS.LEN", "chat") == 1
         key = Path("riverbus-cluster/client/app-key").read_text().strip()
-        with connect(f"wss://localhost:{base + 1}/app/{key}?protocol=7", ssl=strict_client(ca), proxy=None) as browser:
-            assert "pusher:connection_established" in browser.recv(DEADLINE_S)
+        app_url = f"wss://localhost:{base + 1}/app/{key}?protocol=7"
+        assert "pusher:connection_established" in greeting(app_url, ssl=strict_client(ca))
 
         anonymous = re.sub(r":\w+@", "", url)
         with redis.from_url(anonymous) as client, pytest.raises(redis.AuthenticationError):
@@ -114,9 +114,8 @@ def test_a_secure_cluster_starts_from_the_docs_and_is_renewed_and_grows(tmp_path
         terminal.run("cd ..")
         terminal.run("riverbus init --renew --name balancer.example")
         assert "restart" not in terminal.run("riverbus config reload --data riverbus-cluster/node-1/data")
-        renewed = {"ssl": strict_client(ca), "server_hostname": "balancer.example", "proxy": None}
-        with connect(f"wss://localhost:{base + 1}/app/{key}?protocol=7", **renewed) as browser:
-            assert "pusher:connection_established" in browser.recv(DEADLINE_S)
+        renewed = {"ssl": strict_client(ca), "server_hostname": "balancer.example"}
+        assert "pusher:connection_established" in greeting(app_url, **renewed)
         for line in commands_in(terminal.run("riverbus init --add 127.0.0.1")):
             terminal.run(line)
         wait_for_nodes(terminal, base)

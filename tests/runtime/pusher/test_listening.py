@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import httpx
 import pytest
-from websockets.sync.client import connect
 
+from tests.kit.greeting import greeting
 from tests.kit.ports import free_ports
 from tests.kit.processes import free_listeners, riverbus, serve_arguments, serving
 
@@ -14,22 +14,17 @@ pytestmark = pytest.mark.full
 APP = '[[app]]\nid = "app-id"\nkey = "own"\nsecret = "a secret that is long enough"'
 
 
-def greeting(port, key):
-    with connect(f"ws://127.0.0.1:{port}/app/{key}") as client:
-        return client.recv(10)
-
-
 def test_a_network_port_serves_no_app_until_one_is_configured(tmp_path) -> None:
     (port,), config, data = free_ports(1), tmp_path / "riverbus.toml", tmp_path / "data"
     config.write_text("")
     with serving(data, "--config", str(config), "--http", f"0.0.0.0:{port}") as (_, admin, _):
         for text in ("", APP):
-            assert "4001" in greeting(port, "app-key")
+            assert "4001" in greeting(f"ws://127.0.0.1:{port}/app/app-key")
             assert httpx.post(f"http://127.0.0.1:{port}/pusher/auth").status_code == 404
             assert httpx.get(f"http://127.0.0.1:{port}/ready").status_code == 200
             config.write_text(text)
             riverbus("config", "reload", "--data", str(data))
-        assert "connection_established" in greeting(port, "own")
+        assert "connection_established" in greeting(f"ws://127.0.0.1:{port}/app/own")
         assert 'riverbus_app_opened_total{app_id="app-id"} 1.0' in httpx.get(f"http://{admin}/metrics").text
 
 
