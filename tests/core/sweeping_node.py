@@ -43,7 +43,7 @@ class SweepingNode(FakeNode):
         return self
 
     def finalize(self):
-        self.change_members(lambda membership: membership.finalize(self.maintenance.agreement.facts), lambda _: None)
+        self.change_members(self.membership.finalized, lambda _: None)
         self.settle()
 
     def make_cold(self):

@@ -16,7 +16,7 @@ from random import Random
 from typing import Any
 
 from riverbus.core.cluster.changes import Edit
-from riverbus.core.model.membership import NodeFacts, Refusal
+from riverbus.core.model.membership import Refusal
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.server import AdminServer, application
@@ -51,8 +51,8 @@ class _Source:
     def upgrade(self) -> dict[str, object]:
         return {}
 
-    def facts(self) -> dict[int, NodeFacts]:
-        return {}
+    def finalized(self, membership, without):
+        return membership.finalize({}, without)
 
     async def claim(self, given: Mapping[str, str]) -> bool:
         return False

@@ -168,13 +168,8 @@ class LocalMember:
     @staticmethod
     def _must_stay(engine: Engine) -> set[int] | None:
         """Peers that were removed, and on whose votes a shard still counts. None if this node can't know."""
-        if not engine.membership.regrouping.is_caught_up:
-            return None
-        return {
-            peer
-            for peer in engine.membership.regrouping.departing
-            if engine.members.membership.member_of(node_of(peer)) is None
-        }
+        regrouping = engine.membership.regrouping
+        return regrouping.leaving if regrouping.is_caught_up else None
 
     async def _be_found(self) -> None:
         """Reports this node's address to the others. If it was removed, it learns that here."""

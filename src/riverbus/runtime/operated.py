@@ -9,7 +9,7 @@ import os
 import shutil
 import time
 from abc import abstractmethod
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Collection, Mapping
 from contextlib import suppress
 
 import riverbus
@@ -20,7 +20,7 @@ from riverbus.core.cluster.changes import Edit
 from riverbus.core.delivery.reports import NodeReport, joined
 from riverbus.core.engine import Engine
 from riverbus.core.model.budgets import SHARED_BY_WORKERS, Fill, fullest
-from riverbus.core.model.membership import NodeFacts
+from riverbus.core.model.membership import Membership
 from riverbus.core.model.status import BasicStatus, Status
 from riverbus.core.observe.headroom import cluster_budgets
 from riverbus.core.observe.health import apps_status
@@ -186,9 +186,9 @@ class OperatedNode(Driver, Service):
     def upgrade(self) -> Upgrade:
         return upgrade_of(self.ready_engine())
 
-    def facts(self) -> Mapping[int, NodeFacts]:
-        """What the members in reach say about themselves, by peer."""
-        return self.ready_engine().maintenance.agreement.facts
+    def finalized(self, membership: Membership, without: Collection[int]) -> Membership:
+        """Returns the membership with its upgrade finalized. The nodes `without` may be down. Raises Refusal."""
+        return self.ready_engine().membership.finalized(membership, without)
 
     def _add_reports(self) -> None:
         engine, clients, links = self.ready_engine(), self.clients, self.links

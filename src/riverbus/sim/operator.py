@@ -312,6 +312,6 @@ class Upgrader:
         def ask() -> None:
             engine = asked.input()
             without = [node for node in lost if engine.members.membership.member_of(node) is not None]
-            engine.change_members(lambda old: old.finalize(engine.maintenance.agreement.facts, without), lambda _: None)
+            engine.change_members(lambda old: engine.membership.finalized(old, without), lambda _: None)
 
         asked.while_running(ask)

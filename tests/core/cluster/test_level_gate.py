@@ -58,7 +58,7 @@ def test_finalize_without_a_lost_voter_takes_the_level_that_the_others_know(know
     second.start()
     world.clock.run_for(5.0, lambda: False)
     engine = first.input()
-    engine.change_members(lambda old: old.finalize(engine.maintenance.agreement.facts, [3]), lambda _: None)
+    engine.change_members(lambda old: engine.membership.finalized(old, [3]), lambda _: None)
     assert served_levels(world, [first, second]) == {known}
 
 

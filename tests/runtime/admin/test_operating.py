@@ -74,8 +74,8 @@ class Node:
     def upgrade(self) -> dict[str, object]:
         return {"level": self.membership.level}
 
-    def facts(self) -> dict[int, NodeFacts]:
-        return {1: NodeFacts(), 2: NodeFacts()}
+    def finalized(self, membership, without):
+        return membership.finalize({1: NodeFacts(), 2: NodeFacts()}, without)
 
     async def claim(self, given: Mapping[str, str]) -> bool:
         return False

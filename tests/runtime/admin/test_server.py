@@ -16,7 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from riverbus import limits
 from riverbus._native import Log
 from riverbus.core.cluster.changes import Edit
-from riverbus.core.model.membership import NodeFacts, Refusal
+from riverbus.core.model.membership import Refusal
 from riverbus.core.model.status import BasicStatus, Status
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime import asgi
@@ -78,8 +78,8 @@ class Source:
     def upgrade(self) -> dict[str, object]:
         return {}
 
-    def facts(self) -> dict[int, NodeFacts]:
-        return {}
+    def finalized(self, membership, without):
+        return membership.finalize({}, without)
 
     async def claim(self, given: Mapping[str, str]) -> bool:
         return False

@@ -5,7 +5,7 @@ A membership comes from shard 0, or earlier from a peer. Either way it enters th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edit, MemberFacts
 from riverbus.core.cluster.drain import ClientAddresses, Drain
@@ -54,6 +54,10 @@ class MembershipKeeper:
     def change(self, edit: Edit, changed: Changed) -> None:
         """Proposes an edit of the membership. `changed` gets the outcome."""
         Change(self._backend, self._members, edit, changed).begin()
+
+    def finalized(self, membership: Membership, without: Collection[int] = ()) -> Membership:
+        """Returns the membership with its upgrade finalized, by what this node knows of the others. Raises Refusal."""
+        return membership.finalize(self._maintenance.agreement.facts, without, self.regrouping.leaving)
 
     def follow_stored(self) -> None:
         """Adopts the membership that shard 0 stores, if that is newer."""

@@ -17,6 +17,7 @@ from riverbus.core.cluster.successors import Successors
 from riverbus.core.consensus.conf_change import ConfChange, Ripeness, Transfer, next_step, read_group
 from riverbus.core.consensus.members import Electorate, Members
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.model.membership import node_of
 from riverbus.core.ports.interfaces import Done
 from riverbus.limits import DRAIN_CLIENTS_S
 from riverbus.messages import BusError
@@ -59,6 +60,12 @@ class Regrouping:
         """Peers that are no members any more, and still belong to a shard's group."""
         there = {peer for shard in self._shards for peer in shard.replica.relied_on}
         return there.difference((self._members.node, *self._members.peers))
+
+    @property
+    def leaving(self) -> set[int]:
+        """Returns the `departing` peers that may still run. One that was replaced has lost its disk."""
+        membership = self._members.membership
+        return {peer for peer in self.departing if membership.member_of(node_of(peer)) is None}
 
     @property
     def is_removed(self) -> bool:

@@ -196,10 +196,14 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         known = {member.peer: facts[member.peer].for_member() for member in self.members if member.peer in facts}
         return tuple(msgspec.structs.replace(member, **known.get(member.peer, {})) for member in self.listed)
 
-    def obstacles(self, level: int, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> list[str]:
-        """Why a level can't be in force yet. `facts` are those of the members in reach.
+    def obstacles(
+        self, level: int, facts: Mapping[int, NodeFacts], without: Collection[int] = (), leaving: Collection[int] = ()
+    ) -> list[str]:
+        """Returns why a level can't be in force yet. `facts` are those of the members in reach.
 
         The nodes `without` may be out of reach. If one comes back with an old release, the others refuse it.
+        The peers `leaving` were removed, but still belong to a Raft group. One of an old release would stop at the new
+        level, and its vote may be needed.
         """
         found = []
         for member in self.members:
@@ -209,9 +213,13 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
             elif known is not None and not known.levels.low <= level <= known.levels.high:
                 release = f"Riverbus {known.release}" if known.release else "an older release"
                 found.append(f"{name} runs {release}")
+        if self.is_served:  # below that, no group changes until the level has risen
+            found += [f"node {name_of(peer)} is still being removed" for peer in sorted(leaving)]
         return found
 
-    def finalize(self, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> Membership:
+    def finalize(
+        self, facts: Mapping[int, NodeFacts], without: Collection[int] = (), leaving: Collection[int] = ()
+    ) -> Membership:
         """Raises the level to the highest that a member in reach knows, if all can work at it.
 
         A cluster that is too old to serve takes the highest that all in reach know, if that lets it serve.
@@ -220,13 +228,15 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
             self._member(node)
         known = [each.levels.high for each in facts.values()]
         ends_outage = not self.is_served and min(known) >= levels.SERVED_MIN
-        return self.raise_to(min(known) if ends_outage else max(known), facts, without)
+        return self.raise_to(min(known) if ends_outage else max(known), facts, without, leaving)
 
-    def raise_to(self, level: int, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> Membership:
+    def raise_to(
+        self, level: int, facts: Mapping[int, NodeFacts], without: Collection[int] = (), leaving: Collection[int] = ()
+    ) -> Membership:
         """Puts a level in force, unless a higher one is. Refused while there are `obstacles`."""
         if level <= self.level:
             return self
-        if obstacles := self.obstacles(level, facts, without):
+        if obstacles := self.obstacles(level, facts, without, leaving):
             down = [node_of(member.peer) for member in self.members if member.peer not in facts]
             cure = f". Start it, or add `--without {','.join(map(str, down))}`" if set(down) - set(without) else ""
             raise Refusal(f"level {level} has to wait: {'; '.join(obstacles)}{cure}")

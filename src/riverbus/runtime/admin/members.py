@@ -165,7 +165,8 @@ def upgrade_of(engine: Engine) -> Upgrade:
     membership, facts = engine.members.membership, engine.maintenance.agreement.facts
     newest = max(each.levels.high for each in facts.values())
     shards_done = sum(shard.replica.machine.level >= membership.level for shard in engine.shards)
-    obstacles = membership.obstacles(newest, facts) if newest > membership.level else []
+    leaving = engine.membership.regrouping.leaving
+    obstacles = membership.obstacles(newest, facts, leaving=leaving) if newest > membership.level else []
     if not membership.is_served:
         todo = "; ".join(engine.membership.level_gate.unready())
     elif obstacles:

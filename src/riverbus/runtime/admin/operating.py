@@ -109,7 +109,7 @@ async def _finalize(node: OperatedNode, given: Given) -> object:
     without = given.get("without", [])
     if not isinstance(without, list) or not all(map(is_number, without)):
         raise Refusal('name the nodes that are down: {"without": [3]}', status=400)
-    await _change(node, lambda membership: membership.finalize(node.facts(), without))
+    await _change(node, lambda membership: node.finalized(membership, without))
     return node.upgrade()
 
 
