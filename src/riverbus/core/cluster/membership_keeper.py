@@ -6,6 +6,7 @@ A membership comes from shard 0, or earlier from a peer. Either way it enters th
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 
 from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edit, MemberFacts
 from riverbus.core.cluster.drain import ClientAddresses, Drain
@@ -15,7 +16,7 @@ from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.shard import Settings, Shard
-from riverbus.core.model.membership import Membership
+from riverbus.core.model.membership import Membership, Refusal, node_of
 from riverbus.core.ports.interfaces import Backend
 
 
@@ -53,7 +54,19 @@ class MembershipKeeper:
 
     def change(self, edit: Edit, changed: Changed) -> None:
         """Proposes an edit of the membership. `changed` gets the outcome."""
-        Change(self._backend, self._members, edit, changed).begin()
+        Change(self._backend, self._members, partial(self._checked, edit), changed).begin()
+
+    def _checked(self, edit: Edit, membership: Membership) -> Membership:
+        """Applies an edit. Raises Refusal if it invites a node whose removal is under way.
+
+        The removed node would count as replaced and lose its links, while its vote may still be needed.
+        """
+        edited = edit(membership)
+        for node in sorted(map(node_of, {self._members.node, *self.regrouping.leaving})):
+            is_invited_again = membership.member_of(node) is None and edited.member_of(node) is not None
+            if is_invited_again:
+                raise Refusal(f"node {node} is still being removed: `riverbus member remove {node}` waits for that")
+        return edited
 
     def finalized(self, membership: Membership, without: Collection[int] = ()) -> Membership:
         """Returns the membership with its upgrade finalized, by what this node knows of the others. Raises Refusal."""

@@ -1,4 +1,4 @@
-"""An upgrade is not finalized while a removed node, which may run the old release, belongs to a Raft group."""
+"""A removed node votes until the Raft groups have dropped it. No other change may stop it before that."""
 
 import msgspec
 import pytest
@@ -44,6 +44,25 @@ def test_finalize_is_refused_until_removed_nodes_have_left_all_groups(removed):
     assert change(world, engine.membership.finalized).level == LEVEL
     assert world.clock.run_for(10.0, lambda: all(machine.level == LEVEL for machine in engine.machines))
     assert {machine.level for number in removed for machine in world.nodes[number - 1].engine.machines} == {SERVED_MIN}
+
+
+@pytest.mark.parametrize("removed", [[3], [2, 3]])
+def test_a_removed_node_is_invited_again_only_after_it_has_left_all_groups(removed):
+    world = with_old_nodes([])
+    for number in removed:
+        change(world, lambda old, number=number: old.remove(number))
+
+    assert "node 3 is still being removed" in str(change(world, lambda old: old.invite(3)))
+    assert change(world, lambda old: old.invite(4)).member_of(4).role == "voter"
+
+    assert world.clock.run_for(60.0, lambda: not world.nodes[0].engine.membership.regrouping.departing)
+    assert change(world, lambda old: old.invite(3)).member_of(3).role == "voter"
+
+
+def test_a_removed_node_does_not_invite_itself():
+    world = with_old_nodes([])
+    change(world, lambda old: old.remove(1))
+    assert "node 1 is still being removed" in str(change(world, lambda old: old.invite(1)))
 
 
 def test_a_lost_disk_that_is_being_replaced_is_no_obstacle():
