@@ -101,7 +101,7 @@ def test_a_secure_cluster_starts_from_the_docs_and_is_renewed_and_grows(tmp_path
             assert client.execute_command("BUS.LEN", "chat") == 1
         key = Path("riverbus-cluster/client/app-key").read_text().strip()
         app_url = f"wss://localhost:{base + 1}/app/{key}?protocol=7"
-        assert "pusher:connection_established" in greeting(app_url, ssl=strict_client(ca))
+        assert "pusher:connection_established" in greeting(app_url, DEADLINE_S, ssl=strict_client(ca))
 
         anonymous = re.sub(r":\w+@", "", url)
         with redis.from_url(anonymous) as client, pytest.raises(redis.AuthenticationError):
@@ -115,7 +115,7 @@ def test_a_secure_cluster_starts_from_the_docs_and_is_renewed_and_grows(tmp_path
         terminal.run("riverbus init --renew --name balancer.example")
         assert "restart" not in terminal.run("riverbus config reload --data riverbus-cluster/node-1/data")
         renewed = {"ssl": strict_client(ca), "server_hostname": "balancer.example"}
-        assert "pusher:connection_established" in greeting(app_url, **renewed)
+        assert "pusher:connection_established" in greeting(app_url, DEADLINE_S, **renewed)
         for line in commands_in(terminal.run("riverbus init --add 127.0.0.1")):
             terminal.run(line)
         wait_for_nodes(terminal, base)

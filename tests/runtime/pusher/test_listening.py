@@ -19,12 +19,12 @@ def test_a_network_port_serves_no_app_until_one_is_configured(tmp_path) -> None:
     config.write_text("")
     with serving(data, "--config", str(config), "--http", f"0.0.0.0:{port}") as (_, admin, _):
         for text in ("", APP):
-            assert "4001" in greeting(f"ws://127.0.0.1:{port}/app/app-key")
+            assert "4001" in greeting(f"ws://127.0.0.1:{port}/app/app-key", timeout_s=10)
             assert httpx.post(f"http://127.0.0.1:{port}/pusher/auth").status_code == 404
             assert httpx.get(f"http://127.0.0.1:{port}/ready").status_code == 200
             config.write_text(text)
             riverbus("config", "reload", "--data", str(data))
-        assert "connection_established" in greeting(f"ws://127.0.0.1:{port}/app/own")
+        assert "connection_established" in greeting(f"ws://127.0.0.1:{port}/app/own", timeout_s=10)
         assert 'riverbus_app_opened_total{app_id="app-id"} 1.0' in httpx.get(f"http://{admin}/metrics").text
 
 
