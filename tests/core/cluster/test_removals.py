@@ -59,6 +59,18 @@ def test_a_removed_node_is_invited_again_only_after_it_has_left_all_groups(remov
     assert change(world, lambda old: old.invite(3)).member_of(3).role == "voter"
 
 
+@pytest.mark.parametrize("dead", [2, 3])
+def test_the_removal_of_a_dead_node_blocks_nothing_for_good(dead):
+    world = with_old_nodes([dead])
+    engine = world.nodes[0].engine
+    world.nodes[dead - 1].crash()
+    change(world, lambda old: old.remove(dead))
+
+    assert world.clock.run_for(60.0, lambda: not upgrade_of(engine)["obstacles"])
+    assert change(world, engine.membership.finalized).level == LEVEL
+    assert change(world, lambda old: old.invite(dead)).member_of(dead).role == "voter"
+
+
 def test_a_removed_node_does_not_invite_itself():
     world = with_old_nodes([])
     change(world, lambda old: old.remove(1))

@@ -63,7 +63,7 @@ class Regrouping:
 
     @property
     def leaving(self) -> set[int]:
-        """Returns the `departing` peers that may still run. One that was replaced has lost its disk."""
+        """Returns the removed peers that still belong to a Raft group, except lost disks that are being replaced."""
         membership = self._members.membership
         return {peer for peer in self.departing if membership.member_of(node_of(peer)) is None}
 
