@@ -6,6 +6,7 @@ beside them.
 
 import asyncio
 import json
+import signal
 import sys
 
 import anyio
@@ -14,7 +15,7 @@ from streaq import Worker
 JOBS_MAX = 3000
 PAUSE_S = 0.1
 PATIENCE_S = 120
-worker = Worker(redis_url=f"redis://127.0.0.1:{json.loads(sys.argv[1])['port']}", handle_signals=False)
+worker = Worker(redis_url=f"redis://127.0.0.1:{json.loads(sys.argv[1])['port']}")
 done = []
 has_ticked = asyncio.Event()
 
@@ -45,8 +46,10 @@ async def main():
             await asyncio.wait([ended], timeout=PAUSE_S)
             if ended.done():
                 break
+        has_ticked.clear()  # The cron job must still run under the new leader.
         await asyncio.wait_for(has_ticked.wait(), PATIENCE_S)
-        tasks.cancel_scope.cancel()
+        # Cancelling the worker would close its connections while it stores the cron job's result.
+        signal.raise_signal(signal.SIGTERM)
     print("found", json.dumps({"done": done}), flush=True)
 
 
