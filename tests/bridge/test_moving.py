@@ -116,10 +116,11 @@ class Move:
         await asyncio.gather(*self._tasks)
 
     async def move(self, number: int) -> None:
-        """The new subscriber begins before the old one ends."""
+        """The old subscriber ends once it has heard the new one's first message, which the bridge may bring late."""
         publisher, sessions = self.publishers[number], self.sessions[number]
         sessions.append(await self.there.listen(self.there.new, publisher.name.encode()))
         await sessions[1].wait(10)
+        await until(lambda: sessions[1].heard[0] in sessions[0].heard, "the subscribers overlap", DEADLINE_S)
         await sessions[0].stop()
         await self.publishers[-1 - number].move(self.there.new, self.sessions[-1 - number][-1])
 

@@ -119,12 +119,12 @@ async def test_forty_private_channels_with_history_and_a_killed_node_cost_one_re
 @pytest.mark.parametrize("package", ["pusher-js", variation("pusher-js7")])
 async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_after_a_refusal(package, tmp_path):
     async def renewals_keep_the_connection() -> None:
-        backend.ttl = 3
+        backend.ttl = 7  # a renewal has only the last quarter of a token's life, and must outlast a stall
         await tab.run("listen('room.1'); pusher.signin(); window.hall = pusher.subscribe('presence-hall'); 0")
         await tab.until("hall.members.me?.id === 'ann' && pusher.user.user_data?.id === 'ann'")
         for number in range(100):  # until the first token has expired, and the node has had time to notice
             await APP.trigger(bus, "private-room.1", "number", number)
-            await asyncio.sleep(0.04)
+            await asyncio.sleep(0.08)
         backend.ttl, count = 3600, len(requests)
         await until(lambda: len(requests) > count, "the next renewal")
         await tab.until("heard['room.1'].includes(99)")

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from riverbus.cli.changes import Change, Step
-from riverbus.core.delivery.reports import text_of
+from riverbus.core.delivery.reports import NO_ANSWER, text_of
 from riverbus.core.model.status import Status
 from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.admin.guards import Guard
@@ -16,7 +16,7 @@ from riverbus.runtime.admin.server import application
 from tests.cli.stocked import CHANNELS, ODD, STREAMS, TOKEN, stocked
 from tests.cli.test_options import COMMANDS
 from tests.cli.tour import Tour
-from tests.kit.deadlines import deadline
+from tests.kit.deadlines import deadline, within
 
 ALL_COMMANDS = {*COMMANDS, *(f"member {each}" for each in Change), *(f"upgrade {each}" for each in Step)}
 ROUTES = application(Mock(), bytes, Guard()).routes
@@ -87,13 +87,22 @@ def test_every_route_has_a_request():
         assert any(method in route.methods and route.path_regex.match(path) for method, path in asked), route
 
 
+async def whole_answer(client, method, url, **fields):
+    """Repeats a GET whose answer says that a process was late. A node waits only 0.4 s for its gateways."""
+    async with within(30):
+        while True:
+            answer = await client.request(method, url, **fields)
+            if method != "GET" or NO_ANSWER not in answer.text:
+                return answer
+
+
 async def ask_every_route(node, edge):
     async with httpx.AsyncClient(
         headers={"authorization": f"Bearer {TOKEN}"}, timeout=deadline(30), trust_env=False
     ) as client:
         for method, path, given, shows in requests():
             fields = {"params" if method == "GET" else "json": given}
-            answer = await client.request(method, f"http://127.0.0.1:{node.admin_port}{path}", **fields)
+            answer = await whole_answer(client, method, f"http://127.0.0.1:{node.admin_port}{path}", **fields)
             assert (answer.status_code, shows in answer.text) == (200, True), (method, path, given, answer.text)
             if answer.headers["content-type"] == "application/json":
                 assert not answer.json().get("silent"), (method, path, answer.text)

@@ -12,7 +12,7 @@ import httpx
 
 from tests.cli.stocked import TOKEN, TYPED
 from tests.kit import launcher, processes
-from tests.kit.deadlines import deadline
+from tests.kit.deadlines import deadline, within
 from tests.kit.polling import wait_readable
 from tests.kit.processes import DEADLINE_S, read_line, started, stop
 
@@ -68,7 +68,7 @@ class Tour:
         await together(
             self.run("explain", NAME, *self.admin, shows=id_, forms=[JSON, TERMINAL]),
             self.run("explain", NAME, id_, *self.data, shows="at", forms=[PIPE, JSON]),
-            self.run("explain chat --missing distant", *self.data, shows="distant got 2 of 2"),
+            self._explain_for_a_client_of_the_edge(),
             self.run("doctor", *self.admin, forms=FORMS, codes=(0, 1)),  # a busy machine gets warnings
             self.run("top --once", *self.data, shows="disk.jobs", forms=[JSON, TERMINAL]),
             self.run("member list", *self.data, shows="voter", forms=[PIPE, JSON]),
@@ -76,6 +76,15 @@ class Tour:
             self.run("trace --seconds 0.2 -o", self.path / "trace.json", *self.data, shows="of 3 nodes"),
             asyncio.to_thread(self._console),
         )
+
+    async def _explain_for_a_client_of_the_edge(self):
+        """A node waits only 0.4 s for its edge, and the other commands keep the cores busy."""
+        async with within(DEADLINE_S):
+            while True:
+                said = await self.run("explain chat --missing distant", *self.data)
+                if b"does not answer" not in said:
+                    break
+        assert b"distant got 2 of 2" in said, said
 
     def _console(self):
         self.lines.append("console")

@@ -203,29 +203,38 @@ async def test_browsers_of_two_chat_servers_miss_nothing_when_a_node_is_killed(t
 async def test_workers_bill_each_order_once_though_one_of_them_and_a_node_are_killed(tmp_path: Path) -> None:
     orders = [f"order {at}".encode() for at in range(60)]
 
+    async def both_wait() -> bool:
+        if not await bus.execute("EXISTS", "orders", is_read=True):
+            return False
+        return len(await bus.execute("XINFO", "CONSUMERS", "orders", "billers", is_read=True)) == 2
+
     async with within(100), running(tmp_path) as cluster:
         options = {"RIVERBUS_URL": cluster.url, "LOST_AFTER": "2"}
-        async with cluster.connect() as bus:
+        async with (
+            cluster.connect() as bus,
+            started("worker", "ann", **options) as ann,
+            started("worker", "bob", **options) as bob,
+        ):
+            await until(both_wait, "both workers ask for orders")  # or the first may bill them all
             await bus.publish_many("orders", orders)
-            async with started("worker", "ann", **options) as ann, started("worker", "bob", **options) as bob:
-                for worker in (ann, bob):
-                    assert worker.stdout is not None
-                    assert b"has billed" in await worker.stdout.readline()
-                ann.kill()
-                await (await cluster.busiest_leader()).kill()
-                async with bus.subscribe("invoices", since="0-0", on_gap="raise") as invoices:
-                    billed = {(await anext(invoices)).payload.removeprefix(b"invoice for ") for _ in orders}
-                assert billed == set(orders)
+            for worker in (ann, bob):
+                assert worker.stdout is not None
+                assert b"has billed" in await worker.stdout.readline()
+            ann.kill()
+            await (await cluster.busiest_leader()).kill()
+            async with bus.subscribe("invoices", since="0-0", on_gap="raise") as invoices:
+                billed = {(await anext(invoices)).payload.removeprefix(b"invoice for ") for _ in orders}
+            assert billed == set(orders)
 
-                async def is_done() -> bool:
-                    [billers] = await bus.execute("XINFO", "GROUPS", "orders", is_read=True)
-                    return bool(billers[b"lag"] == billers[b"pending"] == 0)
+            async def is_done() -> bool:
+                [billers] = await bus.execute("XINFO", "GROUPS", "orders", is_read=True)
+                return bool(billers[b"lag"] == billers[b"pending"] == 0)
 
-                await until(is_done, "all orders are done")
-                assert await bus.length("invoices") == len(orders)
+            await until(is_done, "all orders are done")
+            assert await bus.length("invoices") == len(orders)
 
-                async def is_swept() -> bool:
-                    async with bus.group("orders", "billers", lost_after=2):
-                        return len(await bus.execute("XINFO", "CONSUMERS", "orders", "billers", is_read=True)) == 1
+            async def is_swept() -> bool:
+                async with bus.group("orders", "billers", lost_after=2):
+                    return len(await bus.execute("XINFO", "CONSUMERS", "orders", "billers", is_read=True)) == 1
 
-                await until(is_swept, "the dead worker is forgotten")
+            await until(is_swept, "the dead worker is forgotten")
