@@ -13,7 +13,7 @@ import riverbus
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.messages import MessageId
 from tests.faults.workload import History, publishing, read_everything
-from tests.kit.cluster import KEEP_EVERYTHING, Cluster, make_cluster, running, supervised
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, running, supervised, until
 from tests.kit.deadlines import within
 from tests.kit.processes import riverbus as command
 
@@ -56,6 +56,25 @@ async def restored(backup: Path, path: Path) -> AsyncIterator[Cluster]:
 
 def files_of(*directories: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for data in directories for path in data.rglob("*") if path.is_file()}
+
+
+async def wait_flushed(node: Node, count: int) -> None:
+    """Waits until a node under load has so many messages on its disk. The other nodes can acknowledge without it."""
+
+    async def has_applied() -> bool:
+        status = await node.status()
+        return sum(shard["messages"] for shard in status["shards"]) >= count
+
+    async def syncs() -> int:
+        status = await node.status()
+        return status["log"]["syncs"]
+
+    async def has_flushed() -> bool:
+        return await syncs() >= syncs_before + 2  # the first may have begun before the last message came
+
+    await until(has_applied, f"node {node.id} has {count} messages")
+    syncs_before = await syncs()
+    await until(has_flushed, f"node {node.id} has flushed them")
 
 
 async def grow(cluster: Cluster, size: int) -> None:
@@ -124,6 +143,7 @@ async def test_a_backup_under_load_becomes_a_cluster_with_all_that_was_acknowled
 async def test_what_is_left_of_killed_nodes_is_salvaged(tmp_path: Path) -> None:
     """Two of three nodes have all that was acknowledged. One has what it has, each message with its id."""
     one, two, new = tmp_path / "one", tmp_path / "two", tmp_path / "new"
+    refused = tmp_path / "refused"
     new.mkdir()
 
     history = History(["c0", "c1"])
@@ -131,18 +151,20 @@ async def test_what_is_left_of_killed_nodes_is_salvaged(tmp_path: Path) -> None:
         first, second, third = cluster.nodes
         async with publishing(history, cluster, burst=50):
             await history.wait_acknowledged(1000)
+            await wait_flushed(third, 1000)
             await third.kill()
             await history.wait_acknowledged(1000)
             said = await run("salvage", two, first.data, third.data, "--yes", "1", code=1)
             assert "stop it first" in said
             await second.kill()
             files = files_of(second.data, third.data)
-            saving = asyncio.create_task(run("backup", "save", one, "--data", first.data, code=1))
+            saving = asyncio.create_task(run("backup", "save", refused, "--data", first.data, code=1))
             said = await run("salvage", one, third.data, "--yes", "1", code=1)
             assert "missing voters: 1, 2 (2 of 3)" in said
             assert not one.exists()
             await run("salvage", one, third.data, "--yes", "2")
             assert "out of this node's reach: node 2, 3" in await saving, "it can't know what was acknowledged"
+            assert not refused.exists()
             await cluster.close()
     await run("salvage", two, second.data, one, "--yes", "1")
     assert files == files_of(second.data, third.data)
