@@ -1,4 +1,7 @@
-"""The admin port and the operator's commands of a real node with workers."""
+"""The admin port and the operator's commands of a real node with workers.
+
+/status and /metrics wait only briefly for a worker, and then show its last report. So the tests wait for new figures.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,12 @@ async def test_an_operator_sees_the_pages_of_all_workers(node: Node) -> None:
         await backend.post("/events", {"name": "said", "channel": "test-news", "data": "hello"})
         for page in pages:
             await hear(page, "said")
-        assert await backend.get("/connections") == {"connections": (await node.status())["sessions"]["browsers"]}
+        counted = await backend.get("/connections")
+
+        async def status_agrees() -> bool:
+            return counted == {"connections": (await node.status())["sessions"]["browsers"]}
+
+        await until(status_agrees, "both workers have reported their pages")
         [id_] = (await operate(node, "explain", "1:test-news")).split()
         said = await operate(node, "explain", "1:test-news", id_)
         assert "delivered to 2 subscribers\n" in said
@@ -53,6 +61,13 @@ async def test_totals_survive_workers_and_the_doctor_notices_that_they_keep_endi
     async with clients_of(node) as clients:
         for client in clients.served(2):
             client("PUBLISH", "news", "hello")
+
+        async def are_reported() -> bool:
+            found = await _metrics(node)
+            published = found["riverbus_messages_published_total"] - before["riverbus_messages_published_total"]
+            return (published, found["riverbus_clients_connected"]) == (2, 2)
+
+        await until(are_reported, "both workers have reported their client and its message")
         first = await _metrics(node)
     assert first["riverbus_messages_published_total"] == before["riverbus_messages_published_total"] + 2
     assert first["riverbus_clients_connected"] == 2

@@ -72,9 +72,11 @@ def publish_until_the_end(address: Address) -> int:
 
 
 @pytest.mark.linux
-async def test_a_client_that_is_always_busy_gets_a_reply_to_each_command_and_then_the_end() -> None:
+async def test_a_client_that_is_always_busy_gets_a_reply_to_each_command_and_then_the_end(monkeypatch) -> None:
+    monkeypatch.setattr(drain, "IDLE_S", 3600)  # a thread that waits for a core must not count as idle
     async with serving() as server:
         clients = [asyncio.create_task(asyncio.to_thread(publish_until_the_end, server.address)) for _ in range(4)]
+        await server.until(lambda: len(server.clients.connections) == len(clients))
         await server.until(lambda: server.node.registry.counters.published_messages > 100)
         await send_away(server.clients, others)
         assert sum([await client for client in clients]) == server.node.registry.counters.published_messages

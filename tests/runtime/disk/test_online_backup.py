@@ -67,18 +67,21 @@ async def test_a_backup_does_not_wait_for_shards_that_were_idle(
     """Ticks look at an idle shard once a second: a backup of 8 of them took 6 seconds."""
     ticks: asyncio.Queue[None] = asyncio.Queue()
     on_tick = Engine.on_tick
+    waited_ticks = 0
 
     def counted(engine: Engine) -> None:
+        """Counts the ticks that leave a wanted snapshot unbegun. The others depend on the disk's speed."""
+        nonlocal waited_ticks
         on_tick(engine)
         ticks.put_nowait(None)
+        waited_ticks += any(shard.keeper.is_wanted and not shard.keeper.is_replacing for shard in engine.shards)
 
     monkeypatch.setattr(Engine, "on_tick", counted)
     async with started_node(tmp_path) as node:
         for _ in range(13 - ticks.qsize()):
             await ticks.get()  # the next look at the first shard is far away
-        before = ticks.qsize()
         await read(node)
-        assert ticks.qsize() - before < 6
+        assert waited_ticks < 3
 
 
 async def test_a_snapshot_that_rots_on_the_disk_fails_the_backup_and_its_reader_learns_why(tmp_path: Path) -> None:

@@ -203,6 +203,7 @@ async def test_a_snapshot_that_is_deleted_while_it_is_sent_arrives_whole(
 
         monkeypatch.setattr(PeerConnection, "send", send_and_delete)
         assert await fetch(second) is None
+        await first.store.writer.run(lambda: None)  # that thread deletes the file
         assert not first.store.path_of(5, 40).exists()
         assert list(second.store.read(5, 40)) == CONTENT
 

@@ -6,6 +6,7 @@ import asyncio
 import json
 import time
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 import pytest_asyncio
@@ -97,20 +98,23 @@ async def test_the_node_keeps_no_descriptor_of_a_client(clients: Clients) -> Non
 
 
 @pytest.mark.parametrize(("limit", "text"), [("sessions", "clients reached"), ("connections_per_address", "address")])
-async def test_the_limit_of_redis_clients_is_the_servers(clients: Clients, limit: str, text: str) -> None:
-    await reload(clients.node, f"{app(1)}[limits]\n{limit} = 5\n")
-    served = clients.served(5)
-    for _ in range(4):
+async def test_the_limit_of_redis_clients_is_the_servers(tmp_path: Path, limit: str, text: str) -> None:
+    """It has its own node, because a slow worker of the shared one may still count the clients of the last test."""
+    async with running(tmp_path, 1, config=app(1), workers=2) as cluster, clients_of(cluster.node(1)) as clients:
+        await reload(clients.node, f"{app(1)}[limits]\n{limit} = 5\n")
+        served = clients.served(5)
+        for _ in range(4):
+            assert text in clients.redis().error()
+        served[0]("QUIT")
+
+        def has_room() -> bool:
+            client = clients.redis()
+            client.send(["PING"])
+            return client.wire.read()[0] == "+"
+
+        await until(has_room, "a place is free again")
         assert text in clients.redis().error()
-    served[0]("QUIT")
-
-    def has_room() -> bool:
-        client = clients.redis()
-        client.send(["PING"])
-        return client.wire.read()[0] == "+"
-
-    await until(has_room, "a place is free again")
-    assert text in clients.redis().error()
+        assert "a worker has ended" not in clients.node.log_text()
 
 
 def is_let_in(page: WebClient) -> bool:
