@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -21,6 +20,7 @@ import redis
 
 from tests.kit.cluster import Cluster
 from tests.kit.deadlines import deadline
+from tests.kit.js import install_scripts
 
 HERE = Path(__file__).parent
 INSTALLED = HERE.parents[1] / ".venv-clients"
@@ -122,8 +122,7 @@ APPLICATIONS = [
 def copy_scripts(application: Application) -> None:
     """See `node`."""
     if application.command[0] == "node":
-        for script in sorted((HERE / "node").glob("*.mjs")):
-            shutil.copy(script, INSTALLED / "node")
+        install_scripts()
 
 
 def outcome(application: Application, urls: str) -> Any:

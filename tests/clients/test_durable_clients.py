@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -19,6 +18,7 @@ import redis.asyncio
 
 from tests.clients.test_applications import HERE, INSTALLED
 from tests.kit.cluster import Cluster, running, until
+from tests.kit.js import install_scripts
 from tests.kit.launcher import die_with_parent
 from tests.kit.plugin import variation
 from tests.kit.programs import need
@@ -106,7 +106,7 @@ async def test_no_gap_over_reconnections(tmp_path: Path, client: str, shards: in
     command = CLIENTS[client]
     if command[0] == "node":
         need("node", INSTALLED / "node/node_modules")
-        shutil.copy(HERE / "node/durable.mjs", INSTALLED / "node")
+        install_scripts()
 
     async with running(tmp_path, shards=shards) as cluster:
         await story(cluster, command)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.clients.test_pages import HERE, INSTALLED
+from tests.clients.test_pages import INSTALLED
 from tests.kit.edges import with_edges
+from tests.kit.js import install_scripts
 
 pytestmark = pytest.mark.needs("node", INSTALLED / "node_modules/pusher-js")
 
@@ -23,8 +23,7 @@ NO_ID = 'TypeError: since is an event\'s id, such as "1700000000000-0", not '
 
 
 async def test_history_comes_once_and_before_live_events_though_connections_break(tmp_path: Path) -> None:
-    for script in ("outcome", "pusher_world", "pusher_history"):
-        shutil.copy(HERE / f"node/{script}.mjs", INSTALLED)
+    install_scripts()
     async with with_edges(tmp_path, nodes=1, config=RULES) as (cluster, edges), cluster.connect() as bus:
         events = [json.dumps({"event": "number", "data": [number]}) for number in range(300)]
         for channel in CHANNELS:

@@ -9,7 +9,6 @@ import asyncio
 import itertools
 import json
 import os
-import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -24,6 +23,7 @@ from tests.clients.test_applications import client_urls
 from tests.kit.cluster import Cluster, running
 from tests.kit.deadlines import deadline
 from tests.kit.edges import with_edges
+from tests.kit.js import install_scripts
 from tests.kit.plugin import variation
 from tests.runtime.pusher.edges import serving
 
@@ -38,9 +38,7 @@ pytestmark = pytest.mark.needs("node", INSTALLED / "node_modules/pusher-js")
 
 @pytest.fixture(scope="module", autouse=True)
 def _scripts() -> None:
-    """Beside what npm installed, since Node.js looks for modules where a file is."""
-    for script in sorted((HERE / "node").glob("*.mjs")):
-        shutil.copy(script, INSTALLED)
+    install_scripts()
 
 
 def environment(cluster: Cluster) -> dict[str, str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -12,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.kit.deadlines import deadline
+from tests.kit.js import install_scripts
 from tests.kit.polling import wait_readable
 from tests.kit.ports import free_ports
 
@@ -56,9 +56,9 @@ class IdentityProvider:
 @contextmanager
 def identity_provider() -> Iterator[IdentityProvider]:
     """Runs a provider that has one key, for RS256."""
-    script = shutil.copy(_TESTS / "clients" / "node" / "identity_provider.mjs", _INSTALLED)
+    install_scripts()
     [port] = free_ports(1)
-    command = ["node", script, str(port)]
+    command = ["node", _INSTALLED / "identity_provider.mjs", str(port)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
             provider = IdentityProvider(process, port)

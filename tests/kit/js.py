@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "src/riverbus/js"
 MODULES = ROOT / ".venv-clients/node/node_modules"
+
+
+def install_scripts(source: Path = ROOT / "tests/clients/node", installed: Path = MODULES.parent) -> None:
+    """Copies a folder's scripts beside npm's libraries, because Node.js looks for modules where a file is.
+
+    Each is replaced in one step, since another worker's test may be reading it.
+    """
+    for script in source.glob("*.mjs"):
+        draft = installed / f"{script.name}.{os.getpid()}"
+        shutil.copy(script, draft)
+        draft.replace(installed / script.name)
 
 
 def link_modules(project: Path, modules: Path = MODULES) -> None:

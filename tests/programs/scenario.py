@@ -7,12 +7,12 @@ that it finds in each place, and makes its own checks.
 import asyncio
 import json
 import os
-import shutil
 import signal
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 from tests.kit.cluster import until
+from tests.kit.js import install_scripts
 from tests.kit.launcher import die_with_parent
 
 HERE = Path(__file__).parent
@@ -23,10 +23,8 @@ WRITES = 8  # of each program, between two events
 
 
 def node_script(name, installed=NODE):
-    """The command that runs it. Node.js looks for modules beside the file, so all scripts are copied there."""
-    for script in HERE.glob("node/*.mjs"):
-        # Another process of this run may be reading it.
-        Path(shutil.copy(script, installed / f"{script.name}.{os.getpid()}")).replace(installed / script.name)
+    """Installs all scripts, and returns the command that runs this one."""
+    install_scripts(HERE / "node", installed)
     return "node", installed / name
 
 
