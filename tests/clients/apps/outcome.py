@@ -66,7 +66,7 @@ async def until(condition: Callable[[], Any]) -> None:
 
 
 async def subscribed(url: str, *channels: str, count: int = 1) -> None:
-    """Returns once the channels have so many subscribers: applications subscribe in the background."""
+    """Returns once the channels have so many subscribers in the cluster: applications subscribe in the background."""
     async with redis.asyncio.Redis.from_url(url) as client:
         for channel in channels:
             while (await client.pubsub_numsub(channel))[0][1] < count:  # noqa: ASYNC110 - as above

@@ -43,8 +43,7 @@ async def story() -> dict[str, Any]:
         await client.connect(f"http://127.0.0.1:{port}", transports=["websocket"])
         clients.append(client)
     joined = [await client.call("join", "room") for client in clients[:2]]
-    for url in URLS[:2]:
-        await subscribed(url, named("socketio"))
+    await subscribed(URLS[0], named("socketio"), count=len(servers))
     for i in range(20):
         await clients[0].emit("say", ("room", f"{i}"))
     await until(lambda: len(received[1]) == 20)

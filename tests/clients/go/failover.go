@@ -71,9 +71,9 @@ func failover(role, library, mode string, places []string) {
 		}
 	default:
 		client := ruEidis(mode, places, name)
-		say("subscribed")
+		reporting := rueidis.WithOnSubscriptionHook(ctx, func(rueidis.PubSubSubscription) { say("subscribed") })
 		for {
-			err := client.Receive(ctx, client.B().Subscribe().Channel(channel).Build(), func(message rueidis.PubSubMessage) {
+			err := client.Receive(reporting, client.B().Subscribe().Channel(channel).Build(), func(message rueidis.PubSubMessage) {
 				say("got", message.Message)
 			})
 			say("torn", err)

@@ -15,6 +15,9 @@ await tell(async () => {
   service.addHandler(count, async (most) => [...Array(most).keys()]);
   service.addHandler(noted, async (event) => events.push(event), true);
   await new Promise((resolve, reject) => service.listen((error) => (error ? reject(error) : resolve())));
+  // `listen` does not wait for its subscriptions, and the reply to a PING comes behind theirs.
+  const [, subscriber] = service.unwrap();
+  await subscriber.ping();
   const client = ClientProxyFactory.create({ transport: Transport.REDIS, options: place(URLS[1]) });
   await client.connect();
   const outcome = { sum: await firstValueFrom(client.send(sum, [1, 2, 39])) };
