@@ -38,9 +38,13 @@ async def told(kind: str) -> Any:
         if kind == "pubsub":
             await subscribed(URLS[0], chat, count=2 if URLS[0] == URLS[1] else 1)
             await subscribed(URLS[1], other)
+        by_first, by_second = [], []
         for number in range(COUNT):
             await one.wait_published(f"{number}", [chat])
-        outcome: list[Any] = [await heard(first, COUNT), await heard(second, COUNT)]
+            # A stream keeps only its history, so a reader that fell further behind would lose events.
+            by_first += await heard(first, 1)
+            by_second += await heard(second, 1)
+        outcome: list[Any] = [by_first, by_second]
         await two.wait_published("both", [chat, other])
         outcome += [await heard(first, 1), await heard(second, 2)]
         if kind == "stream":
