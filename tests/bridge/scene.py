@@ -33,6 +33,7 @@ class Listener:
         self.heard: list[Heard] = []
         self._pubsub = client.pubsub()
         self._task: asyncio.Task[None] | None = None
+        self._has_pong = asyncio.Event()
 
     async def start(self, pattern: bytes = b"*") -> Listener:
         await self._pubsub.psubscribe(pattern)
@@ -44,6 +45,15 @@ class Listener:
         async for message in self._pubsub.listen():
             if message["type"] == "pmessage":
                 self.heard.append((message["channel"], message["data"]))
+            elif message["type"] == "pong":
+                self._has_pong.set()
+
+    async def catch_up(self) -> None:
+        """Waits until it has heard all that its server has sent so far."""
+        self._has_pong.clear()
+        await self._pubsub.ping()
+        async with within(DEADLINE_S):
+            await self._has_pong.wait()
 
     async def wait(self, count: int) -> list[Heard]:
         """Until it has heard so many messages. All that it has heard."""

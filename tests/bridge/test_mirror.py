@@ -62,6 +62,8 @@ async def test_each_message_is_heard_once_on_both_sides_whatever_its_bytes(there
             await there.new.publish(channel, payload)
         await old.wait(2 * len(ODD))
         await until(lambda: is_all_back(bridge), "the last echo")
+    await old.catch_up()
+    await new.catch_up()
     assert Counter(old.heard) == Counter(new.heard) == Counter(ODD + ODD)
     report = bridge.report()
     assert (report["to_riverbus"]["mirrored"], report["to_redis"]["mirrored"]) == (len(ODD), len(ODD))
@@ -105,6 +107,8 @@ async def test_links_break_under_load_and_the_report_names_when_redis_was_not_he
                 await there.break_links(there.new)
                 await new.wait(len(new.heard) + 20)
         await until(lambda: is_all_back(bridge), "the last echo")
+    await old.catch_up()
+    await new.catch_up()
     report = bridge.report()
     assert (report["to_redis"]["missing"], report["to_riverbus"]["missing"]) == (0, 0)
     assert not report["is_clean"]
@@ -229,6 +233,7 @@ async def test_a_second_bridge_waits_and_takes_over_without_a_loss(there: Scene)
             await new.wait(len(new.heard) + 100)
         await until(lambda: is_all_back(second), "the last echo")
     for listener in (old, new):
+        await listener.catch_up()
         assert {payload for _, payload in listener.heard} == set(times)
     assert not first.results.blind
     assert not second.results.blind
@@ -247,6 +252,8 @@ async def test_a_bridge_that_is_restarted_under_load_takes_no_echo_for_news(ther
             await load.aclose()
             await until(lambda: times.keys() <= {payload for _, payload in old.heard}, "all is at Redis")
             await until(lambda: is_all_back(second), "the last echo")
+    await old.catch_up()
+    await new.catch_up()
     repeated = [payload for (_, payload), count in Counter(old.heard).items() if count > 1]
     assert not [payload for payload in repeated if payload.startswith(b"old")]
     assert max(Counter(new.heard).values()) == 1

@@ -9,9 +9,11 @@ import pytest
 import redis.asyncio as redis
 
 from riverbus import limits
+from riverbus.bridge import mirror
 from riverbus.bridge.streams import REDIS, RIVERBUS, TRIMMED, Stream, Streams
-from tests.bridge.scene import Scene
+from tests.bridge.scene import DEADLINE_S, Scene
 from tests.kit.cluster import until
+from tests.kit.deadlines import deadline
 from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.needs("redis-server")
@@ -191,7 +193,8 @@ async def test_trimming_spares_what_the_other_side_has_and_is_not_copied_yet() -
     assert trimmed == [(RIVERBUS, b"3-1"), (RIVERBUS, b"9-0")]
 
 
-async def test_entries_that_are_too_large_for_one_reply_are_mirrored(there: Scene) -> None:
+async def test_entries_that_are_too_large_for_one_reply_are_mirrored(there: Scene, monkeypatch) -> None:
+    monkeypatch.setattr(mirror, "FINISH_S", deadline(DEADLINE_S))  # before it ends, the bridge reads all 88 MiB back
     value = bytes(limits.OUTBOX_REPLIES_BYTES_MAX // 10)
     for _ in range(11):
         await there.new.xadd("s.large", {"value": value})
