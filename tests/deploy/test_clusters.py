@@ -66,8 +66,8 @@ def check_what_the_page_shows(lan: Network, tool: str) -> None:
     """docs/start/install.md waits for the nodes, publishes at one and reads at another, and says what they answer."""
     shown = re.findall(rf"^\$ {tool} exec (\S+) (?:-- )?(.+redis://.+)\n(.+)$", PAGE.read_text(), re.MULTILINE)
     assert len(shown) == 2
-    lan.run(shown[0][0], ["python", "-c", KUBELET, READY])
     for name, command, answer in shown:
+        lan.run(name, ["python", "-c", KUBELET, READY])
         found = lan.run(name, shlex.split(command.replace("redis://:secret@", LOGIN)))
         assert re.sub(r"\d", "0", found) == re.sub(r"\d", "0", answer) + "\n"
 
@@ -135,6 +135,7 @@ def test_the_cluster_of_the_compose_file_keeps_a_message_and_stops_when_it_is_to
             if "entrypoint" in service:
                 assert container.ended() == 0
         check_what_the_page_shows(lan, "docker compose")
+        lan.run("node-2", ["python", "-c", KUBELET, READY])
         lan.run("node-2", image.health_check(), image.environment())
         for name in ("node-1", "node-2", "node-3"):
             (published, resp), (_, http) = (port.rsplit(":", 1) for port in services[name]["ports"])

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -45,7 +46,8 @@ console.log(last.parts.at(-1).text);
 @pytest.mark.needs("node", MODULES / "@durable-streams/aisdk-transport")
 async def test_the_readers_of_the_guide_get_an_answer(tmp_path: Path) -> None:
     async def run(text: str, *program: object) -> list[str]:
-        text = text.replace("6001", str(node.http_port)).replace("6380", str(node.resp_port))
+        ports = {"6001": node.http_port, "6380": node.resp_port}
+        text = re.sub("|".join(ports), lambda found: str(ports[found[0]]), text)
         text = text.replace("app-secret", SECRET).replace('prefix=""', 'prefix="1:"')
         process = await asyncio.create_subprocess_exec(
             *map(str, program), text, cwd=tmp_path, stdout=asyncio.subprocess.PIPE

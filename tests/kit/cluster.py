@@ -201,12 +201,18 @@ class Cluster:
         return await asyncio.gather(*(node.status() for node in self.nodes))
 
     async def busiest_leader(self) -> Node:
-        """The node that leads the most shards, as a node that is ready sees it."""
-        for node in self.nodes:
-            if node.process is not None and not node.is_paused and await node.is_ready():
-                leaders = [shard["leader"] for shard in (await node.status())["shards"]]
-                return self.node(max(sorted(set(leaders)), key=leaders.count))
-        raise AssertionError("no node is ready")
+        """Returns the node that leads the most shards, as a node that is ready sees it. Waits out an election."""
+        leaders: list[int] = []
+
+        async def are_known() -> bool:
+            for node in self.nodes:
+                if node.process is not None and not node.is_paused and await node.is_ready():
+                    leaders[:] = [shard["leader"] for shard in (await node.status())["shards"]]
+                    return all(leaders)
+            return False
+
+        await until(are_known, "a ready node knows the leader of each shard")
+        return self.node(max(sorted(set(leaders)), key=leaders.count))
 
     async def wait_converged(self, timeout_s: float = READY_S) -> list[dict[str, Any]]:
         """All replicas of each shard at the same entry with the same hash, nothing being written. Their statuses."""

@@ -16,8 +16,8 @@ async def told(scheme: str) -> list[Any]:
         await caught_up(urls[1].replace("redis-stream", "redis"), channel)
         async with one.subscribe(channel) as first, two.subscribe(channel) as second, two.subscribe(other) as third:
             if scheme == "redis":
-                await subscribed(urls[0], channel)
-                await subscribed(urls[1].replace("redis-stream", "redis"), channel, other)
+                await subscribed(urls[0], channel, count=2)
+                await subscribed(urls[1], other)
             for i in range(20):
                 await one.publish(channel, f"{i}")
             await two.publish(other, "elsewhere")

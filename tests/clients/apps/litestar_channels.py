@@ -36,7 +36,7 @@ async def told(kind: str) -> Any:
     async with one, two:
         first, second = await one.subscribe([chat]), await two.subscribe([chat, other])
         if kind == "pubsub":
-            await subscribed(URLS[0], chat, count=2 if URLS[0] == URLS[1] else 1)
+            await subscribed(URLS[0], chat, count=2)
             await subscribed(URLS[1], other)
         by_first, by_second = [], []
         for number in range(COUNT):
