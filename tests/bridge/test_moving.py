@@ -116,7 +116,7 @@ class Move:
         await asyncio.gather(*self._tasks)
 
     async def move(self, number: int) -> None:
-        """The old subscriber ends once it has heard the new one's first message, which the bridge may bring late."""
+        """Moves a subscriber and a publisher. The old subscriber stays until it hears the new one's first message."""
         publisher, sessions = self.publishers[number], self.sessions[number]
         sessions.append(await self.there.listen(self.there.new, publisher.name.encode()))
         await sessions[1].wait(10)

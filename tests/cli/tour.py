@@ -78,7 +78,7 @@ class Tour:
         )
 
     async def _explain_for_a_client_of_the_edge(self):
-        """A node waits only 0.4 s for its edge, and the other commands keep the cores busy."""
+        """Runs `explain` until the edge answers. A node waits only 0.4 s for it, and the cores are busy."""
         async with within(DEADLINE_S):
             while True:
                 said = await self.run("explain chat --missing distant", *self.data)

@@ -10,6 +10,7 @@ from outcome import URLS, named, run, subscribed
 from redis.asyncio import Redis
 
 COUNT = 20
+HISTORY = 10
 
 
 async def heard(subscriber: Any, count: int) -> list[str]:
@@ -29,7 +30,7 @@ async def told(kind: str) -> Any:
         backend = (
             RedisChannelsPubSubBackend(redis=redis)
             if kind == "pubsub"
-            else RedisChannelsStreamBackend(redis=redis, history=10)
+            else RedisChannelsStreamBackend(redis=redis, history=HISTORY)
         )
         plugins.append(ChannelsPlugin(backend=backend, arbitrary_channels_allowed=True))
     one, two = plugins
@@ -39,11 +40,13 @@ async def told(kind: str) -> Any:
             await subscribed(URLS[0], chat, count=2)
             await subscribed(URLS[1], other)
         by_first, by_second = [], []
-        for number in range(COUNT):
-            await one.wait_published(f"{number}", [chat])
-            # A stream keeps only its history, so a reader that fell further behind would lose events.
-            by_first += await heard(first, 1)
-            by_second += await heard(second, 1)
+        # A stream keeps only its history, so a reader that fell further behind would lose events.
+        burst = HISTORY if kind == "stream" else COUNT
+        for start in range(0, COUNT, burst):
+            for number in range(start, start + burst):
+                await one.wait_published(f"{number}", [chat])
+            by_first += await heard(first, burst)
+            by_second += await heard(second, burst)
         outcome: list[Any] = [by_first, by_second]
         await two.wait_published("both", [chat, other])
         outcome += [await heard(first, 1), await heard(second, 2)]

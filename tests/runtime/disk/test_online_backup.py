@@ -70,7 +70,7 @@ async def test_a_backup_does_not_wait_for_shards_that_were_idle(
     waited_ticks = 0
 
     def counted(engine: Engine) -> None:
-        """Counts the ticks that leave a wanted snapshot unbegun. The others depend on the disk's speed."""
+        """Counts the ticks in which a wanted snapshot has not begun. The others depend on the disk's speed."""
         nonlocal waited_ticks
         on_tick(engine)
         ticks.put_nowait(None)
