@@ -135,6 +135,7 @@ class Server:
 
     def punsubscribe(self, pattern: Pattern) -> None:
         self._subscriber.punsubscribe(self._name(pattern))
+        self._wait()
 
     def _wait(self) -> None:
         """Until the server has done what was sent on the connection that subscribes: it answers a PING behind it."""

@@ -69,10 +69,12 @@ class MountedDisk:
 
 
 def _pieces(data: bytes) -> Iterator[bytes]:
-    """The trace's values, each prefixed by its length."""
+    """The trace's values, each prefixed by its length. Leaves out a last one that the daemon is still writing."""
     at = 0
     while at + 4 <= len(data):
         end = at + 4 + int.from_bytes(data[at : at + 4], "little")
+        if end > len(data):
+            return
         yield data[at + 4 : end]
         at = end
 
