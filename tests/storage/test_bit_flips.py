@@ -7,15 +7,16 @@ anything else than what was published, or less, is the one thing that must not h
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import riverbus
+from tests.kit.cluster import until
 from tests.storage.disk_model import Disk, Tree
 from tests.storage.fuse_disk import read_image
 from tests.storage.log_verdict import Lost, Promise, judge
@@ -25,6 +26,15 @@ from tests.storage.test_log_power_cuts import write_until_killed
 
 LIMITS = {"snapshot_log": "12KiB", "snapshot_age": "50ms"}
 MESSAGES = 300
+MESSAGES_PER_SNAPSHOT = 50
+
+
+def snapshots_of(path: Path, shard: int) -> set[Path]:
+    return set(path.glob(f"snapshots/shard-{shard}-*.snap"))
+
+
+def have_new_snapshots(path: Path, known_by_shard: list[set[Path]]) -> bool:
+    return all(snapshots_of(path, shard) - known for shard, known in enumerate(known_by_shard))
 
 
 async def busy_directory(path: Path, shards: int) -> Tree:
@@ -32,10 +42,11 @@ async def busy_directory(path: Path, shards: int) -> Tree:
     draw = random.Random(50)
     rules = [{"match": name, "storage": "disk"} for name in CHANNELS[:2]]
     async with riverbus.embedded(path, {"node": {"shards": shards}, "limits": LIMITS, "channel": rules}) as machine:
-        for number in range(MESSAGES):
-            await machine.publish(draw.choice(CHANNELS), draw.randbytes(draw.choice([10, 300])).hex())
-            if number % 50 == 49:
-                await asyncio.sleep(0.15)  # a tick, and with it a snapshot
+        for _ in range(MESSAGES // MESSAGES_PER_SNAPSHOT):
+            known = [snapshots_of(path, shard) for shard in range(shards)]
+            for _ in range(MESSAGES_PER_SNAPSHOT):
+                await machine.publish(draw.choice(CHANNELS), draw.randbytes(draw.choice([10, 300])).hex())
+            await until(partial(have_new_snapshots, path, known), "each shard has a new snapshot")
         for number in range(20):
             await machine.publish(draw.choice(CHANNELS), f"tail {number}")
         while True:  # the event loop stands still, but a thread may be removing files
