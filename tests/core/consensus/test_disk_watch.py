@@ -40,6 +40,35 @@ def test_the_space_for_the_next_snapshots_is_not_spare() -> None:
     assert watching(45, [30, 30], [30, 30], temporary_mib=25).spare_bytes == 20 * MIB
 
 
+@pytest.mark.parametrize(
+    ("states", "snapshots", "logged", "needed"),
+    [
+        ([30], [], 50, 30 + 30),
+        ([30], [20], 50, 10 + 30),
+        ([30], [30], 50, 30),
+        ([30], [10], 2, 20 + 12),
+        ([5], [30], 50, 5),
+        ([30, 10], [], 50, 40 + 30),
+    ],
+)
+def test_a_snapshot_that_grows_must_leave_room_for_the_one_after_it(states, snapshots, logged, needed):
+    room = DiskRoom(1000, 500, 0, logged, dict(enumerate(snapshots)), 0)
+    assert room.needed_bytes(states) == needed
+
+
+@pytest.mark.parametrize("state_bytes_max", [8 * MIB, 48 * MIB])
+def test_a_follower_leaves_room_for_a_second_snapshot_while_its_first_one_is_slow(state_bytes_max):
+    disk, total_bytes, log_bytes, state_bytes = DiskWatch(), 48 * MIB, 0, 0
+    for _ in range(50):
+        disk.on_room(DiskRoom(total_bytes, total_bytes - log_bytes, MIB, log_bytes, {}, 0), [state_bytes])
+        disk.on_reclaiming(0.0, is_under_way=True)
+        while log_bytes < total_bytes and disk.takes(APPEND):
+            log_bytes += len(APPEND.data)
+        state_bytes = min(log_bytes, state_bytes_max)
+    left_bytes = total_bytes - log_bytes - 2 * state_bytes
+    assert 0 < left_bytes <= 3 * MIB, "only half of the margin stays unused"
+
+
 def test_the_space_for_a_flush_and_a_compaction_is_not_spare() -> None:
     disk, history = DiskWatch(), HistoryRoom(flush_bytes=5 * MIB, compaction_bytes=20 * MIB)
     disk.on_room(DiskRoom(160 * MIB, 70 * MIB, 32 * MIB, 0, {}, 0), [0], history)

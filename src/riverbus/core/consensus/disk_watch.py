@@ -51,12 +51,16 @@ class DiskRoom(NamedTuple):
         return min(self.total_bytes // 8, _MARGIN_BYTES_MAX)
 
     def needed_bytes(self, states: Sequence[int]) -> int:
-        """Returns the space to snapshot shards of these sizes in turn.
+        """Returns the space to snapshot shards of these sizes in turn, and then to replace any of the new snapshots.
 
-        An old snapshot goes when the new one is complete.
+        An old snapshot goes when the new one is complete. A second round must fit too: the entries that arrive during
+        the first one may keep all of the log's files from being deleted.
         """
         replaced = [min(size, self.snapshot_bytes.get(shard, 0)) for shard, size in enumerate(states)]
-        return sum(states) - sum(replaced) + max(replaced)
+        growth_bytes = sum(states) - sum(replaced)
+        # A file is often much smaller than the state in memory. It grows by about what has been logged, at most.
+        largest_new_bytes = min(max(states), max(replaced) + self.log_bytes)
+        return growth_bytes + largest_new_bytes
 
 
 class HistoryRoom(NamedTuple):
@@ -160,7 +164,7 @@ class DiskWatch:
     def on_logged(self, size: int) -> None:
         """Deducts bytes that went to the log from the room that was last measured. Call it while `is_tight`."""
         self._tick_bytes -= size
-        self._append_bytes -= 2 * size  # the next snapshot may grow by as much
+        self._append_bytes -= 3 * size  # each of the next two snapshots may grow by as much
         self.spare_bytes -= size
         self._judge()
 
