@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 # The first release that knows each level:
 RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"}
-RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3", 11: "0.4", 12: "0.5"}
+RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3", 11: "0.4", 12: "0.5", 13: "0.6"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
 SERVED_MIN = 11  # the last release's level. Below it a node serves nobody (core/cluster/level_gate.py)
@@ -58,9 +58,6 @@ MEASURED_WORK = 11  # replicas bound commands and refuse transactions by their r
 OVERDRAFTS = 11  # a script that has freed memory may exceed a full shard's memory a little
 PRESENCE_BY_MEMORY = 11  # a shard takes presence members for as long as they fit its memory
 SCALED_TABLES = 11  # memory bounds the offsets of web clients, revocations, app ids and hooks
-
-# --- what holds from the newest level on ------------------------------------------------------------------------------
-
 FUNCTIONS = 12  # adds libraries of functions, and the overdraft of scripts with `allow-oom`
 KEY_COPIES = 12  # adds COPY
 STREAM_WRITERS = 12  # a stream knows its writer, with an attempt and a lease
@@ -70,6 +67,11 @@ JOBS_EVERYWHERE = 12  # nodes ask each other for CLIENT LIST, KILL and UNBLOCK. 
 WITHDRAWALS = 12  # the table of revocations also has terminated users, and removals from channels
 HISTORY_PAGES = 12  # a gateway asks its home for a page of a channel's history
 PROVIDER_TOKENS = 12  # an app may name an identity provider, and gateways ask their homes for its keys
+
+# --- what holds from the newest level on ------------------------------------------------------------------------------
+
+PIPELINES = 13  # a connection's commands travel to the leader between its scripts
+READ_LEASES = 13  # voters promise a leader to elect nobody else for a while
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (
