@@ -6,6 +6,9 @@ use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use crate::ids::Ids;
 
+/// The memory of a string, beside its bytes.
+pub const ITEM_BYTES: usize = 32;
+
 /// The bytes of all strings in a command, plus `item_bytes` for each item of a field that is a sequence.
 #[pyfunction]
 #[pyo3(signature = (command, item_bytes = 0, /))]

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.scripting import Scripting
 from tests.core.fakes import FakeClient, FakeNode
 from tests.core.shapes import SHARDED_OLD, SHIPPED, name_of
@@ -37,6 +38,12 @@ def client(node: FakeNode) -> FakeClient:
 def slow_path(monkeypatch):
     """Makes every script run at its client's node."""
     monkeypatch.setattr(Scripting, "stays", lambda *_: True)
+
+
+@pytest.fixture
+def own_ways(monkeypatch):
+    """Lets only scripts travel in sequences. Other commands start as those do that a leader has sent back."""
+    monkeypatch.setattr(Pipeline, "may_mix", lambda _: False)
 
 
 @pytest.fixture(params=["draft", "slow_path"])

@@ -57,7 +57,7 @@ def draft_shares_its_collections():
 
 
 def sent_back_script_is_not_undone():
-    return patch.object(leader._DraftCaller, "undo", lambda *_, **__: None)
+    return patch.object(leader.DraftCaller, "undo", lambda *_, **__: None)
 
 
 def later_scripts_go_on():
@@ -75,7 +75,7 @@ def draft_is_never_full():
 
 
 def leader_opens_any_name():
-    return patch.object(leader._DraftCaller, "_open", lambda *_: iter(()))
+    return patch.object(leader.DraftCaller, "_open", lambda *_: iter(()))
 
 
 def install_forgets(part):

@@ -260,10 +260,10 @@ impl Connection {
         self.line.reply_bytes()
     }
 
-    #[getter]
-    pub fn is_congested(&self, py: Python<'_>) -> bool {
+    pub fn has_room_for(&self, py: Python<'_>, slot: u64) -> bool {
         let most = self.shared.as_ref().map_or(0, |shared| shared.borrow(py).limits.reply_bytes);
-        self.is_blocked || self.is_held_back || self.line.unsent_bytes > most
+        let is_congested = self.is_blocked || self.is_held_back || self.line.unsent_bytes > most;
+        !is_congested && self.line.bytes_held_with(slot) <= most
     }
 
     fn check_output(&self) -> PyResult<()> {

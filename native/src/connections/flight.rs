@@ -78,6 +78,6 @@ impl Flight {
         let named = (self.reads + self.writes).checked_sub(self.unnamed);
         named.is_some_and(|named| named > 0 || self.names.is_empty())
             && self.commands >= self.reads
-            && (self.bytes == 0 || self.writes > 0)
+            && (self.bytes == 0 || self.reads + self.writes > 0)
     }
 }

@@ -61,6 +61,14 @@ impl<T> Line<T> {
         number.checked_sub(self.first).and_then(|at| self.slots.get(at as usize)).is_some_and(|slot| !slot.is_filled)
     }
 
+    /// The bytes of the known replies among which this slot's reply would wait. The first slot waits for nothing.
+    pub fn bytes_held_with(&self, number: u64) -> usize {
+        match number > self.first {
+            true => self.held_bytes,
+            false => 0,
+        }
+    }
+
     /// From here on, nothing is delivered before the reply of this slot.
     pub fn hold_behind(&mut self, number: u64) {
         self.holder = self.holder.max(Some(number));

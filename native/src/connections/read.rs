@@ -7,7 +7,9 @@ use pyo3::types::{PyBytes, PyList, PyString, PyTuple, PyType};
 use pyo3::{intern, PyTraverseError, PyVisit};
 
 use super::connection::Connection;
+use super::flight::READ;
 use super::turn::Queue;
+use crate::sizes::{size_of, ITEM_BYTES};
 
 #[pyclass(subclass, module = "riverbus._native")]
 pub struct ReadBase {
@@ -27,6 +29,9 @@ pub struct ReadBase {
     queue_position: u64,
     #[pyo3(get, set)]
     pending: Option<Py<PyAny>>,
+    /// What it adds to the bytes in flight.
+    #[pyo3(get)]
+    charge_bytes: usize,
     order: u8,
     is_alone: bool,
     /// The hashes under which it is in flight. One that is alone needs none.
@@ -54,11 +59,13 @@ impl ReadBase {
         channels: Bound<'_, PyTuple>,
     ) -> PyResult<Self> {
         let order = kind.getattr(intern!(kind.py(), "order"))?.extract()?;
-        let is_alone = kind.getattr(intern!(kind.py(), "is_alone"))?.extract()?;
+        let is_alone: bool = kind.getattr(intern!(kind.py(), "is_alone"))?.extract()?;
         let named = channels.iter().take(if is_alone { 0 } else { usize::MAX });
         let names = named.map(|name| name.hash()).collect::<PyResult<Vec<_>>>()?;
+        let is_one_of_many_reads = order == READ && !is_alone;
+        let charge_bytes = if is_one_of_many_reads { size_of(command.bind(kind.py()), ITEM_BYTES) } else { 0 };
         let mut connection = session.borrow_mut();
-        connection.flight.begin(order, 1, 0, &names);
+        connection.flight.begin(order, 1, charge_bytes, &names);
         connection.is_alone |= is_alone;
         connection.last_command = Some(name.clone().unbind());
         let (slot, began) = (connection.line.reserve(), connection.active_at);
@@ -73,6 +80,7 @@ impl ReadBase {
             began,
             queue_position: 0,
             pending: None,
+            charge_bytes,
             order,
             is_alone,
             names,
@@ -90,7 +98,7 @@ impl ReadBase {
         let (py, session) = (reply.py(), self.session.bind(reply.py()));
         let state = session.borrow();
         let is_usual = !state.is_closed && self.pending.is_none();
-        let has_room = !state.has_long_replies && !state.is_congested(py);
+        let has_room = !state.has_long_replies && state.has_room_for(py, self.slot);
         let encoder = state.encoder.as_ref().filter(|_| is_usual && has_room).map(|encoder| encoder.bind(py).clone());
         drop(state);
         let Some(encoder) = encoder else { return Ok(0) };
@@ -101,7 +109,7 @@ impl ReadBase {
         let (size, mut connection) = (data.as_bytes().len(), session.borrow_mut());
         connection.check_open(self.slot)?;
         connection.line.fill(self.slot, data.unbind(), size);
-        connection.flight.end(self.order, 1, 0, &self.names);
+        connection.flight.end(self.order, 1, self.charge_bytes, &self.names);
         connection.is_alone &= !self.is_alone;
         connection.enqueue(session, Queue::Replied);
         let is_waiting = !connection.is_direct || connection.is_lagging;

@@ -89,9 +89,8 @@ class Connection:
     @property
     def reply_bytes(self) -> int:
         """Those, and the known replies that wait behind an unknown one."""
-    @property
-    def is_congested(self) -> bool:
-        """Large replies had better wait until some are written. What is held behind them doesn't count."""
+    def has_room_for(self, slot: int) -> bool:
+        """False if its reply had better wait: much is unwritten, or is held behind an earlier slot. 0 is the first."""
     def check_output(self) -> None:
         """Raises AssertionError."""
 
@@ -104,6 +103,7 @@ class ReadBase:
     channels: tuple[bytes, ...]
     slot: int
     began: float
+    charge_bytes: int  # what it adds to `bytes_in_flight`
     queue_position: int  # in the wait queues, or 0
     pending: PendingReply | None  # once the pipeline has taken its slot over
     def __new__(cls, session: Connection, command: Command, name: str, channels: tuple[bytes, ...]) -> Self: ...
@@ -140,6 +140,7 @@ class Connections:
         writes: Sequence[tuple[type, bool | Callable[[Any], bool], str | Callable[[Any], str]]],
         reads: list[type],
         blocking_writes: list[type],
+        mixable: list[type],
         publish: type,
         publish_names: dict[Any, str],
     ) -> None:
@@ -150,6 +151,7 @@ class Connections:
         """Takes the plain writes, or else the reads, with which each input begins, as far as they may start now.
 
         One blocking write may follow the plain writes. It is listed with the reads.
+        Nothing is taken of an input that goes on with other `mixable` commands.
         Returns writers and their writes, readers and their reads, the rest of each input, and the rest of the budget.
         """
     def plain_writes(self, first: Command, behind: Sequence[Command], at: int) -> list[Command]:

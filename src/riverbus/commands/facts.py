@@ -37,6 +37,7 @@ STREAM_WRITERS = 12
 ISOLATED_LISTINGS = 12
 SCRIPT_CLOCKS = 12
 WITHDRAWALS = 12
+PIPELINES = 13
 
 
 class Order(IntEnum):
@@ -176,6 +177,10 @@ def is_plain(command: Command) -> bool:
     """True for a write of one name whose work and reply are small, whatever is stored. It is logged as it is."""
     test = FACTS[type(command)].is_plain
     return test if isinstance(test, bool) else test(command)
+
+
+def may_block(command: Command) -> bool:
+    return getattr(command, "timeout_ms", None) is not None or getattr(command, "block_ms", None) is not None
 
 
 def needs_one_shard(command: Command) -> bool:

@@ -319,3 +319,6 @@ class GetEx(NamedTuple):
     expire_ms: I64 | None = None
     is_absolute: bool = False
     persist: bool = False
+
+
+LISTINGS = (DbSize, Keys, RandomKey, Scan)  # a transaction, a script or a sequence has a `ListKeys` for each

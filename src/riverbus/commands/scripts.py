@@ -7,7 +7,7 @@ from typing import Annotated, Literal, NamedTuple, TypeAlias
 from msgspec import Meta
 
 from riverbus.commands.bounds import U64, Count
-from riverbus.commands.facts import READ, WRITE, Order, Subjects, command
+from riverbus.commands.facts import PIPELINES, READ, WRITE, Command, Order, Subjects, command
 from riverbus.limits import DATABASES
 
 
@@ -38,9 +38,10 @@ class Eval(NamedTuple):
         return self.command.startswith("fcall")
 
 
+Database: TypeAlias = Annotated[int, Meta(ge=0, lt=DATABASES)]
 UserStamp: TypeAlias = tuple[Count, Count, bytes]  # a user's creation, its version, and a digest of its rights
-# What becomes of the first script that a leader has not answered. Its node sends it again, perhaps with its source. Or
-# it takes the slow path: this time, or for a while, because the leader would send the next call back as well.
+# What becomes of the first step that a leader has not answered. Its node sends it again, perhaps with its source. Or it
+# takes the slow path or its own way: this time, or for a while, because the leader would send it back again.
 Verdict: TypeAlias = Literal["again", "with source", "slow path", "stay"]
 
 
@@ -49,32 +50,42 @@ class ScriptCall(NamedTuple):
     source: bytes | None  # None: the leader probably knows it
     keys: tuple[bytes, ...]
     arguments: tuple[bytes, ...]
+    database: Database | None = None  # None: that of its `ScriptCalls`. This field and the next need `is_mixed`
+    is_read_only: bool = False
 
 
-@command("", log=222, level=11)
+# A `ScriptCall`, a command with stored names as in a `Transaction`, MULTI, EXEC or TIME. None: its node answers.
+Step: TypeAlias = "Command | None"
+
+
+@command("", log=222, level=lambda it: PIPELINES if it.is_mixed else 11)
 class ScriptCalls(NamedTuple):
-    """Takes consecutive scripts of one connection to their shard's leader, which logs `ScriptAnswers` in its place.
+    """Takes a sequence of one connection to its shard's leader, which logs `ScriptAnswers` in its place.
 
     If the leader can't run scripts, it logs this as it is. Then the reply is None, and nothing changes.
     """
 
-    calls: tuple[ScriptCall, ...]
+    calls: tuple[Step, ...]
     user: str
     user_stamp: UserStamp
     protocol: Literal[2, 3]
-    database: Annotated[int, Meta(ge=0, lt=DATABASES)]
+    database: Database
     awaited: tuple[bytes, ...]  # names that the scripts use without declaring them, and that were reserved
+    is_mixed: bool = False  # it has other steps than scripts that may write
 
 
 @command("", log=223, level=11)
 class ScriptAnswers(NamedTuple):
-    """Has the encoded replies to the first of some `ScriptCalls`. The others have had no effect.
+    """Has the encoded replies to the first steps of a `ScriptCalls`. The others have had no effect.
+
+    A reply is empty where the client's node makes it: for MULTI, EXEC, a PUBLISH, and a step that is None. If a
+    transaction has failed, MULTI has the error, and its other replies are empty.
 
     Reply: this command, or None if the effects at the front of its entry were not applied.
     """
 
     replies: tuple[bytes, ...]
-    messages: Count  # that these scripts have published
+    messages: Count  # that these steps have published
     verdict: Verdict
     reserved: tuple[bytes, ...]  # names for which the next script has to wait
 

@@ -141,6 +141,7 @@ class Driver(Turning):
         self._configure_clients(engine, self.clients)
         registry, codec = engine.registry, Codec(SCRIPT_PARSERS, command_to_check, ENCODERS)
         registry.interpreter = LuaInterpreter(registry.queue, codec, random.getrandbits(64), registry.request_budget)
+        registry.scripting.encoders = ENCODERS
         if self.data is not None:
             self.loop.add_reader(log.fileno(), self._on_log)
         self._begin_turn()  # the engine has to know the time before its first input

@@ -162,6 +162,7 @@ class SimNode(SimProcess):
         registry, codec = engine.registry, Codec(SCRIPT_PARSERS, command_to_check, ENCODERS)
         lua = LuaInterpreter(registry.queue, codec, self.id)
         registry.interpreter = Paced(lua, self._defer_script, self._scripts, swarm.delayed_scripts)
+        registry.scripting.encoders = ENCODERS
         engine.deadline.wait_s = swarm.wait_s
         if swarm.gateways:
             engine.feeds.start(parse_forwarded, (RESP2, RESP3), CLUSTER_ID, limits.FEED_KEEP_S)

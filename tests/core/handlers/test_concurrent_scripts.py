@@ -309,7 +309,7 @@ def test_any_interleaving_of_a_pipeline_has_the_results_of_its_order(seed, shard
     client.node.registry.interpreter = LineInterpreter(steps.append)
     client.send(*scripts)
     for _ in range(1000):
-        if client.session.pipeline.execution is None:
+        if client.session.pipeline.is_idle:
             break
         run_some_turns(client.node)
         if steps:

@@ -162,6 +162,7 @@ def test_ten_thousand_publishes_are_in_flight_at_once(make_node) -> None:
     ],
     ids=["elsewhere", "its own", "a read first", "of all", "behind one of all", "one of two", "moved"],
 )
+@pytest.mark.usefixtures("own_ways")
 def test_only_what_is_about_the_same_names_waits(make_node, commands: list[Command], count: int) -> None:
     """So an application that shares one connection does many things at once."""
     node = make_node()

@@ -50,6 +50,7 @@ def test_publishes_of_a_transaction_keep_their_order(node: FakeNode, client: Fak
     assert [fields[1] for _, fields in entries] == [b"1", b"2", b"3", b"4"]
 
 
+@pytest.mark.usefixtures("own_ways")
 def test_nothing_of_the_connection_overtakes_a_transaction(node: FakeNode, client: FakeClient) -> None:
     client.send(Multi(), publish(b"a", b"1"), Exec(), Ping(None), publish(b"a", b"2"))
     assert client.read() == [b"OK", b"QUEUED"]

@@ -13,6 +13,7 @@ import pytest
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.engine import Engine
 from riverbus.core.ports.results import AppliedEntry
+from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.transaction import QueuedTransaction
 from riverbus.core.turn.host import ReplicaHost
 from riverbus.limits import APPLIED_PER_TURN, BATCH_COMMANDS_MAX, COMMANDS_PER_TURN, PUBLISH_RUN_BYTES_MAX
@@ -45,6 +46,7 @@ FORMS = ["PUBLISH {} m{}", "PUBLISH {} m{}", "SPUBLISH {} m{}", "BUS.PUBLISH {} 
 TRIMS = ["MAXLEN 3", "MAXLEN ~ 2", "MAXLEN ~ 0 LIMIT 3", "MAXLEN 0", "MINID 1", "NOMKSTREAM MAXLEN 3", "ACKED MAXLEN 1"]
 CAPPED = "XADD {} MAXLEN 5 * f m{}"
 NUMBERED = "BUS.PUBLISHRUN {0} producer {1} m{1}"
+WITHOUT_SEQUENCES = patch.object(Pipeline, "may_mix", lambda _: False)
 IMPATIENT = f"{SETUP[0]} wait=0.8"
 
 
@@ -94,9 +96,10 @@ def compare(*lines: str, cluster: str = SETUP[0], least: int = 1) -> list[object
     with (
         patch("riverbus.limits.BATCH_COMMANDS_MAX", 1),
         patch.object(QueuedTransaction, "queue_writes", return_value=0),
+        WITHOUT_SEQUENCES,
     ):
         expected = outcome_of(lines, cluster)
-    with patch.object(Engine, "submit", autospec=True, side_effect=Engine.submit) as submitted:
+    with patch.object(Engine, "submit", autospec=True, side_effect=Engine.submit) as submitted, WITHOUT_SEQUENCES:
         assert outcome_of(lines, cluster) == expected
     writes = [call.args[1] for call in submitted.mock_calls]
     sizes = [len(getattr(write.commands[0], "commands", write.commands)) for write in writes]

@@ -26,10 +26,13 @@ from typing import NamedTuple
 from riverbus import limits
 from riverbus._native import GlobIndex, Run
 from riverbus.commands import (
+    FACTS,
     Command,
+    Order,
     Publish,
     PublishOnce,
     PublishRun,
+    ScriptCall,
     ScriptCalls,
     Transaction,
     split_name,
@@ -224,7 +227,16 @@ def _watcher_at(origin: int) -> int:
     return ~origin
 
 
-def names_awaited_by(scripts: ScriptCalls) -> list[bytes]:
-    """Returns the names whose reservations the scripts wait for at their node. The leader checks their other names."""
-    declared = [stored_name(key, scripts.database) for call in scripts.calls for key in call.keys]
-    return [*declared, *scripts.awaited]
+def names_awaited_by(scripts: ScriptCalls, with_reads: bool = False) -> list[bytes]:
+    """Returns the names whose reservations a sequence waits for at its node, and perhaps those that it only reads.
+
+    The leader checks the other names that its scripts use.
+    """
+    names = list(scripts.awaited)
+    for step in scripts.calls:
+        if type(step) is ScriptCall:
+            database = scripts.database if step.database is None else step.database
+            names += [stored_name(key, database) for key in step.keys]
+        elif step is not None and (with_reads or FACTS[type(step)].order is Order.WRITE):
+            names += touched_by(step)
+    return names

@@ -93,6 +93,10 @@ class BlockedReads:
         """The number of blocked clients."""
         return self.waiting.waiter_count - self.tracked
 
+    def has_pop_for(self, key: bytes) -> bool:
+        """True if a blocked client waits to pop from this key."""
+        return any(type(waiter.group) is str for waiter in self.waiting.waiters_of(key))
+
     def add(self, read: BlockedRead, deadline: float = inf, position: int = 0) -> None:
         position = self.waiting.add(read, read.channels, deadline, position)
         read.queue_position = position  # type: ignore[misc]  # a slot of subclasses

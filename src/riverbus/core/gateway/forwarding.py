@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
 from riverbus import limits
-from riverbus.commands import PUBLISH_NAMES, Answered, Command, Order, Publish, Traced, XRead
+from riverbus.commands import PUBLISH_NAMES, Answered, Command, Order, Publish, Traced, XRead, may_block
 from riverbus.commands.fields import decode_fields
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.feeds.proxies import adopt, state_of
-from riverbus.core.gateway.placement import bare, is_repeatable, may_block
+from riverbus.core.gateway.placement import bare, is_repeatable
 from riverbus.core.gateway.send_window import SendWindow
 from riverbus.core.model.counters import HOME_LOST
 from riverbus.messages import XADD, ErrorReply

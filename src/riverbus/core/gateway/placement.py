@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from riverbus import commands, limits
-from riverbus.commands import FACTS, Command, Order, is_plain
+from riverbus.commands import FACTS, Command, Order, is_plain, may_block
 from riverbus.core.delivery.durable.names import PREFIX
 from riverbus.core.sessions.client_memory import command_bytes
-from riverbus.messages import XADD
 
 SUBSCRIBING = frozenset((commands.Subscribe, commands.BusSubscribe))
 _LEAVING = frozenset((commands.Unsubscribe, commands.BusUnsubscribe, commands.Reset, commands.Quit))
@@ -34,6 +33,8 @@ _ALWAYS = STAYING | {
 }
 OWN_COMMANDS = _ALWAYS | {commands.Publish, commands.Hello, commands.ClientSetName}
 KEY_WRITES = frozenset(kind for kind, facts in FACTS.items() if facts.is_plain) - OWN_COMMANDS  # some are plain
+# These need not see a subscriber's subscriptions, so they stay in the batch of the commands before them.
+_ALIKE_AT_HOME = frozenset((commands.Publish, commands.Select, commands.Answered))
 # Beside reads, these change nothing but their own connection, or nothing by running twice.
 _REPEATABLE = (_ALWAYS - STAYING - {commands.PublishOnce, commands.PublishRun}) | {
     commands.AclDryRun,
@@ -105,10 +106,6 @@ def needs_subscriptions(command: Command) -> bool:
     return type(command) in STAYING or type(command) is commands.Monitor or _is_durable(command)
 
 
-def may_block(command: Command) -> bool:
-    return getattr(command, "timeout_ms", None) is not None or getattr(command, "block_ms", None) is not None
-
-
 def is_repeatable(command: Command) -> bool:
     """True if the command may run again at another home, given that its connection was not pinned."""
     if type(command) is commands.XRead:  # a new `$` would skip what has come meanwhile
@@ -142,6 +139,6 @@ def _separates(last: Command, command: Command, is_pinned: bool, is_subscriber: 
         return True
     if not is_subscriber:
         return False
-    writes_key = type(command) in KEY_WRITES or (type(command) is commands.Publish and command.kind == XADD)
-    is_own = runs_at_gateway(command) and not writes_key and not is_pinned
+    may_run_at_home = type(command) in KEY_WRITES or type(command) in _ALIKE_AT_HOME
+    is_own = runs_at_gateway(command) and not may_run_at_home and not is_pinned
     return is_own or needs_subscriptions(command) or may_block(command) or may_block(last)

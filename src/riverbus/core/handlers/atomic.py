@@ -16,9 +16,9 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 from riverbus import commands, limits
-from riverbus.commands import FACTS, Command, Order, Publish, argument_work, is_plain, names_keys
+from riverbus.commands import FACTS, LISTINGS, Command, Order, Publish, argument_work, is_plain, names_keys
 from riverbus.core.handlers.channels import own_stream_first
-from riverbus.core.handlers.listings import LISTINGS, as_listing, isolates_listings
+from riverbus.core.handlers.listings import as_listing, isolates_listings
 from riverbus.core.handlers.parts import (
     COUNTED,
     are_replies_too_large,

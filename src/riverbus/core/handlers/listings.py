@@ -10,8 +10,6 @@ from riverbus.core.ports.view import ClusterView
 from riverbus.core.sessions.registry import Registry
 from riverbus.limits import PATTERN_BYTES_MAX
 
-LISTINGS = (DbSize, Keys, RandomKey, Scan)
-
 
 def isolates_listings(view: ClusterView) -> bool:
     """True if one log has all keys, and can hold listings and their stamps."""

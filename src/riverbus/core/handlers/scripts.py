@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Self
+from itertools import chain, islice
 
 from riverbus.commands import (
     Command,
@@ -20,15 +20,14 @@ from riverbus.commands import (
     ScriptFlush,
     ScriptKill,
     ScriptLoad,
-    declared_names,
 )
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.reads import expect
-from riverbus.core.handlers.scripting.jobs import Job
 from riverbus.core.handlers.scripting.libraries import LibrariesDraft
 from riverbus.core.handlers.scripting.queue import ScriptQueue
+from riverbus.core.handlers.scripting.sequence import CommandSequence
 from riverbus.core.handlers.scripting.sources import fetch, flush_scripts
 from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.steps import NOTHING, Steps, Task, slices
@@ -38,26 +37,11 @@ from riverbus.core.ports.interfaces import ScriptAborted
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
+from riverbus.limits import SEQUENCE_COMMANDS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
 
 SCRIPTS = (Eval, ScriptLoad, FunctionLoad, FunctionRestore, FunctionDelete)  # a transaction with one runs as a job
 _KILL_TRIES, _KILL_PAUSE_S = 40, 0.05  # together longer than a script waits for its draft and runs there
-
-
-class BatchedScript(Job):
-    """Lets the first scripts of all idle connections start together, without their pipelines."""
-
-    @staticmethod
-    def takes(session: Session, command: Eval) -> bool:
-        claimed = session.registry.blocked.claims.newest
-        follows_pop = bool(claimed) and not claimed.keys().isdisjoint(declared_names(command))
-        is_idle = not session.commands_in_flight and not session.writes_in_flight
-        return is_idle and not follows_pop and session.registry.interpreter is not None
-
-    @classmethod
-    def start_all(cls, registry: Registry, batch: list[Self]) -> None:
-        for job in batch:
-            ScriptQueue(job.session).add(job)
 
 
 def evaluate(session: Session, command: Eval | ScriptLoad) -> Reply:
@@ -65,10 +49,10 @@ def evaluate(session: Session, command: Eval | ScriptLoad) -> Reply:
     if session.registry.interpreter is None:
         return NO_INTERPRETER
     job = _new_job(session, command)
-    job.runs_here = type(command) is ScriptLoad
-    execution = session.pipeline.execution
-    queue = execution if isinstance(execution, ScriptQueue) else ScriptQueue(session)
-    queue.add(job)
+    if type(command) is ScriptLoad:
+        ScriptQueue(session).add(job)
+    else:
+        CommandSequence.start_all(session.registry, [job])
     return NOTHING
 
 
@@ -84,15 +68,14 @@ def exec_with_scripts(session: Session, queued: Sequence[Command], watched: Mapp
             singles.append(command)
     job = _new_job(session, Exec())
     job.queued, job.watched = singles, watched
-    job.take_slow_path("transaction")
+    job.count_as_slow("transaction")
     ScriptQueue(session).add(job)
     return NOTHING
 
 
-def _new_job(session: Session, command: Command) -> Job:
-    job = BatchedScript(session, command, session.pipeline.command_name, ())
-    if session.pipeline.is_muted:
-        session.pipeline.adopt(job).is_muted = True
+def _new_job(session: Session, command: Command) -> CommandSequence:
+    job = CommandSequence(session, command, session.pipeline.command_name, ())
+    job.is_muted = session.pipeline.is_muted
     return job
 
 
@@ -187,13 +170,13 @@ def _kill_anywhere(killer: Session, functions: bool) -> Task[bool]:
     """
     registry, backend = killer.registry, killer.backend
     question = cluster_query.encode(cluster_query.StopFunctions() if functions else cluster_query.StopScripts())
-    first_jobs = yield from _first_jobs(registry)
+    first_scripts = yield from _first_scripts(registry)
     for _ in range(_KILL_TRIES):
         answers = yield from awaiting(registry, partial(backend.ask_peers, question))
         found = cluster_query.decode_answers(answers, cluster_query.Counts)
         if any(each.counts == [1] for each in found) or registry.stop_scripts(functions):
             return True
-        is_under_way = any(queue.jobs and queue.jobs[0] is job for queue, job in first_jobs)
+        is_under_way = any(_first_script(session) is script for session, script in first_scripts)
         if killer.is_closed or not is_under_way:
             break
         yield from awaiting(
@@ -204,11 +187,23 @@ def _kill_anywhere(killer: Session, functions: bool) -> Task[bool]:
     return False
 
 
-def _first_jobs(registry: Registry) -> Task[list[tuple[ScriptQueue, Job]]]:
+def _first_scripts(registry: Registry) -> Task[list[tuple[Session, Command]]]:
     """Finds the first unanswered script of each connection."""
     found = []
     for sessions in slices(list(registry.by_id.values())):
-        executions = [each.pipeline.execution for each in sessions if not each.is_closed]
-        found += [(queue, queue.jobs[0]) for queue in executions if isinstance(queue, ScriptQueue) and queue.jobs]
+        found += [(each, script) for each in sessions if (script := _first_script(each)) is not None]
         yield len(sessions)
     return found
+
+
+def _first_script(session: Session) -> Command | None:
+    """Returns the first script of a connection's slow path or sequence, or None."""
+    if session.is_closed:
+        return None
+    pipeline = session.pipeline
+    if isinstance(pipeline.execution, ScriptQueue):
+        return next((job.command for job in pipeline.execution.jobs), None)
+    if pipeline.sequence is None:
+        return None
+    upcoming = chain([pipeline.sequence.command], islice(pipeline.backlog, SEQUENCE_COMMANDS_MAX))
+    return next((command for command in upcoming if type(command) is Eval), None)

@@ -18,6 +18,7 @@ from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import APPENDING, Result, Write, ack_of
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
 from riverbus.core.sessions.registry import Registry
+from riverbus.core.sessions.sequencing import SHORT_TRANSACTIONS
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import FEW_WRITES, QUEUED, reply_of_exec
 from riverbus.core.sessions.writing import is_allowed_now, needs_node_size, with_node_size
@@ -74,6 +75,9 @@ class ShortTransactions:
             if session.reply_bytes > limits.OUTBOX_HIGH_BYTES or session.unread_bytes > limits.OUTBOX_UNREAD_BYTES:
                 continue
             if session.commands_in_flight and not session.pipeline.has_room():
+                continue
+            are_all_short = SHORT_TRANSACTIONS.issuperset(map(type, commands))
+            if not are_all_short and session.pipeline.opens_sequence(commands[0], commands, 1):
                 continue
             session.active_at = now
             taken = self.take_all(session, commands, 1)

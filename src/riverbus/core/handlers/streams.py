@@ -44,9 +44,12 @@ def expects_one_log(session: Session, name: bytes) -> bool:
 
     The Python client 0.1 knows no CHANNEL: its stream commands are meant for the channel, whatever the rule.
     """
+    return is_client_0_1(session) and session.backend.view.rule_of(name).streams == APART
+
+
+def is_client_0_1(session: Session) -> bool:
     library = session.library
-    is_old = library.get("lib-name") == b"riverbus" and library.get("lib-ver", b"").startswith(b"0.1.")
-    return is_old and session.backend.view.rule_of(name).streams == APART
+    return library.get("lib-name") == b"riverbus" and library.get("lib-ver", b"").startswith(b"0.1.")
 
 
 def _reads_channel(session: Session, name: bytes) -> bool:

@@ -29,6 +29,7 @@ from riverbus.core.handlers import (
     writers,
 )
 from riverbus.core.handlers.parts import SEEDED
+from riverbus.core.handlers.scripting.sequence import CommandSequence
 from riverbus.core.sessions.pipeline import Handler
 from riverbus.core.sessions.registry import Batched
 
@@ -85,6 +86,6 @@ def _usual(command: Any, order: Order) -> Handler:
 HANDLERS: dict[type, Handler] = _own()
 HANDLERS |= {kind: _usual(kind, facts.order) for kind, facts in FACTS.items() if kind not in HANDLERS and facts.order}
 BATCHED: dict[type, type[Batched]] = {XRead: tails.TailReader, XReadGroup: groups.GroupRead}
-BATCHED[Eval] = scripts.BatchedScript
+BATCHED[Eval] = CommandSequence
 BATCHED |= dict.fromkeys((PopFirst, ListMove), pops.BlockingPop)
 BATCHED |= {kind: keys.KeyRead for kind, handler in HANDLERS.items() if handler is keys.read and kind not in SEEDED}

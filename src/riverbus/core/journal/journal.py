@@ -16,15 +16,16 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import accumulate, chain
 from struct import Struct
 from typing import NamedTuple, TypeAlias
 
 import msgspec
 
+from riverbus.commands import ScriptAnswers, ScriptCalls
 from riverbus.core.journal.web_refusals import WebRefusals
 from riverbus.core.ports.interfaces import ReplyEncoder
-from riverbus.core.ports.results import AppliedEntry
+from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.ports.writes import Write
 from riverbus.limits import JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
 from riverbus.messages import MessageId
@@ -140,9 +141,11 @@ class EntryPage:
 
         Returns None if the message came from another node.
         """
-        position = bisect_right(self.sent[::SENT], run.at) - 1
-        if position < 0:
+        # The runs of sequences precede those of their entry's other batches, so `sent` is not sorted.
+        earlier = [(first, position) for position, first in enumerate(self.sent[::SENT]) if first <= run.at]
+        if not earlier:
             return None
+        _, position = max(earlier)
         first, moment, leader, term, why, waited_ms, at, size = self.sent[position * SENT : (position + 1) * SENT]
         before = sum(self._run(number).length for number in range(first, run.at)) + id_.seq - run.first.seq
         askers, counts, submitted = msgspec.msgpack.decode(self.parts[at : at + size])
@@ -259,6 +262,7 @@ class Journal:
         self._full_bytes = 0  # the size of all pages but the newest of each shard
         # For each batch of this node in the present entry: the numbers at which its runs begin and end.
         self._own_runs: dict[int, tuple[int, int]] = {}
+        self._own_messages: dict[int, list[int]] = {}  # by batch: how many each of its sequences has published
         self._on_disk = array("q")  # moment, shard, index: the log was on disk up to there
         self.leaders: dict[tuple[int, int], int] = {}  # by shard and term
         self.replayed: Mapping[int, int] = {}  # by shard: entries up to here are older than this node's start
@@ -312,7 +316,25 @@ class Journal:
             first, count = count, count + len(batch.appended)
             if batch.origin == origin:
                 self._own_runs[batch.seq] = first, count
+        has_effects = count > page.run_count and not applied.results[0].seq and len(applied.results) > 1
+        if has_effects:
+            self._share_effects(applied.results, page.run_count, origin)
         page.run_count = count
+
+    def _share_effects(self, batches: Sequence[BatchResult], first_run: int, origin: int) -> None:
+        """Finds the runs of this node's sequences among their entry's effects, which are its first batch."""
+        self._own_messages = {}
+        answered = [batch for batch in batches if set(map(type, batch.ops)) == {ScriptAnswers}]
+        counts = [[answers.messages for answers in batch.ops] for batch in answered]
+        starts = [0, *accumulate(count for _, count in batches[0].appended.counts())]
+        if sum(map(sum, counts)) != starts[-1]:  # an XADD was a duplicate
+            return
+        end = 0
+        for batch, messages in zip(answered, counts, strict=True):
+            start, end = end, end + sum(messages)
+            if batch.origin == origin:
+                self._own_runs[batch.seq] = first_run + bisect_left(starts, start), first_run + bisect_left(starts, end)
+                self._own_messages[batch.seq] = messages
 
     def add_fed(self, shard: int, runs: Sequence[FedRun]) -> None:
         """Records the runs that a gateway is fed now. It sees no entries, so its journal numbers them by itself."""
@@ -346,6 +368,8 @@ class Journal:
         if first == end:
             return  # nothing was published
         page = self._page
+        if type(writes[0].commands[0]) is ScriptCalls:
+            messages = self._own_messages[seq]
         waited_ms = sent[0] // _MS - int(writes[0].submitted_at * 1000)
         if waited_ms < _LATE_MS:
             waited_ms = 0

@@ -31,10 +31,12 @@ from riverbus.limits import (
     SESSION_INFLIGHT_BYTES_MAX,
 )
 
+ITEM_BYTES = 32  # the memory of a string, beside its bytes
+
 
 def command_bytes(command: Command) -> int:
     """Returns about how much memory a command that waits to be carried out holds."""
-    return 256 + size_of(command, 32)
+    return 256 + size_of(command, ITEM_BYTES)
 
 
 class ClientMemory:

@@ -1,6 +1,7 @@
 """Makes the replies that need more than one quantum, or the disk, or room in the socket.
 
-`LongReplies` runs a connection's tasks for them one at a time, which keeps reads in order and bounds memory.
+`LongReplies` runs a connection's tasks for them one at a time, in the order of their slots. That keeps reads in
+order, and bounds memory: a reply waits while the socket is full, or while much is held behind an unanswered command.
 `StreamingEncoder` encodes one reply in chunks.
 
 Nothing predicts a reply's size. The protocol's encoder gives up at CHUNK_BYTES, and is then given fewer items.
@@ -8,10 +9,12 @@ Nothing predicts a reply's size. The protocol's encoder gives up at CHUNK_BYTES,
 
 from __future__ import annotations
 
+from bisect import insort
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from inspect import GEN_SUSPENDED, getgeneratorstate
+from inspect import GEN_CREATED, getgeneratorstate
 from itertools import chain
+from operator import itemgetter
 from types import GeneratorType
 from typing import Any, Protocol
 
@@ -41,6 +44,7 @@ from riverbus.messages import (
 )
 
 CHUNK_BYTES = QUANTUM_US * BYTES_PER_US
+_TASK_BYTES = 1024  # the memory of a reply that has not begun
 _PAIR_US = 30  # to begin with the entries of a stream, however few
 _SHAPES: dict[Wrap, str] = {Members: "set", Fields: "map"}
 
@@ -107,7 +111,7 @@ class LongReplies:
         self._pipeline = pipeline
         self._backend = session.backend
         self._queue = session.registry.queue
-        self.tasks: list[Task[None]] = []
+        self.tasks: list[tuple[int, Task[None]]] = []  # each with its slot
         self.held_bytes = 0  # of the first reply, so far
         self._is_parked = False  # the first task waits for the disk
         self._unfetched: list[bytes] = []  # keys of the reads that wait with it
@@ -116,23 +120,32 @@ class LongReplies:
 
     def may_advance(self) -> bool:
         """True if the first reply waits neither for the disk nor for room in the socket."""
-        return not self._is_parked and (self._overdue > 0 or not self._session.is_congested)
+        if self._is_parked:
+            return False
+        slot, task = self.tasks[0]
+        # One that has begun may be ahead of the reply that all others wait for.
+        return self._overdue > 0 or self._session.has_room_for(0 if _has_begun(task) else slot)
+
+    @property
+    def memory_bytes(self) -> int:
+        return self.held_bytes + _TASK_BYTES * len(self.tasks)
 
     def add(self, pending: PendingReply, produce: Callable[[], Reply], read: Command | None = None) -> None:
         """Queues a reply. The keys of `read` are fetched together with those of the other reads that wait."""
-        self._enqueue(self._make(pending, produce), read)
+        self._enqueue(pending.slot, self._make(pending, produce), read)
 
     def start(self, pending: PendingReply, produce: Callable[[], Reply]) -> None:
         """Begins a reply now, and queues what is left of it. No other reply may be waiting."""
         if not self._queue.advance(task := self._make(pending, produce)):
             self._is_parked = self._queue.park(self._on_fetched)
-            self._enqueue(task, pending.asked)
+            self._enqueue(pending.slot, task, pending.asked)
 
     def advance(self) -> None:
         """Works on the replies in order, while the turn has time and the socket has room."""
         tasks = self.tasks
         while tasks and self._queue.left > 0 and self.may_advance():
-            if self._queue.advance(tasks[0]):
+            _, task = tasks[0]
+            if self._queue.advance(task):
                 del tasks[:1]  # it is empty if the connection was closed meanwhile
                 self._overdue = max(0, self._overdue - 1)
             else:
@@ -149,10 +162,11 @@ class LongReplies:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _enqueue(self, task: Task[None], read: Command | None) -> None:
+    def _enqueue(self, slot: int, task: Task[None], read: Command | None) -> None:
         if read is not None and self._host.warming is not None:
             self._unfetched += touched_by(read)[: limits.COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
-        self.tasks.append(task)
+        begun = 1 if self.tasks and _has_begun(self.tasks[0][1]) else 0
+        insort(self.tasks, (slot, task), begun, key=itemgetter(0))
         self._session.wants_room = self._session.has_long_replies = True
         self._session.mark_dirty()
         if self._timer is None:
@@ -181,7 +195,7 @@ class LongReplies:
         self._timer = None
         if replies := self.tasks:
             is_blocking = self._pipeline.is_in_blocking_read
-            self._overdue = len(replies) if is_blocking else int(getgeneratorstate(replies[0]) == GEN_SUSPENDED)
+            self._overdue = len(replies) if is_blocking else int(_has_begun(replies[0][1]))
             self._session.want_turn()
             self._set_timer()
 
@@ -216,6 +230,10 @@ class LongReplies:
         self.held_bytes = size + source_bytes
         if self.held_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
             self._host.client_memory.weigh(self._session)
+
+
+def _has_begun(task: Task[None]) -> bool:
+    return getgeneratorstate(task) != GEN_CREATED
 
 
 def lookups(backend: Backend, command: Command | None) -> Iterator[Callable[[], object]]:

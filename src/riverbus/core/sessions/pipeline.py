@@ -7,7 +7,7 @@
 | backlog  | any command                 | an earlier command of its connection has not started                        |
 | proxy    | any command at a gateway    | its proxy is busy; one for the proxy, while the gateway owes a reply        |
 | feed     | some commands at a gateway  | the feed is behind: SUBSCRIBE, and a subscriber's PING or UNSUBSCRIBE       |
-| alone    | any command                 | an EXEC, a script or a blocking command runs; scripts may follow a script   |
+| alone    | any command                 | an EXEC, a sequence, a script or a blocking command runs                    |
 | output   | any command                 | more than OUTBOX_HIGH_BYTES of replies are unwritten                        |
 | unread   | all but plain writes        | the client has more than OUTBOX_UNREAD_BYTES to read                        |
 | fetch    | any command                 | data for its checks is fetched from the disk, or from a gateway's home      |
@@ -21,7 +21,7 @@
 
 A command that the connection's state refuses, or that MULTI queues, is answered after the row `pause`. A command that
 waits goes to the backlog, which resumes at the end of a turn, never while an entry is being applied. Writes don't wait
-for each other: their slots keep the replies in order.
+for each other. Commands that would, by `work` or `order`, start as one sequence, whose order is ALONE (sequencing.py).
 
 `GatewaySession` applies `proxy` and `feed`, and `Pipeline._try_start` the rows below. Inside EXEC, `Execution` applies
 `order`, `shard` and `turn`. A connection is *ordinary* if its state refuses, queues and mutes nothing, and *direct* if
@@ -32,12 +32,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from itertools import chain
+from itertools import chain, islice
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from riverbus import limits
-from riverbus._native import NotYet, ReadBase
+from riverbus._native import NotYet, ReadBase, size_of
 from riverbus.commands import (
     FACTS,
     Answered,
@@ -62,9 +62,13 @@ from riverbus.core.delivery.claims import DeferredRead
 from riverbus.core.delivery.replies import Owner, PendingReply, error_reply
 from riverbus.core.loop.cold_reads import STUCK_REPLY, DiskStuck
 from riverbus.core.loop.steps import NOTHING, Task
+from riverbus.core.model.levels import PIPELINES
 from riverbus.core.model.refusals import NO_AUTH, subscriber_refusal
-from riverbus.core.sessions.client_memory import command_bytes
+from riverbus.core.model.rules import QUORUM
+from riverbus.core.ports.writes import ack_of
+from riverbus.core.sessions.client_memory import ITEM_BYTES, command_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, LongReplies
+from riverbus.core.sessions.sequencing import MAY_OPEN, Sequencing, count_without_sequence
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
 from riverbus.core.sessions.work_window import WorkWindow
 from riverbus.core.sessions.writing import start_batch
@@ -77,7 +81,7 @@ if TYPE_CHECKING:
 
 Handler: TypeAlias = Callable[["Session", Any], Reply]  # NOTHING: it has reserved a reply slot, or has no reply
 
-_WRITE, _READ = Order.WRITE, Order.READ  # an enum lookup takes as long as a call
+_WRITE, _READ, _ALONE = Order.WRITE, Order.READ, Order.ALONE  # an enum lookup takes as long as a call
 _UNBOUNDED = frozenset((bytes, list, dict, Couples, Members, Pairs, GeneratorType))  # such replies may be long
 
 
@@ -87,7 +91,6 @@ class Pipeline:
     __slots__ = (
         "_asked",
         "_backend",
-        "_backlog",
         "_backlog_bytes",
         "_backpressure",
         "_claims",
@@ -97,18 +100,22 @@ class Pipeline:
         "_handlers",
         "_is_ordinary",
         "_long",
+        "_own_ways",
         "_pending",
         "_queue",
         "_rights",
         "_session",
         "_waiting",
         "_warming",
+        "backlog",
         "command_name",
         "execution",
         "is_awaited",
         "is_muted",
         "owner",
         "reply_mode",
+        "sequence",
+        "sequencing",
         "window",
     )
 
@@ -121,7 +128,7 @@ class Pipeline:
         self._claims = session.registry.blocked.claims.newest
         self._deferred: DeferredRead | None = None
         self._warming: Task[None] | None = None  # fetches from the disk what the next command needs
-        self._backlog: deque[Command] = deque()
+        self.backlog: deque[Command] = deque()
         self._backlog_bytes = 0
         self._queue = session.registry.queue
         self._long = LongReplies(session, self, session.registry)
@@ -134,6 +141,9 @@ class Pipeline:
         self.is_muted = False  # the present command is not answered
         self.owner: Owner = self  # gets the reply of the present command: this pipeline, or an EXEC
         self.execution: Execution | None = None
+        self.sequence: Any = None  # under way (core/handlers/scripting/sequence.py)
+        self.sequencing: Sequencing | None = None  # if the last one was cut short
+        self._own_ways = 0  # so many of the commands that are being started open no sequence
         self.window = WorkWindow()
         self._pending: dict[PendingReply, tuple[type, int] | None] = {}  # each with its share of the window
         self.is_awaited = False  # the session has commands of its own that wait for its replies
@@ -142,7 +152,7 @@ class Pipeline:
     def has_room(self) -> bool:
         """True if the connection may send more commands: few enough are under way, and no full shard holds it back."""
         return (
-            self._session.commands_in_flight + len(self._backlog) < limits.SESSION_INFLIGHT_COMMANDS_MAX
+            self._session.commands_in_flight + len(self.backlog) < limits.SESSION_INFLIGHT_COMMANDS_MAX
             and self._session.bytes_in_flight + self._backlog_bytes < limits.SESSION_INFLIGHT_BYTES_MAX
             and self._session not in self._backpressure.waiting
         )
@@ -150,12 +160,12 @@ class Pipeline:
     @property
     def is_idle(self) -> bool:
         """True if no command waits to be carried out, and none keeps the others waiting."""
-        return not self._backlog and not self._session.is_alone
+        return not self.backlog and not self._session.is_alone
 
     @property
     def has_backlog(self) -> bool:
         """True if commands wait to be carried out."""
-        return bool(self._backlog)
+        return bool(self.backlog)
 
     @property
     def is_in_blocking_read(self) -> bool:
@@ -166,7 +176,9 @@ class Pipeline:
     def held_bytes(self) -> int:
         """The memory of the commands that are under way or wait."""
         executed = 0 if self.execution is None else self.execution.held_bytes
-        return self._session.bytes_in_flight + self._backlog_bytes + executed + self._long.held_bytes
+        if self.sequence is not None:
+            executed += command_bytes(self.sequence.command)
+        return self._session.bytes_in_flight + self._backlog_bytes + executed + self._long.memory_bytes
 
     def update_ordinary(self) -> None:
         """Recomputes whether the connection's commands may skip the checks of its state, and bypass this pipeline.
@@ -189,7 +201,7 @@ class Pipeline:
         """Works out again whether the connection's commands may start without this pipeline."""
         session = self._session
         session.is_direct = (
-            self._is_ordinary and not self._backlog and session.tracking is None and session.may_be_direct
+            self._is_ordinary and not self.backlog and session.tracking is None and session.may_be_direct
         )
 
     # --- commands in ------------------------------------------------------------------------------------------------
@@ -199,13 +211,15 @@ class Pipeline:
         session = self._session
         at = 0
         end = len(commands)
-        while at < end and not self._backlog:
+        self._own_ways = 0
+        while at < end and not self.backlog:
             started = self._try_start(commands[at], commands, at + 1)
             if not started:
                 break
             at += started
+            self._own_ways -= started
         if at < end and not session.is_closing:
-            self._backlog += commands[at:]
+            self.backlog += commands[at:]
             self._backlog_bytes += sum(map(command_bytes, commands[at:]))
             session.is_direct = False
         if not session.is_direct:
@@ -226,6 +240,10 @@ class Pipeline:
         is_occupied = session.is_alone or session.reply_bytes or session.unread_bytes
         if is_occupied and self._waits_for_connection(asked):
             return 0
+
+        has_followers = at < len(behind)
+        if has_followers and self._own_ways <= 0 and self.opens_sequence(asked, behind, at):
+            return self._try_sequence(asked, len(behind) - at)
 
         if type(asked) is Multi:
             taken = self._try_short_transaction(behind, at)
@@ -252,7 +270,7 @@ class Pipeline:
 
         command = in_database(asked, session.database) if session.database else asked
         is_busy = session.commands_in_flight or session.writes_in_flight or session.is_blocked
-        if is_busy and self.execution is None and self._waits_for_earlier(facts, command):
+        if is_busy and self._waits_for_earlier(facts, command):
             return 0
         if self._claims and self._waits_for_pops(facts, asked, command):
             return 0
@@ -267,9 +285,7 @@ class Pipeline:
         """True if a command has to wait behind one that runs alone, or for the client to read its replies."""
         session = self._session
         if session.is_alone:
-            may_follow = self.execution is not None and self.execution.admits(command)
-            if not may_follow:
-                return True
+            return True
         if session.reply_bytes > limits.OUTBOX_HIGH_BYTES:
             session.wants_room = True
             return True
@@ -352,6 +368,43 @@ class Pipeline:
             tracking.cache(names_read)
         return 1
 
+    def may_mix(self) -> bool:
+        """True if the connection's sequences may have other commands than scripts."""
+        session = self._session
+        view = self._backend.view
+        has_one_leader = len(view.shards) == 1 and view.level >= PIPELINES
+        is_watching = bool(session.watched) or session.is_watch_refused
+        return has_one_leader and not is_watching and bool(session.registry.scripting.encoders)
+
+    def opens_sequence(self, asked: Command, behind: Sequence[Command], at: int) -> bool:
+        """True if a command is to travel with those from `behind[at]` on. A script's handler sees to that itself."""
+        if not self._is_ordinary or type(asked) not in MAY_OPEN or type(asked) is Eval:
+            return False
+        if not self.may_mix():
+            self._own_ways = len(behind)
+            return False
+        view = self._backend.view
+        needs_no_commit = view.has_special_rules and ack_of(asked, view.rule_of) != QUORUM
+        if needs_no_commit:
+            return False
+        upcoming = [asked, *islice(behind, at, at + limits.SEQUENCE_LOOKAHEAD)]
+        self._own_ways = count_without_sequence(upcoming, self.window)
+        return not self._own_ways
+
+    def _try_sequence(self, asked: Command, followers: int) -> int:
+        """Opens a sequence with a command, and returns 1. Returns 0 if it has to wait."""
+        session = self._session
+        if not session.may_start(_ALONE, ()) or session.unread_bytes > limits.OUTBOX_UNREAD_BYTES:
+            return 0
+        if self._claims and self._waits_for_pops(FACTS[type(asked)], asked, in_database(asked, session.database)):
+            return 0
+        if self._queue.left <= 0:
+            session.want_turn()
+            return 0
+        self._queue.left -= limits.WORK_US * min(followers, limits.SEQUENCE_COMMANDS_MAX)  # for gathering them
+        session.registry.open_sequence(session, asked)
+        return 1
+
     def _try_short_transaction(self, behind: Sequence[Command], at: int) -> int | None:
         """Submits the short transactions that begin with the MULTI before `behind[at]`.
 
@@ -405,14 +458,14 @@ class Pipeline:
         if self.execution is not None and self.owner is self.execution:
             self.execution.go_on_with(parts)
             return
-        self._backlog.extendleft(reversed(parts))
+        self.backlog.extendleft(reversed(parts))
         self._session.is_direct = False
         self._backlog_bytes += sum(map(command_bytes, parts))
         self._session.want_turn()
 
     def resume(self) -> None:
         """Runs a quantum of the connection's task: continues long replies, then EXEC, then the backlog."""
-        backlog = self._backlog
+        backlog = self.backlog
         if self._long.tasks:
             self._long.advance()
         else:
@@ -420,6 +473,8 @@ class Pipeline:
         self._backpressure.let_in(self._session)
         if self.execution is not None:
             self.execution.advance()
+        learned = self.sequencing
+        self._own_ways = 0 if learned is None else learned.own_ways
         while backlog:
             command = backlog.popleft()
             size = command_bytes(command)
@@ -429,11 +484,24 @@ class Pipeline:
                 backlog.appendleft(command)
                 self._backlog_bytes += size
                 break
-            for _ in range(min(count - 1, len(backlog))):  # it is empty if the connection was closed meanwhile
-                self._backlog_bytes -= command_bytes(backlog.popleft())
+            self._own_ways -= count
+            if learned is not None:
+                learned.own_ways -= count
+            if count > 1:
+                self.drop_from_backlog(count - 1)
         if not backlog:
             self._backpressure.waiting.pop(self._session, None)
         self.update_direct()
+
+    def drop_from_backlog(self, count: int) -> None:
+        """Removes so many commands from the head of the backlog, which is empty if the connection is closing."""
+        backlog = self.backlog
+        if count >= len(backlog):
+            backlog.clear()
+            self._backlog_bytes = 0
+            return
+        for _ in range(count):
+            self._backlog_bytes -= command_bytes(backlog.popleft())
 
     def on_taken(self) -> None:
         """Resumes what waited for the output to be written, unless too much is still held behind some reply."""
@@ -463,7 +531,7 @@ class Pipeline:
         if error is not None:
             pending.resolve(error_reply(error))
             return
-        must_queue = self._long.tasks or self._queue.left <= 0 or session.is_congested
+        must_queue = self._long.tasks or self._queue.left <= 0 or not session.has_room_for(pending.slot)
         if must_queue:
             self._long.add(pending, produce, pending.asked)
             return
@@ -485,7 +553,7 @@ class Pipeline:
     def close(self) -> None:
         """Marks the connection as closing, and drops all commands behind the present one."""
         self._session.is_closing = True
-        self._backlog.clear()
+        self.backlog.clear()
         self._backlog_bytes = 0
         self.update_ordinary()
 
@@ -494,6 +562,7 @@ class Pipeline:
         self.close()
         self._pending.clear()
         self._long.clear()
+        self.sequence = None
         execution, self.execution = self.execution, None
         if execution is not None:
             execution.on_closed()
@@ -526,6 +595,7 @@ class Pipeline:
             pending.names = list(chain.from_iterable(each)) if all(each) else ()
         elif asked is not None and pending.order is _READ:
             pending.names = FACTS[type(asked)].keys_of(asked)
+            pending.charge_bytes = size_of(asked, ITEM_BYTES)
         elif asked is not None and pending.order is _WRITE:
             pending.names = touched_by(asked)
         pending.slot = session.reserve()
@@ -541,6 +611,7 @@ class Pipeline:
         """
         if (pending := batched.pending) is None:
             pending = batched.pending = PendingReply(self, batched.order, 1, 0, batched.name, slot=batched.slot)
+            pending.charge_bytes = batched.charge_bytes
             pending.began = batched.began
             self._pending[pending] = None
             if batched.is_alone:
@@ -606,7 +677,7 @@ class Pipeline:
         """
         session = self._session
         waits_for_shard = session.commands_in_flight and session in self._backpressure.waiting
-        may_go_on = self._backlog and not waits_for_shard
+        may_go_on = self.backlog and not waits_for_shard
         if may_go_on or session.is_lagging or self.is_awaited:
             session.want_resume()
 
@@ -643,7 +714,7 @@ class Pipeline:
             assert session.is_alone or self._exclusive is None
             assert session.has_long_replies == bool(self._long.tasks)
             assert self.execution is None or session.is_alone
-            assert self._backlog_bytes == sum(map(command_bytes, self._backlog))
+            assert self._backlog_bytes == sum(map(command_bytes, self.backlog))
             was_ordinary = self._is_ordinary
             had_rights = self._rights
             was_direct = session.is_direct

@@ -16,7 +16,18 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from riverbus import limits
 from riverbus._native import ReadBase
-from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Multi, Order, Publish, in_database, touched_by
+from riverbus.commands import (
+    FACTS,
+    PUBLISH_NAMES,
+    Command,
+    Eval,
+    Multi,
+    Order,
+    Publish,
+    in_database,
+    name_of,
+    touched_by,
+)
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.users import Users
 from riverbus.core.delivery import cluster_query
@@ -39,6 +50,7 @@ from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.scripting import Scripting
+from riverbus.core.sessions.sequencing import MAY_BLOCK, MAY_OPEN
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.core.sessions.watch_turns import WatchTurns
@@ -161,7 +173,8 @@ class Registry(Delivery):
         writes = [(each, it.is_plain, it.name) for each, it in facts.items() if it.is_plain]
         reads = [each for each, it in facts.items() if it.order is _READ and it.order_of is None]
         blocking_writes = [each for each in kinds if each not in reads]
-        self.connections.set_kinds(writes, reads, blocking_writes, Publish, PUBLISH_NAMES)
+        mixable = list(MAY_OPEN - MAY_BLOCK) if Eval in kinds and len(self.backend.view.shards) == 1 else []
+        self.connections.set_kinds(writes, reads, blocking_writes, mixable, Publish, PUBLISH_NAMES)
 
     def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
         """Carries out the commands that each of these different sessions has sent.
@@ -232,6 +245,11 @@ class Registry(Delivery):
                 last_batched = session
         for kind, batch in batches.items():
             kind.start_all(self, batch)
+
+    def open_sequence(self, session: Session, first: Command) -> None:
+        """Begins a sequence with a command that is no script. It goes the way of scripts."""
+        kind = self._kinds[Eval]
+        kind.start_all(self, [kind(session, first, name_of(first), ())])
 
     def stop_scripts(self, functions: bool = False) -> bool:
         return self.interpreter is not None and self.interpreter.stop(functions)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from xxhash import xxh3_128_digest
@@ -15,6 +15,7 @@ from riverbus.core.loop.cold_reads import Gate, waiting_for
 from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.steps import Task
 from riverbus.core.ports.interfaces import Clock
+from riverbus.core.sessions.long_replies import BoundedEncoder
 
 
 class Scripting:
@@ -24,7 +25,8 @@ class Scripting:
         self.large: list[Permit] = []  # the first script may use much memory, and the others wait for that
         self._staying: dict[bytes, float] = {}  # by digest: until when a script is not sent to leaders
         self._clock = clock
-        self.due: list[Any] = []  # the `ScriptQueue`s whose first scripts leave at the end of this turn
+        self.due: list[Any] = []  # the sequences that leave at the end of this turn
+        self.encoders: Sequence[BoundedEncoder] = ()  # of RESP2 and RESP3. The runtime gives them with the interpreter
 
     def stays(self, digest: bytes) -> bool:
         """True while this script is kept on the slow path, and not sent to leaders."""

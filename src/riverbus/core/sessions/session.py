@@ -367,7 +367,7 @@ class Session(Subscriber):
     @property
     def is_writing(self) -> bool:
         """True while a write is under way: nobody knows yet how it ends."""
-        return self.writes_in_flight > 0 or self.pipeline.execution is not None
+        return self.writes_in_flight > 0 or self.pipeline.execution is not None or self.pipeline.sequence is not None
 
     @property
     def is_unfinished(self) -> bool:
@@ -420,7 +420,9 @@ class Session(Subscriber):
         """
         if self.blocked_read is not None:
             self.blocked_read.unblock(NULL_ARRAY)
-        if not self.pipeline.has_backlog and self.transaction is None and not self.is_closing:
+        if self.pipeline.sequence is not None:  # some of its commands may be sent back
+            self.pipeline.sequence.is_last = True
+        elif not self.pipeline.has_backlog and self.transaction is None and not self.is_closing:
             self.close_when_answered()
 
     def finish(self) -> None:

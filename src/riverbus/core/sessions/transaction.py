@@ -173,10 +173,6 @@ class Execution:
         """Returns the bytes that further reads may add to EXEC's reply before it is too large."""
         return self._session.registry.request_budget.reply_bytes - self._reply_bytes
 
-    def admits(self, command: Command) -> bool:
-        """True if the connection's next command may start before this has ended. Behind an EXEC, none may."""
-        return False
-
     def advance(self) -> None:
         """Starts queued commands until one has to wait, and replies once all are answered.
 

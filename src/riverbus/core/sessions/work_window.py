@@ -22,9 +22,13 @@ class WorkWindow:
         self.measured = 0  # of the write that is about to be answered
         self._work_by_kind: dict[type, int] = {}
 
+    def estimate(self, kind: type) -> int:
+        """Returns the work that the connection's next write of this kind counts."""
+        return self._work_by_kind.get(kind, limits.UNMEASURED_WORK)
+
     def enter(self, kind: type) -> tuple[type, int]:
         """Adds a write's estimated work to the connection's work in flight. Returns the arguments for `leave`."""
-        work = self._work_by_kind.get(kind, limits.UNMEASURED_WORK)
+        work = self.estimate(kind)
         self.in_flight += work
         return kind, work
 

@@ -9,17 +9,19 @@ rest. So what execute.py carries out can be refused, but is never malformed.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import isnan
-from typing import Any, NamedTuple
+from operator import itemgetter
+from types import NoneType
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
 from riverbus import commands
 from riverbus._native import Ids, check_trim, check_xadd, most_fields
-from riverbus.commands import FACTS, LongTransaction, Order, Transaction
+from riverbus.commands import FACTS, LongTransaction, Order, ScriptCall, ScriptCalls, Transaction
 from riverbus.commands.bounds import Count, Name
 from riverbus.core.model import levels, membership
 from riverbus.core.model.rules import Rules, commanded_from_bytes, rules_from_bytes, rules_to_bytes
@@ -54,6 +56,23 @@ class _TransactionParts(NamedTuple):
     allows_oom: bool = False
 
 
+class _CallsParts(NamedTuple):
+    scripts: tuple[ScriptCall, ...]
+    user: str
+    user_stamp: commands.UserStamp
+    protocol: Literal[2, 3]
+    database: commands.Database
+    awaited: tuple[bytes, ...]
+    steps: tuple[tuple[int, msgspec.Raw], ...] = ()  # from level 13 on, instead of `scripts`
+
+
+# The steps of a sequence that are no commands of the log have codes below 0.
+_OTHER_STEPS: dict[Any, int] = {ScriptCall: -1, NoneType: -2, commands.Multi: -3, commands.Exec: -4, commands.Time: -5}
+_OLD_CALL_FIELDS = itemgetter(slice(4))
+_STEP_CODES = CODES | _OTHER_STEPS
+_STEP_TYPES = {code: kind for kind, code in _STEP_CODES.items()}
+
+
 def _decode_ack(command: type[AnyCommand], decode: Callable[[bytes], AnyCommand], fields: bytes) -> AnyCommand:
     """Decodes an XACK or a BUS.ACK, with its ids as native `Ids`.
 
@@ -69,6 +88,7 @@ def _decode_ack(command: type[AnyCommand], decode: Callable[[bytes], AnyCommand]
 
 _encode = msgspec.msgpack.Encoder(enc_hook=lambda ids: msgspec.Raw(Ids.packed(ids))).encode
 _decode_ack_parts = msgspec.msgpack.Decoder(tuple[Name, Name, msgspec.Raw]).decode
+_decode_calls_parts = msgspec.msgpack.Decoder(_CallsParts).decode
 _decode_parts = msgspec.msgpack.Decoder(_TransactionParts).decode
 
 
@@ -121,16 +141,34 @@ def encode_part(part: Transaction) -> bytes:
 
 def decode_transaction(data: bytes) -> Transaction:
     watched, parts, *conditions = _decode_parts(data)
+    return tuple.__new__(Transaction, (watched, _decode_each(parts, _IN_TRANSACTIONS), *conditions))
+
+
+def _encode_calls(command: Any) -> bytes:
+    """Encodes a `ScriptCalls`. Unless it is mixed, it has the form that lower levels can read."""
+    if command.is_mixed:
+        return _encode(((), *command[1:6], [(_STEP_CODES[type(step)], step) for step in command.calls]))
+    return _encode((list(map(_OLD_CALL_FIELDS, command.calls)), *command[1:6]))
+
+
+def _decode_calls(data: bytes) -> ScriptCalls:
+    scripts, *context, steps = _decode_calls_parts(data)
+    calls = _decode_each(steps, _IN_SEQUENCES) if steps else scripts
+    return tuple.__new__(ScriptCalls, (calls, *context, bool(steps)))
+
+
+def _decode_each(parts: Sequence[tuple[int, msgspec.Raw]], decoders: dict[int, Any]) -> tuple[AnyCommand, ...]:
+    """Decodes and checks commands, each from its code and its fields."""
     decoded = []
     for code, fields in parts:
         try:
-            decode, check = _IN_TRANSACTIONS[code]
+            decode, check = decoders[code]
             decoded.append(command := decode(fields))
             if check is not None:
                 check(command)
         except (KeyError, ValueError) as error:
             raise explain(code, bytes(fields), error) from error
-    return tuple.__new__(Transaction, (watched, tuple(decoded), *conditions))
+    return tuple(decoded)
 
 
 def explain(code: int | None, fields: bytes, error: BaseException) -> BaseException:
@@ -142,12 +180,12 @@ def explain(code: int | None, fields: bytes, error: BaseException) -> BaseExcept
         return error
     if code is None:
         return DamagedEntry(f"rules cannot be read: {error}")
-    if (command := TYPES.get(code)) is None:
+    if (command := _STEP_TYPES.get(code)) is None:
         return UnknownEntry(f"command of code {code}")
     if isinstance(error, KeyError):
         return DamagedEntry(f"{command.__name__} is out of place")
     with suppress(ValueError, RecursionError):
-        if len(msgspec.msgpack.decode(fields, type=list)) > len(command._fields):
+        if len(msgspec.msgpack.decode(fields, type=list)) > len(getattr(command, "_fields", ())):
             return UnknownEntry(f"{command.__name__} with more fields than this node knows")
     return DamagedEntry(f"{command.__name__} cannot be read: {error}")
 
@@ -214,6 +252,8 @@ _CHECKS: dict[type[AnyCommand], Callable[[AnyCommand], object]] = {
 
 def _decoder(command: type[AnyCommand]) -> tuple[Callable[[Any], AnyCommand], Callable[[AnyCommand], object] | None]:
     """Returns the decoder of a command type, and its further check if it has one."""
+    if command is ScriptCalls:
+        return _decode_calls, None
     decode = msgspec.msgpack.Decoder(command).decode
     if command in (commands.XAck, commands.BusAck):
         return partial(_decode_ack, command, decode), _CHECKS.get(command)
@@ -221,10 +261,13 @@ def _decoder(command: type[AnyCommand]) -> tuple[Callable[[Any], AnyCommand], Ca
 
 
 _IN_TRANSACTIONS = {code: _decoder(kind) for code, kind in TYPES.items() if kind not in (Transaction, LongTransaction)}
+_IN_SEQUENCES = {code: row for code, row in _IN_TRANSACTIONS.items() if code != CODES[ScriptCalls]}
+_IN_SEQUENCES |= {code: _decoder(kind) for kind, code in _OTHER_STEPS.items()}
 
 # The tables of `BatchCodec`. The configured rules have no code.
 ENCODERS: dict[type, Any] = {kind: (code, _encode) for kind, code in CODES.items()}
 ENCODERS |= {Transaction: (CODES[Transaction], _encode_transaction), Rules: (None, rules_to_bytes)}
+ENCODERS[ScriptCalls] = CODES[ScriptCalls], _encode_calls
 DECODERS: dict[int | None, Any] = {code: _IN_TRANSACTIONS.get(code) for code in TYPES.keys() - ONLY_IN_TRANSACTIONS}
 DECODERS |= {CODES[Transaction]: (decode_transaction, None), None: (rules_from_bytes, None)}
 DECODERS[CODES[LongTransaction]] = _decoder(LongTransaction)

@@ -12,11 +12,11 @@ from types import GeneratorType
 from typing import Any
 
 from riverbus import commands
-from riverbus.commands import FACTS, Answered, Command, Order, Publish, XAdd, in_database, name_of, touched_by
+from riverbus.commands import FACTS, LISTINGS, Answered, Command, Order, Publish, XAdd, in_database, name_of, touched_by
 from riverbus.core.access.rights import Denial, Rights
 from riverbus.core.handlers.atomic import PARTS
 from riverbus.core.handlers.connection import PONG, time_reply
-from riverbus.core.handlers.listings import LISTINGS, as_listing
+from riverbus.core.handlers.listings import as_listing
 from riverbus.core.handlers.parts import first_refusal
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.refusals import NOT_IN_SCRIPT

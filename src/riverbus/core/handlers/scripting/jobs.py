@@ -34,13 +34,7 @@ class Job(Batched):
     size = 0
     queued: Sequence[Command] = ()  # of an EXEC
     watched: Mapping[bytes, int] | None = None  # None: it is no EXEC
-
-    # On its way to the leader
-    sends_source = False  # also with EVALSHA
-    awaited: tuple[bytes, ...] = ()  # see `ScriptCalls`
-
-    # On the slow path
-    runs_here = False
+    is_muted = False  # by CLIENT REPLY
     fresh_shards: frozenset[int] = frozenset()  # a read index of these has passed that began after the job came
     conflicts = 0
     reserved: frozenset[bytes] = frozenset()  # by its conflicts
@@ -50,8 +44,8 @@ class Job(Batched):
     def commands(self) -> Sequence[Command]:
         return self.queued or (self.command,)
 
-    def take_slow_path(self, reason: SlowReason) -> None:
-        self.runs_here = True
+    def count_as_slow(self, reason: SlowReason) -> None:
+        """Counts why the job runs at this node."""
         self.session.registry.counters.slow_path_scripts[reason] += 1
 
     def refused(self, error: ErrorReply) -> ErrorReply:

@@ -1,8 +1,4 @@
-"""Keeps the scripts of a connection in order, from their commands to their replies.
-
-At the end of a turn, the first scripts of all queues leave for their shards' leaders, in one write for each shard. Or
-else a queue's first script takes the slow path. The others wait until that has ended, because any may be sent back.
-"""
+"""Runs the scripts of a connection that take the slow path, one after the other, and answers them."""
 
 from __future__ import annotations
 
@@ -11,11 +7,10 @@ from functools import partial
 
 from riverbus import limits
 from riverbus._native import size_of
-from riverbus.commands import Command, Eval
+from riverbus.commands import Command
 from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.handlers.scripting.jobs import Answer, Job
-from riverbus.core.handlers.scripting.sending import send_due
 from riverbus.core.handlers.scripting.slow_path import run_here
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.refusals import NO_SCRIPT_RUNS
@@ -30,46 +25,32 @@ _ITEM_BYTES = 32  # the memory of a string, beside its bytes
 
 
 class ScriptQueue(Execution):
-    """The unanswered scripts of one connection. While there are any, only further scripts may start."""
+    """The unanswered scripts of one connection. While there are any, no other command starts."""
 
-    __slots__ = ("_answer", "jobs", "was_passed_over")
+    __slots__ = ("_answer", "jobs")
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self.slots = {}
         self._command_bytes = self._reply_bytes = 0
         self.jobs: deque[Job] = deque()
-        self.was_passed_over = False  # the leader's draft was full, so it goes first next time
         self._answer: Answer | None = None  # see `ask`
         session.pipeline.execution = self
         session.is_alone = True
-
-    def admits(self, command: Command) -> bool:
-        """True if the command is a script, and the queue has room for it."""
-        has_room = len(self.jobs) < limits.SCRIPTS_PIPELINED_MAX and self._command_bytes < limits.DRAFT_BYTES
-        return has_room and type(command) is Eval
 
     def add(self, job: Job) -> None:
         """Appends a job, and starts it if it is the only one."""
         job.size = _JOB_BYTES + size_of((job.command, job.queued), _ITEM_BYTES)
         self._command_bytes += job.size
         self._session.hold_behind(job.slot)  # the connection gets the script's messages after its reply
+        if job.is_muted:
+            self._session.pipeline.adopt(job).is_muted = True
         self.jobs.append(job)
         if len(self.jobs) == 1:
-            self.start()
+            self._session.registry.spawn(self._run())
 
     def advance(self) -> None:
         """Does nothing: each job is started by the end of the one before it."""
-
-    def start(self) -> None:
-        """Starts the connection's oldest queued script: runs it on this node, or schedules sending it to a leader."""
-        registry = self._session.registry
-        if self.jobs[0].runs_here:
-            registry.spawn(self._run_here())
-            return
-        if not registry.scripting.due:
-            registry.backend.schedule(registry.backend.time(), partial(send_due, registry))
-        registry.scripting.due.append(self)
 
     def finish(self, reply: Reply) -> None:
         """Removes the connection's oldest script from the queue, and sends `reply` to the client."""
@@ -92,15 +73,11 @@ class ScriptQueue(Execution):
         self.jobs.clear()
         self.answer(NO_SCRIPT_RUNS)
 
-    # --- on the slow path ---------------------------------------------------------------------------------------------
-
-    def _run_here(self) -> Task[None]:
-        """Runs and answers the scripts at the queue's head that must run on this node, and then starts the next."""
-        while self.jobs and self.jobs[0].runs_here:
+    def _run(self) -> Task[None]:
+        """Runs and answers all jobs."""
+        while self.jobs:
             self.finish((yield from run_here(self._session, self.jobs[0], self)))
             yield _JOB_US
-        if self.jobs:
-            self.start()
 
     def await_read_index(self, shards: set[int]) -> Task[ErrorReply | None]:
         """Waits for a read index, which then serves all jobs that were in the queue when it began."""

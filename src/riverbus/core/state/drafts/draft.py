@@ -15,13 +15,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from types import GeneratorType, NoneType
-from typing import Any
+from typing import cast
 
 from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus._native import Channel, reply_work, size_of
-from riverbus.commands import APART_PREFIX, FACTS, OTHERS, Hook, Publish
+from riverbus.commands import APART_PREFIX, FACTS, OTHERS, Hook, Publish, XAdd
 from riverbus.core.loop.steps import Steps
 from riverbus.core.model.refusals import REPLY_TOO_LARGE, SCRIPT_TOO_LARGE, SCRIPT_TOO_LONG
 from riverbus.core.model.rules import UNLIMITED
@@ -70,6 +70,7 @@ class Draft(BaseKeyspace):
         "freeable",
         "is_installable",
         "log_writes",
+        "messages",
         "originals",
         "outcome",
         "refusal",
@@ -98,6 +99,7 @@ class Draft(BaseKeyspace):
         self.bytes_before_script = 0  # the memory in use when a script began, while it may still get an overdraft
         self.refusal: ErrorReply | None = None  # the first limit that one of them has met
         self.effects: list[AnyCommand] = []  # all writes. Even one that fails may have freed an expired key
+        self.messages = 0  # that those have appended
         self.outcome: Outcome = None  # of the last write
 
         self.originals: dict[bytes, int] = {}  # the keys that were copied, with their `expire_ms` at that time
@@ -149,21 +151,32 @@ class Draft(BaseKeyspace):
     def publish(self, command: Publish) -> ErrorReply | None:
         """Adds a message to the effects. Returns the error if its channel is a stream, or on a full disk."""
         name = command.channel
-        real = self._real.store
-        channel = real.get(name)
-        self.effects.append(command)
+        channel = self._real.store.get(name)
         is_stream = channel is not None and channel.is_explicit
         is_disk_full = self.store.stored_bytes >= self.store.stored_max > 0
         can_be_put_off = not (is_stream or is_disk_full or name in self.store.sources)
         if can_be_put_off:  # `_need` carries it out if a later command uses the name
+            self.messages += len(command.payloads)
+            self.effects.append(command)
             self.log_writes.append(command)
             _, writes = self._partial.setdefault(name, (KEY_ONLY, []))
             writes.append(command)
             return None
-        separates_stream = is_stream and real.keeps_apart(name)
+        [first, *_] = self.publish_now(command)
+        return first if isinstance(first, ErrorReply) else None
+
+    def publish_now(self, command: Publish) -> list[Reply]:
+        """Appends messages to a copy of their channel, and returns a reply for each."""
+        name = command.channel
+        real = self._real.store
+        channel = real.get(name)
+        self.effects.append(command)
+        separates_stream = channel is not None and channel.is_explicit and real.keeps_apart(name)
         self._need(name, WHOLE if separates_stream else KEY_ONLY)
-        replies: Any = self._write_to_log(command, name)
-        return replies[0] if isinstance(replies[0], ErrorReply) else None
+        replies = cast("list[Reply]", self._write_to_log(command, name))
+        if type(replies[0]) is not ErrorReply:
+            self.messages += len(replies)
+        return replies
 
     def charge(self, command: AnyCommand) -> ErrorReply | None:
         """Counts the size of a command, and the work that its arguments show. Returns a refusal beyond the limits."""
@@ -241,6 +254,8 @@ class Draft(BaseKeyspace):
         installed = self.entry.digest, self.entry.expired
         outcome = _LOG_WRITES[type(command)](self, command)
         self.entry.digest, self.entry.expired = installed
+        if type(command) is XAdd and type(outcome) is bytes:
+            self.messages += 1
         return outcome
 
     # --- copies -------------------------------------------------------------------------------------------------------

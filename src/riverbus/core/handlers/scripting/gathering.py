@@ -1,0 +1,314 @@
+"""Gathers a sequence from the next commands of a connection, and makes the step that the leader gets for each.
+
+It ends before the first command that has to take its own way. A transaction joins whole or not at all. Below level 13,
+and with several shards, a sequence has only scripts.
+
+Gathering changes nothing that a client could notice, because any command may be sent back. The one exception is that
+keys are tracked from here on (CLIENT TRACKING), which at worst sends an invalidation too many.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from riverbus import commands, limits
+from riverbus._native import size_of
+from riverbus.commands import (
+    LISTINGS,
+    Answered,
+    Command,
+    Eval,
+    Exec,
+    Multi,
+    Publish,
+    ScriptCall,
+    declared_names,
+    in_database,
+    may_block,
+)
+from riverbus.commands.scripts import Step
+from riverbus.core.access.rights import Denial
+from riverbus.core.handlers.connection import caching
+from riverbus.core.handlers.listings import as_listing
+from riverbus.core.handlers.parts import COUNTED, SEEDED, bounded
+from riverbus.core.handlers.scripting.jobs import SlowReason
+from riverbus.core.handlers.scripting.sources import script_of
+from riverbus.core.handlers.streams import is_client_0_1
+from riverbus.core.model.known_scripts import SCRIPTS_SHARD
+from riverbus.core.model.rules import NONE
+from riverbus.core.ports.interfaces import Script
+from riverbus.core.ports.writes import APPENDING, ack_of
+from riverbus.core.sessions.client_memory import ITEM_BYTES
+from riverbus.core.sessions.sequencing import AT_NODE, KEY_READS, MAY_BLOCK, ON_KEYS, Sequencing
+from riverbus.core.sessions.session import Session
+from riverbus.messages import ErrorReply, Reply
+
+FoundScripts = dict[tuple[str, bytes], Script | ErrorReply]  # by command and script; it lasts for one turn
+
+_NEED_PREPARING = APPENDING | COUNTED | MAY_BLOCK | SEEDED
+_ONLY_SHARD = frozenset({0})
+_new = tuple.__new__  # makes a named tuple in half the time
+
+
+class _OwnWay(Exception):
+    """The command can't join the sequence."""
+
+
+class Gathered:
+    """The commands of a sequence, as the client has sent them, and a step for each."""
+
+    shard = 0
+    size = 0
+    work = 0  # by the count of commands, in small writes
+    is_mixed = False  # see `ScriptCalls`
+    slow_reason: SlowReason | None = None  # all commands are scripts that take the slow path, and have no step
+
+    def __init__(self, session: Session, found: FoundScripts) -> None:
+        self.commands: list[Command] = []
+        self.steps: list[Step] = []
+        self._session = session
+        self._found = found
+        self._database = session.database
+        self._sequencing: Sequencing | None = session.pipeline.sequencing
+        self._sent_sources: set[bytes] = set()
+
+    def add_script(self, command: Eval, may_mix: bool = False) -> bool:
+        """Adds a script, if it runs where the commands before it do. Its rights must be checked already."""
+        size = size_of(command, ITEM_BYTES)
+        script = self._script_for_leader(command, size, may_mix)
+        reason = script if isinstance(script, str) else None
+        if self.commands and reason != self.slow_reason:
+            return False
+        self.slow_reason = reason
+        self.commands.append(command)
+        self.size += size
+        self.work += limits.SCRIPT_CALL_WORK
+        if isinstance(script, str):
+            return True
+
+        source = None
+        is_asked_for = self._sequencing is not None and self._sequencing.sends_sources
+        if (is_asked_for or "sha" not in command.command) and not script.is_library:
+            source = None if script.digest in self._sent_sources else script.text
+            self._sent_sources.add(script.digest)
+            self.size += len(source or b"") if is_asked_for else 0
+        database = None if self._database == self._session.database else self._database
+        fields = script.digest, source, command.keys, command.arguments, database, script.is_read_only
+        self.steps.append(_new(ScriptCall, fields))
+        return True
+
+    def _script_for_leader(self, command: Eval, size: int, may_mix: bool) -> Script | SlowReason:
+        """Returns the command's script, or why this sequence's leader is not to run it. A first one sets `shard`."""
+        registry = self._session.registry
+        backend = registry.backend
+        if size > limits.DRAFT_BYTES:
+            return "large_arguments"
+        script = self._found.get((command.command, command.script))
+        if script is None:
+            script = self._found[command.command, command.script] = script_of(registry, command)
+        if isinstance(script, ErrorReply):
+            return "unknown_script"
+        if script.is_read_only and not may_mix:
+            return "read_only"
+        if registry.scripting.stays(script.digest):
+            return "needs_node"
+        shards = _ONLY_SHARD if len(backend.view.shards) == 1 else set(map(backend.shard_of, command.keys))
+        needs_other_shard = bool(self.steps) and self.shard not in shards
+        lacks_library = script.is_library and SCRIPTS_SHARD not in shards  # other leaders may have an old one
+        if len(shards) != 1 or needs_other_shard or lacks_library:
+            return "shards"
+        [self.shard] = shards
+        return script
+
+
+class GatheredPipeline(Gathered):
+    """A sequence of more than a lone script. Its dicts are by the position of a command."""
+
+    def __init__(self, session: Session, found: FoundScripts, may_mix: bool) -> None:
+        super().__init__(session, found)
+        self.known: dict[int, Reply] = {}  # replies that need no leader. Other commands without a step run at the node
+        self.denials: dict[int, Denial] = {}
+        self.caching_asked: list[bool] = []  # `Tracking.is_asked` after each command, if the client tracks keys
+        self._may_mix = may_mix and not is_client_0_1(session)
+        self._multi_at: int | None = None  # of the open transaction
+        self._checks_pops = len(session.registry.blocked.waiting) > 0 or bool(session.registry.blocked.claims.newest)
+        self._fed: dict[bytes, bool] = {}  # written keys for which pops wait. True: by scripts only
+
+    def gather(self, upcoming: Iterable[Command]) -> None:
+        """Adds commands until one can't join, or the sequence is full."""
+        work_max = limits.SEQUENCE_COMMANDS_MAX if self._sequencing is None else self._sequencing.count_max
+        try:
+            for command in upcoming:
+                if self.work >= work_max or self.size >= limits.ENTRY_BYTES_TARGET:
+                    break
+                self._add(command)
+        except _OwnWay:
+            pass
+        if self._multi_at is not None:
+            del self.commands[self._multi_at :], self.steps[self._multi_at :]
+        self._keep_read_only_scripts_here()
+        self.is_mixed = not all(type(step) is ScriptCall and not step.is_read_only for step in self.steps)
+        if self._session.tracking is not None and self.steps:
+            self._track()
+
+    def _add(self, command: Any) -> None:
+        """Adds a command and its step. Raises _OwnWay."""
+        kind = type(command)
+        if kind is not Eval and (not self._may_mix or self.slow_reason is not None):
+            raise _OwnWay
+        step: Step = None
+        if self._session.rights is not None and self._is_denied(command):
+            pass
+        elif kind in ON_KEYS:
+            step = in_database(command, self._database) if self._database else command
+            if self._checks_pops:
+                self._check_pops(step)
+            if kind in _NEED_PREPARING:
+                step = self._prepared(step)
+        elif kind is Eval:
+            self._add_next_script(command)
+            return
+        else:
+            step = self._step_without_keys(command)
+        size = size_of(command, ITEM_BYTES)
+        if size > limits.SEQUENCE_COMMAND_BYTES:
+            raise _OwnWay
+        self.size += size
+        self.work += len(command.payloads) if kind is Publish else 1
+        self.commands.append(command)
+        self.steps.append(step)
+
+    def _add_next_script(self, command: Eval) -> None:
+        if self._checks_pops:
+            self._check_pops(command._replace(database=self._database))
+        if not self.add_script(command, self._may_mix):
+            raise _OwnWay
+
+    def _is_denied(self, command: Command) -> bool:
+        """True if the user may not run the command, whose reply is then known. Raises _OwnWay."""
+        session = self._session
+        assert session.rights is not None
+        has_started = not self.commands and type(command) is Eval
+        is_invalid = type(command) is Answered and not command.command
+        if has_started or is_invalid:
+            return False
+        warming = session.registry.warming
+        if warming is not None and warming.lacks_for_rights(session, command):
+            raise _OwnWay
+        denial = session.rights.denial(command)
+        if denial is None:
+            return False
+        concerns_transaction = self._multi_at is not None or type(command) is Exec
+        if concerns_transaction or not self._may_mix or self.slow_reason is not None:
+            raise _OwnWay
+        self.denials[len(self.commands)] = denial
+        self.known[len(self.commands)] = denial.reply(session.user)
+        return True
+
+    def _prepared(self, command: Any) -> Step:
+        """Returns a command on keys as the log takes it, or None for a publish that is in no log. Raises _OwnWay."""
+        kind = type(command)
+        view = self._session.backend.view
+        if kind in MAY_BLOCK and may_block(command):
+            raise _OwnWay
+        if kind in APPENDING and view.has_special_rules:
+            ack = ack_of(command, view.rule_of)
+            if isinstance(ack, ErrorReply):
+                raise _OwnWay
+            if ack == NONE:
+                return None
+        step: Any = bounded(self._session.registry, command)
+        takes_several_writes = kind is commands.XTrim and step.trim.is_approximate != command.trim.is_approximate
+        if takes_several_writes:
+            raise _OwnWay
+        return step  # type: ignore[no-any-return]
+
+    def _step_without_keys(self, command: Any) -> Step:
+        """Returns the step of a command that names no key. Raises _OwnWay."""
+        kind = type(command)
+        is_queued = self._multi_at is not None
+        if kind is Multi and not is_queued:
+            self._multi_at = len(self.commands)
+            return Multi()
+        if kind is Exec and is_queued and not command.refusal:
+            self._multi_at = None
+            return Exec()
+        if kind in LISTINGS:
+            return as_listing(self._session.registry, in_database(command, self._database))
+        if kind is commands.Time:  # it must agree with the TIME of scripts
+            return commands.Time()
+        if kind is commands.ClientCaching and not is_queued:
+            return None
+        if kind is Answered:
+            fails_transaction = is_queued and (command.is_over_limit or not command.command)
+            if fails_transaction or command.command == "watch":
+                raise _OwnWay
+        if kind not in AT_NODE:
+            raise _OwnWay
+        if kind is commands.Select:
+            self._database = command.number
+        return None
+
+    def _check_pops(self, command: Command) -> None:
+        """Raises _OwnWay for a read or a script that would overtake a blocked client's pop (`pops` in the start rule).
+
+        That pop is under way, or an earlier write of the sequence may cause it. Scripts don't wait behind scripts.
+        """
+        blocked = self._session.registry.blocked
+        is_script = type(command) is Eval
+        is_read = type(command) in KEY_READS
+        may_wait = (is_read or is_script) and self._multi_at is None and bool(self.commands)
+        for name in declared_names(command):
+            if may_wait:
+                is_fed = name in self._fed and not (is_script and self._fed[name])
+                if is_fed or (name in blocked.claims.newest and name not in self._names_waited_for()):
+                    raise _OwnWay
+            if not is_read and name in blocked.waiting and (name in self._fed or blocked.has_pop_for(name)):
+                self._fed[name] = is_script and self._fed.get(name, True)
+
+    def _names_waited_for(self) -> Sequence[bytes]:
+        """Returns the keys whose pops the first command has waited for, before the sequence began."""
+        first = self.commands[0]
+        has_waited = type(first) is Eval or type(first) in KEY_READS
+        return declared_names(in_database(first, self._session.database)) if has_waited else ()
+
+    def _keep_read_only_scripts_here(self) -> None:
+        """Leaves a sequence of nothing but read-only scripts to the slow path, where they need no commit."""
+        count = len(self.steps) - self.steps.count(None)
+        if count and all(type(step) is ScriptCall and step.is_read_only for step in self.steps[:count]):
+            self.slow_reason = "read_only"
+            del self.commands[count:], self.steps[:]
+
+    def _track(self) -> None:
+        """Begins to track the keys that the client may cache from the replies, and answers CLIENT CACHING."""
+        session = self._session
+        tracking = session.tracking
+        assert tracking is not None
+        was_asked = tracking.is_asked
+        database = session.database
+        queued: list[Command] | None = None
+        for at, command in enumerate(self.commands):
+            if at in self.denials:
+                pass
+            elif type(command) is commands.ClientCaching:
+                self.known[at] = caching(session, command)
+            elif type(command) is Multi:
+                queued = []
+            elif queued is not None and type(command) is not Exec:
+                queued.append(command)
+            else:
+                if session.protocol == 3:
+                    tracking.cache(tracking.read_by(command, queued or (), database))
+                database = _last_database(queued or [command], database)
+                queued = None
+            self.caching_asked.append(tracking.is_asked)
+        tracking.is_asked = was_asked
+
+
+def _last_database(some: Sequence[Command], database: int) -> int:
+    """Returns a connection's database after these commands."""
+    for command in some:
+        if type(command) is commands.Select:
+            database = command.number
+    return database
