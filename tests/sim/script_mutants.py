@@ -11,12 +11,13 @@ from riverbus.commands import ScriptAnswers
 from riverbus.core.consensus.drafting import Drafter
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.reservations import Reservations
-from riverbus.core.handlers.scripting import leader, sending, slow_path
+from riverbus.core.handlers.scripting import leader, slow_path
 from riverbus.core.state import machine
 from riverbus.core.state.drafts import effects
 from riverbus.core.state.keys.key import CollectionKey
 from tests.sim import script_stories as stories
 from tests.sim.mutants import forward_duplicated
+from tests.sim.sequence_mutants import DIRECTED_SEQUENCE_MUTANTS, later_commands_go_on
 
 
 def drafts_before_the_log_is_applied():
@@ -61,13 +62,7 @@ def sent_back_script_is_not_undone():
 
 
 def later_scripts_go_on():
-    follow = sending._follow_verdict
-
-    def overtaken(job, *verdict):
-        follow(job, *verdict)
-        job.session.pipeline.execution.jobs.rotate(-1)
-
-    return patch.object(sending, "_follow_verdict", overtaken)
+    return later_commands_go_on()
 
 
 def draft_is_never_full():
@@ -118,7 +113,7 @@ def install_forgets_wake_ups():
     return install_forgets("entry.changes")
 
 
-SCRIPT_MUTANTS = {
+SCRIPT_MUTANTS = DIRECTED_SEQUENCE_MUTANTS | {
     drafts_before_the_log_is_applied: stories.a_script_waits_for_the_entry_under_way,
     forward_duplicated: stories.a_script_that_is_forwarded_twice_runs_once,
     draft_survives_its_term: stories.a_deposed_leader_forgets_its_draft,

@@ -7,6 +7,7 @@ from riverbus import limits
 from riverbus.core.consensus.screen import Screen
 from riverbus.sim.script_workload import ASKS_NODE
 from riverbus.sim.scripts import lasting, script_calling
+from tests.sim.sequence_stories import Piper
 from tests.sim.stories import expect
 
 
@@ -53,7 +54,8 @@ def another_entry_takes_the_index_of_a_draft(stage):
         replica.propose(time_ms, *arguments)
 
     replica.propose = overtaken
-    expect(stage.play(f"ann: {COUNT}; GET k"), "1 1")
+    expect(stage.play(f"ann: {COUNT}"), "1")
+    expect(stage.play("ann: GET k"), "1")
 
 
 def a_lone_node_was_screening_an_empty_entry(stage):
@@ -81,7 +83,8 @@ def nobody_reads_a_draft(stage):
 def a_script_in_a_pipeline_is_sent_back(stage):
     stage.begin()
     pipeline = script("RPUSH k a"), script("RPUSH k b", ending=ASKS_NODE), script("RPUSH k c")
-    expect(stage.play(f"ann: {';'.join(pipeline)}; LRANGE k 0 -1"), "1 2 3 [a, b, c]")
+    expect(Piper(stage).ask(";".join(pipeline)), [1, 2, 3])
+    expect(stage.play("ann: LRANGE k 0 -1"), "[a, b, c]")
 
 
 def a_full_draft_leaves_scripts_to_the_next(stage):

@@ -16,6 +16,7 @@ from riverbus.core.turn.host import ReplicaHost
 from riverbus.sim.swarm import Window
 from tests.sim import transaction_stories as stories
 from tests.sim.mutants import Mutant
+from tests.sim.sequence_mutants import SEQUENCE_MUTANTS
 
 ROOMY = {"transactors": 2, "shards": 1, "has_upgrade": False, "members": 0, "window": Window()}
 SHORT = ROOMY | {"window": Window(is_memory_short=True)}
@@ -66,7 +67,7 @@ def deadlines_pass_within_scripts():
     return patch("riverbus.core.state.admission.SCRIPT_CLOCKS", LEVEL + 1)
 
 
-TRANSACTION_MUTANTS = {
+TRANSACTION_MUTANTS = SEQUENCE_MUTANTS | {
     "listings have no stamps": Mutant(listings_have_no_stamps, ("C30",), ROOMY),
     "deadlines pass within scripts": Mutant(deadlines_pass_within_scripts, ("C31",), ROOMY),
     "reads between two steps": Mutant(reads_between_steps, ("C23",), STEPPED),

@@ -6,6 +6,7 @@ name a rival publishes meanwhile.
 Some transactions watch a missing name. Before their MULTI a key comes and goes: that one, or another of its partition.
 While they count, all clients also contend for one counter, by pipelines of scripts, plain writes and WATCH.
 Where transactions are applied in steps, an onlooker counts the keys again and again while they are made.
+Each client also drives two clients of mixed pipelines (pipeline_workload.py).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import hiredis
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.sim.checkers import Audit, Result, Violation
 from riverbus.sim.cluster import SimCluster
+from riverbus.sim.pipeline_workload import pipeline_clients
 from riverbus.sim.reconnecting import Asking, Reconnecting, ignore, result_of
 from riverbus.sim.script_workload import ASKS_NODE, any_ending
 from riverbus.sim.scripts import script_calling
@@ -55,6 +57,8 @@ class Transactor(Asking):
         self._kept: deque[list[bytes]] = deque()
         self._needs_room = False
         self.keep_doing(_PAUSE_S, self.poll)
+        for client in pipeline_clients(world, name):
+            self.keep_doing(_PAUSE_S, client.poll)
 
     def poll(self) -> None:
         if self.connection is not None and self.connection.node.core is not None:
