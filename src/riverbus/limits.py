@@ -97,6 +97,7 @@ DRAFT_BYTES = 1 * MIB  # the same for arguments, for commands and for replies, w
 DRAFT_SCRIPT_US = 40_000  # a script that counts more time takes the slow path, because the shard's writes wait for it
 DRAFT_S = 0.04  # a draft starts no further script after this time, by the clock
 DRAFT_OVERDUE_S = 0.2  # ... and after this time it sends back the one that runs, or that waits for the disk
+DRAFT_READ_KEYS_S = 0.005  # it waits so long for the disk to find the keys of reads; then it sends those reads back
 DRAFT_FETCHES_MAX = 8  # a script that needs more reads from the disk takes the slow path
 DRAFT_WAIT_S = 1.0  # scripts wait so long for the leader to apply its log; then they take the slow path
 SCRIPT_TRIES = 64  # on the slow path, a script fails after so many conflicts

@@ -21,6 +21,7 @@ from riverbus.core.sessions.registry import Registry
 from riverbus.messages import MessageId
 from riverbus.sim.clock import EPOCH_MS
 from riverbus.sim.node import SimNode
+from riverbus.sim.ports import CATEGORIES
 from riverbus.sim.process import SimProcess
 from riverbus.wire.redis.protocol import GatewayProtocol
 
@@ -127,7 +128,7 @@ class SimGateway(SimProcess):
     def start(self) -> None:
         self._begin_boot()
         self.origin = self._random.getrandbits(64)
-        self.core = gateway = Gateway(self.origin, {}, self._random.randbytes, self.touch)
+        self.core = gateway = Gateway(self.origin, CATEGORIES, self._random.randbytes, self.touch)
         gateway.is_worker = self.parent is not None
         self._observe(gateway.registry)
         self._tick(self.boot, self._random.uniform(0.0, self._tick_s))

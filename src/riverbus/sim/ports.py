@@ -33,7 +33,7 @@ _STUCK_S = 0.05
 _COMMIT_S = 0.005
 _TREES_KEPT_S = 1.0
 _FETCH_S = (0.01, 0.5)
-_CATEGORIES = categories_of(ROWS)
+CATEGORIES = categories_of(ROWS)
 
 
 class SimStorage(Storage):
@@ -196,7 +196,7 @@ class OpenAccess:
         return {}
 
     def categories(self) -> Mapping[str, frozenset[str]]:
-        return _CATEGORIES
+        return CATEGORIES
 
     def check_password(
         self, user: str, password: bytes, hashes: Sequence[str], done: Callable[[bool | None], None]

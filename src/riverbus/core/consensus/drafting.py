@@ -1,11 +1,11 @@
-"""Has a leader run the scripts among its batches just before it proposes them.
+"""Has a leader run the scripts among its batches, and the commands that travel with them, just before it proposes.
 
 1. The shard proposes nothing until its whole log is applied. Then its state is the one that the next entry will find.
 2. The scripts of the batches that fit into that entry run on a draft, over several turns if need be.
 3. The entry gets their effects first. Then come the batches, in which answers replace the scripts.
 
 So the effects overtake the entry's other writes. That order is valid: none of those is answered yet, and a connection
-has no other command under way beside its scripts. A deposed leader drops its draft, of which nobody has seen anything.
+has no other command under way beside its sequence. A deposed leader drops its draft, of which nobody has seen anything.
 The routes then send their batches to the next leader, as with any write.
 """
 

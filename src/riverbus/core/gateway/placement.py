@@ -8,6 +8,7 @@ from riverbus import commands, limits
 from riverbus.commands import FACTS, Command, Order, is_plain, may_block
 from riverbus.core.delivery.durable.names import PREFIX
 from riverbus.core.sessions.client_memory import command_bytes
+from riverbus.core.sessions.sequencing import AT_NODE
 
 SUBSCRIBING = frozenset((commands.Subscribe, commands.BusSubscribe))
 _LEAVING = frozenset((commands.Unsubscribe, commands.BusUnsubscribe, commands.Reset, commands.Quit))
@@ -34,7 +35,7 @@ _ALWAYS = STAYING | {
 OWN_COMMANDS = _ALWAYS | {commands.Publish, commands.Hello, commands.ClientSetName}
 KEY_WRITES = frozenset(kind for kind, facts in FACTS.items() if facts.is_plain) - OWN_COMMANDS  # some are plain
 # These need not see a subscriber's subscriptions, so they stay in the batch of the commands before them.
-_ALIKE_AT_HOME = frozenset((commands.Publish, commands.Select, commands.Answered))
+_ALIKE_AT_HOME = AT_NODE | {commands.Publish}
 # Beside reads, these change nothing but their own connection, or nothing by running twice.
 _REPEATABLE = (_ALWAYS - STAYING - {commands.PublishOnce, commands.PublishRun}) | {
     commands.AclDryRun,

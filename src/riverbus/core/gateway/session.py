@@ -12,6 +12,7 @@ These waits are the rows `proxy` and `feed` of the start rule (core/sessions/pip
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +24,7 @@ from riverbus.commands import (
     Command,
     Hello,
     Malformed,
+    Ping,
     Subscribe,
     Traced,
     XRead,
@@ -62,6 +64,7 @@ class GatewaySession(Session):
     __slots__ = (
         "_backlog",
         "_backlog_bytes",
+        "_fed_count",
         "_held",
         "_is_hung_up",
         "_is_syncing",
@@ -77,6 +80,7 @@ class GatewaySession(Session):
         self._backlog: list[Command] = []
         self._backlog_bytes = 0
         self._held: list[Name] = []  # watched for the subscriptions that are about to begin
+        self._fed_count = 0  # the feed has caught up since so many commands of the backlog arrived
         self._is_syncing = self._is_hung_up = False
         self.is_reading = False  # an XREAD BLOCK may be in the pipeline
         super().__init__(registry, *known)
@@ -194,6 +198,7 @@ class GatewaySession(Session):
         """Removes so many commands from the head of the backlog, and returns them."""
         taken = self._backlog[:count]
         del self._backlog[:count]
+        self._fed_count = 0
         if self._backlog:
             self._backlog_bytes -= sum(map(command_bytes, taken))
         else:
@@ -233,13 +238,14 @@ class GatewaySession(Session):
             self._run_here(count)
 
     def _run_when_fed(self, count: int, deadline: float = inf) -> None:
-        """Runs so many commands once the feed has brought all that the home has now, or at the deadline."""
+        """Runs so many commands, and goes on, once the feed has all that the home has now, or at the deadline."""
 
         def go_on(_: object) -> None:
             self._is_syncing = False
             self.registry.fanout.spill()
             if not self.is_closed and not self.is_closing:
-                self._run_here(count)
+                if count:
+                    self._run_here(count)
                 self.go_on()
 
         self._is_syncing = True
@@ -269,7 +275,13 @@ class GatewaySession(Session):
         if not self.forwarding.may_send(self, self.backend.time()):
             return False
         keeps_subscriptions = self.is_subscriber and not moves_subscriptions
-        batch, size = next_batch(map(bare, self._backlog), is_pinned, keeps_subscriptions)
+        waiting = islice(self._backlog, self._fed_count or None)
+        batch, size = next_batch(map(bare, waiting), is_pinned, keeps_subscriptions)
+        pong_needs_feed = keeps_subscriptions and not is_pinned and Ping in map(type, batch)
+        if pong_needs_feed and not self._fed_count:
+            self._fed_count = len(batch)
+            self._run_when_fed(0, self.backend.time() + limits.GATEWAY_ANSWER_S)
+            return False
         subscriptions = self._subscriptions() if moves_subscriptions else []
         size += sum([len(name) for _, name, _ in subscriptions])
         if size > limits.FEED_RECORD_BYTES_MAX:

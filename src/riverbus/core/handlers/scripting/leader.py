@@ -12,7 +12,7 @@ is sent back then.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import takewhile
 from typing import Any
@@ -39,6 +39,7 @@ from riverbus.core.model.refusals import SCRIPT_KILLED
 from riverbus.core.ports.interfaces import Script, ScriptAborted
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.operations import refusal_at
+from riverbus.core.state.probing import Use
 from riverbus.messages import ErrorReply
 
 _COMMAND_US = 5  # what the run queue is charged for a step that is no script, beside its work
@@ -65,8 +66,10 @@ def run_on_draft(
             yield cost
 
 
-def read_on_draft(registry: Registry, shard: int, reads: ScriptCalls) -> ScriptAnswers:
-    """Answers a sequence of reads from this node's replica, in one step, so that no entry comes between them."""
+def read_on_draft(registry: Registry, shard: int, reads: ScriptCalls) -> Task[ScriptAnswers]:
+    """Answers a sequence of reads from this node's replica. They take one step, so no entry comes between them."""
+    with suppress(OSError):  # the reads concerned are sent back
+        yield from warm(registry, [(name, None) for name in names_awaited_by(reads, with_reads=True)])
     caller = DraftCaller(registry, None, shard, read_time_ms(registry, shard))
     return without_blocking(caller.draft.store.volume, partial(whole, _DraftRun(registry, caller).answer(reads)))
 
@@ -87,8 +90,7 @@ class _DraftRun:
         """Runs batch after batch until the draft is full, and returns the answers to each that it has begun."""
         answers: list[list[ScriptAnswers]] = []
         if self._caller.real.store.absent:
-            names = [name for batch in batches for scripts in batch for name in names_awaited_by(scripts, True)]
-            yield from warm(self._registry, [(name, None) for name in names])
+            yield from self._fetch_keys([scripts for batch in batches for scripts in batch])
         for batch in batches:
             if self._is_full:
                 break
@@ -96,6 +98,20 @@ class _DraftRun:
             for scripts in batch:
                 answers[-1].append((yield from self.answer(scripts)))
         return answers
+
+    def _fetch_keys(self, sequences: list[ScriptCalls]) -> Task[None]:
+        """Fetches the keys of the sequences from the disk, which alone knows that a key is missing.
+
+        The shard's writes wait for those that are only read for no more than DRAFT_READ_KEYS_S.
+        """
+        needed: list[Use] = [(name, None) for each in sequences for name in names_awaited_by(each)]
+        wanted: list[Use] = [(name, None) for each in sequences for name in names_awaited_by(each, with_reads=True)]
+        backend = self._registry.backend
+        if len(wanted) > len(needed):
+            until = backend.time() + limits.DRAFT_READ_KEYS_S
+            with suppress(OSError), closing(warm(self._registry, wanted)) as steps:
+                yield from takewhile(lambda _: backend.time() < until, steps)
+        yield from warm(self._registry, needed)
 
     def answer(self, scripts: ScriptCalls) -> Task[ScriptAnswers]:
         """Runs one connection's sequence, and returns the replies.

@@ -135,9 +135,9 @@ def _on_read_index(sequence: Sendable, calls: ScriptCalls, error: BusError | Non
     registry = sequence.session.registry
 
     def task() -> Task[None]:
+        result = error or (yield from read_on_draft(registry, sequence.gathered.shard, calls))
         if not sequence.session.is_closed:
-            sequence.on_result(error or read_on_draft(registry, sequence.gathered.shard, calls))
-        yield 0
+            sequence.on_result(result)
 
     if not sequence.session.is_closed:
         registry.spawn(task())
