@@ -22,7 +22,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from benchmarks import application_loads, pages, pause, pipelines, publish_channels, publish_none
+from benchmarks import application_loads, pages, pause, pipelines, publish_channels, publish_none, zones
 from benchmarks.harness import BenchmarkError, Budget, processor_time, steal_since
 from benchmarks.load import Option, consume, generate
 from benchmarks.peers import (
@@ -119,6 +119,20 @@ def _application(node: Cluster, budget: Budget, load: application_loads.Load) ->
         return {"messages/s": run(budget.seconds).rate}
 
 
+def _at_leader(cluster: Cluster, budget: Budget, load: application_loads.Load) -> Figures:
+    leader = replace(cluster, others=[])
+    figures = zones.sample(load, leader, budget, length=1)
+    return {name: figures[name] for name in (zones.RATE, zones.CPU)}
+
+
+def _in_zones(leader: Cluster, budget: Budget, case: zones.Case) -> Figures:
+    figures = zones.sample(case.load, leader, budget, length=4 * case.length)  # as long as in `make bench`
+    if case.figure == zones.RATE:
+        return {name: figures[name] for name in (zones.RATE, zones.CPU)}
+    statistic = case.figure.removesuffix(" ms")
+    return {f"us, {statistic}": figures[case.figure] * 1000}
+
+
 _APPLICATIONS = {
     "scripts": application_loads.SCRIPTS,
     "queue": application_loads.QUEUE,
@@ -160,6 +174,8 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
     partial(riverbus_cluster, shards=8): {"spread-8": _spread},
     partial(riverbus_cluster, shards=64): {"spread-64": _spread},
     _nodes_with_own_ports: {"post": _post},
+    # All of these run without a lease, which an older checkout does not know.
+    zones.three_zones: {f"zones-{name}": partial(_in_zones, case=case) for name, case in zones.CASES.items()},
     partial(riverbus_node, ""): {
         "one-latency": partial(_deliver, rate=10_000),
         "fanout": partial(_fan_out, subscribers=10, bytes=100),
@@ -177,10 +193,12 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "none-heard": partial(_fan_out, subscribers=1, bytes=100),
     },
     partial(riverbus_node, pause.CONFIG % pause.RETAINED): {"pause": _pause},
-    # These use the same names for different types, so each has its own node.
+    # These use the same names for different types, so each has its own nodes.
     **{partial(riverbus_node, ""): {name: partial(_application, load=load)} for name, load in _APPLICATIONS.items()},
+    partial(_nodes_with_own_ports): {"set-leader": partial(_at_leader, load=application_loads.SET)},
+    partial(_nodes_with_own_ports): {"multi-leader": partial(_at_leader, load=application_loads.MULTI)},
 }
-_NO_RATE_ROW = ("latency", "one-latency", "steady", "pause", "memory-", "spread-")  # prefixes of loads
+_NO_RATE_ROW = ("latency", "one-latency", "steady", "pause", "memory-", "spread-", "zones-")  # prefixes of loads
 
 
 def compare(loads: dict[str, Load], start: Start, this: Checkout, other: Checkout, starts: int, pairs: int) -> None:

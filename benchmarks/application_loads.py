@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from benchmarks import pages, peers
 from benchmarks.harness import SUSTAINED, BenchmarkError, Budget
-from benchmarks.load import Interactive, Option, consume, interactive, talking_to
+from benchmarks.load import Interactive, Option, Times, consume, interactive, talking_to, times_of
 from benchmarks.peers import CHANNEL, DELIVERED, Cluster
 from riverbus.client.connection import encode_command
 from riverbus.runtime.config.apps import BUILT_IN
@@ -54,12 +54,13 @@ redis.call('XADD', KEYS[4], 'MAXLEN', '~', 10000, '*', 'event', 'completed', 'jo
 return #data
 """
 _QUEUE_KEYS = " ".join(f"{{{CHANNEL}}}:{name}" for name in ("id", "wait", "active", "events", "job:", "completed"))
-_CLIENTS = Path(__file__).parent.parent / ".venv-clients"  # `make clients`
+CLIENTS = Path(__file__).parent.parent / ".venv-clients"  # `make clients`
 
 
 class Result(NamedTuple):
     messages: int
     rate: float
+    times: Times | None = None  # until the reply, if the generator takes them
 
 
 Run = Callable[[float], Result]  # for about so many seconds. Raises BenchmarkError unless every message arrives
@@ -83,7 +84,7 @@ class Traffic:
     @contextmanager
     def __call__(self, servers: list[Cluster], budget: Budget) -> Iterator[Run]:
         with self.connected(servers, budget) as generator:
-            yield lambda seconds: _result(generator.do(seconds))
+            yield lambda seconds: result_of(generator.do(seconds))
 
     @contextmanager
     def connected(self, servers: list[Cluster], budget: Budget) -> Iterator[Interactive]:
@@ -97,7 +98,7 @@ class Traffic:
         if servers[0].ca is not None:
             options |= {"ca": str(servers[0].ca), "user": peers.USER, "password": peers.PASSWORD}
         if self.prefill:
-            _fill(servers[0], (named(self.prefill, number) for number in range(names)))
+            fill(servers[0], (named(self.prefill, number) for number in range(names)))
         with interactive(
             "traffic",
             protocol=protocol,
@@ -151,7 +152,7 @@ def bytes_per_hash(server: Cluster, budget: Budget) -> float:
     """The growth of resident memory for each of many hashes like a presence record."""
     count, before = budget.scaled(200_000), pages.resident_bytes(server.pid)
     record = "HSET user:{0:07} name user-{0:07} room room-{0:07} status online seen 1700000000"
-    _fill(server, map(record.format, range(count)))
+    fill(server, map(record.format, range(count)))
     return max(1, pages.resident_bytes(server.pid) - before) / count
 
 
@@ -160,7 +161,7 @@ def named(command: str, number: int) -> str:
     return command.replace(NAME, f"{CHANNEL}.{number:04}")
 
 
-def _fill(server: Cluster, commands: Iterator[str]) -> None:
+def fill(server: Cluster, commands: Iterator[str]) -> None:
     with socket.create_connection(("127.0.0.1", server.leader), 30) as link, link.makefile("rb") as replies:
         while some := list(itertools.islice(commands, _BATCH)):
             link.sendall(b"".join(encode_command(*command.encode().split()) for command in some))
@@ -186,7 +187,7 @@ def centrifugo(servers: list[Cluster], budget: Budget) -> Iterator[Run]:
         peers.centrifugo_with_history(servers[0]) as server,
         pages.centrifugo_backends(server, budget.scaled(pages.CHANNELS), connections=50) as backends,
     ):
-        yield lambda seconds: _result(backends.do("publish", 0, 0, seconds))
+        yield lambda seconds: result_of(backends.do("publish", 0, 0, seconds))
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,18 +195,19 @@ class JobQueue:
     """A real library, at the leader: 20 producers, and a worker with a concurrency of 20. A message is a job."""
 
     name: str
+    with_waitaof: bool = False  # BullMQ's scripts wait for the fsync of Valkey's primary and of a replica
 
     @contextmanager
     def __call__(self, servers: list[Cluster], _: Budget) -> Iterator[Run]:
-        installed = _CLIENTS / ("asynq" if self.name == "asynq" else "programs/node_modules")
+        installed = CLIENTS / ("asynq" if self.name == "asynq" else "programs/node_modules")
         if not installed.exists():
             raise BenchmarkError(f"{self.name} is not installed: run `make clients`")
         command = [str(installed)]
         if installed.is_dir():  # Node.js looks for modules beside the file
             command = ["node", str(shutil.copy(Path(__file__).parent / "queues/bull_load.mjs", installed.parent))]
-        given = json.dumps({"name": self.name, "port": servers[0].leader, "mode": "load"})
+        given = json.dumps({"name": self.name, "port": servers[0].leader, "mode": "load", "waitaof": self.with_waitaof})
         with talking_to([*command, given]) as queue:
-            yield lambda seconds: _result(queue.do(seconds))
+            yield lambda seconds: result_of(queue.do(seconds))
 
 
 def at_leader(load: Load) -> Load:
@@ -232,8 +234,8 @@ def groups(servers: list[Cluster], _: Budget) -> Iterator[Run]:
 def events(servers: list[Cluster], _: Budget) -> Iterator[Run]:
     """Backends that post events as fast as they are answered. Nobody is subscribed."""
     with pages.backends_of(servers[0], [server.pages for server in servers]) as backends:
-        yield lambda seconds: _result(backends.do("publish", 0, 0, seconds))
+        yield lambda seconds: result_of(backends.do("publish", 0, 0, seconds))
 
 
-def _result(answer: dict[str, Any]) -> Result:
-    return Result(answer["sent"], answer["sent"] / answer["seconds"])
+def result_of(answer: dict[str, Any]) -> Result:
+    return Result(answer["sent"], answer["sent"] / answer["seconds"], times_of(answer, "reply_us"))

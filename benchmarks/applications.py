@@ -19,15 +19,14 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
 
 from rich.console import Console
 from rich.table import Table
 
 from benchmarks import application_loads as loads
-from benchmarks import guards, peers, report
+from benchmarks import guards, options, peers, report
 from benchmarks.costs import Profiler, cpu_seconds, print_profile
-from benchmarks.harness import FULL, QUICK, Budget, Row, Samples, interleave, scratch_directory
+from benchmarks.harness import Budget, Row, Samples, interleave, scratch_directory
 from benchmarks.peers import CENTRIFUGO, DURABLE_STREAMS, NATS, REDIS, THIS, VALKEY_SYNCED, Checkout, Cluster
 from benchmarks.slowdown import slowed
 
@@ -154,10 +153,13 @@ CASES: dict[str, AnyCase] = {
     "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.5),
     "hash-memory": MemoryCase("memory of a hash of 4 short fields", loads.bytes_per_hash, 0.5),
 }
+# Other rows show the same costs, so these run only if they are named. same_promise.py has the first four.
+_ON_REQUEST = ("set", "multi", "scripts", "queue", "queue-tls", "queue-spread", "tokens-http", "bull", "centrifugo")
+RECORDED = [name for name in CASES if name not in _ON_REQUEST]
 
 
 def measure(budget: Budget) -> list[Row]:
-    return _with_mean([compare(case, budget) for case in CASES.values()])
+    return _with_mean([compare(CASES[name], budget) for name in RECORDED])
 
 
 def _with_mean(rows: list[Row]) -> list[Row]:
@@ -249,37 +251,18 @@ def _costs_table(rows: dict[str, Row]) -> Table:
     return table
 
 
-def _parse(arguments: list[str] | None) -> argparse.Namespace:
+def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.applications", description=__doc__)
-    parser.add_argument("rows", nargs="*", metavar="ROW", default=list(CASES), help=", ".join(CASES))
-    parser.add_argument("--seconds", type=float, default=FULL.seconds, help="of each sample (%(default)s)")
-    parser.add_argument("--pairs", type=int, default=FULL.pairs, help="samples of each system (%(default)s)")
-    parser.add_argument("--checkout", type=Path, default=THIS.tree, help="run the nodes of this built checkout")
-    parser.add_argument("--no-peer", action="store_true", help="measure only Riverbus")
     parser.add_argument("--profile", action="store_true", help="print the nodes' profile for each row")
     parser.add_argument("--slowed", action="store_true", help="plant a slowdown of a third, which should fail")
-    parser.add_argument("--quick", action="store_true", help="a smoke test, which fails on errors only")
-    options = parser.parse_intermixed_args(arguments)
-    if unknown := [name for name in options.rows if name not in CASES]:
-        parser.error(f"no row is called {', '.join(unknown)}; there are {', '.join(CASES)}")
-    if options.pairs < 1 or not 0 < options.seconds <= 60:
-        parser.error("--pairs must be at least 1, and --seconds above 0 and at most 60")
-    if not Checkout(options.checkout).is_built:
-        parser.error(f"{options.checkout} is not a built checkout: run `make optimised` there (0.3: `make setup`)")
-    return options
-
-
-def main(arguments: list[str] | None = None) -> int:
-    options = _parse(arguments)
-    budget = QUICK if options.quick else replace(FULL, pairs=options.pairs, seconds=options.seconds)
-    checkout = Checkout(options.checkout.resolve())
+    given, budget, checkout = options.parse(parser, CASES, arguments)
     console = Console(width=None if sys.stdout.isatty() else 180)
     rows: dict[str, Row] = {}
     try:
-        for name in options.rows:
+        for name in given.rows or RECORDED:
             console.print(f"measuring {name}")
-            case = _slowed(CASES[name]) if options.slowed else CASES[name]
-            rows[name] = compare(case, budget, checkout, has_peer=not options.no_peer, shows_profile=options.profile)
+            case = _slowed(CASES[name]) if given.slowed else CASES[name]
+            rows[name] = compare(case, budget, checkout, has_peer=not given.no_peer, shows_profile=given.profile)
     finally:
         judged = _with_mean([guards.guarded(row) for row in rows.values()])
         report.show(judged, console)

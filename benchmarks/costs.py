@@ -9,7 +9,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
@@ -93,7 +93,7 @@ class Profiler:
     def attached_to(self, checkout: Checkout) -> Checkout:
         """The checkout whose nodes can be profiled."""
         hook = (f"PYTHONPATH={_HOOK}:{checkout.tree / 'src'}", f"BENCHMARK_PROFILES={self.directory}")
-        return replace(checkout, variables=(*checkout.variables, *hook))
+        return checkout.with_variables(*hook)
 
     @contextmanager
     def recording(self, pids: Sequence[int]) -> Iterator[list[Function]]:

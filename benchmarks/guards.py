@@ -41,9 +41,9 @@ def needs_baseline(row: Row) -> bool:
 
 
 def guarded(row: Row) -> Row:
-    """Returns the row with the floor that its baselines give it, if it has any."""
+    """Returns the row with the floor that its baselines give it, unless it has a floor of its own."""
     usual = load().get(name_of(row), {}).values()
-    if not usual:
+    if row.floor is not None or not usual:
         return row
     if row.unit in ("B", "KiB"):
         margin = MEMORY_MARGIN

@@ -78,7 +78,7 @@ class Row:
     ratio: float | None = None  # above 1: Riverbus is better, unless it is a share
     judged: str = "ratio"
     is_more_better: bool = True  # of `ours` and `peer`
-    floor: float | None = None  # guards.py sets that of a ratio. None: the row is not judged
+    floor: float | None = None  # guards.py sets that of a ratio that has none. None: the row is not judged
     aim: float | None = None
     samples_ours: list[float] = field(default_factory=list)
     samples_peer: list[float] = field(default_factory=list)
@@ -283,7 +283,10 @@ def _is_free(port: int) -> bool:
 
 
 _compiled: dict[str, Path] = {}
-_LIBRARIES = {"traffic": ["-lssl", "-lcrypto"]}  # apt-get install libssl-dev
+_FLAGS = {
+    "traffic": ["-lssl", "-lcrypto"],  # apt-get install libssl-dev
+    "slow_sync": ["-shared", "-fPIC"],
+}
 
 
 def compiled(name: str) -> Path:
@@ -291,7 +294,7 @@ def compiled(name: str) -> Path:
     if name not in _compiled:
         compiler = find_program("cc", "apt-get install gcc")
         program = Path(_compile_directory().name) / name
-        command = [compiler, "-O2", "-o", str(program), str(NATIVE / f"{name}.c"), "-lm", *_LIBRARIES.get(name, [])]
+        command = [compiler, "-O2", "-o", str(program), str(NATIVE / f"{name}.c"), "-lm", *_FLAGS.get(name, [])]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
         if done.returncode != 0:
             raise BenchmarkError(f"{' '.join(command)}: {done.stderr.strip()[:300]}")

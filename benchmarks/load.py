@@ -1,4 +1,4 @@
-"""The load generators' face: native/load.c, groups.c, pages.c and traffic.c, compiled at first use.
+"""The load generators' face: native/load.c, groups.c, pages.c, traffic.c and callers.c, compiled at first use.
 
 They are C because they share two cores with the servers: load.c takes a fifth to two thirds of one where redis-server
 takes all of another. It leaves servers to peers.py and the meaning of its figures to the benchmarks.
@@ -25,13 +25,14 @@ Option = str | int | float | list[int]
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """Percentiles in milliseconds."""
+    """Percentiles and the mean, in milliseconds."""
 
     count: int
     p50: float
     p99: float
     p999: float
     max: float
+    mean: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +117,7 @@ class Interactive:
 
 def interactive(program: str, **options: Option) -> AbstractContextManager[Interactive]:
     """native/PROGRAM.c with these options, for the length of a `with`."""
-    return talking_to(_command(program, options))
+    return talking_to(command_of(program, **options))
 
 
 @contextmanager
@@ -134,13 +135,14 @@ def talking_to(command: list[str]) -> Iterator[Interactive]:
 pages = partial(interactive, "pages")  # WebSocket clients, a backend and a Redis client
 
 
-def _command(program: str, options: dict[str, Option]) -> list[str]:
+def command_of(program: str, **options: Option) -> list[str]:
+    """Returns the command that runs native/PROGRAM.c with these options."""
     return [str(compiled(program))] + [f"{key}={_text(value)}" for key, value in options.items()]
 
 
 def _run(program: str, budget: Budget, options: dict[str, Option]) -> dict[str, Any]:
     options = {"warmup": budget.warmup_seconds, "seconds": budget.seconds} | options
-    arguments = _command(program, options)
+    arguments = command_of(program, **options)
     patience = float(str(options["warmup"])) + float(str(options["seconds"])) + MARGIN_SECONDS
     try:
         done = subprocess.run(arguments, capture_output=True, text=True, timeout=patience, check=False)
@@ -161,4 +163,4 @@ def times_of(result: dict[str, Any], key: str) -> Times | None:
     if key not in result:
         return None
     values = result[key]
-    return Times(values["count"], *(values[name] / 1000 for name in ("p50", "p99", "p999", "max")))
+    return Times(values["count"], *(values[name] / 1000 for name in ("p50", "p99", "p999", "max", "mean")))

@@ -19,11 +19,12 @@ import sys
 import time
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from benchmarks.distance import network_disk, relay
 from benchmarks.harness import (
     START_SECONDS_MAX,
     BenchmarkError,
@@ -108,6 +109,7 @@ def redis_node(
     snapshots: str = "",
     is_secured: bool = False,
     flags: Sequence[str] = (),
+    variables: Sequence[str] = (),
 ) -> Iterator[Cluster]:
     """`name` is REDIS or VALKEY. Durable: it waits for its disk before it answers (appendfsync always).
 
@@ -124,17 +126,22 @@ def redis_node(
             options += ["--tls-port", str(port), "--tls-cert-file", str(certificate), "--tls-key-file", str(key)]
             options += ["--tls-auth-clients", "no", "--user", "default", "off"]
             options += ["--user", USER, "on", f">{PASSWORD}", *RIGHTS.split()]
-        with child([program, "--port", str(0 if is_secured else port), *options], log) as process:
+        command = ["env", *variables, program, "--port", str(0 if is_secured else port), *options]
+        with child(command, log) as process:
             wait_until(lambda: resp_call(port, "PING", ca=ca) == "+PONG", name, process, log)
             yield Cluster("resp", port, [], process.pid, ca=ca)
 
 
 @contextlib.contextmanager
-def valkey_with_replicas() -> Iterator[Cluster]:
+def valkey_with_replicas(in_zones: bool = False) -> Iterator[Cluster]:
     """Runs a primary and two replicas, each with `appendfsync always`. Clients connect to the primary."""
-    start = partial(redis_node, VALKEY, is_durable=True)
-    with start(flags=("--repl-diskless-sync-delay", "0")) as primary:
-        following = ("--replicaof", "127.0.0.1", str(primary.leader))
+    start = partial(redis_node, VALKEY, is_durable=True, variables=network_disk() if in_zones else ())
+    with start(flags=("--repl-diskless-sync-delay", "0")) as primary, contextlib.ExitStack() as stack:
+        port = primary.leader
+        if in_zones:
+            port = free_ports(1)
+            stack.enter_context(relay({port: primary.leader}))
+        following = ("--replicaof", "127.0.0.1", str(port))
         with start(flags=following), start(flags=following):
             _wait_for_three_disks(primary)
             yield primary
@@ -308,6 +315,9 @@ class Checkout:
     def is_built(self) -> bool:
         return any(self.tree.glob("src/riverbus/_native*.so"))
 
+    def with_variables(self, *variables: str) -> Checkout:
+        return replace(self, variables=(*self.variables, *variables))
+
     def command(self, *arguments: str) -> list[str]:
         """Its `riverbus`, with the Python and the packages of this environment."""
         environment = ("env", f"PYTHONPATH={self.tree / 'src'}", *self.variables)
@@ -393,14 +403,20 @@ def riverbus_node(
 
 @contextlib.contextmanager
 def riverbus_nodes(
-    config: str = "", checkout: Checkout = THIS, shards: int = 1, are_homes: bool = False
+    config: str = "", checkout: Checkout = THIS, shards: int = 1, are_homes: bool = False, in_zones: bool = False
 ) -> Iterator[list[Cluster]]:
     """Three nodes of one cluster, each with its own process id and ports. The first leads shard 0."""
     with scratch_directory() as directory, contextlib.ExitStack() as stack:
-        base = free_ports(15)
+        base = free_ports(18)
         secret = _secret_file(directory, "nodes")
         edge_secret = _secret_file(directory, "edges")
-        members = ",".join(f"{node + 1}=127.0.0.1:{base + 4 * node + 3}" for node in range(3))
+        peer_ports = [base + 4 * node + 3 for node in range(3)]
+        if in_zones:
+            routes = dict(enumerate(peer_ports, start=base + 15))
+            stack.enter_context(relay(routes))
+            peer_ports = list(routes)
+            checkout = checkout.with_variables(*network_disk())
+        members = ",".join(f"{node}=127.0.0.1:{port}" for node, port in enumerate(peer_ports, start=1))
         homes = [base + 12 + node if are_homes else 0 for node in range(3)]
         servers = {}
         for node, home in enumerate(homes):

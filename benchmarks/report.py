@@ -1,6 +1,6 @@
 """Results as people and programs read them: results.json, results.md, results.png, and the README's table.
 
-They are one set of figures, of one commit on one machine.
+They are of one commit on one machine, unless a benchmark was merged in. Its section then names its own.
 Floors and aims are for developers: the terminal and results.json have them, and the manual has only the results.
 `python -m benchmarks.report` writes the others again from results.json, without measuring.
 """
@@ -52,6 +52,7 @@ EQUAL_HEADLINES = {
     "3 nodes, at the leader: MULTI": "3 nodes, `MULTI` of four writes",
     "3 nodes, at the leader: a script": "3 nodes, a script of `XADD`, `EXPIRE` and `PUBLISH`",
     "3 nodes, at the leader: a queue": "3 nodes, a queue's script of 10 calls",
+    "3 zones, one connection: a limiter": "3 zones, scripts, reads and writes on one connection",
 }
 _FAILOVER = "Even with `WAITAOF`, Valkey's failover [can lose writes](docs/benchmarks/README.md#the-same-promise)."
 WEAKER_PEERS = "**What durability costs**, against peers that sync to one disk or to none:"
@@ -168,11 +169,20 @@ def save(rows: Sequence[Row], directory: Path, on: dict[str, str]) -> None:
 
 def amend(rows: Sequence[Row], directory: Path, on: dict[str, str]) -> None:
     """The rows replace those of their benchmarks. Raises BenchmarkError if others are of another commit or machine."""
-    measured = {row.benchmark for row in rows}
-    others = [entry for entry in recorded(directory) if entry["benchmark"] not in measured]
+    others = _of_other_benchmarks(rows, directory)
     if any(entry["on"] | {"measured": on["measured"]} != on for entry in others):
-        raise BenchmarkError("the other results are of another commit or machine: run all benchmarks, or use --out")
+        raise BenchmarkError("the other results are of another commit or machine: run all, or use --merge or --out")
     _write(others + entries_of(rows, others[0]["on"] if others else on), directory)
+
+
+def merge(rows: Sequence[Row], directory: Path, on: dict[str, str]) -> None:
+    """Replaces the results of these rows' benchmarks. The others stay, with their own commit and machine."""
+    _write(_of_other_benchmarks(rows, directory) + entries_of(rows, on), directory)
+
+
+def _of_other_benchmarks(rows: Sequence[Row], directory: Path) -> list[Entry]:
+    measured = {row.benchmark for row in rows}
+    return [entry for entry in recorded(directory) if entry["benchmark"] not in measured]
 
 
 def _write(entries: list[Entry], directory: Path) -> None:
@@ -201,6 +211,7 @@ def save_apart(module: str, title: str, entries: Sequence[Entry], *, has_details
 TITLES = {
     "applications": "Application loads",
     "same_promise": "The same promise",
+    "zones": "Three zones",
     "publish_channels": "Publishing to a cluster",
     "streams_group": "Consumer groups",
     "pipelines": "Pipelines of XADD",
@@ -231,15 +242,17 @@ def markdown(entries: Sequence[Entry]) -> str:
         f"figures are medians of {FULL.pairs} interleaved pairs, with servers and load generator on the same",
         "cores. A ratio above 1 means that Riverbus is better. *Of it* marks a cost as a share of the peer's, where",
         "less is better. [results.json](results.json) has every sample, and a [chart](results.png) the ratios.",
-        *_where_and_when(entries),
+        *_where_and_when(entries[:1]),
     ]
     for benchmark, group in groupby(entries, itemgetter("benchmark")):
-        lines += ["", f"## {TITLES[benchmark]}", "", *_results(list(group))]
+        section = list(group)
+        merged = [entry for entry in section if entry["on"] != entries[0]["on"]]
+        lines += ["", f"## {TITLES[benchmark]}", *_where_and_when(merged), "", *_results(section)]
     return "\n".join(lines + _details_section(entries)) + "\n"
 
 
 def _details_section(entries: Sequence[Entry]) -> list[str]:
-    details = ([row.figure, _details(row)] for row in map(row_of, entries) if _details(row))
+    details = ([row.figure, details_of(row)] for row in map(row_of, entries) if details_of(row))
     return ["", "## Costs and other details", "", *_table(("load", "details"), details, "---")]
 
 
@@ -248,7 +261,8 @@ def headlines(entries: Sequence[Entry]) -> str:
     rows = [row for row in map(row_of, entries) if row.ratio and not row.error]
     equal = _headline_table([row for row in rows if row.peer_name in _EQUAL_PEER_NAMES], EQUAL_HEADLINES)
     weaker = _headline_table([row for row in rows if row.peer_name not in _EQUAL_PEER_NAMES], WEAKER_HEADLINES)
-    where = "Servers and load generator shared {cores} cores ({cpu}).".format_map(entries[0]["on"])
+    machines = dict.fromkeys("{cores} cores ({cpu})".format_map(entry["on"]) for entry in entries)
+    where = f"Servers and load generator shared {' or '.join(machines)}."
     return "\n\n".join([EQUAL_PEERS, equal, _FAILOVER, WEAKER_PEERS, weaker, where]) + "\n"
 
 
@@ -306,7 +320,7 @@ def _result(rows: Sequence[Row]) -> list[str]:
     return [loads[0], ours[0], "<br>".join(peers), "<br>".join(outcomes)]
 
 
-def _details(row: Row) -> str:
+def details_of(row: Row) -> str:
     return "; ".join(f"{name}: {_detail(value)}" for name, value in row.details.items())
 
 

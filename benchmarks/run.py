@@ -1,7 +1,8 @@
-"""`python -m benchmarks.run [--quick] [--out DIR] [NAME ...]`, which is what `make bench` calls.
+"""`python -m benchmarks.run [--quick] [--merge] [--out DIR] [NAME ...]`, which is what `make bench` calls.
 
 Runs the named benchmarks, or all, and prints one table. A run of all replaces the results in docs/benchmarks/, the
 README's table, and the model in connections.md. One of some amends them, at their commit and machine only.
+With `--merge` it does so at any, and the results say where each benchmark was measured.
 A quick run only shows that all works: its figures are noise, it writes only where told, and it fails on errors only.
 Exit code 1: a row has an error or, in a full run, is below its floor.
 """
@@ -33,10 +34,12 @@ def measure(name: str, budget: Budget) -> list[Row]:
     return [guards.guarded(row) for row in rows]
 
 
-def record(rows: list[Row], directory: Path, on: dict[str, str], is_whole: bool) -> str:
+def record(rows: list[Row], directory: Path, on: dict[str, str], is_whole: bool, merges: bool) -> str:
     """Returns what was written."""
+    update = report.merge if merges else report.amend
+    write = report.save if is_whole else update
     try:
-        (report.save if is_whole else report.amend)(rows, directory, on)
+        write(rows, directory, on)
     except BenchmarkError as error:
         return f"nothing is written, because {error}"
     return f"written to {directory}" + (f"; {model.update()}" if directory == RESULTS else "")
@@ -46,6 +49,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.run", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(report.NAMES))
     parser.add_argument("--quick", action="store_true", help="a few seconds each; the figures mean nothing")
+    parser.add_argument("--merge", action="store_true", help="keep other results of another commit or machine")
     parser.add_argument("--out", type=Path, help=f"where to write the results (full runs: {RESULTS})")
     options = parser.parse_args(arguments)
     unknown = [name for name in options.names if name not in report.NAMES]
@@ -65,7 +69,7 @@ def main(arguments: list[str] | None = None) -> int:
     finally:  # a run that is ended early keeps the benchmarks that it has finished
         report.show(rows, console)
         if rows and directory is not None:
-            print(record(rows, directory, on, is_whole=not options.names))
+            print(record(rows, directory, on, is_whole=not options.names, merges=options.merge))
     return 1 if any(row.fails(budget) for row in rows) else 0
 
 

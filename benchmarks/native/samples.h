@@ -37,10 +37,17 @@ static double percentile(const struct samples *sorted, double part) {
     return sorted->values[at < sorted->count ? at : sorted->count - 1];
 }
 
+static double mean(const struct samples *samples) {
+    double sum = 0;
+    for (size_t at = 0; at < samples->count; at++) sum += samples->values[at];
+    return sum / (double)samples->count;
+}
+
 static void print_samples(const char *name, struct samples *samples) {
     if (samples->count == 0) return;
     qsort(samples->values, samples->count, sizeof *samples->values, by_value);
-    printf("\"%s\": {\"count\": %zu, \"p50\": %.1f, \"p99\": %.1f, \"p999\": %.1f, \"max\": %.1f}, ", name, samples->count,
+    printf("\"%s\": {\"count\": %zu, \"mean\": %.1f, ", name, samples->count, mean(samples));
+    printf("\"p50\": %.1f, \"p99\": %.1f, \"p999\": %.1f, \"max\": %.1f}, ",
            percentile(samples, 0.5), percentile(samples, 0.99), percentile(samples, 0.999), percentile(samples, 1.0));
 }
 

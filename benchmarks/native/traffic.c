@@ -25,13 +25,12 @@
 #include <unistd.h>
 
 #include "common.h"
+#include "markers.h"
 #include "samples.h"
 #include "wire.h"
 
-#define NAME_MARKER "@@@@"
 #define WRITER_MARKER "^^^^"
 #define MEMBER_MARKER "%%%%%%%"
-#define SERIAL_MARKER "#########"
 #define SERIAL_DIGITS (sizeof SERIAL_MARKER - 1)
 #define NUMBERS_MAX 10000       /* of names and of writers: what their markers can hold */
 #define MESSAGES_MAX 200000000u /* in the life of the process */
@@ -88,14 +87,6 @@ __attribute__((format(printf, 2, 3))) static void transmit_text(struct connectio
 }
 
 /* --- writers ---------------------------------------------------------------------------------------------------------- */
-
-static void write_digits(char *at, size_t digits, uint64_t number) {
-    for (; digits > 0; digits--, number /= 10) at[digits - 1] = (char)('0' + number % 10);
-}
-
-static void fill_in(char *request, const char *marker, uint64_t number) {
-    for (char *at = request; (at = strstr(at, marker)) != NULL;) write_digits(at, strlen(marker), number);
-}
 
 static void write_pipeline(struct connection *writer) {
     char *request = outgoing;

@@ -49,6 +49,7 @@ def test_a_floor_follows_from_the_worst_processor(monkeypatch, tmp_path):
     assert floors_after("a", 3) == [1, 9, 2.4, None]
     assert floors_after("b", 2) == [1, 6, 1.6, None]
     assert "a former row" not in guards.load()
+    assert guards.guarded(replace(rows[0], floor=0.8)).floor == 0.8
 
 
 def test_every_recorded_ratio_has_a_floor_that_it_reaches():

@@ -76,7 +76,7 @@ def test_a_partial_run_keeps_the_rows_of_other_benchmarks(tmp_path: Path) -> Non
     assert (tmp_path / "results.png").stat().st_size < 200_000
 
 
-def test_the_results_of_two_commits_are_never_mixed(tmp_path, monkeypatch):
+def test_the_results_of_two_commits_are_not_mixed_unasked(tmp_path, monkeypatch):
     monkeypatch.setattr(report, "_plot", lambda *_: None)
     report.save([Row("pause", "worst pause", "ms")], tmp_path, ON)
     later = ON | {"riverbus": "a later commit"}
@@ -84,6 +84,16 @@ def test_the_results_of_two_commits_are_never_mixed(tmp_path, monkeypatch):
         report.amend([a_row()], tmp_path, later)
     report.save([a_row()], tmp_path, later)
     assert [(each["benchmark"], each["on"]) for each in report.recorded(tmp_path)] == [("fanout", later)]
+
+
+def test_a_merged_benchmark_names_its_own_commit_and_machine(tmp_path, monkeypatch):
+    monkeypatch.setattr(report, "_plot", lambda *_: None)
+    report.save([a_row()], tmp_path, ON)
+    report.merge([Row("pause", "worst pause", "ms")], tmp_path, ON | {"riverbus": "later", "cpu": "another"})
+    head, _, merged, _ = (tmp_path / "results.md").read_text().split("\n## ")
+    assert f"at commit {ON['riverbus']}," in head
+    assert "at commit later," in merged
+    assert "(another)" in report.headlines(report.recorded(tmp_path))
 
 
 @pytest.mark.parametrize(("cost", "worst"), [(1.0, "3 nodes, `POST /events`"), (3.0, "a cost")])
