@@ -191,6 +191,7 @@ class _DraftRun:
                 replies.append((yield from self._run_script(self._script_of(step))))
                 if replies[-1] is _KILLED:
                     caller.undo(kept, is_damaged=False)
+                    self._is_full = True  # the later steps are gathered again, because a SELECT may have been undone
                     return [_KILLED] + [b""] * (len(queued) + 1)
         except SentBack:
             caller.undo(kept, is_damaged=False)

@@ -1,0 +1,24 @@
+"""Where a sequence has to take care to answer and count as the commands' own ways do."""
+
+import pytest
+
+from tests.core.fakes import FakeNode
+from tests.core.handlers.test_scripts import run_some_turns
+from tests.core.handlers.test_sequences import codes, parsed
+from tests.core.line_scripts import LineInterpreter
+
+
+@pytest.fixture
+def node():
+    return FakeNode()
+
+
+def test_the_select_of_a_killed_transaction_does_not_hold_for_later_commands(node, client):
+    steps = []
+    node.registry.interpreter = LineInterpreter(steps.append)
+    client.send(*parsed("MULTI; SELECT 1; EVAL 'INCR a' 0; EXEC; SET b 1"))
+    run_some_turns(node)
+    assert node.registry.stop_scripts()
+    steps.pop()()
+    assert codes(client.do()) == [b"OK", b"QUEUED", b"QUEUED", "ERR", b"OK"]
+    assert client.do(*parsed("GET b")) == b"1"
