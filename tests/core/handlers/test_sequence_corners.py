@@ -4,7 +4,7 @@ import pytest
 
 from tests.core.fakes import FakeNode
 from tests.core.handlers.test_scripts import run_some_turns
-from tests.core.handlers.test_sequences import codes, parsed
+from tests.core.handlers.test_sequences import codes, parsed, under_way
 from tests.core.line_scripts import LineInterpreter
 
 
@@ -22,3 +22,10 @@ def test_the_select_of_a_killed_transaction_does_not_hold_for_later_commands(nod
     steps.pop()()
     assert codes(client.do()) == [b"OK", b"QUEUED", b"QUEUED", "ERR", b"OK"]
     assert client.do(*parsed("GET b")) == b"1"
+
+
+def test_an_invalid_command_is_counted_as_an_error(node, client):
+    under_way(client, "INCR n; GET n; NOSUCH; GET")
+    assert codes(client.do()) == [1, b"1", "ERR", "ERR"]
+    assert node.registry.counters.commands["unknown"] == node.registry.counters.failed["unknown"] == 2
+    assert b"errorstat_ERR:count=2" in client.do(*parsed("INFO errorstats"))

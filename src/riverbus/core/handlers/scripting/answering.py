@@ -117,6 +117,8 @@ class PipelineReplies:
     def _finish(self, at: int, command: Command, name: str) -> None:
         if at in self._gathered.known:
             self._finish_known(at, command, name)
+        elif type(command) is Answered and not command.command:  # an `Execution` would not count it
+            self._finish_invalid(at, command, name)
         elif self._gathered.steps[at] is None:
             self._at_node.append(at)
         elif type(command) is Multi:
@@ -138,6 +140,12 @@ class PipelineReplies:
         session.last_command = name
         session.on_denied(denial, "toplevel")
         session.counters.rejected[name] += 1
+
+    def _finish_invalid(self, at: int, command: Answered, name: str) -> None:
+        data = self.replies[at] = self._session.encoder.encode(command.reply)
+        self._names.append(name)
+        if data.startswith(_ERROR):
+            self._session.note_error(command, count_error(self._session, name, data))
 
     def _finish_multi(self, at: int) -> None:
         """Gives MULTI all output up to the first item of EXEC's reply, or up to its end if that is an error."""
