@@ -29,3 +29,18 @@ def test_an_invalid_command_is_counted_as_an_error(node, client):
     assert codes(client.do()) == [1, b"1", "ERR", "ERR"]
     assert node.registry.counters.commands["unknown"] == node.registry.counters.failed["unknown"] == 2
     assert b"errorstat_ERR:count=2" in client.do(*parsed("INFO errorstats"))
+
+
+@pytest.mark.parametrize(
+    ("text", "reply"),
+    [
+        ("RPUSH q a; MULTI; LLEN q; EXEC", [0]),
+        ("RPUSH q a; KEYS *", []),
+        ("INCR n; MULTI; RPUSH q a; LLEN q; EXEC", [1, 1]),
+    ],
+)
+def test_a_blocked_pop_comes_before_the_reads_behind_a_push_or_its_transaction(node, client, text, reply):
+    waiter = node.connect()
+    waiter.do(*parsed("BLPOP q 0"))
+    assert client.do(*parsed(text))[-1] == reply
+    assert waiter.read() == [[b"q", b"a"]]

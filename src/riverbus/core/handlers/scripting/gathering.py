@@ -134,6 +134,7 @@ class GatheredPipeline(Gathered):
         self._multi_at: int | None = None  # of the open transaction
         self._checks_pops = len(session.registry.blocked.waiting) > 0 or bool(session.registry.blocked.claims.newest)
         self._fed: dict[bytes, bool] = {}  # written keys for which pops wait. True: by scripts only
+        self._fed_before_multi: frozenset[bytes] = frozenset()
 
     def gather(self, upcoming: Iterable[Command]) -> None:
         """Adds commands until one can't join, or the sequence is full."""
@@ -230,11 +231,15 @@ class GatheredPipeline(Gathered):
         is_queued = self._multi_at is not None
         if kind is Multi and not is_queued:
             self._multi_at = len(self.commands)
+            self._fed_before_multi = frozenset(self._fed)
             return Multi()
         if kind is Exec and is_queued and not command.refusal:
             self._multi_at = None
             return Exec()
         if kind in LISTINGS:
+            overtakes_pop = self._fed_before_multi if is_queued else self._fed
+            if overtakes_pop:
+                raise _OwnWay
             return as_listing(self._session.registry, in_database(command, self._database))
         if kind is commands.Time:  # it must agree with the TIME of scripts
             return commands.Time()
@@ -260,6 +265,8 @@ class GatheredPipeline(Gathered):
         is_read = type(command) in KEY_READS
         may_wait = (is_read or is_script) and self._multi_at is None and bool(self.commands)
         for name in declared_names(command):
+            if is_read and name in self._fed_before_multi:
+                raise _OwnWay
             if may_wait:
                 is_fed = name in self._fed and not (is_script and self._fed[name])
                 if is_fed or (name in blocked.claims.newest and name not in self._names_waited_for()):
