@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.core.fakes import FakeNode
+from riverbus.messages import OutcomeUnknown
+from tests.core.fakes import FakeNode, error_text
 from tests.core.handlers.test_scripts import run_some_turns
 from tests.core.handlers.test_sequences import codes, parsed, under_way
 from tests.core.line_scripts import LineInterpreter
@@ -44,3 +45,10 @@ def test_a_blocked_pop_comes_before_the_reads_behind_a_push_or_its_transaction(n
     waiter.do(*parsed("BLPOP q 0"))
     assert client.do(*parsed(text))[-1] == reply
     assert waiter.read() == [[b"q", b"a"]]
+
+
+def test_a_read_is_told_that_its_node_was_too_far_behind(node, client):
+    under_way(client, "INCR n; GET n")
+    node.queues[0].pop().fail(OutcomeUnknown("the node was too far behind to see the outcome"))
+    _, to_read = client.do()
+    assert error_text(to_read) == "CLUSTERDOWN the node was too far behind to see the outcome; retry is safe"

@@ -62,7 +62,7 @@ from riverbus.messages import (
     WrongType,
 )
 
-_TOO_FAR_BEHIND = "the node was too far behind to see the outcome"
+TOO_FAR_BEHIND = "the node was too far behind to see the outcome"
 _OVERTAKEN = "the command was lost on its way to the leader, and retry is safe"
 _ERRORS = {error.code: error for error in (NotAccepted, DiskFull, Overloaded)}  # of a leader
 _REFUSALS = {error.code: error for error in (BusError, OutOfMemory, WrongType)}  # of the state
@@ -395,7 +395,7 @@ class BaseRoute(ABC):
         if batch is None:
             return
         if index <= self._blind_until:
-            self._fail(seq, OutcomeUnknown(_TOO_FAR_BEHIND))
+            self._fail(seq, OutcomeUnknown(TOO_FAR_BEHIND))
             return
         batch.is_hidden = False
         self._at_index.setdefault(index, []).append(seq)
@@ -435,7 +435,7 @@ class BaseRoute(ABC):
             was_skipped = oldest.is_hidden and oldest.seq & ~IN_MEMORY <= self._applied_seq
             if not was_skipped:
                 break
-            self._fail(oldest.seq, OutcomeUnknown(_TOO_FAR_BEHIND))  # no outcome will come for it
+            self._fail(oldest.seq, OutcomeUnknown(TOO_FAR_BEHIND))  # no outcome will come for it
         self.pending_bytes -= batch.charge_bytes
         self._pace.done_bytes += batch.charge_bytes
         if batch.charge_bytes >= limits.LARGE_WRITE_BYTES:
@@ -466,7 +466,7 @@ class BaseRoute(ABC):
         if self._flying and term > sent_in_term:
             maybe_applied = [seq for seq, batch in self._flying.items() if batch.is_hidden and not batch.is_refused]
             for seq in maybe_applied:
-                self._fail(seq, OutcomeUnknown(_TOO_FAR_BEHIND))
+                self._fail(seq, OutcomeUnknown(TOO_FAR_BEHIND))
             self._at_index.clear()
             self._take_back()
         return bool(self._queue)
@@ -495,7 +495,7 @@ class BaseRoute(ABC):
             batch.is_hidden = seq not in named
         for known in [i for i in self._at_index if i <= index]:
             for seq in self._at_index.pop(known):
-                self._fail(seq, OutcomeUnknown(_TOO_FAR_BEHIND))
+                self._fail(seq, OutcomeUnknown(TOO_FAR_BEHIND))
 
     def on_tick(self, now: float, too_old: float, fault: BusError | None) -> None:
         """Fails the writes that were submitted at or before `too_old`.

@@ -22,6 +22,7 @@ from riverbus.commands import (
     name_of,
 )
 from riverbus.commands.scripts import Step
+from riverbus.core.consensus.route import TOO_FAR_BEHIND
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.scripting.gathering import GatheredPipeline
 from riverbus.core.sessions.session import Session
@@ -47,7 +48,7 @@ def replies_of_failure(session: Session, steps: Sequence[Step], error: BusError)
     A read has had no effect, whatever became of the writes. It can't be repeated here, because it might see later ones.
     """
     to_write = session.encoder.encode(error_reply(error))
-    to_read = to_write if type(error) is NotAccepted else session.encoder.encode(error_reply(_NO_ANSWER))
+    to_read = session.encoder.encode(error_reply(_error_of_reads(error)))
     replies: list[bytes] = []
     multi_at = None
     for at, step in enumerate(steps):
@@ -62,6 +63,13 @@ def replies_of_failure(session: Session, steps: Sequence[Step], error: BusError)
         if isinstance(step, Multi | Exec):
             multi_at = at if type(step) is Multi else None
     return replies
+
+
+def _error_of_reads(error: BusError) -> BusError:
+    """Returns the error for the reads of a sequence that has failed with this one."""
+    if error.reason == TOO_FAR_BEHIND:
+        return NotAccepted(f"{TOO_FAR_BEHIND}; retry is safe")
+    return error if type(error) is NotAccepted else _NO_ANSWER
 
 
 def count_error(session: Session, name: str, data: bytes, times: int = 1) -> ErrorReply:
