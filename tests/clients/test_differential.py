@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections import Counter, deque
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -30,6 +32,7 @@ pytestmark = pytest.mark.needs("redis-server")
 BATCH = 40
 EPOCH_COMMANDS = 1_000  # then both are emptied
 SHOWN = 60
+_DENIAL = re.compile(rb"(?:NOPERM|ERR ACL failure in script|ERR The user executing the script).*?(run|key|channel)")
 
 
 class Pair:
@@ -71,7 +74,9 @@ class Listener:
 
 
 class Comparison:
-    def __init__(self, pair: Pair, generator: type[Generator], seed: int, listener: Listener | None = None) -> None:
+    def __init__(
+        self, pair: Pair, generator: Callable[[Random, bool], Generator], seed: int, listener: Listener | None = None
+    ) -> None:
         self._generator = generator
         self._pair = pair
         self._listener = listener
@@ -84,10 +89,15 @@ class Comparison:
     def run(self, count: int) -> None:
         while self.sent < count:
             flags = b"KEAn" if self._listener is not None else b""
-            self._send([[b"FLUSHALL"], [b"CONFIG", b"SET", b"notify-keyspace-events", flags]], Names(), Names())
-            self._epoch(min(self.sent + EPOCH_COMMANDS, count))
+            self.send([[b"FLUSHALL"], [b"CONFIG", b"SET", b"notify-keyspace-events", flags]])
+            self.run_epoch(min(self.sent + EPOCH_COMMANDS, count))
 
-    def _epoch(self, until: int) -> None:
+    def send(self, batch: list[Words]) -> None:
+        """Sends a pipeline to both servers, and compares their replies."""
+        self._send(batch, Names(), Names())
+
+    def run_epoch(self, until: int) -> None:
+        """Compares the commands of a new generator, until so many are sent in all."""
         generator = self._generator(self._random, self._pair.is_7_2)
         names = Names(), Names()
         while self.sent < until:
@@ -148,7 +158,7 @@ class Comparison:
 
     def _compare(self, words: Words, ours: Tree, theirs: Tree, our_names: Names, their_names: Names) -> None:
         left, right = normal(words, ours, our_names), normal(words, theirs, their_names)
-        if left == right:
+        if left == right or (not self._pair.is_7_2 and _is_same_denial(left, right)):
             return
         listed = reason(words, left, right, self._pair.is_7_2)
         assert listed is not None, self._report(words, left, right)
@@ -160,6 +170,16 @@ class Comparison:
             f"{past}\n\nseed {self.seed}, command {self.sent}: {' '.join(map(_word, words))}\n"
             f"Riverbus: {show(ours)}\nRedis:    {show(theirs)}"
         )
+
+
+def _is_same_denial(ours: Tree, theirs: Tree) -> bool:
+    """True if both replies refuse a command for the same kind of right. Redis 7.0 has other words for that."""
+    return _denied(ours) is not None and _denied(ours) == _denied(theirs)
+
+
+def _denied(reply: Tree) -> bytes | None:
+    found = _DENIAL.match(reply[1]) if reply[0] == "-" else None
+    return found and found[1]
 
 
 def _scanned(wire: Wire, words: Words) -> Tree:
@@ -177,7 +197,7 @@ def _scanned(wire: Wire, words: Words) -> Tree:
 
 
 def _word(word: bytes) -> str:
-    text = word.decode("utf-8", "backslashreplace")
+    text = word[:200].decode("utf-8", "backslashreplace")
     return text if text and " " not in text else f'"{text}"'
 
 

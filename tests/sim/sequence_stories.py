@@ -167,7 +167,9 @@ def a_read_follows_a_push_for_which_a_client_waits(stage):
 
 
 def a_key_changes_that_a_sequence_has_read(stage):
-    pia = begin(stage)
+    """The node is alone. Simulated peers have no address for clients, so with them each tick invalidates all keys."""
+    stage.begin("nodes=1")
+    pia = Piper(stage)
     pia.ask("HELLO 3; CLIENT TRACKING ON")
     expect(pia.ask("GET k; MULTI; GET k; INCR other; EXEC"), [None, OK, QUEUED, QUEUED, [None, 1]])
     stage.play("bob: SET k 1")
