@@ -12,13 +12,12 @@ import pytest
 from riverbus.core.handlers import parts
 from riverbus.core.handlers.scripting.sequence import CommandSequence
 from riverbus.core.model.rules import ChannelRule, Rules
-from riverbus.core.state.replies import WRONG_TYPE
 from riverbus.sim.clients import command
 from riverbus.wire.redis.protocol import RedisProtocol
 from tests.clients.random_bitmaps import BitmapGenerator
 from tests.clients.random_pipelines import RESTRICTED, PipelineGenerator, cold_streams, lines
 from tests.core.cold_node import ColdNode
-from tests.core.fakes import RESP2, FakeNode
+from tests.core.fakes import FakeNode
 from tests.core.real_scripts import with_lua
 from tests.kit.plugin import variation
 
@@ -45,7 +44,7 @@ BEYOND_REDIS = """
     XGROUP CREATE $k g 0 MKSTREAM; XREADGROUP GROUP g c COUNT 2 STREAMS $k >; XREADGROUP GROUP g d CLAIM 0 STREAMS $k >;
     XACKDEL $k g $r IDS 1 $i; XDELEX $k $r IDS 1 $i; XNACK $k g FAIL IDS 1 $i; BUS.ACK $k g $i; XTRIM $k MAXLEN 1 $r;
     BUS.CLOSE $k; DEL $k; DEL $k $o; RENAME $k $o; COPY $k $o REPLACE; MOVE $k 1; TYPE $k; EXISTS $k $o;
-    SET $k $v PX 50; PEXPIRE $k 50; PTTL $k; GET $k; APPEND {k}grows $v; TIME
+    SET $k $v PX 50; PEXPIRE $k 50; PTTL $k; GET $k; APPEND {k}grows $v
 """
 READ_WHOLE = "GET $k; HGETALL $k; SMEMBERS $k; LRANGE $k 0 -1; ZRANGE $k 0 -1 WITHSCORES; XINFO STREAM $k FULL COUNT 0"
 # These would wait for the clock, turn the events off, answer by the order of a table, or count unswept keys.
@@ -177,9 +176,6 @@ def test_a_pipeline_does_what_its_commands_do_one_by_one(situation, seed, steps,
         for words in pipeline:
             wanted = single.ask(single.client, [words])
             print(b" ".join(word[:40] for word in words)[:100], wanted[:60])
-            has_two_errors = words[0] == b"XADD" and wanted.startswith(b"-OOM") and rest.startswith(b"-WRONGTYPE")
-            if has_two_errors:  # a sequence checks the type first, as a script does
-                wanted = RESP2.encode(WRONG_TYPE)
             assert rest[: len(wanted)] == wanted, words[:2]
             rest = rest[len(wanted) :]
         assert not rest

@@ -2,6 +2,7 @@
 
 import pytest
 
+from riverbus.core.model.rules import Rules
 from riverbus.messages import OutcomeUnknown
 from tests.core.fakes import FakeNode, error_text
 from tests.core.handlers.test_scripts import run_some_turns
@@ -52,3 +53,10 @@ def test_a_read_is_told_that_its_node_was_too_far_behind(node, client):
     node.queues[0].pop().fail(OutcomeUnknown("the node was too far behind to see the outcome"))
     _, to_read = client.do()
     assert error_text(to_read) == "CLUSTERDOWN the node was too far behind to see the outcome; retry is safe"
+
+
+def test_an_xadd_that_does_not_fit_is_refused_for_memory_before_its_type():
+    client = FakeNode(Rules(shard_bytes_max=20_000)).connect()
+    xadd = f"XADD n * f {'v' * 30_000}"
+    assert codes(client.do(*parsed(f"INCR n; GET n; {xadd}"))) == [1, b"1", "OOM"]
+    assert codes(client.do(*parsed(f"GET n; MULTI; INCR n; {xadd}; EXEC; GET n")))[-2:] == ["EXECABORT", b"1"]

@@ -29,6 +29,8 @@ from riverbus.core.sessions.sequencing import ON_KEYS
 from riverbus.core.sessions.writing import needs_node_size
 from riverbus.core.state.drafts.effects import draft_of_entry
 from riverbus.core.state.drafts.listing import DraftLister
+from riverbus.core.state.replies import WRONG_TYPE
+from riverbus.core.state.streams.stream import COST_MAX, lack_of_room
 from riverbus.messages import XADD, ErrorReply, Reply, Several
 
 _ACROSS_DATABASES = commands.Move, commands.CopyKey
@@ -119,7 +121,10 @@ class DraftCaller(ScriptCaller):
         draft = self.draft
         name = command.channel
         if command.kind == XADD:
-            return Several(tuple([draft.run(XAdd(name, body), (name,)) for body in command.payloads]))
+            replies = [draft.run(XAdd(name, body), (name,)) for body in command.payloads]
+            if replies[0] is WRONG_TYPE and lack_of_room(draft, name, None, COST_MAX + limits.SEQUENCE_COMMAND_BYTES):
+                raise SentBack("slow path")  # on its own way, as in Redis, a lack of room is the first error
+            return Several(tuple(replies))
         draft.charge(command)
         if command.style == "id":
             return Several(tuple(draft.publish_now(command)))
