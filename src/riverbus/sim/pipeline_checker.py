@@ -1,6 +1,6 @@
 """Judges the replies to mixed pipelines, whose writes append unique marks to a string (pipeline_workload.py).
 
-The string shows the order of all its writes, and each reply tells how many came before its command.
+The string shows the order of all its writes, and each reply shows how many came before its command.
 
 Q1: a command sees all that any reply had shown before it was sent, and all that earlier commands of its pipeline saw.
     It sees no later write of its client. So reads are linearizable, and a connection's commands keep their order.
@@ -40,7 +40,7 @@ class MarkedString:
         """Checks a write after which the string had this length."""
         if length <= floor:
             self._say("Q1", f"{mark!r} is write {length}, though {floor} came before it")
-        self._place(mark, length - 1)
+        self._on_found(mark, length - 1)
 
     def on_refused(self, marks: Sequence[bytes]) -> None:
         self._refused.update(marks)
@@ -57,7 +57,7 @@ class MarkedString:
             if is_sent_later:
                 self._say("Q1", f"the read {reader!r} found the later write {mark!r}")
             if self._marks.get(position) != mark:
-                self._place(mark, position)
+                self._on_found(mark, position)
         is_inside_transaction = value.endswith(OPENING) and marks[-1] != reader
         if is_inside_transaction:
             self._say("Q2", f"the read {reader!r} found half of the transaction {marks[-1]!r}")
@@ -66,7 +66,7 @@ class MarkedString:
         if any(code in str(error) for code in _ERRORS_OF_WRITES):
             self._say("Q3", f"the read {reader!r} got {error}")
 
-    def _place(self, mark: bytes, position: int) -> None:
+    def _on_found(self, mark: bytes, position: int) -> None:
         """Records where a mark is, and where the other mark of its transaction must be."""
         self._record(mark, position)
         if mark.endswith(OPENING):
