@@ -6,7 +6,7 @@ from random import Random
 
 from riverbus import limits
 from tests.clients.random_collections import CollectionGenerator
-from tests.clients.random_commands import Generator, Words
+from tests.clients.random_commands import AUTO_KEYS, Generator, Words
 
 # What a restricted user may do. Only well-formed commands have a forbidden name, since here the form is checked first.
 RESTRICTED = b"on nopass ~[^!]* ~ &[^!]* & +@all -strlen -hdel -echo".split()
@@ -37,6 +37,11 @@ class PipelineGenerator(Generator):
         super().__init__(random, is_7_2)
         self._cold_set = cold_set
         self._collections = CollectionGenerator(random, is_7_2)
+
+    def words(self) -> Words:
+        """Draws a command without an id of the clock. Whether two databases get the same one depends on timing."""
+        words = super().words()
+        return words if set(AUTO_KEYS).isdisjoint(words) else self.words()
 
     def commands(self) -> list[Words]:
         weights = {

@@ -14,7 +14,7 @@ from itertools import product
 
 import pytest
 
-from tests.clients.random_commands import AUTO_KEYS, KEYS
+from tests.clients.random_commands import KEYS
 from tests.clients.random_pipelines import RESTRICTED, PipelineGenerator, cold_streams, lines
 from tests.clients.test_differential import Comparison, Pair
 from tests.kit.cluster import Cluster, Node, running, until
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.needs("redis-server")
 ROUNDS = list(product(("leader", "follower"), (2, 3), ("default", "restricted")))
 DEPENDENT_PAIRS = 30
 FLUSH_SOON = '[limits]\nsnapshot_age = "1s"\n'
-CLEARING = [*lines("SELECT 1; FLUSHDB; SELECT 0"), [b"DEL", *KEYS, *AUTO_KEYS]]  # the cold streams stay
+CLEARING = [*lines("SELECT 1; FLUSHDB; SELECT 0"), [b"DEL", *KEYS]]  # the cold streams stay
 
 
 async def sent_back_scripts(node: Node) -> int:
@@ -40,17 +40,23 @@ async def applied_index(node: Node) -> int:
 
 async def fill_cold_streams(cluster: Cluster, redis_port: int) -> None:
     """Gives each round streams of its own, and restarts the nodes, which then have them only on disk."""
+
+    async def has_disk_space() -> bool:
+        status = await cluster.node(1).status()
+        return status["history"]["stored_bytes_max"] > 0
+
+    await until(has_disk_space, "new streams go to the disk")
     with closing(Pair(cluster.node(1).resp_port, redis_port, 2)) as pair:
         comparison = Comparison(pair, PipelineGenerator, 0)
         for number in range(len(ROUNDS)):
             await asyncio.to_thread(comparison.send, cold_streams(number))
+        filled_at = await applied_index(cluster.node(1))
         await asyncio.to_thread(comparison.send, [[b"ACL", b"SETUSER", b"restricted", *RESTRICTED]])
 
     async def are_flushed() -> bool:
-        histories = [status["history"] for status in await cluster.statuses()]
-        return all(history["trees"] and not history["unflushed_bytes"] for history in histories)
+        return all(status["shards"][0]["snapshot"] >= filled_at for status in await cluster.statuses())
 
-    await until(are_flushed, "all nodes have flushed the streams")
+    await until(are_flushed, "all nodes have a snapshot with the streams")
     await asyncio.gather(*[node.kill() for node in cluster.nodes])
     await cluster.start()
     await cluster.wait_ready()
