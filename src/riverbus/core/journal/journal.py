@@ -325,8 +325,10 @@ class Journal:
         """Finds the runs of this node's sequences among their entry's effects, which are its first batch."""
         self._own_messages = {}
         answered = [batch for batch in batches if set(map(type, batch.ops)) == {ScriptAnswers}]
+        if origin not in [batch.origin for batch in answered]:
+            return
         counts = [[answers.messages for answers in batch.ops] for batch in answered]
-        starts = [0, *accumulate(count for _, count in batches[0].appended.counts())]
+        starts = [0, *accumulate([count for _, count in batches[0].appended.counts()])]
         if sum(map(sum, counts)) != starts[-1]:  # an XADD was a duplicate
             return
         end = 0

@@ -44,7 +44,7 @@ from riverbus.core.sessions.sequencing import AT_NODE, KEY_READS, MAY_BLOCK, ON_
 from riverbus.core.sessions.session import Session
 from riverbus.messages import ErrorReply, Reply
 
-FoundScripts = dict[tuple[str, bytes], Script | ErrorReply]  # by command and script; it lasts for one turn
+FoundScripts = dict[tuple[str, bytes], Script]  # by command and script; it lasts for one turn
 
 _NEED_PREPARING = APPENDING | COUNTED | MAY_BLOCK | SEEDED
 _ONLY_SHARD = frozenset({0})
@@ -100,25 +100,31 @@ class Gathered:
 
     def _script_for_leader(self, command: Eval, size: int, may_mix: bool) -> Script | SlowReason:
         """Returns the command's script, or why this sequence's leader is not to run it. A first one sets `shard`."""
-        registry = self._session.registry
-        backend = registry.backend
+        backend = self._session.backend
         if size > limits.DRAFT_BYTES:
             return "large_arguments"
-        script = self._found.get((command.command, command.script))
-        if script is None:
-            script = self._found[command.command, command.script] = script_of(registry, command)
-        if isinstance(script, ErrorReply):
-            return "unknown_script"
+        script = self._found.get((command.command, command.script)) or self._find(command)
+        if isinstance(script, str):
+            return script
         if script.is_read_only and not may_mix:
             return "read_only"
-        if registry.scripting.stays(script.digest):
-            return "needs_node"
         shards = _ONLY_SHARD if len(backend.view.shards) == 1 else set(map(backend.shard_of, command.keys))
         needs_other_shard = bool(self.steps) and self.shard not in shards
         lacks_library = script.is_library and SCRIPTS_SHARD not in shards  # other leaders may have an old one
         if len(shards) != 1 or needs_other_shard or lacks_library:
             return "shards"
         [self.shard] = shards
+        return script
+
+    def _find(self, command: Eval) -> Script | SlowReason:
+        """Returns the command's script, and keeps it for this turn. Or returns why no leader is to run it."""
+        registry = self._session.registry
+        script = script_of(registry, command)
+        if isinstance(script, ErrorReply):
+            return "unknown_script"
+        if registry.scripting.stays(script.digest):
+            return "read_only" if script.is_read_only else "needs_node"
+        self._found[command.command, command.script] = script
         return script
 
 

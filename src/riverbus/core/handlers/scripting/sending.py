@@ -35,6 +35,7 @@ class Sendable(Protocol):
     session: Session
     gathered: Gathered
     was_passed_over: bool
+    timed_messages: int
 
     def gather(self, found: FoundScripts) -> bool: ...
 
@@ -123,11 +124,19 @@ def _on_written(write: Write) -> None:
     """Hands out the results of a write, which may be a part of the one that was submitted."""
     assert write.tickets is not None
     registry: Registry = write.slot
+    messages = timed_messages = 0
     for session, result in zip(write.tickets.connections(), write.results, strict=True):
+        if type(result) is ScriptAnswers:
+            messages += result.messages
+            session.published += result.messages
         if not session.is_closed:
-            session.pipeline.sequence.on_result(result)
-        elif type(result) is ScriptAnswers:
-            registry.counters.published_messages += result.messages
+            sequence: Sendable = session.pipeline.sequence
+            sequence.on_result(result)
+            timed_messages += sequence.timed_messages
+    registry.counters.published_messages += messages
+    if messages > timed_messages:
+        seconds = registry.backend.time() - write.submitted_at
+        registry.counters.count_publishes(messages - timed_messages, seconds, False)
 
 
 def _on_read_index(sequence: Sendable, calls: ScriptCalls, error: BusError | None) -> None:

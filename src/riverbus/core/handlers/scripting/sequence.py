@@ -12,6 +12,7 @@ from itertools import chain, islice, takewhile
 from typing import Self, cast
 
 from riverbus import limits
+from riverbus._native import observe_latency
 from riverbus.commands import Command, Eval, Order, ScriptAnswers, ScriptCall, declared_names, in_database
 from riverbus.commands.scripts import Verdict
 from riverbus.core.delivery.replies import PendingReply
@@ -41,6 +42,7 @@ class CommandSequence(Job):
 
     gathered: Gathered
     was_passed_over = False  # the leader's draft was full, so it goes first next time
+    timed_messages = 0  # those of PUBLISH and XADD, whose latency is counted with these commands
     is_last = False  # the node stops, and the connection is to end behind these replies
     _has_all_input = True  # it has left nothing in the backlog
 
@@ -97,7 +99,7 @@ class CommandSequence(Job):
         if type(result) is ScriptAnswers:
             if len(result.replies) >= len(steps):
                 self.session.pipeline.sequencing = None
-                self._answer(result.replies, result.messages)
+                self._answer(result.replies)
             else:
                 self._on_cut_short(result)
         elif isinstance(result, DiskFull):  # the commands may read and delete
@@ -106,7 +108,7 @@ class CommandSequence(Job):
             self.take_own_ways("leader_busy")
         elif isinstance(result, NotAccepted | OutcomeUnknown):
             failed = steps[:1] if isinstance(result, Overloaded) else steps
-            self._answer(replies_of_failure(self.session, failed, result), 0)
+            self._answer(replies_of_failure(self.session, failed, result))
         else:
             self.take_own_ways("leader_busy")
 
@@ -133,7 +135,7 @@ class CommandSequence(Job):
             learned.on_sent_back(answered, len(self.gathered.steps) - answered)
 
         if answered:
-            self._answer(answers.replies, answers.messages)
+            self._answer(answers.replies)
         elif learned.own_ways:
             self._hand_back()
         else:
@@ -146,27 +148,24 @@ class CommandSequence(Job):
             pipeline.sequencing = Sequencing(limits.SEQUENCE_COMMANDS_MAX)
         return pipeline.sequencing
 
-    def _answer(self, answers: Sequence[bytes], messages: int) -> None:
+    def _answer(self, answers: Sequence[bytes]) -> None:
         """Sends the replies to the first commands, and takes those out of the backlog."""
         session = self.session
         gathered = self.gathered
-        seconds = session.backend.time() - self.began
+        usec = (session.backend.time() - self.began) * 1e6
         if not isinstance(gathered, GatheredPipeline):
             data = answers[0]
-            session.counters.latencies[self.name].observe(seconds * 1e6)
+            observe_latency(session.counters.latencies[self.name], usec, 1)
             if data.startswith(b"-"):
                 count_error(session, self.name, data)
-            if messages:
-                _count_messages(session, messages, messages, seconds)
             self._end(data)
             return
 
         answers = answers[: len(gathered.steps)]
         self._has_all_input &= len(answers) == len(gathered.steps)
         session.pipeline.drop_from_backlog(len(answers) - 1)
-        made = PipelineReplies(session, gathered, answers, seconds * 1e6)
-        if messages:
-            _count_messages(session, messages, messages - made.messages, seconds)
+        made = PipelineReplies(session, gathered, answers, usec)
+        self.timed_messages = made.messages
         if session.tracking is not None:
             session.tracking.is_asked = gathered.caching_asked[len(answers) - 1]
         rest = made.rest_at_node()
@@ -239,11 +238,3 @@ class CommandSequence(Job):
         self._has_all_input = False
         self.session.pipeline.go_on_with([self.command])
         self._end(b"")
-
-
-def _count_messages(session: Session, count: int, of_scripts: int, seconds: float) -> None:
-    """Counts the messages that a sequence has published."""
-    session.published += count
-    session.counters.published_messages += count
-    if of_scripts:
-        session.counters.count_publishes(of_scripts, seconds, False)
