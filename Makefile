@@ -253,7 +253,7 @@ bench: optimised peers $(addprefix $(CLIENTS)/., programs asynq)  ## the benchma
 
 # The release before this one. There is no tag yet, so it is a commit. Its build reuses our compiled crates.
 PREVIOUS := .venv-previous
-PREVIOUS_COMMIT := 7810a38a
+PREVIOUS_COMMIT := af87c989
 
 $(PREVIOUS)/.built-$(PREVIOUS_COMMIT): | $(VENV)/.python
 	rm -rf $(PREVIOUS)
