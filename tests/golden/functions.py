@@ -1,4 +1,4 @@
-"""Libraries of functions and COPY in `story.py`. Once level 12 is released, never change them."""
+"""Libraries of functions and COPY in `story.py`. Stored sets were made of this: never change it."""
 
 from __future__ import annotations
 

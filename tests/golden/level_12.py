@@ -1,6 +1,6 @@
 """The entries that level 12 adds to `story.py`: the writers of streams, in memory and on disk.
 
-Once this level is released, never change them: its stored set was made of them.
+Never change them: stored sets were made of them.
 """
 
 from __future__ import annotations

@@ -161,6 +161,7 @@ from tests.golden.level_9 import disk_entries
 from tests.golden.level_10 import ENTRIES_OF_10
 from tests.golden.level_11 import ENTRIES_OF_11
 from tests.golden.level_12 import entries_of_12
+from tests.golden.level_13 import ENTRIES_OF_13
 from tests.golden.listings import LISTINGS
 from tests.golden.revocations import REVOCATIONS, WITHDRAWALS
 
@@ -374,6 +375,7 @@ ENTRIES += tuple(entries_of_12(len(ENTRIES) + 1))
 ENTRIES += LISTINGS
 ENTRIES += FUNCTION_ENTRIES
 ENTRIES += WITHDRAWALS
+ENTRIES += ENTRIES_OF_13
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 
 FRAMES: tuple[Frame, ...] = (
