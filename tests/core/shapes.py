@@ -1,4 +1,4 @@
-"""The shards and the level of a test's nodes. By default it runs on what ships, and on several shards at level 11."""
+"""The shards and level of a test's nodes. By default it runs on what ships, and on two shards at the level before."""
 
 import pytest
 

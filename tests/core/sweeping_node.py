@@ -42,10 +42,6 @@ class SweepingNode(FakeNode):
             self.settle()
         return self
 
-    def finalize(self):
-        self.change_members(self.membership.finalized, lambda _: None)
-        self.settle()
-
     def make_cold(self):
         make_cold(self.machines[0])
 

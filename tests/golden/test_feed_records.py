@@ -2,7 +2,6 @@
 
 import pytest
 from msgspec import msgpack
-from msgspec.structs import replace
 
 from riverbus.messages import Message, MessageId, feed
 from riverbus.messages.history_pages import HistoryPage, HistoryQuery
@@ -15,10 +14,10 @@ FACTS = StreamFacts(3, JSON, MessageId(1, 0), MessageId(2, 5), True, None, 99, M
 NEWS = LeaseNews(9, [b"w2"])
 READ = feed.ReadHistoryPage(7, b"c", HistoryQuery(5, True, MessageId(3, 0)))
 PAGE = HistoryPage([Message(MessageId(2, 5), 0, b"x")], None, MessageId(2, 6), True)
-FACTS_OF_11 = (
-    "9803c4106170706c69636174696f6e2f6a736f6e920100920205c3c063930492000092cfffffffffffffffffcfffffffffffffffff"
+FACTS_OF_12 = (
+    "9a03c4106170706c69636174696f6e2f6a736f6e920100920205c3c063930492000092cfffffffffffffffffcfffffffffffffffff"
+    "02a773746f70706564"
 )
-FACTS_OF_12 = "9a" + FACTS_OF_11[2:] + "02a773746f70706564"  # an array with two more fields
 
 
 @pytest.mark.parametrize(
@@ -37,7 +36,3 @@ FACTS_OF_12 = "9a" + FACTS_OF_11[2:] + "02a773746f70706564"  # an array with two
 def test_a_record_keeps_its_bytes(value, kind, stored):
     assert msgpack.encode(value).hex() == stored
     assert msgpack.decode(bytes.fromhex(stored), type=kind) == value
-
-
-def test_the_facts_of_an_older_home_name_no_writer():
-    assert msgpack.decode(bytes.fromhex(FACTS_OF_11), type=StreamFacts) == replace(FACTS, attempt=0, end="")

@@ -209,12 +209,3 @@ def test_overlong_filters_are_sent_to_nobody(world):
     world.network.is_dropped = lambda _, message: type(message) is Ask
     assert asker.do(f"CLIENT KILL ADDR {'x' * 2000}") == 0
     assert "No such user" in str(asker.do(f"CLIENT KILL USER {'x' * 2000}"))
-
-
-def test_before_an_upgrade_is_finalized_they_stay_local_except_for_the_kill_of_a_user():
-    world = begun(gateways=0, has_upgrade=True)
-    asker, bobs = Caller(world.nodes[0]), at_each(world, "AUTH bob x")
-    assert asker.listed() == [asker.id, bobs[0].id]
-    assert asker.do(f"CLIENT KILL ID {bobs[1].id}") == asker.do(f"CLIENT UNBLOCK {bobs[1].id}") == 0
-    assert asker.do("CLIENT KILL USER bob") == len(bobs)
-    assert still_open(bobs) == []

@@ -7,7 +7,6 @@ forms ask about a sample of the messages.
 
 from __future__ import annotations
 
-import itertools
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -372,21 +371,18 @@ def test_an_id_between_two_messages_names_none(story: Story) -> None:
     assert timeline.summary.startswith("no message has this id")
 
 
-def test_clients_of_two_nodes_that_have_the_same_id_are_not_taken_for_one(story: Story) -> None:
+def test_a_client_is_found_by_its_address_or_id_and_not_taken_for_one_of_another_node(story: Story) -> None:
     messages = story.world.observer.watched[CHANNEL] = []
-    for each in story.world.nodes:
-        each.engine.registry.ids = itertools.count(1)  # as at nodes of 0.4
-    bob, eve = Party(story, "bob", 2), Party(story, "eve", 3)
+    bob = Party(story, "bob", 2)
+    Party(story, "eve", 3)
     bob.connection.send(command(b"CLIENT", b"SETNAME", b"not-its-address"))
     bob.after(0.2, lambda connection: connection.send(command(b"UNSUBSCRIBE", CHANNEL)))
     for line in ("wait 0.5", "ann @1", "ann: PUBLISH news hello", "wait 0.5"):
         story.carry_out(line)
     session, node = bob.connection.session, story.world.nodes[0]
-    assert session.id == eve.connection.session.id
-    with pytest.raises(ValueError, match=f"name one by its address: .*{session.address} at node 2"):
-        Answers(asked(story, node, subscriber=str(session.id))).joined("news", str(session.id), [1])
-    found = Answers(asked(story, node, subscriber=session.address)).joined("news", session.address, [len(messages)])
-    assert (found.summary, list(found.connections)) == (f"{session.address} got 0 of 1 messages", ["2"])
+    for name in (session.address, str(session.id)):
+        found = Answers(asked(story, node, subscriber=name)).joined("news", name, [len(messages)])
+        assert (found.summary, list(found.connections)) == (f"{name} got 0 of 1 messages", ["2"])
 
 
 def first_on_disk_ms(timeline: Timeline) -> int:

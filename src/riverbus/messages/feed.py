@@ -250,21 +250,21 @@ class ReadPage(Request, tag=30):
 
 
 class RenewLease(Request, tag=31):
-    """A call of core/delivery/lease_calls.py, from level 12 on. The answer is the `LeaseNews`."""
+    """A call of core/delivery/lease_calls.py. The answer is the `LeaseNews`."""
 
     key: bytes
     request: LeaseRequest
 
 
 class ReadHistoryPage(Request, tag=32):
-    """A backend's read, from level 12 on. The answer is the `HistoryPage`."""
+    """A backend's read. The answer is the `HistoryPage`."""
 
     channel: bytes
     query: HistoryQuery
 
 
 class ReadKeys(Request, tag=39):
-    """`read` of core/pusher/provider_keys.py, from level 12 on. The answer is the `FetchedKeys`."""
+    """`read` of core/pusher/provider_keys.py. The answer is the `FetchedKeys`."""
 
     source: str
     kid: str | None
@@ -409,7 +409,7 @@ class Skipped(Record, tag=52):
     position: Position
     last_ids: list[tuple[bytes, MessageId]]
     forgotten_until: MessageId
-    rooms: dict[bytes, Room]  # empty: gateways fetch them, but those of release 0.4 require the field
+    rooms: dict[bytes, Room] = {}  # empty: gateways fetch them, but those of release 0.5 require the field
 
 
 class Replies(Record, tag=53):

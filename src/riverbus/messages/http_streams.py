@@ -61,7 +61,7 @@ class StreamFacts(Struct, frozen=True, array_like=True, gc=False):
     ttl_s: int | None = None  # a sliding TTL
     expire_ms: int | None = None  # when the key expires. Without `ttl_s`, this is its absolute expiry
     marking: Marking | None = None
-    attempt: int = 0  # 0 if it has had no writer. A gateway of level 11 ignores these two
+    attempt: int = 0  # 0 if it has had no writer
     end: End = ""  # of a closed stream that has had a writer
 
     def is_foreign(self, offset: Start, mark: int) -> bool:

@@ -20,7 +20,6 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import Publish
-from riverbus.core.model.levels import WITHDRAWALS
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.holders import TERMINATED
@@ -107,8 +106,7 @@ class Moderator:
         core = server.input()
         if abs(core.wall_ms() / 1000 - self.now_s) > TIMESTAMP_APART_S:  # the API would refuse the request
             return
-        is_removal = core.view.level >= WITHDRAWALS and not account.logged
-        scope = self._random.choice(_CHANNELS) if is_removal else EVERYTHING
+        scope = EVERYTHING if account.logged else self._random.choice(_CHANNELS)
         account.asked.add(scope)
         withdraw(core.pusher, OTHER_APP, account.name, scope, self.now_s, partial(self._on_answer, account, scope))
 

@@ -273,7 +273,7 @@ class World(SimCluster):
             self.clients.append(DurableSubscriber(self, f"d{number}", channel, number % 2 == 1, twin))
         for number in range(swarm.transactors):
             self.clients.append(Transactor(self, f"t{number}"))
-        if swarm.transactors and not swarm.has_upgrade:  # the previous level lacks these guarantees
+        if swarm.transactors:
             self.clients.append(ListingClient(self, "lister", Random(f"listings of {self.options.seed}")))
         self.clients += collection_clients(self, Random(self.options.seed * 7 + 1))
         if swarm.stored_bytes and swarm.has_history_client:

@@ -19,8 +19,8 @@ APP = App(id="1", key="key", secret="secret", prefix=b"1:", stream_idle_s=8)
 
 
 class Node(SweepingNode):
-    def __init__(self, *apps, **more):
-        super().__init__(**more)
+    def __init__(self, *apps):
+        super().__init__()
         self.engine.pusher.configure(apps)
         self.wait(1)
 
@@ -80,11 +80,3 @@ def test_streams_beyond_the_memory_are_abandoned_later(monkeypatch):
     node.append("abcd")
     assert node.wait(9).abandoned("abcd") == "ab"
     assert node.wait(10).abandoned("abcd") == "abcd"
-
-
-def test_nothing_is_abandoned_until_the_upgrade_is_final():
-    node = Node(APP, level=11)
-    node.append("a")
-    assert node.wait(10).abandoned("a") == ""
-    node.finalize()
-    assert node.after(2).wait(10).abandoned("a") == "a"

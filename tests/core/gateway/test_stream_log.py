@@ -10,7 +10,7 @@ from riverbus.commands import StreamWrite, stream_entry
 from riverbus.console import stream_text, streams
 from riverbus.console.reports import add_reports
 from riverbus.core.delivery.reports import as_given
-from riverbus.core.pusher import debug_log, search
+from riverbus.core.pusher import search
 from riverbus.core.streams import search as reader_search
 from riverbus.core.streams.reading import StreamRead
 from riverbus.messages.http_streams import JSON, NOW, OLDEST
@@ -106,15 +106,12 @@ def test_a_flood_of_appends_hides_neither_the_end_nor_a_filtered_stream(server, 
     assert narrow.whats() == ["xadd", "closed"]
 
 
-def test_an_earlier_release_gets_no_new_kind_and_may_ignore_the_filter(server):
-    makers = server.edge.registry.reports._makers
-    report = makers[debug_log.REPORT]
-    makers[debug_log.REPORT] = lambda given: report({"asked": given["asked"].replace('"stream":"a"', "")})
-    earlier = Watcher(server, kind="connection,subscription,signin,member,refusal,event,webhook")
+def test_a_watcher_gets_only_the_kinds_and_the_stream_that_it_names(server):
+    of_kinds = Watcher(server, kind="connection,subscription,signin,member,refusal,event,webhook")
     narrow = Watcher(server, stream="a")
     page_at(server.edge)
     server.connect().do("XADD 1:stream:a * data 1")
-    assert (earlier.whats(), narrow.whats()) == (["opened"], ["xadd"])
+    assert (of_kinds.whats(), narrow.whats()) == (["opened"], ["xadd"])
 
 
 def test_live_readers_are_found_with_their_users(server):

@@ -40,8 +40,8 @@ def adding(number):
     return load(f"return redis.call('incrby', keys[1], {number})")
 
 
-def connect(shards=1, level=12):
-    return with_lua(FakeNode(Rules(shard_bytes_max=60_000), shards, level=level)).connect()
+def connect(shards=1):
+    return with_lua(FakeNode(Rules(shard_bytes_max=60_000), shards)).connect()
 
 
 def do(client, *commands):
@@ -219,13 +219,6 @@ def test_a_malformed_dump_with_the_right_checksum_gets_an_error():
         body = dice.choice([b"\xf5", b"\xf5\xc3"]) + items + b"\x0a\0"
         results.add(type(whole(codes_in(body + whole(checksum(body))))))
     assert results == {list, ErrorReply}
-
-
-def test_before_the_upgrade_is_finalized_there_are_no_libraries():
-    client = connect(level=11)
-    assert "riverbus upgrade" in error_text(do(client, adding(1)))
-    assert error_text(do(client, CALL)) == NOT_FOUND
-    assert (ask(client, "FUNCTION FLUSH"), ask(client, "FUNCTION LIST")) == (b"OK", [])
 
 
 # --- flags ------------------------------------------------------------------------------------------------------------

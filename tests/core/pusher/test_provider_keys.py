@@ -24,8 +24,8 @@ FETCH_S = limits.JWKS_GAP_S + 1
 class Site(Place):
     """Its provider answers with `answer`."""
 
-    def __init__(self, is_gateway: bool, **settings) -> None:
-        super().__init__(is_gateway, **settings)
+    def __init__(self, is_gateway: bool) -> None:
+        super().__init__(is_gateway)
         self.answer = FetchedKeys(jwks(OLD))
         self.fetches = 0
         self.home.engine.pusher.provider_keys.fetch = self.fetch
@@ -158,11 +158,3 @@ def test_held_messages_are_bounded_and_go_with_their_connection(site, monkeypatc
     site.page(join).session.on_closed()
     assert site.core.pusher.token_waits.held_bytes == 0
     site.home.advance(FETCH_S)
-
-
-@pytest.mark.parametrize("is_gateway", [False, True])
-def test_level_11_fetches_nothing_and_says_why(is_gateway) -> None:
-    site = Site(is_gateway, level=11)
-    page = site.page(Join(OWN, OLD.token(site.now_s)))
-    assert "need level 12" in str(page.told + site.later(page))
-    assert site.fetches == 0

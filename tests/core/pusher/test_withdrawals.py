@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.commands import WithdrawAccess
-from riverbus.core.feeds.revocations import RevocationsCursor
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.signatures import sign
 from riverbus.core.pusher.withdrawals import CLUSTER, withdraw
@@ -189,16 +188,6 @@ def test_a_full_table_still_ends_the_access_and_the_answer_says_so(site, scope, 
     assert not site.hears(ann, TEAM)
 
 
-@pytest.mark.parametrize("kind", ["node", "edge"])
-def test_before_finalize_a_ban_closes_and_revokes_but_is_unconfirmed(kind) -> None:
-    site = Site(kind, level=11)
-    ann, token = site.member(), site.token()
-    assert "upgrade" in site.take(EVERYTHING)[CLUSTER]
-    assert site.tell(ann)[-1] == 4009
-    assert not site.hears(site.page(Join(OWN, token)))
-    assert [len(row) for row in site.core.view.revocations.since()] == [3]
-
-
 @pytest.mark.parametrize("trouble", ["stalled", "cut", "skipped"])
 def test_an_edge_that_misses_the_call_is_named_and_delivers_nothing_later(trouble, monkeypatch) -> None:
     monkeypatch.setattr(limits, "TABLE_ROWS_PER_STEP", 1)
@@ -246,10 +235,3 @@ def test_a_removal_outlasts_a_restart() -> None:
     page = Browser(site.home.engine.pusher, APP)
     page.say(Join(TEAM, old), Join(OWN, old))
     assert page.session.private_names() == [OWN]
-
-
-def test_an_edge_of_the_last_release_gets_only_the_rows_that_it_can_read() -> None:
-    site = Site("node")
-    site.take(TEAM)
-    site.revoke("bob")
-    assert RevocationsCursor(level=11).read(site.core.view.revocations, 10) == [(APP.id, "bob", site.now_s)]

@@ -401,14 +401,3 @@ async def test_stream_idle_of_an_added_app_abandons_a_stream_at_the_printed_url(
         assert '{"streamError":"abandoned"}' in read.text
         shown = await site.get("/7/stream?stream=a")
         assert (shown["text"], shown["writer"]["end"]) == ("Hel", "abandoned")
-
-
-async def test_level_11_stores_no_setting_that_its_nodes_lack(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("riverbus.runtime.driver.LEVEL", 11)
-    async with running(tmp_path) as site:
-        await site.post(**SHOP)
-        hook = {"url": str(site.web.base_url)}
-        for fields in ({"stream_idle": "1m"}, {"webhooks": [hook | {"events": ["stream_*"]}]}):
-            assert "needs level 12" in await site.post("", 400, **fields)
-            assert "needs level 12" in await site.post("/7", 400, **fields)
-        await site.post("/7", stream_idle=None, webhooks=[hook])

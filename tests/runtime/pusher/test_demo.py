@@ -71,21 +71,18 @@ async def test_what_is_said_again_with_the_same_number_is_there_once() -> None:
         assert (await front.client.post("/chat", content=b"x" * 20_000)).status_code == 413
 
 
-@pytest.mark.parametrize("level", [11, 12])
-async def test_an_answer_is_written_once_however_often_it_is_asked_for_and_goes_on_after_a_writer(monkeypatch, level):
+async def test_an_answer_is_written_once_however_often_it_is_asked_for_and_goes_on_after_a_writer(monkeypatch):
     monkeypatch.setattr(demo_answer, "_WORD_S", 0)
-    monkeypatch.setattr("riverbus.core.consensus.members.LEVEL", level)
     words = [{"number": number, "text": text} for number, text in enumerate(demo_answer.WORDS)]
     url, producer = "/streams/app-key/answers/0123abcd", {"producer-id": "demo", "producer-epoch": "0"}
     async with within(30), serving() as front:
         await front.client.put(url, headers={"content-type": "application/json", "stream-ttl": "3600"})
         for number, word in enumerate(words[:3]):
             await front.client.post(url, json=word, headers={**producer, "producer-seq": str(number)})
-        assert front.node.engine.view.level == level
         while "stream-closed" not in (read := await front.client.get(url)).headers:
             assert (await front.client.post("/answer/0123abcd")).status_code == 200
         assert [{"number": word["number"], "text": word["text"]} for word in read.json()] == words
-        assert ("stream-attempt" in read.headers) == (level == 12)
+        assert "stream-attempt" in read.headers
         assert (await front.client.post("/answer/0123abcd")).status_code == 200
         assert (await front.client.post("/answer/other")).status_code == 400
         monkeypatch.setattr(limits, "DEMO_ANSWERS_MAX", 0)

@@ -1,12 +1,13 @@
 """`GET channels/NAME/history`: its JSON, its refusals, and that nodes, workers and edges give the same."""
 
+from unittest.mock import AsyncMock
+
 import httpx
 import pytest
 
 from riverbus.cli import admin_client
 from riverbus.contrib.pusher import App
-from riverbus.core.model.levels import HISTORY_PAGES
-from riverbus.messages import NotAccepted
+from riverbus.messages import NotAccepted, Unavailable
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.pusher import channel_info
 from tests.kit.cluster import Cluster, make_cluster, supervised
@@ -67,8 +68,8 @@ async def test_requests_that_are_refused(monkeypatch):
             await App("app-key", "another", prefix="").history(url, "chat")
         refusals = served.cluster.nodes[1].engine.registry.journal.web_refusals.of_app(BUILT_IN.id, 0)
         assert (refusals[-1].request, refusals[-1].code) == ("GET /channels/chat/history", 401)
-        monkeypatch.setattr(channel_info, "HISTORY_PAGES", HISTORY_PAGES + 100)
-        with pytest.raises(NotAccepted, match="an upgrade of the cluster is under way"):
+        monkeypatch.setattr(channel_info.ChannelInfo, "_catch_up", AsyncMock(side_effect=Unavailable("no majority")))
+        with pytest.raises(NotAccepted, match="no majority"):
             await APP.history(url, "chat")
 
 

@@ -17,7 +17,7 @@ from riverbus.runtime.config.providers import TokensSection
 from tests.core.access.signers import PROVIDER, Signer, jwks
 from tests.docs.guides import block
 from tests.kit.cluster import until
-from tests.runtime.admin.test_apps import SHOP, running
+from tests.runtime.admin.test_apps import running
 from tests.runtime.pusher.edges import serving
 
 SIGNER = Signer("first")
@@ -112,12 +112,6 @@ async def test_a_reload_takes_the_guides_settings_and_reads_the_keys_again(tmp_p
         file.write_bytes(jwks(Signer("second")))
         site.node.reload()
         await until(is_refused, "the old key is gone")
-
-
-async def test_level_11_stores_no_provider(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("riverbus.runtime.driver.LEVEL", 11)
-    async with running(tmp_path) as site:
-        assert "tokens: needs level 12" in await site.post("", 400, **SHOP, tokens=TOKENS)
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,6 @@ from riverbus.core.consensus.shard import Shard
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.glob import literal
-from riverbus.core.model.levels import STREAM_WRITERS
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.state.keys.key import OF_XADD, Key, StreamKey
@@ -70,8 +69,7 @@ class IdleStreams:
     def _follow_leaders(self) -> None:
         self.watches = {number: watch for number, watch in self.watches.items() if watch.is_valid}
         for shard in self._shards:
-            may_abandon = shard.is_in_charge and shard.replica.machine.level >= STREAM_WRITERS
-            if may_abandon and shard.number not in self.watches:
+            if shard.is_in_charge and shard.number not in self.watches:
                 watch = IdleWatch(shard, self._pusher, limits.IDLE_STREAMS_BYTES // len(self._shards))
                 watch.configure(self._idle_s)
                 self.watches[shard.number] = watch

@@ -320,7 +320,7 @@ class FeedCursor:
         self.send_positions()
         if users is not None:
             self._frame.add(feed.UsersChanged(users, [], is_whole=True))
-        self._frame.add(feed.Skipped(end, list(changed.items()), forgotten_until, {}))
+        self._frame.add(feed.Skipped(end, list(changed.items()), forgotten_until))
         self.positions[shard] = end
         self.owes_revocations = True
         self.lost.remove(shard)

@@ -198,7 +198,7 @@ class Feed:
             self.close(reason)
         else:
             self.origin = record.origin
-            self.revoked = RevocationsCursor(record.revoked, record.level)
+            self.revoked = RevocationsCursor(record.revoked)
             self._host.attach(self)
 
     def _on_rare(self, record: records.ToHome) -> None:

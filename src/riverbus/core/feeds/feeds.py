@@ -29,12 +29,10 @@ from riverbus.core.feeds.tails import WatchedTails, size_of_record
 from riverbus.core.loop.meter import FEED_FIXED_S
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import ERASED
-from riverbus.core.pusher.users import channel_of
 from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
 from riverbus.messages import BusError
 from riverbus.messages import feed as records
 from riverbus.messages.peer import CheckedForward
-from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
@@ -263,9 +261,6 @@ class Feeds:
             self._items.append(records.UserDismissed(command))
         elif isinstance(command, WithdrawAccess):
             self._items.append(command)
-            app = self._node.pusher.by_id.get(command.app_id)
-            if app is not None and command.scope == EVERYTHING:  # an edge of release 0.4 knows only this record
-                self._items.append(records.UserDismissed(Dismiss(channel_of(app, command.user))))
         elif isinstance(command, WebClientsLost):
             self._items.append(records.OffsetsLost(command))
         elif isinstance(command, AppSet | AppRemove):

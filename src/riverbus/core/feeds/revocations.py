@@ -10,15 +10,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from riverbus.core.access.revocations import Revocations
-from riverbus.core.model.levels import LEVEL, WITHDRAWALS
-from riverbus.messages.revocations import Revocation, Row
+from riverbus.messages.revocations import Row
 
 
 class RevocationsCursor:
     """One gateway's position in the table of revoked tokens. `newest` are the rows that it has named."""
 
-    def __init__(self, newest: Sequence[Row] = (), level: int = LEVEL) -> None:
-        self._level = level  # the highest that the gateway knows
+    def __init__(self, newest: Sequence[Row] = ()) -> None:
         self._newest = newest
         self.table: Revocations | None = None
         self.changes = 0  # the gateway was sent all rows of `table` up to this change
@@ -34,6 +32,4 @@ class RevocationsCursor:
             self.changes = table.change_of(newest)
         rows = table.since(self.changes, most)
         self.changes = table.change_of(rows[-1:]) if len(rows) == most else table.changes
-        if self._level < WITHDRAWALS:
-            return [row for row in rows if not Revocation(*row).stamp]
         return rows

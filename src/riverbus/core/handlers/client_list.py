@@ -24,7 +24,6 @@ from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.reports import Given, as_given, ask_gateways, from_given
 from riverbus.core.handlers.reads import by_inquiring
 from riverbus.core.loop.steps import Steps, Task
-from riverbus.core.model.levels import JOBS_EVERYWHERE
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.refusals import NO_SUCH_CLIENT, UNBLOCKED
 from riverbus.core.sessions.everywhere import GATEWAY_WAIT_S
@@ -105,9 +104,8 @@ def _is_own(registry: Registry, id_: int | None) -> bool:
 
 
 def _peers_to_ask(registry: Registry, id_: int | None) -> Sequence[int]:
-    """Returns the other nodes, unless the client is this one's own, or an upgrade keeps the commands local."""
-    is_local = _is_own(registry, id_) or registry.backend.view.level < JOBS_EVERYWHERE
-    return () if is_local else registry.everywhere.peer_nodes()
+    """Returns the other nodes, unless the client is this one's own."""
+    return () if _is_own(registry, id_) else registry.everywhere.peer_nodes()
 
 
 def _is_listed(session: Session, id_: int) -> Task[bool]:
@@ -237,7 +235,7 @@ def client_kill(session: Session, command: ClientKill) -> Reply:
 
 def _kill_everywhere(session: Session, killing: _Killing, own: Task[_Killed]) -> Steps:
     registry, command = session.registry, killing.command
-    # Locking a user out can't wait for the end of an upgrade, so that asks all nodes at any level.
+    # A user is unknown only if all nodes lack it.
     peers = _peers_to_ask(registry, command.id) if command.user is None else None
     answers, unreached = yield from registry.everywhere.run(_NODE_KILL, as_given(killing), _Killed, own, peers)
     for node, answer in answers.items():

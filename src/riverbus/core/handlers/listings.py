@@ -5,7 +5,6 @@ from __future__ import annotations
 from riverbus.commands import DbSize, Keys, ListKeys, RandomKey, Scan
 from riverbus.commands.bounds import I64_MAX
 from riverbus.core.handlers.parts import new_seed
-from riverbus.core.model.levels import ISOLATED_LISTINGS
 from riverbus.core.ports.view import ClusterView
 from riverbus.core.sessions.registry import Registry
 from riverbus.limits import PATTERN_BYTES_MAX
@@ -14,8 +13,8 @@ LISTINGS = (DbSize, Keys, RandomKey, Scan)
 
 
 def isolates_listings(view: ClusterView) -> bool:
-    """True if one log has all keys, and can hold listings and their stamps."""
-    return len(view.shards) == 1 and view.level >= ISOLATED_LISTINGS
+    """True if one log has all keys, and so can hold listings and their stamps."""
+    return len(view.shards) == 1
 
 
 def as_listing(registry: Registry, command: DbSize | Keys | RandomKey | Scan) -> ListKeys:

@@ -8,7 +8,6 @@ from riverbus.core.delivery.lease_calls import LeaseCall
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.reads import expect
 from riverbus.core.loop.steps import NOTHING
-from riverbus.core.model.levels import STREAM_WRITERS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.writes import ack_of
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import count_publishes
@@ -18,14 +17,10 @@ from riverbus.messages import BusError, ErrorReply, Reply
 from riverbus.messages.http_streams import LeaseNews
 
 _IN_TRANSACTION = ErrorReply("ERR Command not allowed inside a transaction")
-# Clients would repeat the command after CLUSTERDOWN. After this, they write by XADD.
-_TOO_EARLY = ErrorReply(f"NOTYET streams have no writers while {UPGRADE_IS_UNDER_WAY}")
 _ERRORS = {StreamVerdict.OTHER_TYPE: WRONG_TYPE, StreamVerdict.LEASE_FULL: ErrorReply(f"ERR {commands.LEASE_IS_FULL}")}
 
 
 def bus_take(session: Session, command: commands.BusTake) -> Reply:
-    if session.backend.view.level < STREAM_WRITERS:
-        return _TOO_EARLY
     pusher = session.registry.applied.web_clients
     hook_channel = b"" if pusher is None else pusher.hook_channel_of(command.key)
     return _submit(session, StreamTake(*command, hook_channel))

@@ -20,7 +20,7 @@ RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"
 RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3", 11: "0.4", 12: "0.5", 13: "0.6"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
-SERVED_MIN = 11  # the last release's level. Below it a node serves nobody (core/cluster/level_gate.py)
+SERVED_MIN = 12  # the last release's level. Below it a node serves nobody (core/cluster/level_gate.py)
 
 # --- what holds from an older level on. Only code that replays or reads old data asks for these -----------------------
 
@@ -63,10 +63,7 @@ KEY_COPIES = 12  # adds COPY
 STREAM_WRITERS = 12  # a stream knows its writer, with an attempt and a lease
 ISOLATED_LISTINGS = 12  # a transaction can list keys, and stamps cover what a script has listed
 SCRIPT_CLOCKS = 12  # the writes of a script on the slow path set and meet deadlines at the time when it ran
-JOBS_EVERYWHERE = 12  # nodes ask each other for CLIENT LIST, KILL and UNBLOCK. KILL USER does not wait for it
 WITHDRAWALS = 12  # the table of revocations also has terminated users, and removals from channels
-HISTORY_PAGES = 12  # a gateway asks its home for a page of a channel's history
-PROVIDER_TOKENS = 12  # an app may name an identity provider, and gateways ask their homes for its keys
 
 # --- what holds from the newest level on ------------------------------------------------------------------------------
 
@@ -75,15 +72,8 @@ READ_LEASES = 13  # voters promise a leader to elect nobody else for a while
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (
-    (FUNCTIONS, "functions and allow-oom"),
-    (KEY_COPIES, "COPY"),
-    (STREAM_WRITERS, "writers of streams"),
-    (ISOLATED_LISTINGS, "isolation of KEYS and SCAN"),
-    (SCRIPT_CLOCKS, "exact deadlines in slow scripts"),
-    (JOBS_EVERYWHERE, "CLIENT commands across nodes"),
-    (PROVIDER_TOKENS, "tokens of identity providers"),
-    (WITHDRAWALS, "taking access away"),
-    (HISTORY_PAGES, "history for backends"),
+    (PIPELINES, "mixed pipelines in one commit"),
+    (READ_LEASES, "lease reads"),
 )
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"

@@ -287,7 +287,7 @@ class History(Protocol):
         """Returns the last `count` messages, newest first."""
 
     def page(self, channel: bytes, query: HistoryQuery) -> Task[HistoryPage]:
-        """Reads a page of events for a backend. At a gateway, this needs the level HISTORY_PAGES."""
+        """Reads a page of events for a backend."""
 
     def last_id(self, channel: bytes) -> MessageId: ...
 

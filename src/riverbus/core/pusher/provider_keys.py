@@ -19,7 +19,6 @@ import msgspec
 from riverbus import limits
 from riverbus.core.access.jwks import NO_KEYS, SUPPORTED, KeySet
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.levels import PROVIDER_TOKENS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages.pusher import App
 from riverbus.messages.tokens import FetchedKeys
@@ -27,7 +26,6 @@ from riverbus.messages.tokens import FetchedKeys
 FAILING_JWKS = "keys of identity providers"  # the subject of a warning
 _CURE = "check the app's tokens.jwks, and that this node reaches it"
 _NO_SOURCE = "the node has no app with this tokens.jwks"
-_TOO_EARLY = f"they need level {PROVIDER_TOKENS}, and {UPGRADE_IS_UNDER_WAY}"
 _SHOWN_MAX = 5  # sources in the warning
 _STAGGER_S = 0.01  # between the fetches of sources that are due together
 _ANSWER_US = 20
@@ -146,9 +144,6 @@ class ProviderKeys:
             return
         requests = source.waiting
         source.waiting = []
-        if self._backend.view.level < PROVIDER_TOKENS:
-            self._on_fetched(source, requests, FetchedKeys(error=_TOO_EARLY))
-            return
         source.is_fetching = True
         source.began_at = self._backend.time()
         self.fetch(source.name, _wanted_kid(requests), partial(self._on_fetched, source, requests))

@@ -5,7 +5,7 @@
    don't confirm are named in the answer.
 3. The row refuses the tokens of the present second too. So for an app that uses tokens, the answer waits for the next.
 
-If there is no row, because the table is full or an upgrade is under way, the job itself ends the access.
+If there is no row, because the table is full, the job itself ends the access.
 """
 
 from __future__ import annotations
@@ -19,13 +19,12 @@ import msgspec
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.commands import RevokeTokens, WithdrawAccess
+from riverbus.commands import WithdrawAccess
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.reports import NO_ANSWER, Given, NodeReport, as_given, ask_gateways, from_given
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY, WITHDRAWALS
 from riverbus.core.model.membership import name_of
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import grants, users
@@ -64,7 +63,7 @@ class _Confirmation(msgspec.Struct):
 def withdraw(
     pusher: PusherService, app: App, user: str, scope: str, sent_s: int, done: Callable[[Unconfirmed | BusError], None]
 ) -> None:
-    """Takes the channel named `scope`, or EVERYTHING, from a user. A channel needs the level WITHDRAWALS.
+    """Takes the channel named `scope`, or EVERYTHING, from a user.
 
     `sent_s` is the time of the app's backend.
     """
@@ -86,20 +85,12 @@ class _WithdrawalCall:
 
     def write(self, until_s: int) -> None:
         backend, what = self._pusher.registry.backend, self._what
-        if backend.view.level >= WITHDRAWALS:
-            submit_one(backend, USERS_SHARD, WithdrawAccess(what.app_id, what.user, until_s, what.scope), self._on_row)
-            return
-        assert what.scope == EVERYTHING
-        self._lack_row(UPGRADE_IS_UNDER_WAY)
-        submit_one(backend, USERS_SHARD, RevokeTokens(what.app_id, what.user, until_s), self._on_row)
-
-    def _lack_row(self, reason: str) -> None:
-        self._what = replace(self._what, has_row=False)
-        self._unconfirmed[CLUSTER] = reason
+        submit_one(backend, USERS_SHARD, WithdrawAccess(what.app_id, what.user, until_s, what.scope), self._on_row)
 
     def _on_row(self, outcome: object) -> None:
         if isinstance(outcome, ErrorReply):
-            self._lack_row(outcome.text.removeprefix("ERR "))
+            self._what = replace(self._what, has_row=False)
+            self._unconfirmed[CLUSTER] = outcome.text.removeprefix("ERR ")
         if isinstance(outcome, BusError):
             self._done(outcome)
         elif self._what.scope == EVERYTHING and not self._what.has_row:

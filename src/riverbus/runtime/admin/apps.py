@@ -111,8 +111,6 @@ async def add_app(node: OperatedNode, given: Given) -> AppChange:
         settings = added_apps.changed({}, {**made, **given})
     section = added_apps.section_of(fields_of(settings))
     engine = await _current(node)
-    with _checked():
-        added_apps.check_level(settings, engine.view.level)
     await _check_configurations(node, section)
     has_built_in = engine.pusher.built_in is not None
     unknown = (
@@ -152,7 +150,6 @@ async def set_app(node: OperatedNode, given: Given) -> AppChange:
                 raise Refusal(f"{name}: an app keeps its id and its key: add another app", status=400)
         with _checked():
             settings = added_apps.changed(stored, changes | _old_secret(stored, changes, rotates, drops))
-            added_apps.check_level(settings, engine.view.level)
         if settings == row.settings or await _write(node, AppSet(row.id, row.key, row.version, settings), unknown):
             return await _changed(node, added_apps.section_of(fields_of(settings)), has_secret=rotates)
         if node.loop.time() >= until:

@@ -184,8 +184,7 @@ def answer_of(asked: LogQuery, found: Mapping[str, Any], app: App, secrets: Coll
         answer.left_out += part.left_out
         answer.lapsed += [_process(node, part.gateway)] * part.has_lapsed
         for record in map(_records.decode, part.records):
-            if asked.filter.subject.stream in ("", record.subject.stream):  # an earlier release ignores this filter
-                answer.records.append(worded(record, _process(node, record.gateway or part.gateway), app, secrets))
+            answer.records.append(worded(record, _process(node, record.gateway or part.gateway), app, secrets))
             yield 20
     answer.records.sort(key=_order_of)
     absent = [each for each in asked.after.items() if each[0] not in positions][:DEBUG_ABSENT_MAX]

@@ -17,11 +17,7 @@ from pydantic import BaseModel, BeforeValidator, HttpUrl, SecretStr, ValidationE
 
 from riverbus import limits
 from riverbus.core.access.apps import prefix_of
-from riverbus.core.model.glob import Glob
-from riverbus.core.model.levels import STREAM_WRITERS, UPGRADE_IS_UNDER_WAY
-from riverbus.core.pusher.hooks import EVENTS
 from riverbus.messages.credentials import trim_secret
-from riverbus.messages.http_streams import END_HOOKS
 from riverbus.messages.pusher import App
 from riverbus.runtime.config.apps import BUILT_IN, SECRET_LENGTH_MIN, AppSection, contradictions
 from riverbus.units import format_bytes, format_duration, parse_bytes, parse_duration
@@ -80,23 +76,6 @@ def changed(stored: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
     if problems:
         raise BadSettings(*problems)
     return settings
-
-
-def check_level(settings: bytes, level: int) -> None:
-    """Refuses settings that a node of this level would ignore, or could not read. Raises BadSettings."""
-    if level >= STREAM_WRITERS:
-        return
-    section = section_of(fields_of(settings))
-    too_early = f"needs level {STREAM_WRITERS}, and {UPGRADE_IS_UNDER_WAY}"
-    if section.stream_idle is not None:
-        raise BadSettings(f"stream_idle: {too_early}")
-    if section.tokens is not None:
-        raise BadSettings(f"tokens: {too_early}")
-    earlier_events = [event for event in EVENTS if event not in END_HOOKS.values()]
-    for at, webhook in enumerate(section.webhooks):
-        for pattern in webhook.events:
-            if not any(Glob(pattern.encode()).matches(event.encode()) for event in earlier_events):
-                raise BadSettings(f"webhooks.{at}.events: {pattern} {too_early}")
 
 
 def shown(section: AppSection) -> Fields:

@@ -18,7 +18,6 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import parse_query
-from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY, WITHDRAWALS
 from riverbus.core.pusher import grants, publishing
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
@@ -242,8 +241,6 @@ class Api:
         name = _channel_of(exchange)
         if not is_private(name):
             raise BadRequest(400, f"{name} is public, so anybody may subscribe: use a private or a presence channel")
-        if self._core.view.level < WITHDRAWALS:
-            raise BadRequest(501, f"users can't be removed from channels while {UPGRADE_IS_UNDER_WAY}")
         return await self._withdraw(exchange, _user_of(exchange), name)
 
     async def _withdraw(self, exchange: Exchange, user: str, scope: str) -> Response:

@@ -19,7 +19,6 @@ from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task, drained, slices
 from riverbus.core.model.glob import literal
-from riverbus.core.model.levels import HISTORY_PAGES, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.presence import Present, frozen_members
 from riverbus.core.model.rules import NONE
@@ -138,8 +137,6 @@ class ChannelInfo:
         """Reads a page of a channel's events. It sees all that any node has acknowledged. Raises BusError."""
         channel = app.prefix + name.encode()
         await self._catch_up([channel])
-        if self._core.view.level < HISTORY_PAGES:
-            raise Unavailable(f"history needs level {HISTORY_PAGES}, and {UPGRADE_IS_UNDER_WAY}")
         page: HistoryPage = await self._turn.call(self._run, self._page(channel, query))
         if (debug := self._core.pusher.debug).watches:
             details = {"length": len(page.events), "last_id": str(page.last_id), "has_gap": page.has_gap}

@@ -30,7 +30,6 @@ from riverbus.commands import (
     write_of_writer,
     written_of,
 )
-from riverbus.core.model.levels import STREAM_WRITERS
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.publishing import BadRequest
@@ -79,8 +78,7 @@ class Answers:
             return json({})
         if len(self._writing) >= limits.DEMO_ANSWERS_MAX:
             raise BadRequest(429, f"this node writes {limits.DEMO_ANSWERS_MAX} answers already")
-        has_writers = self._core.registry.backend.view.level >= STREAM_WRITERS
-        job = await (self._take(key) if has_writers else self._create(key))
+        job = await self._take(key)
         if job is not None:
             self._writing.add(key)
             exchange.port.http.spawn(self._run(job, exchange.port.http, key))
@@ -116,30 +114,6 @@ class Answers:
             if written.verdict is not StreamVerdict.DONE:
                 return
             await asyncio.sleep(_WORD_S)
-
-    async def _create(self, key: bytes) -> _Job | None:
-        """Creates the stream below level 12 unless it exists, and returns the job that writes the rest."""
-        await self._revive(key)
-        created = await self._submit(StreamWrite(key, "create", content_type=JSON, ttl_s=_TTL_S))
-        return None if created.is_closed else partial(self._write_without_lease, key)
-
-    async def _write_without_lease(self, key: bytes, http: HttpServer) -> None:
-        """Writes as the one producer of all jobs, whose sequence number is a word's position.
-
-        A new job learns from its first duplicate where to go on, and an old one from its next that it was replaced.
-        """
-        number = 0
-        has_written = False
-        while number <= _LAST and not await self._is_dead(http, key):
-            producer = StreamProducer(b"demo", 0, number)
-            entries = (self._entry(number, attempt=1),)
-            written = await self._submit(StreamWrite(key, "append", entries, JSON, number == _LAST, producer=producer))
-            if written.verdict is StreamVerdict.DONE:
-                has_written = True
-                await asyncio.sleep(_WORD_S)
-            elif written.verdict is not StreamVerdict.DUPLICATE or has_written:
-                return
-            number = written.seq + 1
 
     def _entry(self, number: int, attempt: int) -> bytes:
         about = self._about()

@@ -21,7 +21,6 @@ from riverbus._native import Request
 from riverbus.commands import StreamDelete, StreamTake, StreamVerdict, StreamWrite
 from riverbus.core.access.tokens import bearer_of
 from riverbus.core.model.counters import WEB_FULL, WEB_REFUSED, WEB_UNSIGNED
-from riverbus.core.model.levels import STREAM_WRITERS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.interfaces import Output
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.streams.ports import EventEncoder, Shared
@@ -199,8 +198,6 @@ class StreamRoutes:
         request = exchange.request
         if request.method != "POST":
             raise BadRequest(400, "a request with Stream-Writer must be a POST")
-        if self._core.registry.backend.view.level < STREAM_WRITERS:
-            raise BadRequest(501, f"streams have no writers while {UPGRADE_IS_UNDER_WAY}")
         command = writers.read_request(exchange.app, key, request.headers, request.body)
         if isinstance(command, StreamTake):
             return command._replace(hook_channel=self._pusher.hook_channel_of(key))

@@ -23,7 +23,6 @@ from riverbus.core.handlers.scripting.jobs import Answer, Job
 from riverbus.core.local.state import between_entries
 from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.known_scripts import SCRIPTS_SHARD
-from riverbus.core.model.levels import FUNCTIONS, SCRIPT_CLOCKS
 from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Result, Write, ack_of
@@ -63,7 +62,6 @@ class Commit:
         self._stamps: dict[int, list[tuple[bytes, bytes]]] = defaultdict(list)  # by shard, as the parts are
         self._parts: dict[int, _Part] = defaultdict(_Part)
         self._ephemeral: list[Command] = []
-        self._allows_oom = attempt.allows_oom and attempt.session.backend.view.level >= FUNCTIONS
 
     def run(self) -> Task[ErrorReply | None]:
         """Commits a script's writes to the log. Returns None, or an error that replaces the script's reply.
@@ -213,7 +211,7 @@ class Commit:
             stamps=stamps,
             time_ms=time_ms,
             function_stamps=functions,
-            allows_oom=self._allows_oom,
+            allows_oom=self._attempt.allows_oom,
         )
 
     # --- the other shards ---------------------------------------------------------------------------------------------
@@ -243,7 +241,6 @@ class Commit:
         With `is_checked`, it must give the results that the script saw.
         """
         rest = {}
-        time_ms = self._attempt.stamps.time_ms if self._session.backend.view.level >= SCRIPT_CLOCKS else 0
         for shard, part in self._parts.items():
             writes = [each.command if is_checked else each.called for each in part.effects]
             expected = part.digests if is_checked else ()
@@ -252,8 +249,8 @@ class Commit:
                 tuple(writes),
                 expected,
                 ignores_memory,
-                time_ms=time_ms,
-                allows_oom=self._allows_oom and not ignores_memory,
+                time_ms=self._attempt.stamps.time_ms,
+                allows_oom=self._attempt.allows_oom and not ignores_memory,
             )
         return rest
 

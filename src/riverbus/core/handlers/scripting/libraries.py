@@ -21,7 +21,6 @@ from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.declarations import ALLOW_STALE, library_name, registered_functions
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.known_scripts import SCRIPTS_SHARD
-from riverbus.core.model.levels import FUNCTIONS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.libraries import TOO_MANY_LIBRARIES, Libraries, LoadedFunction, library_bytes
 from riverbus.core.model.library_dumps import codes_in, dump
 from riverbus.core.model.refusals import NO_INTERPRETER, NOT_IN_SCRIPT
@@ -29,7 +28,6 @@ from riverbus.core.ports.interfaces import Script, ScriptAborted
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import OK, ErrorReply, Fields, Members, Reply, Status
 
-_TOO_EARLY = ErrorReply(f"NOTYET no functions can be loaded while {UPGRADE_IS_UNDER_WAY}")
 _ENGINE = b"LUA"
 _FUNCTION_US = 5
 
@@ -96,10 +94,6 @@ class LibrariesDraft:
     def _replicated(self) -> Libraries:
         return self._registry.backend.view.scripts.libraries
 
-    @property
-    def _has_level(self) -> bool:
-        return self._registry.backend.view.levels[SCRIPTS_SHARD] >= FUNCTIONS
-
     def _open(self) -> Task[Libraries]:
         """Returns the draft's table. The first call takes it from the replica, between two entries."""
         if self._table is None:
@@ -113,7 +107,7 @@ class LibrariesDraft:
 
     def _depend_on(self, stamp: bytes) -> None:
         """Notes a stamp. After a change none is needed: the change depends on the whole table."""
-        if self._has_level and not self.changes:
+        if not self.changes:
             self.stamps.add(stamp)
 
     def _change(self, table: Libraries, change: LibrariesChange) -> ErrorReply | None:
@@ -129,8 +123,6 @@ class LibrariesDraft:
 
     def _compile_all(self, codes: list[bytes]) -> Task[tuple[Library, ...] | ErrorReply]:
         """Returns the libraries with this code, or the first error."""
-        if not self._has_level:
-            return _TOO_EARLY
         libraries = []
         room = limits.LIBRARIES_BYTES_MAX
         for code in codes:

@@ -245,9 +245,8 @@ class Answers:
     def joined(self, channel: str, subscriber: str, counts: Sequence[int]) -> answers.Following:
         """Returns one answer about the subscriber, made of all nodes' answers.
 
-        `counts` are the messages from each of `cuts` up to the next one. Raises ValueError.
+        `counts` are the messages from each of `cuts` up to the next one.
         """
-        self._check_is_one(subscriber)
         by_node = [
             ([id_of(portion.first) for portion in followed.portions], followed.portions)
             for followed in self._followed.values()
@@ -272,18 +271,6 @@ class Answers:
             others={node: followed.others for node, followed in nodes if followed.others},
             silent=self._silent,
         )
-
-    def _check_is_one(self, subscriber: str) -> None:
-        """Raises ValueError if the id names clients at several nodes. Nodes of 0.4 all count from 1."""
-        found = {
-            node: who.address
-            for node, each in self._followed.items()
-            for who in (*each.others, *[one.who for one in each.connections], *[one.who for one in each.refusals])
-            if str(who.id) == subscriber != who.name
-        }
-        if len(found) > 1:
-            clients = ", ".join(f"{address} at node {node}" for node, address in found.items())
-            raise ValueError(f"several clients have the id {subscriber}; name one by its address: {clients}")
 
     def _best(self, found: Sequence[str]) -> str:
         """Returns the best of the nodes' outcomes. An absence is certain only if every node knows."""
