@@ -17,6 +17,10 @@ from tools.manifests import CHART, DEPLOY, HELM, ROOT
 
 pytestmark = [pytest.mark.long, pytest.mark.needs(HELM, PROGRAMS)]
 
+[PREVIOUS] = re.findall(r"^PREVIOUS_COMMIT := (\w+)", (ROOT / "Makefile").read_text(), re.MULTILINE)
+WITH_PUBLIC_REDIS_PORT = "7810a38a"  # release 0.4
+each_release = pytest.mark.parametrize("commit", [WITH_PUBLIC_REDIS_PORT, PREVIOUS])
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
@@ -32,13 +36,10 @@ def kubernetes(server):
     return server._replace(namespace=metadata["name"])
 
 
-@pytest.fixture
-def previous(tmp_path):
-    """The folder deploy/ of the last release."""
-    (commit,) = re.findall(r"^PREVIOUS_COMMIT := (\w+)", (ROOT / "Makefile").read_text(), re.MULTILINE)
+def deploy_folder_of(commit, path):
     archive = subprocess.check_output(["git", "archive", commit, "deploy"], cwd=ROOT)
-    subprocess.run(["tar", "--extract"], input=archive, cwd=tmp_path, check=True)
-    return tmp_path / "deploy"
+    subprocess.run(["tar", "--extract"], input=archive, cwd=path, check=True)
+    return path / "deploy"
 
 
 def check_upgraded_in_place(before, after):
@@ -62,22 +63,24 @@ def check_pods_are_admitted(kubernetes, *workloads):
         kubernetes.kubectl("create", "--dry-run=server", "--filename=-", given=given)
 
 
-def test_the_manifests_of_the_last_release_are_upgraded_in_place(kubernetes, previous):
-    kubernetes.kubectl("apply", "--kustomize", previous / "kubernetes-edges")
+@each_release
+def test_the_manifests_of_an_earlier_release_are_upgraded_in_place(kubernetes, commit, tmp_path):
+    kubernetes.kubectl("apply", "--kustomize", deploy_folder_of(commit, tmp_path) / "kubernetes-edges")
     before = kubernetes.objects()
     kubernetes.kubectl("apply", "--kustomize", DEPLOY / "kubernetes-edges")
     check_upgraded_in_place(before, kubernetes.objects())
 
 
 @pytest.mark.parametrize("option", ["--reset-values", "--reuse-values"])
-def test_the_chart_of_the_last_release_is_upgraded_in_place(kubernetes, previous, option):
+@each_release
+def test_the_chart_of_an_earlier_release_is_upgraded_in_place(kubernetes, commit, tmp_path, option):
     values = {"edges": {"enabled": True, "service": {"type": "LoadBalancer"}}, "tls": {"enabled": True}}
-    kubernetes.deploy(previous / "helm/riverbus", values)
+    kubernetes.deploy(deploy_folder_of(commit, tmp_path) / "helm/riverbus", values)
     before = kubernetes.objects()
     notes = kubernetes.deploy(CHART, values, option)
     check_upgraded_in_place(before, kubernetes.objects())
     assert "riverbus upgrade finalize" in notes
-    assert "riverbus-edge still publishes the Redis port" in notes
+    assert ("riverbus-edge still publishes the Redis port" in notes) == (commit == WITH_PUBLIC_REDIS_PORT)
 
     kubernetes.deploy(CHART, values, option, "--set=edges.service.publicPorts={http},backup.enabled=true")
     assert public_ports(kubernetes.objects()) == {"riverbus-edge-public": [6001]}

@@ -45,6 +45,12 @@ SUBJECTS = (
     (8, ["HSET $hash field value", "SADD $set member"], ["HGETALL $hash", "SMEMBERS $set"]),
     (8, ["ZADD $ranks 2 b 1 a", "RPUSH $list a b"], ["ZRANGE $ranks 0 -1 WITHSCORES", "LRANGE $list 0 -1"]),
     (11, ["XADD $answer * data 1", "BUS.CLOSE $answer"], ["XRANGE $answer - +", "BUS.CLOSE $answer"]),
+    (12, ["COPY $hash $copy"], ["HGETALL $copy"]),
+    (
+        12,
+        ["BUS.TAKE $reply ann lease", "BUS.APPEND $reply ann 1 1 Hel", "BUS.END $reply ann 1 2 complete lo"],
+        ["BUS.READ $reply"],
+    ),
 )
 
 

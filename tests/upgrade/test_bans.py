@@ -45,15 +45,15 @@ def url_of(node):
     return f"http://127.0.0.1:{node.http_port}"
 
 
-async def test_a_ban_crosses_releases_and_is_confirmed_only_after_finalize(tmp_path):
+async def test_a_ban_crosses_releases_and_is_confirmed(tmp_path):
     async with supervised(cluster_before(tmp_path)) as cluster:
         one, two, three = cluster.nodes
         await install(THIS, one)
         async with browser(one, join_room) as at_new, browser(two, sign_in) as at_old:
-            assert "cluster" in await APP.terminate_connections(url_of(one), "ann")
+            assert await APP.terminate_connections(url_of(one), "ann") == {}
             assert [await close_code(at_new), await close_code(at_old)] == [4009, 4009]
         async with browser(one, sign_in) as at_new:
-            await APP.terminate_connections(url_of(two), "ann")
+            assert await APP.terminate_connections(url_of(two), "ann") == {}
             assert await close_code(at_new) == 4009
 
         await install(THIS, two)

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.golden.test_feed_records import FACTS_OF_11, FACTS_OF_12
 from tests.kit.cluster import operate, supervised
 from tests.kit.deadlines import within
 from tests.upgrade.old_directories import ask
@@ -41,12 +40,6 @@ async def main(url, action, name):
 
 asyncio.run(main(*sys.argv[1:]))
 """
-DECODER = """
-import sys
-from msgspec import msgpack
-from riverbus.messages.http_streams import StreamFacts
-print(msgpack.encode(msgpack.decode(bytes.fromhex(sys.argv[1]), type=StreamFacts)).hex())
-"""
 
 
 async def run(release, *arguments):
@@ -78,14 +71,10 @@ async def test_each_release_reads_the_answers_of_the_other_before_and_after_fina
     async with supervised(cluster_before(tmp_path)) as cluster:
         one, two, three = cluster.nodes
         await install(THIS, one)
-        assert await exchange_answers(two, "at-old") == 0
-        assert await exchange_answers(one, "at-new") == 0
+        assert await exchange_answers(two, "at-old") == 1
+        assert await exchange_answers(one, "at-new") == 1
         await install(THIS, two)
         await install(THIS, three)
         await operate(one, "upgrade", "finalize")
         await cluster.wait_converged()
         assert await exchange_answers(one, "finalized") == 1
-
-
-async def test_an_edge_of_the_release_before_skips_the_new_facts_of_a_stream():
-    assert await run(BEFORE, DECODER, FACTS_OF_12) == [FACTS_OF_11]
