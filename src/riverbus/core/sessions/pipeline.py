@@ -380,7 +380,8 @@ class Pipeline:
         """True if a command is to travel with those from `behind[at]` on. A script's handler sees to that itself."""
         if not self._is_ordinary or type(asked) not in MAY_OPEN or type(asked) is Eval:
             return False
-        if not self.may_mix():
+        is_pair = len(behind) == at + 1 and type(behind[at]) is not Eval
+        if is_pair or not self.may_mix():  # a sequence would double the CPU of a pair, to save at most a read index
             self._own_ways = len(behind)
             return False
         view = self._backend.view

@@ -12,6 +12,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import compress
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from riverbus import limits
@@ -50,7 +51,6 @@ from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.scripting import Scripting
-from riverbus.core.sessions.sequencing import MAY_BLOCK, MAY_OPEN
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.core.sessions.watch_turns import WatchTurns
@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.pipeline import Handler
 
 
+_Inputs = dict[Session, list[Command]]
 _READ = Order.READ  # an enum lookup takes as long as a call
 
 
@@ -173,8 +174,7 @@ class Registry(Delivery):
         writes = [(each, it.is_plain, it.name) for each, it in facts.items() if it.is_plain]
         reads = [each for each, it in facts.items() if it.order is _READ and it.order_of is None]
         blocking_writes = [each for each in kinds if each not in reads]
-        mixable = list(MAY_OPEN - MAY_BLOCK) if Eval in kinds and len(self.backend.view.shards) == 1 else []
-        self.connections.set_kinds(writes, reads, blocking_writes, mixable, Publish, PUBLISH_NAMES)
+        self.connections.set_kinds(writes, reads, blocking_writes, [], Publish, PUBLISH_NAMES)
 
     def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
         """Carries out the commands that each of these different sessions has sent.
@@ -197,6 +197,10 @@ class Registry(Delivery):
         queue = self.queue
         # Of the start rule (pipeline.py), `sort` applies the rows that the connection itself decides, and `turn`.
         writers, writes, readers, reads, rest, queue.left = self.connections.sort(sessions, inputs, now, queue.left)
+        if rest and (whole := _opening_sequences(sessions, inputs, rest)):
+            writers, writes = _without(whole, writers, writes)
+            readers, reads = _without(whole, readers, reads)
+            rest |= whole
         left = start_all(self, writers, writes) if writes else {}
         if reads:
             self._start_batched(readers, reads, left)
@@ -456,6 +460,22 @@ class Registry(Delivery):
         for session in self.by_id.values():
             assert not session.is_closed
             session.invariants()
+
+
+def _opening_sequences(sessions: list[Session], inputs: list[list[Command]], rest: _Inputs) -> _Inputs:
+    """Returns the inputs whose head could start at once, but is to travel with their `rest` instead."""
+    return {
+        session: commands
+        for session, commands in zip(sessions, inputs, strict=True)
+        if len(rest.get(session, commands)) < len(commands)
+        and session.pipeline.opens_sequence(commands[0], commands, 1)
+    }
+
+
+def _without(some: _Inputs, senders: list[Session], commands: list[Command]) -> tuple[list[Session], list[Command]]:
+    """Returns senders and their commands, but for those of some sessions."""
+    is_kept = [session not in some for session in senders]
+    return list(compress(senders, is_kept)), list(compress(commands, is_kept))
 
 
 def _write_each(outputs: Sequence[Output], pieces: Sequence[bytes]) -> None:
