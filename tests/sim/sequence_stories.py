@@ -65,8 +65,8 @@ def a_sequence_follows_a_write(stage):
     pia = begin(stage)
     with without_proposals(stage):
         pia.send("SET k 5")
-        pia.send("INCR k; GET k")
-    expect(pia.replies(), [OK, 6, b"6"])
+        pia.send("INCR k; GET k; INCR k")
+    expect(pia.replies(), [OK, 6, b"6", 7])
 
 
 def a_sequence_follows_a_slow_read(stage):
@@ -74,10 +74,10 @@ def a_sequence_follows_a_slow_read(stage):
     engine = pia.node.engine
     with patch.object(engine, "await_read_index") as held:
         pia.send("GET k")
-    pia.send("INCR k; GET k")
+    pia.send("INCR k; GET k; INCR k")
     stage.play("wait 0.2")
     pia.node.input().await_read_index(*held.call_args.args)
-    expect(pia.replies(), [None, 1, b"1"])
+    expect(pia.replies(), [None, 1, b"1", 2])
 
 
 def a_read_arrives_while_a_sequence_is_under_way(stage):
@@ -136,7 +136,7 @@ def a_mixed_pipeline_comes_before_the_upgrade_is_finalized(stage):
     pia = begin(stage)
     engine = pia.node.engine
     with patch.object(engine.view, "level", PIPELINES - 1), patch.object(engine, "submit", wraps=engine.submit) as spy:
-        expect(pia.ask("INCR k; GET k"), [1, b"1"])
+        expect(pia.ask("INCR k; GET k; INCR k"), [1, b"1", 2])
     submitted = [each for call in spy.call_args_list for each in call.args[0].commands]
     assert submitted
     expect(operations.refusal_at(PIPELINES - 1, *submitted), None)
@@ -187,4 +187,4 @@ def the_outcome_of_a_sequence_is_unknown(stage):
 def a_sequence_meets_full_disks(stage):
     pia = begin(stage)
     stage.play("ann: SET k 1", *[f"disk {node.id} full" for node in stage.world.nodes], "wait 1")
-    expect(pia.ask("INCR k; GET k"), ["MISCONF", b"1"])
+    expect(pia.ask("INCR k; GET k; INCR k"), ["MISCONF", b"1", "MISCONF"])

@@ -49,9 +49,9 @@ def test_a_blocked_pop_comes_before_the_reads_behind_a_push_or_its_transaction(n
 
 
 def test_a_read_is_told_that_its_node_was_too_far_behind(node, client):
-    under_way(client, "INCR n; GET n")
+    under_way(client, "INCR n; GET n; INCR n")
     node.queues[0].pop().fail(OutcomeUnknown("the node was too far behind to see the outcome"))
-    _, to_read = client.do()
+    _, to_read, _ = client.do()
     assert error_text(to_read) == "CLUSTERDOWN the node was too far behind to see the outcome; retry is safe"
 
 
