@@ -14,6 +14,7 @@ from itertools import product
 
 import pytest
 
+from riverbus.conformance.redis.server import Wire
 from tests.clients.random_commands import KEYS
 from tests.clients.random_pipelines import RESTRICTED, PipelineGenerator, cold_streams, lines
 from tests.clients.test_differential import Comparison, Pair
@@ -57,6 +58,10 @@ async def fill_cold_streams(cluster: Cluster, redis_port: int) -> None:
         return all(status["shards"][0]["snapshot"] >= filled_at for status in await cluster.statuses())
 
     await until(are_flushed, "all nodes have a snapshot with the streams")
+    with closing(Wire(cluster.node(1).resp_port)) as wire:  # a start uses only a snapshot that its log on disk names
+        for _ in range(2):
+            wire.ask(b"DEL", b"missing")
+            await cluster.wait_converged()
     await asyncio.gather(*[node.kill() for node in cluster.nodes])
     await cluster.start()
     await cluster.wait_ready()
