@@ -1,7 +1,7 @@
 //! The Python class `Connections`: all connections of a registry as one pipeline. A turn's input is sorted into
 //! batches by one call, and its output is collected by another.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple, PyType};
@@ -60,8 +60,6 @@ struct Kinds {
     writes: HashMap<usize, WriteFacts>,
     reads: Vec<usize>,
     blocking_writes: Vec<usize>,
-    /// These may travel in a sequence with commands of other kinds (core/sessions/sequencing.py).
-    mixable: HashSet<usize>,
     publish: usize,
     publish_names: Option<Py<PyDict>>,
 }
@@ -76,31 +74,6 @@ impl Kinds {
             Some(test) if test.is_callable() => test.call1((command,))?.is_truthy(),
             found => Ok(found.is_some()),
         }
-    }
-
-    /// How many plain writes, and how many other commands behind those, an input begins with.
-    fn head_of(&self, commands: &List<'_>, write_room: usize, read_room: usize) -> PyResult<(usize, usize)> {
-        let mut writes = 0;
-        for command in commands.iter().take(write_room) {
-            if !self.is_plain(&command)? {
-                break;
-            }
-            writes += 1;
-        }
-        let rest = || commands.iter().skip(writes).map(|command| kind_of(&command));
-        let is_blocking_next = writes < write_room && rest().take(1).any(|kind| self.blocking_writes.contains(&kind));
-        if is_blocking_next && writes == 0 {
-            return Ok((0, 1));
-        }
-        let reads = rest().take(read_room).take_while(|kind| writes == 0 && self.reads.contains(kind)).count();
-
-        // Python sees a mixed input whole: its head would else take a round trip before the rest can follow.
-        let has_more_room = if reads > 0 { reads < read_room } else { writes < write_room };
-        let mut behind_head = commands.iter().skip(writes + reads);
-        if has_more_room && behind_head.any(|command| self.mixable.contains(&kind_of(&command))) {
-            return Ok((0, 0));
-        }
-        Ok((writes, reads + usize::from(is_blocking_next)))
     }
 
     /// Pipelined publishes are one command, and count one by one.
@@ -167,7 +140,6 @@ impl Connections {
         writes: Vec<(Bound<'_, PyType>, Py<PyAny>, Py<PyAny>)>,
         reads: Vec<Bound<'_, PyType>>,
         blocking_writes: Vec<Bound<'_, PyType>>,
-        mixable: Vec<Bound<'_, PyType>>,
         publish: Bound<'_, PyType>,
         publish_names: Py<PyDict>,
     ) {
@@ -175,8 +147,7 @@ impl Connections {
         let writes = writes.into_iter().map(|(kind, is_plain, name)| (address(&kind), WriteFacts { is_plain, name }));
         let (writes, reads) = (writes.collect(), reads.iter().map(address).collect());
         let (blocking_writes, publish) = (blocking_writes.iter().map(address).collect(), address(&publish));
-        let (mixable, publish_names) = (mixable.iter().map(address).collect(), Some(publish_names));
-        self.kinds = Kinds { writes, reads, blocking_writes, mixable, publish, publish_names }.into();
+        self.kinds = Kinds { writes, reads, blocking_writes, publish, publish_names: Some(publish_names) }.into();
     }
 
     // --- input
@@ -193,16 +164,28 @@ impl Connections {
         for (connection, commands) in connections.iter().zip(inputs) {
             let (connection, commands) = (connection.cast_into::<Connection>()?, commands.cast_into::<PyList>()?);
             let (write_room, read_room) = if budget_us > 0 { room_of(&connection.borrow(), &limits) } else { (0, 0) };
-            let (write_count, other_count) = kinds.head_of(&commands, write_room, read_room)?;
-            for command in commands.iter().take(write_count) {
+            let mut taken = 0;
+            for command in commands.iter().take(write_room) {
+                if !kinds.is_plain(&command)? {
+                    break;
+                }
                 budget_us -= kinds.count_of(command.cast()?)? as i64;
                 writers.append(&connection).and(writes.append(command))?;
+                taken += 1;
             }
-            for command in commands.iter().skip(write_count).take(other_count) {
+            let next = (taken < write_room.min(commands.len())).then(|| commands.get_item(taken)).transpose()?;
+            let (others, room) = match next.is_some_and(|next| kinds.blocking_writes.contains(&kind_of(&next))) {
+                true => (&kinds.blocking_writes, 1),
+                false => (&kinds.reads, if taken == 0 { read_room } else { 0 }),
+            };
+            for command in commands.iter().skip(taken).take(room) {
+                if !others.contains(&kind_of(&command)) {
+                    break;
+                }
                 budget_us -= INPUT_US;
                 readers.append(&connection).and(reads.append(command))?;
+                taken += 1;
             }
-            let taken = write_count + other_count;
             if taken > 0 {
                 budget_us -= INPUT_US;
                 connection.borrow_mut().active_at = now;

@@ -140,7 +140,6 @@ class Connections:
         writes: Sequence[tuple[type, bool | Callable[[Any], bool], str | Callable[[Any], str]]],
         reads: list[type],
         blocking_writes: list[type],
-        mixable: list[type],
         publish: type,
         publish_names: dict[Any, str],
     ) -> None:
@@ -151,7 +150,6 @@ class Connections:
         """Takes the plain writes, or else the reads, with which each input begins, as far as they may start now.
 
         One blocking write may follow the plain writes. It is listed with the reads.
-        Nothing is taken of an input that goes on with other `mixable` commands.
         Returns writers and their writes, readers and their reads, the rest of each input, and the rest of the budget.
         """
     def plain_writes(self, first: Command, behind: Sequence[Command], at: int) -> list[Command]:

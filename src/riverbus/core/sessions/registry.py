@@ -174,7 +174,7 @@ class Registry(Delivery):
         writes = [(each, it.is_plain, it.name) for each, it in facts.items() if it.is_plain]
         reads = [each for each, it in facts.items() if it.order is _READ and it.order_of is None]
         blocking_writes = [each for each in kinds if each not in reads]
-        self.connections.set_kinds(writes, reads, blocking_writes, [], Publish, PUBLISH_NAMES)
+        self.connections.set_kinds(writes, reads, blocking_writes, Publish, PUBLISH_NAMES)
 
     def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
         """Carries out the commands that each of these different sessions has sent.
