@@ -147,6 +147,11 @@ class Node(Section):
         description='processes that serve the clients; 0: the node does; "auto": all cores but two, or 0 with fewer '
         "than four",
     )
+    lease_reads: bool = Field(
+        default=False,
+        description="read under the leader's lease, which saves a round trip between nodes; their clocks must run at "
+        "nearly the same rate",
+    )
 
     @property
     def has_secret(self) -> bool:

@@ -165,6 +165,7 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
             "data": "data",
             "secret_file": "secret",
             "workers": "auto",
+            "lease_reads": True,
         },
         "resp": {},
         "tls": tls,
