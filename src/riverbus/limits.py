@@ -170,6 +170,10 @@ CLIENT_MEMORY_FINISH_S = 10.0  # the time to finish a begun command or MULTI, on
 TICK_S = 0.1  # Raft's tick, and the resolution of all deadlines of commands
 ELECTION_TICKS = 10
 HEARTBEAT_TICKS = 1
+PROMISE_S = 0.06  # a voter elects nobody for so long. On average a failover waits no longer for that than for a tick
+CLOCK_DRIFT_MAX = 0.1  # leases are safe while each node's clock is at most so much too fast or too slow
+READ_LEASE_S = 0.048  # a leader relies on a promise for so long; the rest is the margin for drift
+READ_LEASE_RENEW_S = 0.024  # a read renews a lease of this age, which leaves as long for the round trip
 LEAVE_MS_DEFAULT = 60_000  # a node that stops waits so long for another one to come back, and for its clients to go
 COMEBACK_TICKS = 40  # a restarted node that may have forgotten something lets the others elect without it that long
 CHANGE_DEADLINE_S = 5.0  # for a change of members: an election fits in, and an operator does not doubt yet
@@ -671,6 +675,8 @@ assert DURABLE_TARGETS_MAX <= DURABLE_CURSORS_PER_NAME_MAX
 assert DURABLE_LEAVE_CURSORS_MAX < DURABLE_CURSORS_PER_NAME_MAX
 assert DURABLE_TARGETS_MAX * (CHANNEL_BYTES_MAX + 64) < OPERATION_BYTES_MAX  # one DurableOpen
 assert DURABLE_EXACT_MAX * (CHANNEL_BYTES_MAX + 64) < MESSAGE_BYTES_MAX  # one cursor
+assert READ_LEASE_RENEW_S < READ_LEASE_S < PROMISE_S * (1 - CLOCK_DRIFT_MAX) / (1 + CLOCK_DRIFT_MAX)
+assert PROMISE_S < (ELECTION_TICKS - 1) * TICK_S / 2, "no election timeout ends within a promise from before a restart"
 assert COMEBACK_TICKS >= 2 * 2 * ELECTION_TICKS, "others need two election timeouts, of up to twice ELECTION_TICKS"
 assert TICK_S < COMMAND_DEADLINE_S < 1.0 - TICK_S, "a deadline is noticed a tick late, and the reply has to travel"
 assert PEER_RECONNECT_MAX_S < RELINK_S < FAILOVER_WAIT_S

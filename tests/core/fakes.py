@@ -166,7 +166,7 @@ class FakeNode(LoneNode):
         self.questions: list[tuple[bytes, Callable[[list[bytes]], None]]] = []
         for shard in engine.shards:
             shard.route.submit = partial(self._hold_write, shard.number)
-        engine.await_read_index = self._hold_read
+        engine.await_read_index = engine.await_strict_read_index = self._hold_read
         engine.ask_peers = lambda question, done, enough=None: self.questions.append((question, done))
         engine.leads = lambda _: self.is_leader
         engine.topology = lambda: Topology(1, self.nodes, self.leaders, len(self.nodes) > 1)

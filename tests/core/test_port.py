@@ -76,6 +76,8 @@ class Worker:
     def await_read_index(self, shards, done):
         done(None)
 
+    await_strict_read_index = await_read_index
+
     def shard_of(self, name):
         return 0
 

@@ -52,6 +52,11 @@ def check_upgraded_in_place(before, after):
             assert new["spec"]["template"]["spec"]["securityContext"]["fsGroup"] == 10001
 
 
+def lease_reads(kubernetes):
+    variables = container_of(kubernetes.objects()["StatefulSet", "riverbus"])["env"]
+    return [each["value"] for each in variables if each["name"] == "RIVERBUS_NODE_LEASE_READS"]
+
+
 def check_pods_are_admitted(kubernetes, *workloads):
     """Makes each one's pod as its controller would. Some mistakes are refused only then."""
     for workload in workloads:
@@ -76,11 +81,18 @@ def test_the_chart_of_the_last_release_is_upgraded_in_place(kubernetes, previous
     before = kubernetes.objects()
     notes = kubernetes.deploy(CHART, values, option)
     check_upgraded_in_place(before, kubernetes.objects())
+    assert lease_reads(kubernetes) == []
     assert "riverbus upgrade finalize" in notes
     assert "riverbus-edge still publishes the Redis port" in notes
 
     kubernetes.deploy(CHART, values, option, "--set=edges.service.publicPorts={http},backup.enabled=true")
     assert public_ports(kubernetes.objects()) == {"riverbus-edge-public": [6001]}
+
+
+def test_an_installation_turns_lease_reads_on_and_an_upgrade_keeps_the_choice(kubernetes):
+    for value, expected in [("auto", "true"), ("auto", "true"), (False, "false"), ("auto", "false")]:
+        kubernetes.deploy(CHART, {"nodes": {"leaseReads": value}})
+        assert lease_reads(kubernetes) == [expected]
 
 
 def test_a_restore_with_all_options_is_installed_and_its_pods_are_admitted(kubernetes):

@@ -21,6 +21,7 @@ from tests.sim.member_mutants import MEMBER_MUTANTS
 from tests.sim.memory_mutants import MEMORY_MUTANTS
 from tests.sim.mutants import MUTANTS, NO_DISK
 from tests.sim.pusher_mutants import PUSHER_MUTANTS
+from tests.sim.read_lease_mutants import LEASE_MUTANTS
 from tests.sim.stream_mutants import STREAM_MUTANTS
 from tests.sim.transaction_mutants import TRANSACTION_MUTANTS
 from tests.sim.upgrade_mutants import UPGRADE_MUTANTS
@@ -38,6 +39,7 @@ PLAIN = NO_DISK | {
     "producers": 0,
     "transactors": 0,
     "durable_subscribers": 0,
+    "lease_share": 0.0,
     "has_twin": False,
     "has_administrator": False,
     "has_operator": False,
@@ -54,6 +56,7 @@ ALL = {
     **GATEWAY_MUTANTS,
     **GROUP_MUTANTS,
     **HISTORY_MUTANTS,
+    **LEASE_MUTANTS,
     **MEMORY_MUTANTS,
     **MEMBER_MUTANTS,
     **STREAM_MUTANTS,

@@ -23,7 +23,7 @@ from dataclasses import replace
 from functools import partial
 
 from riverbus import limits
-from riverbus._native import Log
+from riverbus._native import Log, Raft
 from riverbus.core.access.users import Access
 from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.cluster.held_scripts import HeldScripts
@@ -90,6 +90,7 @@ class Engine(CoreBase):
         self.log = log
         self._access = access
         self.noticed: dict[str, str] = {}  # warnings by subject, which the world around the engine has found
+        has_run_before = any(Raft.is_bootstrapped(log, number) for number in range(settings.shards))
         bootstrap(settings, log)
         self.batches = LogBatches(log, self)
         self.disk = DiskWatch()
@@ -102,6 +103,10 @@ class Engine(CoreBase):
         self._open_shards(snapshots)
         self._open_cluster()
         self._open_journal()
+        for shard in self.shards:
+            has_peers = bool(self.members.peers) or not shard.replica.is_alone
+            if has_run_before and has_peers:
+                shard.promise.on_restart()
 
     def _open_sessions(self) -> None:
         """Makes the parts that serve the clients of each protocol."""
@@ -225,6 +230,7 @@ class Engine(CoreBase):
             return
         for number, index in self.replicas.groups.persisted(self.batches.completed):
             self.registry.journal.on_disk(number, index)
+            self.shards[number].lease.stored_index = index
         if self.members.peers:
             self.replicas.send_persisted()
         self.replicas.advance()
@@ -238,6 +244,11 @@ class Engine(CoreBase):
         self.settings = replace(self.settings, rules=rules, stated=stated)
         self.maintenance.agreement.restate(self.settings, capacity)
         self.maintenance.on_agreement()
+
+    def set_lease_reads(self, is_on: bool) -> None:
+        """Takes the setting `node.lease_reads`. Promises that this node has made stay in force."""
+        for shard in self.shards:
+            shard.read_indexes.wants_leases = is_on
 
     # --- the turn's end ---------------------------------------------------------------------------------------------
 
@@ -316,12 +327,20 @@ class Engine(CoreBase):
 
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
         """Calls `done` once: with None when all these shards are current, or with the first error. See `Barriers`."""
-        shards = set(numbers)
+        self._add_barriers(set(numbers), done, is_strict=False)
+
+    def await_strict_read_index(self, numbers: Iterable[int], done: Done) -> None:
+        self._add_barriers(set(numbers), done, is_strict=True)
+
+    def _add_barriers(self, shards: set[int], done: Done, is_strict: bool) -> None:
         one_done = done if len(shards) == 1 else last_of(len(shards), done)
         for number in shards:
-            self.shards[number].barriers.add(one_done, self.timers.now)
+            shard = self.shards[number]
+            shard.barriers.add(one_done, self.timers.now, is_strict)
             if number not in self._dirty:
                 self.mark(number)
+            elif shard.read_indexes.wants_leases:
+                self._touch()  # the shard may wait for a group commit, and this read need not
 
     def topology(self) -> Topology:
         return self.membership.addresses.now()

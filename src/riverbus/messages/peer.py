@@ -165,6 +165,46 @@ class Recalled(NamedTuple):
     log_index: int
 
 
+class AskPromise(NamedTuple):
+    """A leader asks a voter to elect nobody for PROMISE_S. `asked_us` is the time by the leader's own clock."""
+
+    shard: int
+    term: int
+    asked_us: int
+
+
+class Promised(NamedTuple):
+    """Answers `AskPromise`, and repeats its fields."""
+
+    shard: int
+    term: int
+    asked_us: int
+
+
+class ReleasePromise(NamedTuple):
+    """The leader no longer relies on the promises that it has asked for up to this time."""
+
+    shard: int
+    term: int
+    asked_us: int
+
+
+class AskReadIndex(NamedTuple):
+    """A follower asks for a read index, which the leader may take from its lease. `context` has 8 bytes."""
+
+    shard: int
+    context: bytes
+
+
+class ReadIndexAnswer(NamedTuple):
+    """Answers `AskReadIndex`. The entry may not be committed yet."""
+
+    shard: int
+    term: int
+    context: bytes
+    log_index: int
+
+
 class Watch(IntEnum):
     STOP = 0
     CONTINUE = 1
@@ -212,6 +252,11 @@ PeerMessage: TypeAlias = (
     | Held
     | Recall
     | Recalled
+    | AskPromise
+    | Promised
+    | ReleasePromise
+    | AskReadIndex
+    | ReadIndexAnswer
     | WatchCounts
     | SubscriberCounts
 )

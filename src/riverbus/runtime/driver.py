@@ -123,6 +123,7 @@ class Driver(Turning):
             started_ms=time.time_ns() // 1_000_000,
             journal_bytes=config.journal.size,
             storage=self.storage,
+            lease_clock=self._lease_clock(),
         )
         engine = self.engine = Engine(settings, log, links, snapshots, self.accounts, self.turn.touch)
         engine.host.meter.clock = time.thread_time
@@ -151,6 +152,9 @@ class Driver(Turning):
         self._set_tick()
         self.turn.touch()
 
+    def _lease_clock(self) -> Callable[[], float]:
+        return system.uptime_s
+
     def _new_connection(self, clients: ClientServer) -> ClientConnection:
         return ClientConnection(clients)
 
@@ -161,6 +165,7 @@ class Driver(Turning):
         registry.client_memory.budget_bytes = client_memory_of(config)
         registry.fanout.remote.budget_bytes = registry.client_memory.budget_bytes // limits.REMOTE_COUNTS_PART
         engine.deadline.wait_s = config.limits.failover_wait / 1000
+        engine.set_lease_reads(config.node.lease_reads)
         engine.count_watcher.is_on = config.resp.publish_count == "cluster"
         registry.users.failures.failures_max = config.limits.failed_logins
         registry.durable.keep_ms = config.durable.keep
@@ -180,8 +185,7 @@ class Driver(Turning):
             is_due = term is None or shard.replica.raft.status()["term"] == term
             if is_due and members.preferred_leader(shard.number) == members.node:
                 shard.replica.advance()  # replay first: to campaign, raft-rs reads all unapplied entries at once
-                shard.replica.raft.campaign()
-                shard.replica.advance()
+                shard.campaign()
 
     async def close(self) -> None:
         """Idempotent. Acknowledged messages are on the disk afterwards, if the node has one."""

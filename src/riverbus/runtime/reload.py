@@ -30,6 +30,7 @@ def merged(old: Config, new: Config, shards: int) -> Config:
     """
     keys = {
         "limits": type(old.limits).model_fields.keys() - _FIXED_LIMITS,
+        "node": {"lease_reads"},
         "resp": {"publish_count", "password"},
         "sentinel": {"user", "password"},
         "gateway": {"secret", "secret_file"},

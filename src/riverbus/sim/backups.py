@@ -57,7 +57,7 @@ def save(node: SimNode, done: Callable[[Saved], None]) -> None:
                 return  # the node's disk is damaged
             take(number + 1)
 
-    engine.await_read_index(range(len(engine.shards)), begin)
+    engine.await_strict_read_index(range(len(engine.shards)), begin)
 
 
 def restore(saved: Saved, node: SimNode) -> Iterator[tuple[Section, StateMachine]]:

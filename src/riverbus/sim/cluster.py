@@ -22,6 +22,7 @@ from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
 from riverbus.sim.observer import Observer
 from riverbus.sim.process import SimProcess
+from riverbus.sim.read_checker import ReadChecker
 from riverbus.sim.swarm import (
     DRAIN_KINDS,
     Swarm,
@@ -36,6 +37,7 @@ from riverbus.sim.swarm import (
 from riverbus.sim.wait_checker import Calm, WaitChecker
 
 WAITS_S = (10.0, 10.0, 3.0, 0.8)  # the short ones make more commands run out of time
+LEASE_SHARES = (0.0, 0.0, 0.7, 1.0, 1.0)
 LINKED_S = 2.0  # a node that runs for less may have no link to a leader yet
 HANDOVER_S_MAX = 0.1
 CALM_ANSWER_S, CALM_ANSWER_TURNS = 0.03, 10  # the bound when nothing is wrong: a wait that only a tick ends is longer
@@ -116,6 +118,7 @@ class SimCluster:
         self.swarm = replace(self.swarm, has_small_steps=own.random() < 0.45 and self.swarm.turn_s <= 0.001)
         has_apps = own.random() < 0.25 if options.has_added_apps is None else options.has_added_apps
         self.swarm = replace(self.swarm, has_added_apps=has_apps, has_withdrawals=has_apps)
+        self.swarm = replace(self.swarm, lease_share=Random(f"leases of {options.seed}").choice(LEASE_SHARES))
         if options.crowd:
             self.swarm = replace(self.swarm, crowd=options.crowd, workers=0)
         self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]
@@ -153,6 +156,7 @@ class SimCluster:
         self.gateways: list[SimGateway] = []
         self.calm = Calm(self)
         self.gateway_checker = GatewayChecker(self)
+        self.read_checker = ReadChecker(self)
         self.waits = WaitChecker(self)
         if not options.has_faults and self.swarm.weather == Weather():
             self.waits.answer_s = CALM_ANSWER_S + CALM_ANSWER_TURNS * self.swarm.turn_s

@@ -53,7 +53,11 @@ class Faults:
         self._schedule()
 
     def _schedule(self) -> None:
-        self._world.clock.after(self._random.expovariate(1 / self._pace_s), self._strike)
+        world = self._world
+        at = world.clock.now + self._random.expovariate(1 / self._pace_s)
+        world.clock.at(at, self._strike)
+        if world.swarm.lease_share and at < self._until:
+            world.read_checker.read_around(at)
 
     def _strike(self) -> None:
         world = self._world

@@ -24,7 +24,7 @@ from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.model.levels import LEVEL, OURS
+from riverbus.core.model.levels import LEVEL, OURS, READ_LEASES
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.interfaces import Snapshots
@@ -34,7 +34,7 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import CODES, refusal_at
 from riverbus.core.turn.host import ReplicaHost
 from riverbus.limits import COMMIT_WAIT_S, TICK_S
-from riverbus.messages.peer import PeerMessage
+from riverbus.messages.peer import AskPromise, AskReadIndex, PeerMessage, Promised, ReadIndexAnswer, ReleasePromise
 from riverbus.messages.pusher import App
 from riverbus.sim.clients import RESP2, RESP3
 from riverbus.sim.clock import EPOCH_MS, delays_of
@@ -52,6 +52,8 @@ from riverbus.wire.redis.table import SCRIPT_PARSERS, command_to_check
 
 _TURNS_PER_WALK = 1500  # the state machine checks all of itself that often: it costs what is retained
 
+_OF_LEASES = (AskPromise, Promised, ReleasePromise, AskReadIndex, ReadIndexAnswer)
+
 CLUSTER_ID = "simulated"
 REMOVED, REPLACED = "removed", "replaced"  # an operator does this (operator.py)
 _read_app = msgspec.json.Decoder(App).decode  # apps.py stores an app as it is
@@ -66,6 +68,7 @@ class SimNode(SimProcess):
         boots = copy(random)  # apart: what a story or a seed has drawn since it was written stays the same
         self._storages = Random(copy(random).getrandbits(64))  # likewise
         self._scripts = Random(copy(random).getrandbits(32))  # likewise
+        self._leases = Random(copy(random).getrandbits(48))  # likewise
         super().__init__(number, clock, boots, swarm.turn_s, TICK_S * random.uniform(1 - swarm.drift, 1 + swarm.drift))
         self.network = network
         self.has_history = bool(swarm.stored_bytes)  # on its disk
@@ -79,7 +82,7 @@ class SimNode(SimProcess):
         self._rules = rules
         self.busy_ticks: list[float] = []  # when a tick found a shard at work on a long entry
         self._observer = observer
-        self._wall_rate = random.uniform(1 - swarm.drift, 1 + swarm.drift)
+        self.clock_rate = random.uniform(1 - swarm.drift, 1 + swarm.drift)
         self._is_syncing = False
 
     @property
@@ -147,6 +150,7 @@ class SimNode(SimProcess):
             snapshot_log_s=min(swarm.snapshot_log_s, flush_s),
             storage=SimStorage(self, swarm, self._storages),
             facts=NodeFacts("sim:1", levels=self.runs),
+            lease_clock=self.uptime_s,
         )
         delay = self.random.uniform(0.0, self._tick_s)
         try:
@@ -163,6 +167,7 @@ class SimNode(SimProcess):
         lua = LuaInterpreter(registry.queue, codec, self.id)
         registry.interpreter = Paced(lua, self._defer_script, self._scripts, swarm.delayed_scripts)
         engine.deadline.wait_s = swarm.wait_s
+        engine.set_lease_reads(self._leases.random() < swarm.lease_share)
         if swarm.gateways:
             engine.feeds.start(parse_forwarded, (RESP2, RESP3), CLUSTER_ID, limits.FEED_KEEP_S)
         engine.pusher.added.read = _read_app
@@ -181,8 +186,7 @@ class SimNode(SimProcess):
 
     def _campaign(self) -> None:
         for shard in self.input().shards:
-            shard.replica.raft.campaign()
-            shard.replica.advance()
+            shard.campaign()
 
     def crash(self) -> None:
         """The machine loses power. The log keeps what was synced, and perhaps some of the rest."""
@@ -256,8 +260,12 @@ class SimNode(SimProcess):
         assert self.engine is not None
         return self.engine
 
+    def uptime_s(self) -> float:
+        """Returns the time for leases. It drifts like the wall clock, never jumps, and runs on during a pause."""
+        return (self.clock.now - self._booted_at) * self.clock_rate
+
     def _wall_ms(self) -> int:
-        return EPOCH_MS + int(self.clock.now * 1000 * self._wall_rate) + self.wall_offset_ms - self._swarm.behind_ms
+        return EPOCH_MS + int(self.clock.now * 1000 * self.clock_rate) + self.wall_offset_ms - self._swarm.behind_ms
 
     def _start_io(self) -> None:
         assert self.engine is not None
@@ -322,6 +330,8 @@ class SimNode(SimProcess):
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None:
         if self.engine is None:
             return
+        if self.runs.high < READ_LEASES and any(isinstance(message, _OF_LEASES) for message in messages):
+            self._observer.on_newer(self.id, "a message about a lease")
         self.while_running(lambda: self.input().inbox.on_messages(peer, messages))
 
     def on_peer_up(self, peer: int) -> None:

@@ -138,6 +138,7 @@ class Observer:
         self.watched: dict[bytes, list[tuple[MessageId, bytes]]] = {}  # by channel: its messages, as the log has them
         self.on_runs: Callable[[Runs], None] | None = None  # gets all messages once, each shard's in the log's order
         self.entry_watchers: list[Callable[[AppliedEntry], None]] = []  # likewise each committed entry
+        self.on_elected: Callable[[int, int, int], None] = lambda node, shard, term: None
         self.trace = Trace()
         self.violations: list[Violation] = []
         self.members = MemberChecker(self.violations)
@@ -222,6 +223,10 @@ class Observer:
         known = self._entries.get((shard, index))
         return None if known is None else known[0]
 
+    def last_applied(self, shard: int) -> int:
+        """Returns the index of the shard's last committed entry that any node has applied."""
+        return self._applied.get(shard, 0)
+
     def last_id(self, channel: bytes) -> MessageId:
         """Returns the id of the channel's newest message that any node has applied, or ID_MIN."""
         runs = self._runs.get(channel)
@@ -258,6 +263,7 @@ class Observer:
         if role != LEADER:
             return
         self.elections += 1
+        self.on_elected(node, shard, term)
         other = self._leaders.setdefault((shard, term), node)
         if other != node:
             self._say("C13", shard, f"nodes {other} and {node} both led term {term}")

@@ -161,6 +161,7 @@ class Story:
             "stored_bytes": int(wanted.get("stored", 0)),
             "storage": UNSET,
             "wait_s": float(wanted.get("wait", limits.FAILOVER_WAIT_S)),
+            "lease_share": float(wanted.get("leases", 0)),
             "drift": 0.0,
             "is_steady": True,
             "dropped_drafts": 0.0,

@@ -144,6 +144,7 @@ class Swarm:
     has_slow_scripts: bool = False  # some scripts outlast a draft, and even a reservation
     stream_readers: int = 0  # of streams over HTTP, which then have their writers too
     crowd: int = 0  # each gateway has one more subscriber, which counts so many times
+    lease_share: float = 0.0  # the chance that a node starts with node.lease_reads
     is_steady: bool = False  # the delays of the log's syncs and between nodes do not vary; only where it is asked for
 
 

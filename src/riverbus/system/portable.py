@@ -186,6 +186,13 @@ def counts_suspension(loop: object) -> bool:
     return sys.platform == "darwin" and type(loop).__module__.startswith("uvloop")
 
 
+def uptime_s() -> float:
+    """Returns the seconds of a monotonic clock that, on Linux and macOS, runs on while the machine is suspended."""
+    if sys.platform == "darwin":
+        return time.clock_gettime(time.CLOCK_MONOTONIC_RAW)
+    return time.monotonic()
+
+
 def suspended_s() -> float:
     """For how long the machine was suspended since it started. 0 if unknown."""
     if sys.platform == "darwin":

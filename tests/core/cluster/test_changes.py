@@ -18,9 +18,9 @@ def test_a_change_that_may_be_in_the_log_is_not_called_refused_when_the_majority
         backend, Mock(membership=founded({1: "1" * 32}, {}, LEVEL)), lambda membership: membership.invite(2), changed
     )
     change.begin()
-    backend.await_read_index.call_args.args[1](None)
+    backend.await_strict_read_index.call_args.args[1](None)
     backend.submit.call_args.args[0].fail(unknown)
     backend.time.return_value = CHANGE_DEADLINE_S
     change.begin()
-    backend.await_read_index.call_args.args[1](NotAccepted("no leader in reach"))
+    backend.await_strict_read_index.call_args.args[1](NotAccepted("no leader in reach"))
     changed.assert_called_once_with(unknown)

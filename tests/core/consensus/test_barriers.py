@@ -10,12 +10,13 @@ class Shard:
     def __init__(self, origin: int = 1) -> None:
         self.applied = 10
         self.asked: list[bytes] = []
+        self.were_strict: list[bool] = []
         self.told: list[BusError | None] = []
         self.barriers = Barriers(self._ask, lambda: self.applied, origin)
 
-    def _ask(self, context: bytes) -> bool:
+    def _ask(self, context: bytes, is_strict: bool) -> None:
         self.asked.append(context)
-        return True
+        self.were_strict.append(is_strict)
 
     def read(self, now: float = 0.0) -> None:
         self.barriers.add(self.told.append, now)
@@ -116,3 +117,30 @@ def test_one_request_is_repeated_for_all_reads_and_none_gets_an_answer_from_befo
     shard.barriers.on_ready(shard.asked[100], 5)
     assert shard.told == [None] * 100
     assert shard.barriers.is_waiting
+
+
+def test_a_barrier_with_a_lower_index_does_not_overtake_an_older_one():
+    shard = Shard()
+    for index in (12, 10):
+        shard.read()
+        shard.barriers.submit(0.0)
+        shard.barriers.on_ready(shard.asked[-1], index)
+    assert shard.told == []
+    shard.applied = 12
+    shard.barriers.on_applied()
+    assert shard.told == [None, None]
+
+
+def test_requests_are_strict_for_as_long_as_a_strict_read_has_no_index():
+    shard = Shard()
+    for is_strict in (False, True, False):
+        shard.barriers.add(shard.told.append, 0.0, is_strict)
+        shard.barriers.submit(0.0)
+    shard.barriers.on_ready(shard.asked[1], 12)
+    shard.barriers.ask_again(0.0)
+    assert shard.were_strict == [False, True, True, False]
+    shard.barriers.forget_above(11)
+    shard.barriers.on_ready(shard.asked[3], 10)
+    shard.barriers.ask_again(0.0)
+    assert shard.told == []
+    assert shard.were_strict[-1]

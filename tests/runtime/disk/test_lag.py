@@ -17,7 +17,7 @@ async def test_the_lag_is_the_age_of_the_last_read_index_that_passed(tmp_path):
             watch.poll()
             now += 2
             watch.poll()
-            engine.await_read_index.call_args.args[1](outcome)
+            engine.await_strict_read_index.call_args.args[1](outcome)
             assert watch.lag_s == lag_s
     assert read_lag_check(tmp_path) == LagCheck(100_000, 2000, (7,))
     now = 160
@@ -26,4 +26,4 @@ async def test_the_lag_is_the_age_of_the_last_read_index_that_passed(tmp_path):
     engine.members.learners = set()
     restarted.poll()
     assert restarted.lag_s is None
-    assert engine.await_read_index.call_count == 2
+    assert engine.await_strict_read_index.call_count == 2

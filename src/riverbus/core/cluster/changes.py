@@ -49,7 +49,7 @@ class Change:
         self._timer = backend.schedule(self._deadline + limits.COMMAND_DEADLINE_S + limits.TICK_S, self._give_up)
 
     def begin(self) -> None:
-        self._backend.await_read_index((MEMBERSHIP_SHARD,), self._on_read_index)
+        self._backend.await_strict_read_index((MEMBERSHIP_SHARD,), self._on_read_index)
 
     def _on_read_index(self, error: BusError | None) -> None:
         """Applies the edit to the current membership, and submits the result if it differs."""

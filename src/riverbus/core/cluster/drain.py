@@ -145,7 +145,8 @@ class ClientAddresses:
     """The client addresses of the nodes that serve now, for SENTINEL, CLUSTER and MOVING.
 
     A node that stops or dies is left out at once. The order is the same on all nodes: the longest running node is
-    first. So clients of Sentinel, which all use the first one, need not move when a node comes back.
+    first. So clients of Sentinel, which all use the first one, need not move when a node comes back. But
+    with `node.lease_reads` the leader of the only shard is first, because it reads without asking another node.
 
     A learner may be a standby in another region. So only its own clients hear of it, and it is the last in their list.
     """
@@ -157,6 +158,7 @@ class ClientAddresses:
         self._agreement = maintenance.agreement
         self._successors = maintenance.successors
         self._drain = drain
+        self._last_leader = 0  # it stays first during an election, so that clients move only once
 
     def now(self) -> Topology:
         """Returns the nodes that serve now. This node is one of them, unless it stops and another one is there."""
@@ -171,6 +173,9 @@ class ClientAddresses:
         if not self._drain.is_asked or not found:
             found.append(_address_of(self._node, facts[self._node]))
         found.sort(key=lambda each: (each.node in learners, self._agreement.started_ms(each.node), each.node))
+        if len(leaders) == 1 and self._shards[0].read_indexes.uses_leases:
+            self._last_leader = leaders[0] or self._last_leader
+            found.sort(key=lambda each: each.node != self._last_leader)
         voters = self._members.voters
         is_majority = 2 * sum(each.node in voters for each in found) > len(voters)
         sentinels = [

@@ -40,7 +40,9 @@ class MembershipKeeper:
         self._clocks = clocks
         self._count_watcher = count_watcher
         is_caught_up = not settings.is_joining
-        self.regrouping = Regrouping(members, shards, maintenance.successors, backend.await_read_index, is_caught_up)
+        self.regrouping = Regrouping(
+            members, shards, maintenance.successors, backend.await_strict_read_index, is_caught_up
+        )
         self.follow_stored()  # the gate judges its level
         self.level_gate = LevelGate(members, shards, maintenance.agreement, self.change)
         self.drain = Drain(members, shards, maintenance, self.change, unready)

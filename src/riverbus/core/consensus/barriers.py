@@ -3,6 +3,9 @@
 Source: Raft thesis, section 6.4 (ReadIndex). All reads that arrive in one turn share one barrier and one request. Raft
 drops a request silently while there is no leader, or when a message is lost, so it is repeated until the reads
 run out of time (`Deadline`). An answer holds for every read that began before its request was made.
+
+Barriers pass in the order in which they were asked for. A *strict* read may not rely on a leader's lease, so all
+requests are strict while one waits for its answer.
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ def last_of(count: int, done: Done) -> Done:
 class _Barrier(msgspec.Struct, eq=False):
     began_at: float
     reads: list[Done] = []
+    is_strict: bool = False
     request: int = 0  # the first that was made for it
     index: int = 0  # once a request is answered: the reads may go on when this entry is applied
 
@@ -44,45 +48,69 @@ class _Barrier(msgspec.Struct, eq=False):
 class Barriers:
     """Makes a shard's reads wait until all writes that were acknowledged before them are applied here.
 
-    `ask(context)` gives Raft a ReadIndex request. It returns False if Raft can't take it now.
+    `ask(context, is_strict)` requests a read index (read_indexes.py). It may call `on_ready` before it returns.
 
     `known` are the barriers whose index is known and not applied yet. `origin` is a random number, drawn anew at each
     start of the node: requests are counted from there, since an answer from before the start may still arrive.
     """
 
-    def __init__(self, ask: Callable[[bytes], bool], applied_index: Callable[[], int], origin: int) -> None:
+    def __init__(self, ask: Callable[[bytes, bool], None], applied_index: Callable[[], int], origin: int) -> None:
         self._ask = ask
         self._applied_index = applied_index
         self.gathering: _Barrier | None = None  # for the reads of this turn
         self._asked: deque[_Barrier] = deque()  # the oldest first
-        self.known: list[_Barrier] = []
+        self.known: deque[_Barrier] = deque()
         self._request = origin >> 1  # the last one; 64 bits hold it and all that follow
         self._asked_at = 0.0
+        self._strict_request = 0  # that of the newest strict barrier
 
     @property
     def is_waiting(self) -> bool:
         return bool(self._asked or self.known)
 
-    def add(self, done: Done, now: float) -> None:
+    @property
+    def has_strict_reads(self) -> bool:
+        """True if a strict read has no index yet."""
+        if self.gathering is not None and self.gathering.is_strict:
+            return True
+        return bool(self._asked) and self._asked[0].request <= self._strict_request
+
+    def add(self, done: Done, now: float, is_strict: bool = False) -> None:
         """Adds a read to this turn's barrier. `done` is called when it may go on, or with an error."""
         if self.gathering is None:
             self.gathering = _Barrier(now)
         self.gathering.reads.append(done)
+        self.gathering.is_strict |= is_strict
 
     def submit(self, now: float) -> None:
         """Requests a read index for the reads of this turn. Call it at the turn's end."""
         if (barrier := self.gathering) is not None:
             self.gathering = None
-            barrier.request = self._request + 1
-            self._asked.append(barrier)
+            self._queue(barrier)
             self.ask_again(now)
+
+    def _queue(self, barrier: _Barrier) -> None:
+        """Makes a barrier wait for the answer to the next request, or to a later one."""
+        barrier.request = self._request + 1
+        if barrier.is_strict:
+            self._strict_request = barrier.request
+        self._asked.append(barrier)
+
+    def forget_above(self, commit: int) -> None:
+        """Makes all barriers wait for the next request if one has an index above `commit`, which may never come."""
+        if any(barrier.index > commit for barrier in self.known):
+            waiting = [*self.known, *self._asked]
+            self.known.clear()
+            self._asked.clear()
+            for barrier in waiting:
+                self._queue(barrier)
 
     def ask_again(self, now: float) -> None:
         """Sends one request for all barriers without an answer. A new leader needs it: the old one's may be lost."""
         if self._asked:
             self._request += 1
             self._asked_at = now
-            self._ask(self._request.to_bytes(8, "little"))
+            self._ask(self._request.to_bytes(8, "little"), self.has_strict_reads)
 
     def on_ready(self, context: bytes, index: int) -> None:
         """Gives a read index to the barriers that its request covers, and releases those that are applied."""
@@ -93,24 +121,24 @@ class Barriers:
         self.on_applied()
 
     def on_applied(self) -> None:
-        """Releases the barriers whose index is applied."""
+        """Releases the oldest barriers, as far as their indexes are applied."""
         applied = self._applied_index()
-        if passed := [barrier for barrier in self.known if barrier.index <= applied]:
-            self.known = [barrier for barrier in self.known if barrier.index > applied]
-            for barrier in passed:
-                for done in barrier.reads:
-                    done(None)
+        while self.known and self.known[0].index <= applied:
+            for done in self.known.popleft().reads:
+                done(None)
 
     def on_tick(self, now: float, too_old: float, fault: BusError | None) -> None:
         """Fails the reads that began at or before `too_old`, with `fault` if there is one. Asks again for the rest."""
         if not self.is_waiting:
             return
-        late = [barrier for barrier in self.known if barrier.began_at <= too_old]
-        self.known = [barrier for barrier in self.known if barrier.began_at > too_old]
-        while self._asked and self._asked[0].began_at <= too_old:
-            late.append(self._asked.popleft())
-        if now - self._asked_at >= _RETRY_S:
-            self.ask_again(now)
+        late = []
+        for barriers in (self.known, self._asked):
+            while barriers and barriers[0].began_at <= too_old:
+                late.append(barriers.popleft())
         for barrier in late:
             for done in barrier.reads:
                 done(fault or NotAccepted("the shard's leader did not answer in time; retry is safe"))
+        if late:
+            self.on_applied()  # they may have held up others
+        if now - self._asked_at >= _RETRY_S:
+            self.ask_again(now)

@@ -60,7 +60,7 @@ class RightsCheck:
     def catch_up(self) -> None:
         """Requests a read index of the users' shard, and wakes the route when that is applied or has failed."""
         self.is_catching_up = True
-        self._backend.await_read_index((USERS_SHARD,), partial(self._on_read_index, self._backend.time()))
+        self._backend.await_strict_read_index((USERS_SHARD,), partial(self._on_read_index, self._backend.time()))
 
     def _on_read_index(self, asked_at: float, error: BusError | None) -> None:
         self.is_catching_up = False

@@ -230,6 +230,7 @@ class ShardTurns:
         busy.update(range(-self._ticks % _IDLE_TICKS, len(self._shards), _IDLE_TICKS))
         shards = [self._shards[number] for number in sorted(busy)]
         skipping = {shard.number for shard in shards if shard.before_tick()}
+        skipping.update(shard.number for shard in self._shards if shard.promise.is_running)  # it may not time out
         if not is_counted:  # an election goes on at full speed
             skipping.update(shard.number for shard in self._shards if shard.replica.leader)
         self._replicas.groups.tick(skipping)
@@ -277,6 +278,8 @@ class ShardTurns:
             if not is_held or self._drafters[number].is_busy:
                 self.dirty.remove(number)
                 self._end_one(shard)
+            elif shard.barriers.gathering is not None and shard.read_indexes.needs_no_round:
+                self._ask_read_index(shard)  # it has no messages to share with the next commit
         if self._proposed_bytes:
             self._disk.on_logged(self._proposed_bytes)
             self._proposed_bytes = 0

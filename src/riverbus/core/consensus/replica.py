@@ -137,6 +137,9 @@ class Host(Protocol):
 
     def on_leader(self, replica: Replica) -> None: ...
 
+    def on_handover(self, shard: int) -> None:
+        """Notes that a transfer of leadership has begun. None of its messages is sent yet."""
+
     def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None: ...
 
 
@@ -315,6 +318,7 @@ class Replica:
         """Hands leadership to a peer, as soon as it has the whole log. Batches wait meanwhile."""
         self.raft.transfer(peer)
         self.is_transferring = True
+        self._host.on_handover(self.shard)
         self._host.mark(self.shard)
         self.advance()
 

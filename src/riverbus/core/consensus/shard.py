@@ -18,7 +18,10 @@ from riverbus.core.consensus.batch_numbers import RightsCheck
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import EarlyApplier, MemoryAcks, Recovery
 from riverbus.core.consensus.prefetch import Prefetcher
+from riverbus.core.consensus.promise import Promise
 from riverbus.core.consensus.reach import BusyTime
+from riverbus.core.consensus.read_indexes import ReadIndexes
+from riverbus.core.consensus.read_lease import ReadLease
 from riverbus.core.consensus.replica import Host, Replica
 from riverbus.core.consensus.route import Audience, Route
 from riverbus.core.consensus.screen import Screen
@@ -26,6 +29,7 @@ from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.consensus.snapshot_keeper import Descriptor, SnapshotKeeper, read_descriptor, write_descriptor
 from riverbus.core.journal.journal import Journal
 from riverbus.core.loop.disk_jobs import Storage
+from riverbus.core.loop.timers import Timers
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.request_budget import RequestBudget
@@ -62,6 +66,9 @@ class Settings:
     started_ms: int = 0
     journal_bytes: int = limits.JOURNAL_BYTES_DEFAULT
     storage: Storage = field(default_factory=Storage)
+    # Reads the seconds anew, and counts those in which the process or the machine sleeps. None: the time of the turn,
+    # which is enough only if all nodes share it.
+    lease_clock: Callable[[], float] | None = None
 
     @property
     def node(self) -> int:
@@ -74,6 +81,9 @@ class Shard:
     replica: Replica
     route: Route
     barriers: Barriers
+    read_indexes: ReadIndexes
+    lease: ReadLease
+    promise: Promise
     keeper: SnapshotKeeper
     install: SnapshotInstall
     memory_acks: MemoryAcks
@@ -113,8 +123,21 @@ class Shard:
         if kind == _MSG_SNAPSHOT:
             self.install.on_raft_snapshot(peer, data)
         elif self.recovery.admits(kind):
-            self.replica.raft.step(data, peer)
+            self.promise.when_free(peer, partial(self.replica.raft.step, data, peer))
         return kind == _MSG_SNAPSHOT
+
+    def campaign(self) -> None:
+        """Starts an election without waiting for its timeout, as soon as no promise forbids it."""
+        self.promise.when_free(self.replica.node, self.replica.raft.campaign)
+        self.replica.advance()
+
+    def on_peer_down(self, peer: int) -> None:
+        """Handles a lost link. If it led to the leader, the countdown to a candidacy begins when the promise ends."""
+        has_lost_leader = peer == self.replica.leader
+        self.replica.on_peer_down(peer)
+        self.memory_acks.on_link(peer)
+        if has_lost_leader and self.promise.is_running and not self.recovery.is_under_way:
+            self.promise.when_free(self.replica.node, self.replica.before_tick)
 
     def before_tick(self) -> bool:
         """Advances a recovery of lost entries, or else the countdown to a candidacy. True if Raft must skip the tick.
@@ -124,7 +147,8 @@ class Shard:
         if self.recovery.is_under_way:
             self.recovery.on_tick()
             return True
-        self.replica.before_tick()
+        if self.replica.needs_ticks:
+            self.promise.when_free(self.replica.node, self.replica.before_tick)
         return False
 
     def on_tick(
@@ -237,6 +261,22 @@ def _state_at(
     return machine
 
 
+def _open_raft(number: int, settings: Settings, log: Log, applied_index: int) -> Raft:
+    return Raft(
+        log,
+        number,
+        settings.node,
+        seed=settings.seed,
+        applied=applied_index,
+        election_ticks=limits.ELECTION_TICKS,
+        heartbeat_ticks=limits.HEARTBEAT_TICKS,
+        max_size_per_msg=limits.RAFT_MESSAGE_BYTES_MAX,
+        max_inflight_msgs=limits.RAFT_INFLIGHT_MESSAGES_MAX,
+        max_uncommitted_size=limits.RAFT_UNCOMMITTED_BYTES_MAX,
+        max_committed_size_per_ready=limits.RAFT_COMMITTED_BYTES_PER_READY,
+    )
+
+
 def open_shard(
     number: int,
     settings: Settings,
@@ -244,6 +284,7 @@ def open_shard(
     links: Links,
     snapshots: Snapshots,
     host: Host,
+    timers: Timers,
     audience: Audience,
     counters: Counters,
     journal: Journal,
@@ -256,19 +297,7 @@ def open_shard(
         host.mark(number)
 
     machine = _restored(number, log, snapshots, volume := settings.storage.volume)
-    raft = Raft(
-        log,
-        number,
-        settings.node,
-        seed=settings.seed,
-        applied=machine.applied_index,
-        election_ticks=limits.ELECTION_TICKS,
-        heartbeat_ticks=limits.HEARTBEAT_TICKS,
-        max_size_per_msg=limits.RAFT_MESSAGE_BYTES_MAX,
-        max_inflight_msgs=limits.RAFT_INFLIGHT_MESSAGES_MAX,
-        max_uncommitted_size=limits.RAFT_UNCOMMITTED_BYTES_MAX,
-        max_committed_size_per_ready=limits.RAFT_COMMITTED_BYTES_PER_READY,
-    )
+    raft = _open_raft(number, settings, log, machine.applied_index)
     prefetch = partial(settings.storage.run, lane="apply", done=lambda: host.apply_later(number))
     failures: Failures = {}
     replica: Replica = Replica(
@@ -286,13 +315,30 @@ def open_shard(
     flush = partial(settings.storage.run, lane="flush", done=mark)
     trailing = settings.snapshot_log_bytes, settings.snapshot_log_s
     keeper = SnapshotKeeper(replica, log, snapshots, *trailing, flush, links.is_up, install)
-    barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
     route = Route(settings.origin, settings.shards, counters, journal, rights, request_budget, replica, audience)
     early = EarlyApplier(replica, log)
     memory_acks = MemoryAcks(replica, route, log, links, host.batches)
     recovery = Recovery(replica, log, links, memory_acks.is_marked)
     memory_acks.on_rules()
     screen = Screen(replica, partial(settings.storage.run, lane="apply", done=mark))
+    clock = settings.lease_clock or (lambda: timers.now)
+    lease = ReadLease(replica, links, clock)
+    promise = Promise(replica, links, timers, clock)
+    indexes = ReadIndexes(replica, lease, memory_acks, settings.members, links, counters, settings.origin)
     return Shard(
-        number, replica, route, barriers, keeper, install, memory_acks, early, recovery, screen, settings.origin, mark
+        number,
+        replica,
+        route,
+        indexes.barriers,
+        indexes,
+        lease,
+        promise,
+        keeper,
+        install,
+        memory_acks,
+        early,
+        recovery,
+        screen,
+        settings.origin,
+        mark,
     )

@@ -164,7 +164,7 @@ class Feed:
         elif (cursor := self.cursor) is not None and cursor.ahead:
             self._ahead_ticks += 1
             if not self._ahead_ticks % _AHEAD_TICKS:
-                self._backend.await_read_index(cursor.ahead, partial(_give_up_ahead, cursor, self._host.ring))
+                self._backend.await_strict_read_index(cursor.ahead, partial(_give_up_ahead, cursor, self._host.ring))
 
     # --- records ----------------------------------------------------------------------------------------------------
 
@@ -284,7 +284,7 @@ class Feed:
             positions=resume.positions,
         )
         if self.cursor.ahead:
-            self._backend.await_read_index(list(self.cursor.ahead), self._on_up_to_date)
+            self._backend.await_strict_read_index(list(self.cursor.ahead), self._on_up_to_date)
 
     def _on_up_to_date(self, error: BusError | None) -> None:
         if error is None:
@@ -317,7 +317,7 @@ class Feed:
                     partial(self._read, request, lambda: [backend.history.is_stream(name, True) for name in channels])
                 )
             case records.ReadIndex(_, shards) if shards and max(shards) < len(backend.view.shards):
-                backend.await_read_index(shards, partial(self._on_read_index, request))
+                backend.await_strict_read_index(shards, partial(self._on_read_index, request))
             case records.AskCluster(_, question, is_for_home):
                 ask = self._registry.ask_node if is_for_home else self._registry.ask_cluster
                 ask(question, partial(self._on_cluster_answers, request))

@@ -383,6 +383,8 @@ class Gateway(CoreBase):
         request = feed.ReadIndex(0, sorted(set(numbers)))
         self._home.request(request, None, done, lambda reason: done(NotAccepted(reason)), waits_since=self.timers.now)
 
+    await_strict_read_index = await_read_index  # a home answers `ReadIndex` without its lease
+
     def _read_keys(self, source: str, kid: str | None, done: Callable[[FetchedKeys], None]) -> None:
         """Asks the home for an identity provider's keys. It may wait for its next fetch."""
         deadline = self.timers.now + limits.JWKS_GAP_S + 2 * limits.JWKS_ANSWER_S

@@ -276,7 +276,7 @@ def _kill_at_node(registry: Registry, killing: _Killing) -> Task[_Killed]:
 
 def _kill_when_current(registry: Registry, killing: _Killing) -> Task[_Killed]:
     """Kills after a read index. A node that has not applied `ACL SETUSER off` yet would let the clients in again."""
-    error = yield from awaiting(registry, partial(registry.backend.await_read_index, (USERS_SHARD,)))
+    error = yield from awaiting(registry, partial(registry.backend.await_strict_read_index, (USERS_SHARD,)))
     killed = yield from _kill_present(registry, killing)
     return replace(killed, may_be_behind=error is not None)
 

@@ -2,7 +2,7 @@
 
 Any node takes any command, so all of them are masters, and no reply is ever MOVED. A client of Redis Cluster sends a
 command straight to the node that leads the key's shard. A node that leads nothing is shown as a replica, so that every
-client knows it. A client of Redis Sentinel uses the node that has been up for longest (core/cluster/drain.py).
+client knows it. A client of Redis Sentinel uses the first of `ClientAddresses` (core/cluster/drain.py).
 """
 
 from __future__ import annotations

@@ -96,7 +96,7 @@ def log_in(session: Session, user: bytes | None, password: bytes, command: bytes
         elif users.is_current or users.is_configured(name):
             users.check_password(name, password, checked)
         else:
-            session.backend.await_read_index((USERS_SHARD,), caught_up)
+            session.backend.await_strict_read_index((USERS_SHARD,), caught_up)
 
     if check > now:
         session.backend.schedule(check, poll)

@@ -173,6 +173,7 @@ class Counters(msgspec.Struct, eq=False):
     early_answers: int = 0  # publishes of durability memory, before they were committed
     api_answers: defaultdict[str, int] = field(default_factory=_tally)  # the answers of the HTTP API, by status
     slow_path_scripts: defaultdict[str, int] = field(default_factory=_tally)  # by reason; only a node runs scripts
+    lease_reads: int = 0  # read indexes that this node has taken from its lease
     connections_opened: int = 0
     expired_keys: int = 0
     deliveries: Latency = field(default_factory=Latency)  # a sample each turn: the first message that subscribers got

@@ -97,6 +97,7 @@ class SessionsStatus(Struct):
     api_answers: dict[str, int] = {}
     dropped: dict[str, int] = {}
     slow_path_scripts: dict[str, int] = {}
+    lease_reads: int = 0
 
     def plus(self, other: SessionsStatus) -> SessionsStatus:
         total = SessionsStatus()

@@ -178,6 +178,7 @@ def _counted(counters: Counters) -> SessionsStatus:
         api_answers=dict(counters.api_answers),
         dropped=dict(counters.dropped),
         slow_path_scripts=dict(counters.slow_path_scripts),
+        lease_reads=counters.lease_reads,
     )
 
 

@@ -163,7 +163,7 @@ class NodeAddress(NamedTuple):
 class Topology(NamedTuple):
     """The cluster as its clients need to know it.
 
-    `nodes` are those that serve now: at least one. All nodes have them in the same order, the longest up first.
+    `nodes` are those that serve now: at least one. All nodes have them in the same order, Sentinel's master first.
     A learner is only in its own list, at the end.
     """
 
@@ -217,6 +217,9 @@ class Backend(Clock, Protocol):
 
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
         """Waits for a read index: after `done(None)`, reads see all that any node acknowledged before this call."""
+
+    def await_strict_read_index(self, numbers: Iterable[int], done: Done) -> None:
+        """Waits for a read index that a majority confirms. It never relies on a leader's lease, and so on no clock."""
 
     @property
     def wait_s(self) -> float:

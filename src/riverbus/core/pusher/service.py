@@ -151,7 +151,7 @@ class PusherService:
         def on_read_index(error: BusError | None) -> None:  # at a gateway, the view may follow in the same frame
             backend.schedule(backend.time(), partial(done, error))
 
-        backend.await_read_index((USERS_SHARD,), on_read_index)
+        backend.await_strict_read_index((USERS_SHARD,), on_read_index)
 
     def _follow_apps(self) -> None:
         """Updates the served apps, and disconnects the clients of those removed, disabled or with a new prefix."""
@@ -404,7 +404,7 @@ class PusherService:
         self._is_polling = bool(self.sessions) or self.is_alone or self.returns.is_busy
         if self._is_polling:
             backend.schedule(now + _POLL_S, self._poll)
-            backend.await_read_index((0,), self._on_read_index)
+            backend.await_strict_read_index((0,), self._on_read_index)
             self.counts.poll()
             self.returns.poll(now)
         if self.is_alone:

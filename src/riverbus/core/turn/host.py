@@ -96,6 +96,7 @@ class ReplicaHost:
             engine.links,
             snapshots,
             host=self,
+            timers=engine.timers,
             audience=registry.fanout,
             counters=registry.counters,
             journal=registry.journal,
@@ -248,12 +249,16 @@ class ReplicaHost:
         engine.mark(shard)
 
     def on_read_ready(self, shard: int, context: bytes, index: int) -> None:
-        self.shards[shard].barriers.on_ready(context, index)
+        self.shards[shard].read_indexes.on_round(context, index)
+
+    def on_handover(self, shard: int) -> None:
+        self.shards[shard].lease.give_up()
 
     def on_leader(self, replica: Replica) -> None:
         engine = self._engine
         if replica.leader:
             self._journal.on_leader(replica.shard, replica.term, replica.leader)
+        self.shards[replica.shard].read_indexes.on_leader()
         engine.drafters[replica.shard].reset()
         engine.maintenance.on_leader(self.shards[replica.shard])
         engine.feeds.has_news = True

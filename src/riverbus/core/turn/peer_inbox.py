@@ -92,8 +92,7 @@ class PeerInbox:
     def on_peer_down(self, peer: int) -> None:
         engine = self._engine
         for shard in engine.shards:
-            shard.replica.on_peer_down(peer)
-            shard.memory_acks.on_link(peer)
+            shard.on_peer_down(peer)
             engine.mark(shard.number)
         engine.maintenance.on_peer_down(peer)
         engine.feeds.has_news = True
@@ -110,6 +109,10 @@ class PeerInbox:
             case kinds.Proposed(number, seq, index):
                 if not feed_of(seq):
                     self._shard(number).route.on_proposed(seq, index)
+            case kinds.AskReadIndex(number):
+                self._shard(number).read_indexes.on_request(peer, message)
+            case kinds.ReadIndexAnswer(number):
+                self._shard(number).read_indexes.on_answer(message)
             case kinds.Rejected(number, seq, code, reason):
                 engine.host.on_rejected(self._shard(number).number, seq, code, reason)
             case kinds.Ask(asked, question):
@@ -138,6 +141,12 @@ class PeerInbox:
                 self._shard(number).recovery.on_recalled(peer, message)
             case kinds.Relay():
                 engine.relayer.on_relay(message)
+            case kinds.AskPromise(number):
+                self._shard(number).promise.on_request(peer, message)
+            case kinds.Promised(number):
+                self._shard(number).lease.on_promised(peer, message)
+            case kinds.ReleasePromise(number):
+                self._shard(number).promise.on_release(message)
             case kinds.WatchCounts():
                 engine.count_sender.on_watch(peer, message)
             case kinds.SubscriberCounts():

@@ -98,6 +98,7 @@ SESSIONS = (
         "delivered_messages", "riverbus_messages_delivered_total", "messages sent to subscribers and HTTP readers here"
     ),
     Row("early_answers", "riverbus_messages_answered_early_total", "messages acknowledged before they were in the log"),
+    Row("lease_reads", "riverbus_lease_reads_total", "batches of reads that this node's lease has spared a round trip"),
     Row("error_replies", "riverbus_clients_error_replies_total", "errors answered"),
 )
 GATEWAYS = (

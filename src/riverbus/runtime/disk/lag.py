@@ -66,7 +66,9 @@ class LagWatch:
         engine = self._engine
         if self._is_learner and engine.membership.regrouping.is_caught_up and not self._is_asking:
             self._is_asking = True
-            engine.await_read_index(range(len(engine.shards)), partial(self._on_index, engine.time(), engine.wall_ms()))
+            engine.await_strict_read_index(
+                range(len(engine.shards)), partial(self._on_index, engine.time(), engine.wall_ms())
+            )
 
     def _on_index(self, asked_at: float, asked_ms: int, error: object) -> None:
         self._is_asking = False

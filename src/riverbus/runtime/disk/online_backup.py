@@ -49,7 +49,7 @@ class OnlineBackup:
         give_up_at = self._loop.time() + BACKUP_WAIT_S
         while True:
             try:
-                await self._turn.call(self._take, self._engine.await_read_index, range(len(self._engine.shards)))
+                await self._turn.call(self._take, self._engine.await_strict_read_index, range(len(self._engine.shards)))
                 return self._content(on_whole)
             except BusError:  # it takes at least COMMAND_DEADLINE_S to fail
                 if self._loop.time() > give_up_at:

@@ -126,6 +126,10 @@ class EmbeddedNode(Driver):
             await self.close()
             raise
 
+    def _lease_clock(self) -> Callable[[], float]:
+        """Returns the loop's clock, which may be virtual. All nodes of an embedded cluster share it."""
+        return self.loop.time
+
     def open(self) -> None:
         """Start the engine. `start` calls this, but a cluster opens all its nodes before one campaigns."""
         number = self.config.node.id

@@ -1,0 +1,115 @@
+"""What reads under a lease cost in messages and virtual time. read_lease_stories.py has their safety."""
+
+from unittest.mock import patch
+
+import pytest
+
+from riverbus import limits
+from riverbus.core.consensus import read_indexes
+from riverbus.core.model.levels import LEVEL
+from riverbus.messages.peer import AskPromise, AskReadIndex, Promised, RaftMessage, ReadIndexAnswer, ReleasePromise
+from riverbus.sim.backups import save
+from riverbus.sim.clients import command
+from tests.sim.read_lease_stories import ROUND_TRIP_S, ask, await_successor, begin, close_links, shard_at, take_lease
+from tests.sim.stories import Stage
+
+OF_LEASES = {AskPromise, Promised, ReleasePromise, AskReadIndex, ReadIndexAnswer}
+
+
+@pytest.fixture
+def stage():
+    stage = Stage()
+    begin(stage)
+    return stage
+
+
+def watch_messages(stage):
+    """Returns a set that gets the types of all further messages between nodes."""
+    kinds = set()
+    stage.world.network.is_dropped = lambda _, message: kinds.add(type(message))
+    return kinds
+
+
+def lease_reads(stage):
+    return stage.leader.engine.registry.counters.lease_reads
+
+
+def test_steady_reads_keep_the_lease_and_an_idle_cluster_sends_nothing_for_it(stage):
+    take_lease(stage)
+    for _ in range(30):
+        ask(stage.leader)
+        stage.play("wait 0.01")
+    assert lease_reads(stage) == 30
+    kinds = watch_messages(stage)
+    stage.play("lea: SET k new", "wait 3")
+    assert kinds.isdisjoint(OF_LEASES)
+
+
+def test_a_follower_needs_one_round_trip(stage):
+    take_lease(stage)
+    stage.world.network.is_dropped = lambda _, message: type(message) is RaftMessage
+    outcomes = ask(stage.followers[0])
+    stage.play(f"wait {ROUND_TRIP_S}")
+    assert outcomes == [None]
+
+
+def test_a_read_passes_at_the_end_of_its_turn_while_writes_wait_for_a_commit(stage):
+    take_lease(stage)
+    stage.play("disk 1 stuck", "disk 2 stuck", "disk 3 stuck")
+    connection = stage._story._actor("lea").connection
+    for key in ("a", "b"):
+        connection.send(command("SET", key, "1"))
+        stage.play(f"wait {ROUND_TRIP_S}")
+    outcomes = ask(stage.leader)
+    assert outcomes == []
+    stage.play("wait 0.0002")
+    assert outcomes == [None]
+    assert stage.leader.engine.turns.dirty
+
+
+@pytest.mark.parametrize(("node_with_setting", "leased"), [(1, 1), (2, 0)])
+def test_nodes_whose_settings_differ_read_what_was_written(stage, node_with_setting, leased):
+    for node in stage.world.nodes:
+        node.engine.set_lease_reads(node.id == node_with_setting)
+    for client in ("lea", "ann"):
+        ask(stage.leader)
+        assert stage.play(f"wait {ROUND_TRIP_S}", f"{client}: GET k") == "old"
+        stage.play("wait 0.1")
+    assert lease_reads(stage) == leased
+
+
+def test_below_its_level_nothing_is_sent_for_a_lease(stage):
+    kinds = watch_messages(stage)
+    with patch.object(read_indexes, "READ_LEASES", LEVEL + 1):
+        assert stage.play("lea: GET k", "ann: GET k") == "old"
+        shard_at(stage.leader).replica.transfer(2)
+        await_successor(stage)
+    assert kinds.isdisjoint(OF_LEASES)
+
+
+def test_rights_apps_and_backups_do_not_use_the_lease(stage):
+    take_lease(stage)
+    outcomes = []
+    stage.leader.input().pusher.catch_up(outcomes.append)
+    stage.play("wait 0.005")
+    shard_at(stage.leader).route._rights.catch_up()
+    stage.play("wait 0.005")
+    save(stage.leader, outcomes.append)
+    stage.reach(lambda: len(outcomes) == 2)
+    assert lease_reads(stage) == 0
+
+
+@pytest.mark.parametrize("phase_s", [0.0, 0.03, 0.06])
+def test_an_election_begins_when_the_promises_end_and_waits_for_no_tick(stage, phase_s):
+    stage.play(f"wait {phase_s}")
+    take_lease(stage)
+    close_links(stage)
+    stage.play(f"wait {limits.PROMISE_S + 5 * ROUND_TRIP_S}")
+    assert shard_at(stage.followers[0]).replica.is_leader
+
+
+def test_a_promise_that_nobody_asked_for_is_a_bad_message(stage):
+    shard = shard_at(stage.leader)
+    stage.leader.on_messages(2, [Promised(0, shard.replica.term, 2**63)])
+    assert stage.leader.engine.inbox.bad_messages == 1
+    assert not shard.lease.is_held
