@@ -69,8 +69,8 @@ def a_leader_with_a_slow_clock_loses_its_links(stage):
         node.disk.sync_s = (0.0001, 0.0001)
     take_lease(stage)
     close_links(stage)
-    stage.play(f"wait {limits.PROMISE_S / (1 + limits.CLOCK_DRIFT_MAX)}")
-    shard_at(stage.followers[0]).campaign()  # the timers of simulated nodes do not drift
+    stage.play(f"wait {limits.PROMISE_S / (1 + limits.CLOCK_DRIFT_MAX) - ROUND_TRIP_S / 2}")
+    shard_at(stage.followers[1]).campaign()  # the timers of simulated nodes do not drift
     await_successor(stage)
 
 
@@ -184,7 +184,9 @@ def a_new_leader_does_not_know_the_last_commit(stage):
     close_links(stage)
     successor = stage.followers[0]
     stage.reach(lambda: successor.engine.shards[0].replica.is_leader)
-    stage.play("disk 3 stuck", "disk 4 stuck", f"wait {ROUND_TRIP_S}")
+    for node in stage.followers[1:]:
+        node.disk.is_stuck = True
+    stage.play(f"wait {ROUND_TRIP_S}")
     for _ in range(2):
         read(stage, successor)
         stage.play(f"wait {ROUND_TRIP_S}")

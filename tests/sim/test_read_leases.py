@@ -9,7 +9,6 @@ from riverbus.core.consensus import read_indexes
 from riverbus.core.model.levels import LEVEL
 from riverbus.messages.peer import AskPromise, AskReadIndex, Promised, RaftMessage, ReadIndexAnswer, ReleasePromise
 from riverbus.sim.backups import save
-from riverbus.sim.clients import command
 from tests.sim.read_lease_stories import ROUND_TRIP_S, ask, await_successor, begin, close_links, shard_at, take_lease
 from tests.sim.stories import Stage
 
@@ -54,12 +53,13 @@ def test_a_follower_needs_one_round_trip(stage):
 
 
 def test_a_read_passes_at_the_end_of_its_turn_while_writes_wait_for_a_commit(stage):
-    take_lease(stage)
     stage.play("disk 1 stuck", "disk 2 stuck", "disk 3 stuck")
-    connection = stage._story._actor("lea").connection
-    for key in ("a", "b"):
-        connection.send(command("SET", key, "1"))
-        stage.play(f"wait {ROUND_TRIP_S}")
+    take_lease(stage)
+    shard = shard_at(stage.leader)
+    stage.play("lea< SET a 1")
+    stage.reach(lambda: shard.replica.proposed_index > shard.replica.applied_index)
+    stage.play("lea< SET b 1")
+    stage.reach(lambda: shard.route.is_waiting)
     outcomes = ask(stage.leader)
     assert outcomes == []
     stage.play("wait 0.0002")

@@ -211,7 +211,7 @@ def test_a_new_home_that_lacks_entries_is_left_at_once_if_it_is_catching_up(monk
     linked.home = other = Home()
     other.gateways.append(linked)
     if is_catching_up:  # else it has all that is committed, and the entries are lost
-        monkeypatch.setattr(type(other.registry.backend), "await_read_index", lambda *_: None)
+        monkeypatch.setattr(type(other.registry.backend), "await_strict_read_index", lambda *_: None)
     linked.link()
     other.advance(0.5)
     assert linked.up.reason == ("the home is catching up" if is_catching_up else None)

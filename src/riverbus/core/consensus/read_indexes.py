@@ -8,6 +8,7 @@ Raft, and assumes nothing of clocks.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from struct import Struct
 
 from riverbus.core.consensus.barriers import Barriers
@@ -37,7 +38,8 @@ class ReadIndexes:
 
     def __post_init__(self) -> None:
         self.wants_leases = False  # node.lease_reads
-        self.barriers = Barriers(self._ask, lambda: self._replica.applied_index, self._origin)
+        applied_index = partial(getattr, self._replica, "applied_index")  # cheaper than a lambda
+        self.barriers = Barriers(self._ask, applied_index, self._origin)
 
     @property
     def uses_leases(self) -> bool:
