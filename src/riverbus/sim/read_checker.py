@@ -10,21 +10,30 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from riverbus import limits
 from riverbus.core.engine import Engine
 from riverbus.messages import BusError
-
-if TYPE_CHECKING:
-    from riverbus.sim.cluster import SimCluster
-    from riverbus.sim.node import SimNode
+from riverbus.sim.clock import Clock
+from riverbus.sim.node import SimNode
+from riverbus.sim.observer import Observer
 
 _READS_BEFORE, _READS_AFTER = 2, 8  # at each node, around a fault
 
 
+class Checked(Protocol):
+    """The simulated cluster, as this checker needs it."""
+
+    clock: Clock
+    nodes: list[SimNode]
+    observer: Observer
+
+    def say(self, rule: str, subject: object, text: str) -> None: ...
+
+
 class ReadChecker:
-    def __init__(self, world: SimCluster) -> None:
+    def __init__(self, world: Checked) -> None:
         self._world = world
         world.observer.on_elected = self._check_leases
 
