@@ -164,11 +164,11 @@ def read_without_barrier() -> Iterator[None]:
 
     await_read_index, of_commands = Engine.await_read_index, ("riverbus.core.handlers", "riverbus.core.sessions")
 
-    def at_once(engine: Engine, shards: Sequence[int], done: Callable[[None], None]) -> None:
+    def at_once(engine: Engine, shards: Sequence[int], done: Callable[[None], None], is_strict: bool = False) -> None:
         if getattr(getattr(done, "func", done), "__module__", "").startswith(of_commands):
             done(None)
         else:
-            await_read_index(engine, shards, done)
+            await_read_index(engine, shards, done, is_strict)
 
     with patch.object(Engine, "await_read_index", at_once):
         yield

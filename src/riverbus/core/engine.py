@@ -325,14 +325,9 @@ class Engine(CoreBase):
         self.relayer.publish(write)
         self._touch()
 
-    def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
+    def await_read_index(self, numbers: Iterable[int], done: Done, is_strict: bool = False) -> None:
         """Calls `done` once: with None when all these shards are current, or with the first error. See `Barriers`."""
-        self._add_barriers(set(numbers), done, is_strict=False)
-
-    def await_strict_read_index(self, numbers: Iterable[int], done: Done) -> None:
-        self._add_barriers(set(numbers), done, is_strict=True)
-
-    def _add_barriers(self, shards: set[int], done: Done, is_strict: bool) -> None:
+        shards = set(numbers)
         one_done = done if len(shards) == 1 else last_of(len(shards), done)
         for number in shards:
             shard = self.shards[number]
@@ -341,6 +336,9 @@ class Engine(CoreBase):
                 self.mark(number)
             elif shard.read_indexes.wants_leases:
                 self._touch()  # the shard may wait for a group commit, and this read need not
+
+    def await_strict_read_index(self, numbers: Iterable[int], done: Done) -> None:
+        self.await_read_index(numbers, done, is_strict=True)
 
     def topology(self) -> Topology:
         return self.membership.addresses.now()
