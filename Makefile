@@ -66,7 +66,7 @@ $(VENV)/.installed: $(VENV)/.runs requirements.lock
 CLIENTS := .venv-clients
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python queues node programs vite go asynq mobile php ruby suites)  ## the applications of others that the full tier runs
+clients: $(addprefix $(CLIENTS)/., python queues node programs site vite go asynq mobile php ruby suites)  ## the applications of others that the full tier runs
 
 $(CLIENTS)/.python: tests/clients/requirements.lock
 	$(PYTHON) -m venv $(CLIENTS)
@@ -82,8 +82,9 @@ $(CLIENTS)/.queues: tests/programs/requirements.lock | $(CLIENTS)/.python
 
 $(CLIENTS)/.node: $(wildcard tests/clients/node/package*.json)
 $(CLIENTS)/.programs: $(wildcard tests/programs/node/package*.json)
+$(CLIENTS)/.site: $(wildcard tests/programs/site/package*.json)
 $(CLIENTS)/.vite: $(wildcard tests/js/project/package*.json)
-$(CLIENTS)/.node $(CLIENTS)/.programs $(CLIENTS)/.vite: $(CLIENTS)/.%: | $(CLIENTS)/.python
+$(CLIENTS)/.node $(CLIENTS)/.programs $(CLIENTS)/.site $(CLIENTS)/.vite: $(CLIENTS)/.%: | $(CLIENTS)/.python
 	@mkdir -p $(CLIENTS)/$*
 	cp $^ $(CLIENTS)/$*/
 	@if command -v npm >/dev/null; \
@@ -248,7 +249,7 @@ $(PEERS)/.valkey: Makefile | $(VENV)/.python
 	@touch $@
 
 # It fails if a curve is above its bound or a row below its floor, but it measures all of them first.
-bench: optimised peers $(addprefix $(CLIENTS)/., programs asynq)  ## the benchmarks
+bench: optimised peers $(addprefix $(CLIENTS)/., programs site asynq)  ## the benchmarks
 	$(BIN)/python -m benchmarks.growth; curves=$$?; $(BIN)/python -m benchmarks.run && exit $$curves
 
 # The release before this one. There is no tag yet, so it is a commit. Its build reuses our compiled crates.
