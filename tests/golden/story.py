@@ -161,7 +161,7 @@ from tests.golden.level_9 import disk_entries
 from tests.golden.level_10 import ENTRIES_OF_10
 from tests.golden.level_11 import ENTRIES_OF_11
 from tests.golden.level_12 import entries_of_12
-from tests.golden.level_13 import ENTRIES_OF_13
+from tests.golden.level_13 import FRAMES_OF_13, entries_of_13
 from tests.golden.listings import LISTINGS
 from tests.golden.revocations import REVOCATIONS, WITHDRAWALS
 
@@ -375,7 +375,7 @@ ENTRIES += tuple(entries_of_12(len(ENTRIES) + 1))
 ENTRIES += LISTINGS
 ENTRIES += FUNCTION_ENTRIES
 ENTRIES += WITHDRAWALS
-ENTRIES += ENTRIES_OF_13
+ENTRIES += entries_of_13(len(ENTRIES) + 1)
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 
 FRAMES: tuple[Frame, ...] = (
@@ -416,4 +416,5 @@ FRAMES: tuple[Frame, ...] = (
     CheckedForward(1, 5, 3 << 61 | 9, 100, b"batch"),
     StateCopy(1, 100),
     *FRAMES_OF_FORWARDED_SCRIPTS,
+    *FRAMES_OF_13,
 )

@@ -20,9 +20,9 @@ from riverbus.commands.sorted_sets import RangeEnd
 from riverbus.core.model.levels import KNOWN_GUARDS
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.backup import BackupReader, states
-from riverbus.core.state.entries import decode_entry
+from riverbus.core.state.entries import BATCH, decode_entry, encode_batch
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.operations import TYPES
+from riverbus.core.state.operations import TYPES, refusal_at
 from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, Totals
@@ -36,7 +36,9 @@ from tests.core.state.shard import TOO_SMALL, plain
 from tests.core.state.streams.over_http import messages_of, page_of
 from tests.golden import drafted_scripts, http_streams, level_8, level_9, level_10, level_12
 from tests.golden.apps import APP_ROWS
+from tests.golden.drafted_scripts import DRAFTED_SCRIPTS
 from tests.golden.functions import LIBRARIES
+from tests.golden.level_13 import SEQUENCE
 from tests.golden.record import GUARDS, HEADER, entry_of, slices_of, torn
 from tests.golden.revocations import REVOKED, WITHDRAWN
 from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
@@ -270,6 +272,13 @@ def test_stored_answers_have_their_attempts_ends_leases_and_hooks(tmp_path: Path
                 key = space.find(level_12.key_of(place, name))
                 assert (key.writer.attempt, key.writer.end, key.http.is_closed, machine.length(key.name)) == expected
                 assert key.is_on_disk == (place == b"disk")
+
+
+@pytest.mark.parametrize(("level", "calls"), [(12, DRAFTED_SCRIPTS[-1]), (13, SEQUENCE)])
+def test_a_sequence_is_sent_in_the_bytes_of_the_lowest_level_that_has_it(level, calls) -> None:
+    operation = encode_batch(1, 1, [calls])[BATCH.size :]
+    assert any(data.endswith(operation) for _, data in entries_of(Path(__file__).with_name(f"level-{level}")))
+    assert (refusal_at(12, calls) is None) == (level == 12)
 
 
 @each_set

@@ -42,7 +42,6 @@ def blocked(node, line, database=0):
 def commit_only(client, *lines):
     """The pops that these writes cause stay under way."""
     send(client, *lines)
-    client.node.advance(0)
     client.node.commit()
     client.node.end_turn()
     client.read()

@@ -56,8 +56,10 @@ def test_each_command_sees_those_before_it_and_none_behind_it(client):
     assert client.do() == [None, 1, b"1", 2, b"PONG", *queued, [b"2", b"e", 3], b"3"]
 
 
-@pytest.mark.parametrize("text", ["SET a 1; SET a 2; PUBLISH a 3", "SET a 1; GET b", "MULTI; INCR a; GET a; EXEC"])
-def test_commands_that_wait_for_nothing_keep_their_own_ways(node, client, text):
+@pytest.mark.parametrize(
+    "text", ["SET a 1; SET a 2; PUBLISH a 3", "SET a 1; GET b; GET c", "INCR a; GET a", "MULTI; INCR a; GET a; EXEC"]
+)
+def test_commands_that_would_gain_little_keep_their_own_ways(node, client, text):
     client.send(*parsed(text))
     assert client.session.pipeline.sequence is None
     assert node.queues[0]
@@ -158,9 +160,9 @@ def test_a_node_that_stops_answers_what_is_sent_back_before_it_closes(node, clie
     under_way(client, "INCR k; GET large; GET k")
     client.session.let_go()
     assert client.do() == [1, LARGE, b"1"]
-    under_way(client, "INCR k; GET k")
+    under_way(client, "GET k; INCR k; GET k")
     client.session.let_go()
-    assert client.do() == [2, b"2"]
+    assert client.do() == [b"1", 2, b"2"]
     assert client.output.is_closed
 
 
@@ -212,7 +214,7 @@ def test_a_read_from_a_stuck_disk_holds_up_no_other_client():
     client.do(*parsed("XADD s 1-1 f v"))
     node.cool()
     node.host.on_tick()
-    client.do(*parsed("SET k 0; GET k"))
+    client.do(*parsed("SET k 0; GET k; GET k"))
     node.is_disk_stuck = True
     under_way(client, "INCR k; GET k; XRANGE s - +")
     node.commit()

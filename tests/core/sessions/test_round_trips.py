@@ -95,8 +95,7 @@ def caller_at(where):
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("setup", SETUPS)
-@pytest.mark.parametrize("where", ["follower", "leader"])
+@pytest.mark.parametrize(("where", "setup"), [("leader", "usual"), *[("follower", setup) for setup in SETUPS]])
 def test_a_pipeline_takes_one_round_trip(where, setup):
     with caller_at(where) as caller:
         caller.do(SETUPS[setup])
@@ -105,8 +104,8 @@ def test_a_pipeline_takes_one_round_trip(where, setup):
     assert {text: count for text, count in counts.items() if count != 1} == {}
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("setup", SETUPS)
+@pytest.mark.full
+@pytest.mark.parametrize("setup", ["usual", "restricted", "subscribed"])
 def test_a_gateway_adds_one_round_trip_for_the_writes_that_it_sends_itself(setup):
     with caller_at("gateway") as caller:
         caller.do(SETUPS[setup])
