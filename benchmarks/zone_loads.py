@@ -123,7 +123,8 @@ LONE_GET = replace(GET, callers=1)
 WEB = Mix((_LIMIT, _GET, _SET, _PUBLISH), _STORE_VALUE, _LIMITER)
 COUNTER = Mix((request("write", *_COUNT, reply=":? :?"),), _STORE_COUNTER)
 MULTI = Mix((request("write", "MULTI", *_COUNT, "EXEC", reply="+OK +QUEUED +QUEUED *2 :? :?"),), _STORE_COUNTER)
-WINDOW = Mix((request("write", *_SLIDE, reply=":? :0 :1 :1"),), f"DEL window:{NAME}")
+# Two connections may draw the same key, and the later serial may come first. So ZCARD is not always 0.
+WINDOW = Mix((request("write", *_SLIDE, reply=":? :? :1 :1"),), f"DEL window:{NAME}")
 HASH = Mix((_HSET, _HGET), _STORE_FIELD)
 _WRITERS = Mix((request("write", f"SET other:{NAME} {_VALUE}", reply="+OK"),), rate=STEADY_WRITES)
 
