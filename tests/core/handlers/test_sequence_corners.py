@@ -8,6 +8,7 @@ from tests.core.fakes import FakeNode, error_text
 from tests.core.handlers.test_scripts import run_some_turns
 from tests.core.handlers.test_sequences import codes, parsed, under_way
 from tests.core.line_scripts import LineInterpreter
+from tests.core.real_scripts import lua, with_lua
 
 
 @pytest.fixture
@@ -60,3 +61,10 @@ def test_an_xadd_that_does_not_fit_is_refused_for_memory_before_its_type():
     xadd = f"XADD n * f {'v' * 30_000}"
     assert codes(client.do(*parsed(f"INCR n; GET n; {xadd}"))) == [1, b"1", "OOM"]
     assert codes(client.do(*parsed(f"GET n; MULTI; INCR n; {xadd}; EXEC; GET n")))[-2:] == ["EXECABORT", b"1"]
+
+
+@pytest.mark.usefixtures("each_path")
+def test_a_restricted_user_learns_that_its_script_calls_an_unknown_command():
+    client = with_lua(FakeNode()).connect()
+    assert client.do(*parsed("ACL SETUSER ann on nopass ~a* +@all; AUTH ann any")) == [b"OK", b"OK"]
+    assert error_text(client.do(lua("return redis.call('nosuch')"))).startswith("ERR Unknown Redis command")

@@ -45,7 +45,8 @@ class ScriptCaller(ABC):
 
     def call(self, command: Any) -> Reply | Steps:
         """Checks the user's rights to a command, and carries it out in the script's database."""
-        denial = None if self.rights is None else self.rights.denial(command)
+        is_invalid = type(command) is Answered and not command.command  # the parser's error comes first
+        denial = None if self.rights is None or is_invalid else self.rights.denial(command)
         if denial is not None:
             return self._deny(denial)
         if type(command) is commands.Select:
