@@ -148,7 +148,7 @@ def test_long_reads_of_many_clients_take_turns(make_node) -> None:
     for each in clients:
         each.session.handle([XRange(b"s", ID_MIN, ID_MAX, None, False)])
     node.release_reads()
-    assert 0 < sum(each.session.pipeline.held_bytes > 0 for each in clients) <= len(clients) / 2
+    assert 0 < sum(each.session.pipeline._long.held_bytes > 0 for each in clients) <= len(clients) / 2
     node.settle()
     assert [len(each.read()[0]) for each in clients] == [3000] * len(clients)
 

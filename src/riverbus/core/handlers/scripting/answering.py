@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
@@ -194,7 +193,8 @@ class PipelineReplies:
         session = self._session
         counters = session.counters
         answered = self._gathered.commands[: len(self.replies)]
-        for name, count in Counter(self._names).items():
+        for name in dict.fromkeys(self._names):
+            count = self._names.count(name)
             counters.commands[name] += count
             counters.latencies[name].observe(usec, count)
         if type(answered[0]) is Eval:  # it was counted when it started

@@ -55,8 +55,8 @@ class _OwnWay(Exception):
     """The command can't join the sequence."""
 
 
-class Gathered:
-    """The commands of a sequence, as the client has sent them, and a step for each."""
+class GatheredScripts:
+    """The commands of a sequence, as the client has sent them, and a step for each. It suffices for a lone script."""
 
     shard = 0
     size = 0
@@ -128,7 +128,7 @@ class Gathered:
         return script
 
 
-class GatheredPipeline(Gathered):
+class GatheredPipeline(GatheredScripts):
     """A sequence of more than a lone script. Its dicts are by the position of a command."""
 
     def __init__(self, session: Session, found: FoundScripts, may_mix: bool) -> None:
@@ -164,9 +164,9 @@ class GatheredPipeline(Gathered):
         kind = type(command)
         if kind is not Eval and (not self._may_mix or self.slow_reason is not None):
             raise _OwnWay
-        step: Step = None
+        step: Step
         if self._session.rights is not None and self._is_denied(command):
-            pass
+            step = None
         elif kind in ON_KEYS:
             step = in_database(command, self._database) if self._database else command
             if self._checks_pops:

@@ -17,7 +17,7 @@ from riverbus.commands import Command, Eval, Order, ScriptAnswers, ScriptCall, d
 from riverbus.commands.scripts import Verdict
 from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.handlers.scripting.answering import PipelineReplies, count_error, replies_of_failure
-from riverbus.core.handlers.scripting.gathering import FoundScripts, Gathered, GatheredPipeline
+from riverbus.core.handlers.scripting.gathering import FoundScripts, GatheredPipeline, GatheredScripts
 from riverbus.core.handlers.scripting.jobs import Job, SlowReason
 from riverbus.core.handlers.scripting.queue import ScriptQueue
 from riverbus.core.handlers.scripting.sending import send_later
@@ -40,7 +40,7 @@ _FREE = Order.FREE  # an enum lookup takes as long as a call
 class CommandSequence(Job):
     """Commands of one connection on their way to a leader. If the first takes the slow path, this is its job there."""
 
-    gathered: Gathered
+    gathered: GatheredScripts
     was_passed_over = False  # the leader's draft was full, so it goes first next time
     timed_messages = 0  # those of PUBLISH and XADD, whose latency is counted with these commands
     is_last = False  # the node stops, and the connection is to end behind these replies
@@ -71,7 +71,7 @@ class CommandSequence(Job):
         is_sent_back = learned is not None and learned.slow_reason is not None
         has_followers = bool(pipeline.backlog) and not is_sent_back and self._may_have_followers()
         if is_script and not has_followers:
-            self.gathered = Gathered(session, found)
+            self.gathered = GatheredScripts(session, found)
             self.gathered.add_script(self.command)
         else:
             self.gathered = GatheredPipeline(session, found, pipeline.may_mix())
