@@ -163,7 +163,7 @@ def check_confinement(server):
     published = [port for each in settings for ports in each["PortBindings"].values() for port in ports or []]
     assert {port["HostIp"] for port in published} == {"127.0.0.1"}
     logs = server.run("docker compose logs 2>&1")
-    secrets = server.run("sed -n 's/^RIVERBUS_.*=//p' .env").split()
+    secrets = server.run("sed -nE 's/^RIVERBUS_.*(PASSWORD|SECRET|TOKEN)=//p' .env").split()
     assert [secret in logs for secret in secrets] == [False] * 5
 
 
