@@ -64,9 +64,9 @@ async def _make_mistakes(node):
     return [
         ("request", "s behind", "NTP"),
         ("request", "POST\\n/apps/shop/events\\nauth_key=key&", "secret"),
-        ("request", "413", "setting data"),
+        ("request", "refused with 413", "setting data"),
         ("request", "/apps/nobody/events", "app list"),
-        ("connection", "426", "proxy"),
+        ("connection", "refused with 426", "proxy"),
         ("subscription", "https://other.example", "setting origins"),
         ("subscription", "not signed", "Sign the token"),
         ("stream", "must not be in a URL", ""),
