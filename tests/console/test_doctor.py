@@ -115,6 +115,7 @@ PLANTED = {
         "peer.tls.cert of node 2 expires in 20 d",
     ),
     "clock": (with_node("1", warnings=APART), "the clock of node 3 is 5 s ahead"),
+    "disks_slow": (with_node("2", flush_waits_s=5.0, are_disks_slow=True), "the disks of most nodes take a second"),
     "flush_slow": (minute("2", flush_ms=80.0), "takes 80 ms"),
     "behind": (with_node("1", behind_s={"2": 30.0, "3": 0.2}), "node 2 is 30 s behind"),
     "group_unread": (

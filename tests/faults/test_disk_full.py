@@ -16,7 +16,7 @@ from redis.exceptions import RedisError, ResponseError
 from tests.faults.preload import Control, built
 from tests.faults.scenarios import until_alive
 from tests.faults.workload import History, assert_nothing_lost, client_of, is_refusal, publishing
-from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, operate, supervised
+from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, operate, supervised, until
 from tests.kit.deadlines import deadline
 from tests.kit.disks import fill, small_disk
 from tests.kit.plugin import variation
@@ -114,6 +114,35 @@ async def test_a_cluster_with_one_full_disk_goes_on(shards: int, disk: Path, tmp
             await publish_until(full, is_wanted=True)
         await cluster.wait_ready()
         await assert_nothing_lost(history, cluster)
+
+
+@pytest.mark.needs("mount", "umount")
+@pytest.mark.parametrize("leave_bytes", [RESERVE_BYTES // 2, 0])
+async def test_no_answer_fails_when_the_leaders_disk_fills(leave_bytes: int, disk: Path, tmp_path: Path) -> None:
+    cluster = make_cluster(tmp_path, 3, 1, CONFIG)
+    full = cluster.nodes[0]
+    full.put_data_at(disk / "node")
+    words = [f"{number:0100}" for number in range(200)]
+
+    async def leads() -> bool:
+        return await cluster.busiest_leader() is full
+
+    async def answer(number: int) -> None:
+        async with cluster.connect() as bus:
+            stream = bus.stream(f"answer-{number}")
+            async with stream.writer() as writer:
+                for word in words:
+                    if number == 0 and word == words[20]:
+                        fill(disk / "ballast", leave_bytes)
+                    await writer.write(word)
+                    await asyncio.sleep(0.01)
+            assert [message.payload async for message in stream.read()] == words
+
+    async with supervised(cluster):
+        await until(leads, "the node with the small disk leads")
+        await asyncio.gather(*map(answer, range(6)))
+        assert not await leads()
+        (disk / "ballast").unlink()
 
 
 @pytest.mark.timeout(90)

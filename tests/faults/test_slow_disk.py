@@ -1,7 +1,11 @@
-"""One of three disks is slow, or hangs: publishes wait for the other two, and the node with that disk leads no more."""
+"""One of three disks is slow, or hangs: publishes wait for the other two, and the node with that disk leads no more.
+
+If all are slow, so are the writes, and nothing else changes.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import json
 from pathlib import Path
 from time import monotonic
@@ -9,6 +13,7 @@ from time import monotonic
 import pytest
 
 from tests.faults.disks import with_disks
+from tests.faults.test_doctor import until_named
 from tests.faults.workload import client_of
 from tests.kit.cluster import READY_S, Node, until
 
@@ -75,3 +80,45 @@ async def test_a_leader_with_a_bad_disk_fails_no_publish_and_hands_over(disks, i
     await cluster.wait_converged()
     async with client_of(leader, READY_S) as client:
         assert await client.xlen("c") == len(took)
+
+
+async def term_at(node: Node) -> int:
+    return (await node.status())["shards"][0]["term"]
+
+
+async def preferred_leader(cluster) -> Node:
+    """Waits until no handover is due."""
+    await until(lambda: leads(cluster.node(1)), "node 1 leads")
+    await cluster.wait_ready()
+    return cluster.node(1)
+
+
+async def test_slow_disks_elect_a_leader_in_few_terms(disks) -> None:
+    cluster, controls = disks
+    leader, other = await preferred_leader(cluster), cluster.node(3)
+    for control in controls.values():
+        control.set_disk(sync_delay_s=0.2)
+    async with client_of(other, READY_S) as client:
+        assert await client.incr("n") == 1
+        term = await term_at(other)
+        await leader.kill()
+        assert await client.incr("n") == 2
+    assert await term_at(other) <= term + 3
+
+
+async def test_very_slow_disks_keep_their_leader_and_doctor_says_why(disks) -> None:
+    cluster, controls = disks
+    leader = await preferred_leader(cluster)
+    term = await term_at(leader)
+    for control in controls.values():
+        control.set_disk(sync_delay_s=3.0)
+
+    async def count_up(node: Node) -> list[int]:
+        async with client_of(node, READY_S) as client:
+            return [await client.incr(f"n{node.id}") for _ in range(2)]
+
+    assert await asyncio.gather(*map(count_up, cluster.nodes)) == [[1, 2]] * 3
+    assert await term_at(leader) == term
+    await until_named(leader, {"disks_slow": "the disks of most nodes"})
+    for control in controls.values():
+        control.heal()

@@ -20,7 +20,7 @@ from riverbus.commands import (
     Transaction,
 )
 from riverbus.messages import PUBLISH
-from riverbus.messages.peer import AskPromise, AskReadIndex, Promised, ReadIndexAnswer, ReleasePromise
+from riverbus.messages.peer import AskPromise, AskReadIndex, FlushTime, Promised, ReadIndexAnswer, ReleasePromise
 
 _WRITES = Increase(b"sequenced", 1), Publish(b"sequenced:room", PUBLISH, [b"one", b"two"], "receivers")
 _STEPS = (
@@ -42,6 +42,7 @@ FRAMES_OF_13 = (
     ReleasePromise(1, 5, 123_456),
     AskReadIndex(1, bytes(range(8))),
     ReadIndexAnswer(1, 5, bytes(range(8)), 100),
+    FlushTime(3000),
 )
 
 

@@ -24,6 +24,7 @@ from riverbus.messages.peer import (
     AskPromise,
     AskReadIndex,
     CheckedForward,
+    FlushTime,
     Forward,
     Health,
     Held,
@@ -274,7 +275,7 @@ MESSAGES: tuple[Frame, ...] = (
     Ask(5, b"question"), Answer(5, b"answer" * 20), SnapshotStatus(2, True), Health(False), Ping(123456), Pong(5),
     Received(1, 7, 90), Held(1, 7, 80), Recall(3), Recalled(1, 7, 95),
     AskPromise(1, 7, 500), Promised(1, 7, 500), ReleasePromise(1, 7, 500),
-    AskReadIndex(1, bytes(8)), ReadIndexAnswer(1, 7, bytes(8), 90),
+    AskReadIndex(1, bytes(8)), ReadIndexAnswer(1, 7, bytes(8), 90), FlushTime(200),
     ScriptRequest(1, 7, 12, 3, 2, b"request"), ScriptOutcome(1, 12, 3, b"\x90"),
     WatchCounts(2), SubscriberCounts(1, 5, 0, b"\x90"),
 )  # fmt: skip

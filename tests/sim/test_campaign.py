@@ -40,15 +40,15 @@ def test_a_failure_that_needs_no_faults_keeps_one() -> None:
 
 def test_the_replay_command_says_all_that_makes_the_run() -> None:
     options = Options(7, nodes=3, chaos_s=20.0, only_faults=(3, 17), publishes_per_s=50.0, gateways=GATEWAYS)
-    options.has_http_streams = options.has_added_apps = options.has_small_presence = None
+    options.has_http_streams = options.has_added_apps = options.has_small_presence = options.is_slow = None
     assert replay_command(options) == "riverbus sim --seed 7 --nodes 3 --chaos 20 --rate 50 --only-faults 3,17"
     options = Options(7, has_faults=False)
-    without = "--no-http-streams --no-apps --no-small-presence --no-faults"
+    without = "--no-http-streams --no-apps --no-small-presence --no-slow --no-faults"
     assert replay_command(options) == f"riverbus sim --seed 7 --gateways 0 {without}"
     options = Options(7, gateways=(1, 4), crowd=9, has_http_streams=True, has_added_apps=True, has_small_presence=True)
     assert (
         replay_command(options)
-        == "riverbus sim --seed 7 --gateways 1-4 --http-streams --apps --small-presence --crowd 9"
+        == "riverbus sim --seed 7 --gateways 1-4 --http-streams --apps --small-presence --no-slow --crowd 9"
     )
 
 
@@ -102,6 +102,13 @@ def test_the_command_prints_one_object_with_the_figures_and_the_trace() -> None:
     assert figures["failed"] == 0
     assert figures["acked"] > 0
     options = Options(
-        4, nodes=3, chaos_s=3.0, gateways=GATEWAYS, has_http_streams=None, has_added_apps=None, has_small_presence=None
+        4,
+        nodes=3,
+        chaos_s=3.0,
+        gateways=GATEWAYS,
+        has_http_streams=None,
+        has_added_apps=None,
+        has_small_presence=None,
+        is_slow=None,
     )
     assert figures["trace"] == run_seed(options).report.trace

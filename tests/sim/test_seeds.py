@@ -33,7 +33,15 @@ from tests.sim.transaction_mutants import SHORT
 Figures = dict[str, int]
 
 # What `riverbus sim --chaos 15` runs.
-DRAWN = Options(0, chaos_s=15.0, gateways=GATEWAYS, has_http_streams=None, has_added_apps=None, has_small_presence=None)
+DRAWN = Options(
+    0,
+    chaos_s=15.0,
+    gateways=GATEWAYS,
+    has_http_streams=None,
+    has_added_apps=None,
+    has_small_presence=None,
+    is_slow=None,
+)
 DRAWN_PARTS = 6
 LOSSES = MINORITIES | {"browsers": 0}  # the checker of pages takes each event that it has seen for final
 MAJORITIES = LOSSES | {"publishers": 1, "fault_kinds": ("crash_majority",)}

@@ -126,7 +126,11 @@ impl Groups {
 
     fn tick(&mut self, resting: BTreeSet<usize>) -> PyResult<()> {
         for number in 0..self.groups.len() {
-            self.give(number, |node| Ok((!resting.contains(&number)).then(|| node.tick())))?;
+            let input = if resting.contains(&number) { Node::rest } else { Node::tick };
+            self.give(number, |node| {
+                input(node);
+                Ok(())
+            })?;
         }
         Ok(())
     }

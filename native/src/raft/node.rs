@@ -159,6 +159,11 @@ impl Node {
         }
     }
 
+    /// Takes the place of a tick that counts for no timeout. A leader still sends heartbeats: its followers' time runs.
+    pub fn rest(&mut self) {
+        self.raw.ping();
+    }
+
     /// Does nothing on a node without a vote: raft-rs would let it win.
     pub fn campaign(&mut self) -> Result<()> {
         if self.raw.raft.promotable() && self.may_campaign() {

@@ -111,7 +111,7 @@ class Groups:
         Raises BadMessage; the next call goes on behind that message.
         """
     def tick(self, resting: set[int]) -> None:
-        """For the groups that are `resting`, no time passes."""
+        """For the groups that are `resting`, no time passes. Their leaders still send heartbeats."""
     def persisted(self, batch: int) -> list[tuple[int, int]]:
         """Batches up to this one are durable. Returns the groups that waited, each with its last entry on disk."""
     def touch(self, group: int) -> None:

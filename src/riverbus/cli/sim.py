@@ -58,6 +58,9 @@ def sim(
     small_presence: Annotated[
         bool | None, typer.Option(help="Let web clients fill a small presence table. By default one seed in six does.")
     ] = None,
+    slow: Annotated[
+        bool | None, typer.Option(help="Make all disks or all links slow. By default one seed in 16 does.")
+    ] = None,
     jobs: Annotated[int, typer.Option(min=0, help="Number of processes. 0: one for each core.")] = 0,
     minutes: Annotated[
         float, typer.Option(metavar="N", parser=as_minutes, help="Begin no new seed after this time. 0: run all.")
@@ -88,6 +91,7 @@ def sim(
     only = None if only_faults is None else _numbers(only_faults)
     first = Options(seed, nodes, chaos, faults, only, rate, crowd=crowd)
     first = replace(first, has_http_streams=http_streams, has_added_apps=apps, has_small_presence=small_presence)
+    first = replace(first, is_slow=slow)
     first.gateways = GATEWAYS if gateways is None else _range(gateways)
     all_options = [replace(first, seed=number) for number in range(seed, seed + seeds)]
     outcomes = run_seeds(all_options, jobs or os.cpu_count() or 1)

@@ -18,7 +18,15 @@ from riverbus.core.sessions.clients import Busiest, ClientReport, GapReport
 
 About = Callable[[str, Mapping[str, str]], Awaitable[Mapping[str, Any]]]
 
-_SYMPTOMS_OF_FULL_DISK = ("unready", "flush_stalled", "flush_slow", "disk_soon_full", "unwritten", "behind")
+_SYMPTOMS_OF_FULL_DISK = (
+    "unready",
+    "flush_stalled",
+    "flush_slow",
+    "disks_slow",
+    "disk_soon_full",
+    "unwritten",
+    "behind",
+)
 _FIGURES = ("time", "times", "ms", "lag", "share", "used", "most", "free")
 
 

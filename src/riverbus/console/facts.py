@@ -62,6 +62,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     why_disk_full: str = ""  # empty if it is not
     disk_full_s: float | None = None  # at the rate of the last hours. None: not soon
     flush_waits_s: float = 0.0  # for how long the disk has not finished a flush
+    are_disks_slow: bool = False  # those of a majority, as this node sees it
     held: list[Held] = []  # in the last ten minutes
     unready: list[str] = []  # why the node takes no writes
     warnings: dict[str, str] = {}  # by subject

@@ -14,6 +14,7 @@ from riverbus.console.facts import Facts, Machine
 from riverbus.console.longer_history import cure_of
 from riverbus.core.delivery.reports import name_of_text
 from riverbus.core.local.groups import GroupReport
+from riverbus.limits import SLOW_FLUSH_S_MAX
 from riverbus.quoting import redis_word
 
 FLUSH_STALLED_S, FLUSH_SLOW_MS, FLUSHES_MIN = 3.0, 50.0, 0.1
@@ -295,7 +296,12 @@ def each(fields: Callable[[Machine], Fields | None]) -> Poll:
 
 
 def flush_stalled(machine: Machine) -> Fields | None:
-    return {"time": span(machine.flush_waits_s)} if machine.flush_waits_s >= FLUSH_STALLED_S else None
+    stalled_s = SLOW_FLUSH_S_MAX if machine.are_disks_slow else FLUSH_STALLED_S
+    return {"time": span(machine.flush_waits_s)} if machine.flush_waits_s >= stalled_s else None
+
+
+def disks_slow(machine: Machine) -> Fields | None:
+    return {} if machine.are_disks_slow else None
 
 
 def flush_slow(machine: Machine) -> Fields | None:

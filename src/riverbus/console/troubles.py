@@ -406,6 +406,14 @@ TABLE: tuple[Trouble | Alert, ...] = (
         ),
     ),
     Trouble(
+        "disks_slow",
+        signs.each(signs.disks_slow),
+        "the disks of most nodes take a second or more for a flush, as node {node} measures",
+        "commands wait for up to two flushes, and another leader would not help",
+        "check the storage that the nodes share, and its quota of IOPS (iostat -x 1); "
+        "if commands time out meanwhile, raise limits.failover_wait",
+    ),
+    Trouble(
         "flush_slow",
         signs.each(signs.flush_slow),
         "a flush to the disk of node {node} takes {ms} ms",

@@ -26,18 +26,22 @@ from riverbus import limits
 from riverbus._native import Log, Raft
 from riverbus.core.access.users import Access
 from riverbus.core.cluster.changes import Changed, Edit
+from riverbus.core.cluster.full_leader import FullLeader
 from riverbus.core.cluster.held_scripts import HeldScripts
 from riverbus.core.cluster.idle_streams import IdleStreams
 from riverbus.core.cluster.interest import CountSender, CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.membership_keeper import MembershipKeeper
 from riverbus.core.cluster.relay import Relayer
+from riverbus.core.cluster.successors import Successors
 from riverbus.core.consensus.barriers import last_of
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
 from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.latencies import Latencies
+from riverbus.core.consensus.reach import Contact
 from riverbus.core.consensus.replica import LogBatches
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings, Shard, bootstrap
@@ -94,6 +98,8 @@ class Engine(CoreBase):
         bootstrap(settings, log)
         self.batches = LogBatches(log, self)
         self.disk = DiskWatch()
+        self._contact = Contact(links)
+        self.latencies = Latencies(self.members, links, self._contact)
         self.questions = Questions(links, self.timers)
         self.shard_of = ShardMap(settings.shards).shard_of
         self.shards: list[Shard] = []  # opened below: they need the sessions, which need the shards' clocks
@@ -142,9 +148,24 @@ class Engine(CoreBase):
         self.shards.extend(self.host.shards)
         self.replicas = self.host.replicas
         run_scripts = partial(run_on_draft, self.registry, self._reservations)
-        self.drafters = [Drafter(shard, run_scripts, self.registry.queue, timers) for shard in self.shards]
+        self.drafters = [
+            Drafter(shard, run_scripts, self.registry.queue, timers, self.latencies) for shard in self.shards
+        ]
+        self._successors = Successors(self.members, timers, self.clocks)
+        self._full_leader = FullLeader(self.shards, self.disk, self._successors, timers)
         self.turns = ShardTurns(
-            self.shards, self.drafters, self.replicas, self.members, self.links, self.clocks, timers, self.disk, touch
+            self.shards,
+            self.drafters,
+            self.replicas,
+            self.members,
+            self.links,
+            self.clocks,
+            timers,
+            self.disk,
+            self._contact,
+            self.latencies,
+            self._full_leader.pauses_writes,
+            touch,
         )
         self.intake = Intake(self.shards, self.turns, self.disk)
         # What `CoreBase` needs to submit writes.
@@ -175,6 +196,8 @@ class Engine(CoreBase):
             self.timers,
             self.clocks,
             self.disk,
+            self.latencies,
+            self._successors,
             self._ask,
             self.unready,
             self.registry.counters,
@@ -210,9 +233,13 @@ class Engine(CoreBase):
         self.held_scripts.on_tick()
         self.clocks.on_tick()
         slowdown = self.turns.raft_clock.slowdown
-        self.disk.on_tick(now, flushed, completed, self.log.stalled(), slowdown)
+        self.disk.on_tick(now, flushed, completed, self.log.stalled(), slowdown, self.latencies.flush_s)
+        self.latencies.on_tick(now, self.disk.flush_s)
         is_fit = self.membership.regrouping.is_caught_up and not self.disk.is_hanging
         self.maintenance.on_tick(is_fit, self.membership.level_gate.is_open)
+        self._full_leader.on_tick()
+        if self.intake.paused:
+            self.intake.resume()
         self.idle_streams.on_tick(now)
         self.membership.on_tick(now, flushed, completed)
         self.host.on_tick()

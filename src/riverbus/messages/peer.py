@@ -129,6 +129,12 @@ class Health(NamedTuple):
     linked: tuple[int, ...] = ()
 
 
+class FlushTime(NamedTuple):
+    """How long the sender's log takes for a flush. It is sent at each tick while that is slow, and then once with 0."""
+
+    ms: int
+
+
 class Relay(NamedTuple):
     """The messages that the sender's clients published in one turn to channels of durability none."""
 
@@ -247,6 +253,7 @@ PeerMessage: TypeAlias = (
     | SnapshotStatus
     | StateCopy
     | Health
+    | FlushTime
     | Relay
     | Received
     | Held

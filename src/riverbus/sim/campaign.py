@@ -173,6 +173,8 @@ def replay_command(options: Options) -> str:
         parts += ["--apps" if options.has_added_apps else "--no-apps"]
     if options.has_small_presence is not None:
         parts += ["--small-presence" if options.has_small_presence else "--no-small-presence"]
+    if options.is_slow is not None:
+        parts += ["--slow" if options.is_slow else "--no-slow"]
     if options.crowd:
         parts += ["--crowd", str(options.crowd)]
     if not options.has_faults:

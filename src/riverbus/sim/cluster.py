@@ -32,6 +32,7 @@ from riverbus.sim.swarm import (
     with_gateways,
     with_http_streams,
     with_scripts,
+    with_slowness,
     with_small_presence,
 )
 from riverbus.sim.wait_checker import Calm, WaitChecker
@@ -59,6 +60,7 @@ class Options:
     has_http_streams: bool | None = False  # None: the seed decides
     has_added_apps: bool | None = False  # likewise
     has_small_presence: bool | None = False  # likewise
+    is_slow: bool | None = False  # likewise: all disks or all links are
 
 
 @dataclass
@@ -119,6 +121,8 @@ class SimCluster:
         has_apps = own.random() < 0.25 if options.has_added_apps is None else options.has_added_apps
         self.swarm = replace(self.swarm, has_added_apps=has_apps, has_withdrawals=has_apps)
         self.swarm = replace(self.swarm, lease_share=Random(f"leases of {options.seed}").choice(LEASE_SHARES))
+        is_slow = options.is_slow if has_faults else bool(options.is_slow)
+        self.swarm = with_slowness(self.swarm, Random(f"slowness of {options.seed}"), is_slow)
         if options.crowd:
             self.swarm = replace(self.swarm, crowd=options.crowd, workers=0)
         self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]

@@ -84,6 +84,7 @@ class Disk:
         self.rotten: set[int] = set()  # ids of trees
         self.are_trees_failing = False  # writing one ends with an I/O error
         self.sync_s = FAST_S
+        self.is_in_slow_sync = False  # it goes on even if the disk is healed
         self.is_stuck = False
         self.is_full = False
         self.is_failing = False  # the next sync fails, and with it the process
@@ -101,10 +102,16 @@ class Disk:
         self.is_stuck = self.is_full = self.is_failing = self.are_trees_failing = False
         self.sync_s = FAST_S
 
+    @property
+    def is_slow(self) -> bool:
+        return self.sync_s != FAST_S or self.is_in_slow_sync
+
     def sync(self) -> None:
+        self.is_in_slow_sync = False
         self.durable_batch = self.log.sync()
 
     def power_loss(self, seed: int) -> None:
+        self.is_in_slow_sync = False
         self.log = self.log.crash(seed)
 
     def rot(self, random: Random) -> str:

@@ -24,7 +24,7 @@ from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.model.levels import LEVEL, OURS, READ_LEASES
+from riverbus.core.model.levels import FLUSH_REPORTS, LEVEL, OURS, READ_LEASES
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.interfaces import Snapshots
@@ -34,7 +34,15 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import CODES, refusal_at
 from riverbus.core.turn.host import ReplicaHost
 from riverbus.limits import COMMIT_WAIT_S, TICK_S
-from riverbus.messages.peer import AskPromise, AskReadIndex, PeerMessage, Promised, ReadIndexAnswer, ReleasePromise
+from riverbus.messages.peer import (
+    AskPromise,
+    AskReadIndex,
+    FlushTime,
+    PeerMessage,
+    Promised,
+    ReadIndexAnswer,
+    ReleasePromise,
+)
 from riverbus.messages.pusher import App
 from riverbus.sim.clients import RESP2, RESP3
 from riverbus.sim.clock import EPOCH_MS, delays_of
@@ -323,6 +331,7 @@ class SimNode(SimProcess):
             self._is_syncing = False
             self.while_running(lambda: self.input().on_log())
 
+        self.disk.is_in_slow_sync = self.disk.is_slow
         low, high = self.disk.sync_s
         self.clock.after(self.pick_delay(low, high), finish)
 
@@ -333,6 +342,8 @@ class SimNode(SimProcess):
             return
         if self.runs.high < READ_LEASES and any(isinstance(message, _OF_LEASES) for message in messages):
             self._observer.on_newer(self.id, "a message about a lease")
+        if self.runs.high < FLUSH_REPORTS and FlushTime in map(type, messages):
+            self._observer.on_newer(self.id, "a flush time")
         self.while_running(lambda: self.input().inbox.on_messages(peer, messages))
 
     def on_peer_up(self, peer: int) -> None:

@@ -145,6 +145,8 @@ class Swarm:
     stream_readers: int = 0  # of streams over HTTP, which then have their writers too
     crowd: int = 0  # each gateway has one more subscriber, which counts so many times
     lease_share: float = 0.0  # the chance that a node starts with node.lease_reads
+    slow_flush_s: float = 0.0  # the flushes of all disks take up to so long (slow_world.py); 0: they are fast
+    slow_link_s: float = 0.0  # likewise for one way between any two nodes
     is_steady: bool = False  # the delays of the log's syncs and between nodes do not vary; only where it is asked for
 
 
@@ -291,6 +293,21 @@ def with_scripts(swarm: Swarm, random: Random, has_faults: bool) -> Swarm:
     )
 
 
+def with_slowness(swarm: Swarm, random: Random, is_wanted: bool | None) -> Swarm:
+    """Makes all disks or all links slow, or both. With None, a few seeds get that.
+
+    Nothing else in such a world changes a leader before the faults begin.
+    """
+    is_drawn = random.random() < 1 / 16
+    if not (is_drawn if is_wanted is None else is_wanted):
+        return swarm
+    flush_s = random.choice((0.1, 0.2, 0.5, 1.0, 3.0))
+    link_s = random.choice((0.1, 0.2, 0.4))
+    flush_s, link_s = random.choice(((flush_s, 0.0), (flush_s, 0.0), (0.0, link_s), (flush_s, link_s)))
+    steady = replace(swarm, has_operator=False, has_upgrade=False, weather=Weather())
+    return replace(steady, slow_flush_s=flush_s, slow_link_s=link_s)
+
+
 def for_restored(swarm: Swarm, size: int, behind_ms: int) -> dict[str, object]:
     """The changes by which another world becomes one for a cluster that begins with a backup of this swarm's.
 
@@ -299,5 +316,5 @@ def for_restored(swarm: Swarm, size: int, behind_ms: int) -> dict[str, object]:
     kinds = tuple(kind for kind in swarm.fault_kinds if kind not in (*LASTING, "clock_jump", BACKUP)) or ("crash",)
     changes = {"nodes": 1, "has_operator": size > 1, "fault_kinds": kinds, "drift": 0.0, "strays": 0}
     changes["behind_ms"] = behind_ms
-    left_out = {"has_upgrade": False, "members": 0, "browsers": 0, "crowd": 0}
+    left_out = {"has_upgrade": False, "members": 0, "browsers": 0, "crowd": 0, "slow_flush_s": 0, "slow_link_s": 0}
     return {**{each.name: getattr(swarm, each.name) for each in fields(swarm)}, **changes, **left_out}

@@ -20,7 +20,6 @@ from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY
 from riverbus.sim.checkers import Violation
-from riverbus.sim.disk import FAST_S
 from riverbus.sim.gateway import SimGateway
 from riverbus.sim.node import SimNode
 from riverbus.sim.process import SimProcess
@@ -135,7 +134,7 @@ class Calm:
         alive = [node for node in self._world.fit_nodes() if node.is_alive]
         for node in alive:
             disk = node.disk
-            if not node.is_serving or disk.is_stuck or disk.is_full or disk.sync_s != FAST_S:
+            if not node.is_serving or disk.is_stuck or disk.is_full or disk.is_slow:
                 return None
             if _is_stalled_by_failed_flush(node):
                 return None

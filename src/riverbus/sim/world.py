@@ -46,6 +46,7 @@ from riverbus.sim.node import ObservedEngine, SimNode
 from riverbus.sim.observer import count_unread, without_excused, without_lost
 from riverbus.sim.operator import Operator, Upgrader
 from riverbus.sim.reconnecting import Reconnecting, Subscribing
+from riverbus.sim.slow_world import SlowWorld
 from riverbus.sim.stream_workload import StreamClients
 from riverbus.sim.swarm import for_restored
 from riverbus.sim.transaction_workload import Transactor, check_transactions
@@ -153,7 +154,10 @@ class World(SimCluster):
     def live(self) -> Report:
         if self.waits.is_strict:  # a majority elects leaders while other links are still down, as after a fault
             self._demand(FOUNDING_S, self._is_formed, "not all nodes were linked and knew their leaders")
-        self._add_clients()
+        if self.swarm.slow_flush_s or self.swarm.slow_link_s:
+            SlowWorld(self).run(self._add_clients)
+        else:
+            self._add_clients()
         until = self.clock.now + self.options.chaos_s
         if self.options.has_faults:
             self.faults.begin(until)

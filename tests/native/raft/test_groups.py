@@ -113,7 +113,7 @@ def test_the_same_seed_gives_the_same_messages_elections_and_entries(seed: int) 
             elif what < 0.7:
                 node.use(group)
             elif what < 0.85:
-                node.tick({group})
+                node.tick(set() if node.roles[group][0] == LEADER else {group})
             else:
                 node.sync()
         plain, together = twins[number]
@@ -170,13 +170,21 @@ def test_a_chunk_goes_on_behind_what_is_handed_out_or_bad() -> None:
         follower.groups.touch(GROUPS)
 
 
+def test_a_resting_leader_sends_heartbeats_and_does_not_step_down() -> None:
+    leader, _ = led()
+    for _ in range(50):
+        leader.tick(set(range(GROUPS)))
+        assert [message.shard for message in for_node(2, leader)] == list(range(GROUPS))
+    assert {role for role, _, _ in leader.roles.values()} == {LEADER}
+
+
 def test_only_groups_that_wait_for_the_disk_hear_of_it_and_they_say_nothing_before() -> None:
     leader, follower = led()
     groups, batch = follower.groups, follower.log.flush() + 1
     leader.use(3)
     leader.use(1)
     for _ in range(20):
-        leader.tick({0, 1, 2, 4})
+        leader.rafts[3].tick()
         leader.step(2, [RaftMessage(3, b"\x08\x09\x10\x01\x18\x02\x20\x06")])  # it hears of its follower, and leads on
     follower.step(1, for_node(2, leader))
     assert follower.take() == []

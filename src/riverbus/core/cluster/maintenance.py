@@ -27,6 +27,7 @@ from riverbus.core.consensus.agreement import Agreement, AskNodes
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.conf_change import read_group
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.counters import (
@@ -63,6 +64,8 @@ class Maintenance:
     _timers: Timers
     _clocks: Clocks
     _disk: DiskWatch
+    _latencies: Latencies
+    successors: Successors
     _ask: AskNodes
     _unready: Callable[[], list[str]]  # why this node can't serve now
     _counters: Counters
@@ -75,7 +78,6 @@ class Maintenance:
         self.repair = Repair(self._shards, self._settings.members, self._links, self._timers)
         self.cleaning = Cleaning(self._shards, Reclaiming(self._shards, self._disk))
         self._health = Health(True, Stage.STARTS, self._settings.origin)  # this node's
-        self.successors = Successors(self._settings.members, self._timers, self._clocks)
         self._leads_since: dict[int, float] = {}  # by shard
         self._leaders: dict[int, int] = {}  # by shard: the last that was known
         self.agreement = Agreement(self._settings, self._ask, self.on_agreement, self._is_restored, self._requests)
@@ -216,6 +218,8 @@ class Maintenance:
             self._unstalled_at = now
         if self._health.stage == Stage.STARTS and not self._unready():
             self._say(self._health._replace(stage=Stage.SERVES))
+        if self._disk.is_full and self._health.is_writable:  # disks fill together, and a full leader hands over at once
+            self._say(self._health._replace(is_writable=False))
         if now >= self._next_at:
             self._next_at = now + _PERIOD_S
             self._poll(is_well)
@@ -322,6 +326,7 @@ class Maintenance:
         preferred = members.preferred_leader(shard.number)
         is_copying = self._owes_history(shard)  # a copy begins anew under another leader
         is_urgent = not is_writable or not may_lead(members.node) or (is_copying and bool(damage_of(shard)))
+        is_costly = is_copying or self._latencies.are_disks_slow  # writes would pause for three flushes
         reach = {peer: successors.reach(shard, peer) for peer in (members.node, *members.peers)}
 
         def rank(peer: int) -> tuple[bool, int, bool]:
@@ -330,7 +335,7 @@ class Maintenance:
         for peer in sorted(members.peers, key=rank, reverse=True):
             is_better = is_urgent or reach[peer] > successors.reach_lately(shard)
             is_trusted = successors.is_trusted(peer) or members.membership.pins.get(shard.number) == peer
-            is_due = peer == preferred and reach[peer] >= reach[members.node] and is_trusted and not is_copying
+            is_due = peer == preferred and reach[peer] >= reach[members.node] and is_trusted and not is_costly
             # A node whose clock is wrong takes over from one whose disk is full, but from no other.
             is_allowed = may_lead(peer) or not is_writable
             if (is_better or is_due) and is_allowed and successors.is_fit(peer, shard):

@@ -13,6 +13,9 @@ later each time: it is on probation.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from math import inf
+
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.conf_change import CAUGHT_UP_ENTRIES, read_group
 from riverbus.core.consensus.members import Members
@@ -40,6 +43,7 @@ class Successors:
         self._heard_at: dict[int, float] = {}  # by peer
         self._linked_since: dict[int, float] = {}  # by peer
         self._well_since: dict[int, float] = {}  # by peer
+        self._unwritable_at: dict[int, float] = {}  # by peer: when it last said so, after its start
         self._lost: dict[int, tuple[float, float]] = {}  # by peer that lost shards: its last trouble, and its probation
 
     def on_health(self, peer: int, health: Health) -> None:
@@ -58,6 +62,8 @@ class Successors:
             self._well_since.setdefault(peer, now)
         else:
             self._well_since.pop(peer, None)
+        if not health.is_writable and health.stage != Stage.STARTS:
+            self._unwritable_at[peer] = now
 
     def on_peer_down(self, peer: int) -> None:
         self._health.pop(peer, None)
@@ -140,10 +146,17 @@ class Successors:
         """True if the peer is settled, votes in the shard, and has nearly all of its log."""
         return self.is_settled(peer) and peer in self._behind(shard)
 
-    def best(self, shard: Shard) -> int | None:
-        """Returns the peer that should lead the shard when this node has stopped. None if nobody can take over now."""
+    @property
+    def with_room(self) -> list[int]:
+        """The other voters that serve, and whose disks have not been full or hanging in the last SETTLED_S."""
+        serving = [peer for peer in self._members.voters if self.serves(peer) and self.is_ready_for(peer, 0.0)]
+        return [peer for peer in serving if self._timers.now - self._unwritable_at.get(peer, -inf) >= SETTLED_S]
+
+    def best(self, shard: Shard, among: Collection[int] | None = None) -> int | None:
+        """Returns the peer that should take the shard over now, or None if none can. By default all are considered."""
+        peers = self.at(Stage.SERVES) if among is None else among
         behind = self._behind(shard)
-        able = [peer for peer in self.at(Stage.SERVES) if peer in behind and self.is_ready_for(peer, 0.0)]
+        able = [peer for peer in peers if peer in behind and self.is_ready_for(peer, 0.0)]
         preferred = self._members.preferred_leader(shard.number)
 
         def cost(peer: int) -> tuple[bool, bool, int, bool]:

@@ -218,22 +218,22 @@ class Clocks:
         known = [0 if time is None else self.time_ms(shard) for shard, time in enumerate(self._times)]
         return _encode(_ClockReading(asked_at, self._timers.wall_ms, known))
 
-    def on_answer(self, peer: int, answer: bytes) -> None:
-        """Updates a peer's clock offset, and the shards' times, from its answer.
+    def on_answer(self, peer: int, answer: bytes) -> float | None:
+        """Updates a peer's clock offset and the shards' times. Returns the round trip's seconds, if the answer counts.
 
         The peer read its clock between the question and now: that gives two bounds for the offset.
         """
         now = self._timers.now
         if peer not in self._members.peers:
-            return  # it was removed since the question
+            return None  # it was removed since the question
         try:
             reading = _decode_reading(answer)
         except msgspec.DecodeError:
             self._offsets.setdefault(peer, None)
-            return
+            return None
         trip_ms = (now - reading.asked_at) * 1000
         if not 0 <= trip_ms <= _TRIP_MS_MAX:
-            return
+            return None
         low = reading.wall_ms - now * 1000
         known = self._offsets.get(peer)
         self._offsets[peer] = low + trip_ms / 2 if known is None else min(max(known, low), low + trip_ms)
@@ -242,6 +242,7 @@ class Clocks:
                 self._times[shard.number] = SteadyTime(now, ms + trip_ms / 2)
             elif ms and time is not None and shard.replica.leader == peer:
                 time.set_within(now, ms, ms + trip_ms)
+        return trip_ms / 1000
 
     def _middle(self) -> tuple[float, float] | None:
         """Returns the lower and the upper median of the offsets of the voters' wall clocks.

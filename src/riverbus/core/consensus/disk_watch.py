@@ -1,7 +1,7 @@
-"""Notices that this node's disk is full, or hangs: a write of the log has taken DISK_HANGS_S.
+"""Notices that this node's disk is full, or hangs: a flush has taken DISK_HANGS_S, and far longer than a majority's.
 
 The other nodes' disks still make a majority, so publishes go on. But a leader may not run far ahead of its own disk.
-So a node whose disk hangs hands over the shards that it leads.
+So a node whose disk hangs hands over the shards that it leads. If all disks are slow, no other leader would do better.
 
 A leader whose disk is full accepts only writes that free space. There are two signs of a full disk. The log waits for
 room: quotas, for one, can't be seen in another way. Or the file system has no *spare* space: none beyond the reserve,
@@ -21,7 +21,7 @@ from riverbus._native import Raft
 from riverbus.commands import FACTS, Command, LongTransaction, Order, Transaction
 from riverbus.core.model.budgets import Fill
 from riverbus.core.state.entries import decode_batch
-from riverbus.limits import DISK_HANGS_S, FLUSH_WAIT_S, GIB, KIB, MIB
+from riverbus.limits import DISK_HANGS_S, FLUSH_WAIT_S, GIB, KIB, MIB, SLOW_FLUSH_S_MAX
 from riverbus.messages import BusError, DiskFull, Overloaded
 from riverbus.messages.peer import PeerMessage, RaftMessage
 
@@ -30,6 +30,7 @@ _MARGIN_BYTES_MAX = 32 * MIB
 _TICK_SHARE = 1 / 12  # of the spare space may be logged in one tick
 _SMALL_BYTES = 256 * KIB  # ... but at least this much. It is also all that a snapshot leaves of a full disk
 _ROOM_WAIT_S = 5.0  # a follower waits so long for files that are being deleted, or for a snapshot's next try
+_SLOWER_FACTOR = 4  # the measurements of equal disks differ by less
 _MSG_APPEND = 3  # eraftpb.MessageType
 _NO_SNAPSHOT_ROOM = "the log's disk is full (the next snapshot needs what is free)"
 
@@ -79,6 +80,10 @@ class DiskWatch:
     def __init__(self) -> None:
         self._batch = 0  # awaited now
         self._since = 0.0
+        self._waited_s = 0.0
+        self._completed = 0
+        self._faded_at = -inf
+        self.flush_s = 0.0  # how long a flush takes now; 0 if that is less than a tick
         self.is_hanging = False
         self.is_full = False
         self.why_full = ""
@@ -99,17 +104,31 @@ class DiskWatch:
         self._waits_for_room_until = -inf
         self._can_make_room = False
 
-    def on_tick(self, now: float, flushed: int, completed: int, stall: str | None, slowdown: int = 1) -> None:
+    def on_tick(
+        self, now: float, flushed: int, completed: int, stall: str | None, slowdown: int = 1, majority_s: float = 0.0
+    ) -> None:
         """Updates whether the disk hangs or is full, from the log's progress.
 
         `flushed`, `completed`: the log's last batch, and its last one on disk. `stall`: why it waits for room.
         `slowdown`: a flush may take so many times as long as usual (large_writes.py).
+        `majority_s`: the flush time of the fastest majority (latencies.py).
         """
         self._stall = stall or ""
         self._judge()
+        self._measure_flush(now, flushed, completed)
+        self.is_hanging = self._waited_s >= slowdown * DISK_HANGS_S + _SLOWER_FACTOR * majority_s
+
+    def _measure_flush(self, now: float, flushed: int, completed: int) -> None:
+        """Updates `flush_s`. A slow flush fades out of it for as long as it has taken, or until a quick one."""
         if completed >= self._batch:
+            was_quick = completed > self._completed and not self._waited_s
+            if was_quick:
+                self._faded_at = now
             self._batch, self._since = flushed, now
-        self.is_hanging = completed < self._batch and now - self._since >= slowdown * DISK_HANGS_S
+        self._completed = completed
+        self._waited_s = now - self._since
+        self.flush_s = max(min(self._waited_s, SLOW_FLUSH_S_MAX), self._faded_at - now)
+        self._faded_at = now + self.flush_s
 
     def on_poll(self, shortage: str) -> None:
         """Records what the file system lacks. Unless `shortage` is empty, the disk counts as full."""

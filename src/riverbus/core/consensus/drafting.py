@@ -16,6 +16,7 @@ from typing import NamedTuple, TypeAlias
 
 from riverbus import limits
 from riverbus.commands import ScriptAnswers, ScriptCalls
+from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.replica import count_for_entry
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.loop.meter import DRAFT_FIXED_S
@@ -47,13 +48,16 @@ class Proposal(NamedTuple):
 class Drafter:
     """Runs the scripts of one shard's next entry on a draft. While it `is_busy`, each turn has to call `advance`."""
 
-    def __init__(self, shard: Shard, run_scripts: RunScripts, queue: RunQueue, timers: Timers) -> None:
+    def __init__(
+        self, shard: Shard, run_scripts: RunScripts, queue: RunQueue, timers: Timers, latencies: Latencies
+    ) -> None:
         self.is_busy = False
         self._shard = shard
         self._replica = shard.replica
         self._run_scripts = run_scripts
         self._queue = queue
         self._timers = timers
+        self._latencies = latencies
         self._waits_until = 0.0  # for the log to be applied
         self._task: Task[None] | None = None
         self._base: tuple[StateMachine, int] | None = None  # the state on which the task runs, and its index
@@ -76,7 +80,7 @@ class Drafter:
         if self._task is None:
             count, positions = self._next_entry()
             is_applied = last_index == machine.applied_index
-            has_waited_enough = not is_applied and self._timers.now >= self._waits_until
+            has_waited_enough = not is_applied and self._timers.now >= self._waits_until + self._latencies.answer_s
             if not positions or has_waited_enough:
                 return Proposal(time_ms, count)
             if not is_applied:

@@ -28,6 +28,7 @@ from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
 from riverbus.core.consensus.large_writes import RaftClock, count_to_propose
+from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reach import Contact, Deadline, leader_fault, missing_majority
 from riverbus.core.consensus.replica import Replicas
@@ -171,11 +172,13 @@ class ShardTurns:
     _clocks: Clocks
     _timers: Timers
     _disk: DiskWatch
+    contact: Contact
+    _latencies: Latencies
+    pauses_writes: Callable[[Shard], bool]  # see cluster/full_leader.py
     _touch: Callable[[], None]  # asks for another turn
 
     def __post_init__(self) -> None:
         self.group_commit = GroupCommit(self._timers, self._touch)
-        self.contact = Contact(self._links)
         self.raft_clock = RaftClock()
         self.deadline = Deadline(limits.CUT_OFF_S)
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
@@ -227,7 +230,8 @@ class ShardTurns:
             self.contact.on_tick()
         self.deadline.on_tick(now, self.has_majority)
         busy, self._busy = self._busy, set()
-        busy.update(range(-self._ticks % _IDLE_TICKS, len(self._shards), _IDLE_TICKS))
+        idle_ticks = 1 if self._latencies.flush_s else _IDLE_TICKS  # slow disks delay the heartbeats' answers, too
+        busy.update(range(-self._ticks % idle_ticks, len(self._shards), idle_ticks))
         shards = [self._shards[number] for number in sorted(busy)]
         skipping = {shard.number for shard in shards if shard.before_tick()}
         skipping.update(shard.number for shard in self._shards if shard.promise.is_running)  # it may not time out
@@ -352,7 +356,9 @@ class ShardTurns:
         """
         route, replica = shard.route, shard.replica
         route.is_disk_tight = self._disk.is_tight or self._disk.is_refusing
-        if replica.is_leader:
+        if replica.is_leader and self._disk.is_full and self.pauses_writes(shard):
+            route.why = FOR_LEADER
+        elif replica.is_leader:
             target = (replica.node, replica.term)
             while (batch := route.next_batch(target)) is not None:
                 seq, data = batch

@@ -35,6 +35,7 @@ class Intake:
         self._turns = turns
         self._disk = disk
         self._taken = OrderedDict[tuple[int, int], tuple[int, int]]()  # by shard and origin: the last term and number
+        self.paused: list[tuple[int | None, CheckedForward, int]] = []  # the arguments of `_submit`, in order
         self.users_changed = shards[USERS_SHARD].replica.applied_index  # no later entry has changed a user
 
     def take(self, peer: int | None, forward: CheckedForward) -> BusError | None:
@@ -60,9 +61,29 @@ class Intake:
         count = writes_in(forward.batch)
         if isinstance(count, BusError):
             return count
-        if (refusal := self._disk.refusal(forward.batch)) is not None:
+        return self._submit(peer, forward, count)
+
+    def resume(self) -> None:
+        """Submits or refuses the batches that have waited for a handover in vain. Call it at each tick.
+
+        After a handover it drops them: their senders learn from the next term's log that they are lost.
+        """
+        paused, self.paused = self.paused, []
+        for peer, forward, count in paused:
+            replica = self._shards[forward.shard].replica
+            leads_on = replica.is_leader and replica.term == forward.term
+            if leads_on and (refusal := self._submit(peer, forward, count)) is not None:
+                replica.reject([(peer, forward.seq, forward.batch)], refusal.code, refusal.reason)
+
+    def _submit(self, peer: int | None, forward: CheckedForward, count: int) -> BusError | None:
+        """Submits a batch of `count` writes, unless the disk makes it wait, or is a reason to refuse it."""
+        shard = self._shards[forward.shard]
+        if self.paused or (self._disk.is_full and self._turns.pauses_writes(shard)):
+            self.paused.append((peer, forward, count))
+            return None
+        if self._disk.is_refusing and (refusal := self._disk.refusal(forward.batch)) is not None:
             return refusal
-        replica.submit(peer, forward.seq, forward.batch)
+        shard.replica.submit(peer, forward.seq, forward.batch)
         charge_bytes = len(forward.batch) + count * limits.WRITE_BYTES
         if feed_of(forward.seq):
             self._turns.group_commit.on_batch(count, charge_bytes)

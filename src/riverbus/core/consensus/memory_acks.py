@@ -293,12 +293,15 @@ class Recovery:
         """True if Raft may get a message of this type now. Those of elections are dropped during recovery."""
         return not self.is_under_way or kind not in _VOTING
 
-    def on_tick(self) -> None:
-        """Asks the peers where the leader's log ends, or ends a recovery that has taken too long."""
+    def on_tick(self, vote_ticks: int = 0) -> None:
+        """Asks the peers where the leader's log ends, or ends a recovery that has taken too long.
+
+        `vote_ticks`: what slow disks and links add to an election.
+        """
         if not self.is_under_way:
             return
         self._ticks += 1
-        if self._ticks >= COMEBACK_TICKS:
+        if self._ticks >= COMEBACK_TICKS + 2 * vote_ticks:
             self.is_under_way = False
             return
         replica = self._replica

@@ -233,8 +233,6 @@ class Replica:
         self.large_index = 0  # the last large entry that this replica proposed in this term
         self._wants_clock_entry = False
         self.is_transferring = False  # another node is taking over: until then Raft takes no proposals
-        self._campaigns_in = 0  # ticks; 0: not before its election timeout
-        self._campaigns_every = 0
 
     @property
     def awaits_batch(self) -> int:
@@ -323,17 +321,7 @@ class Replica:
         self.advance()
 
     def on_peer_down(self, peer: int) -> None:
-        """Reports a lost link to Raft. If the peer leads, schedules an election without waiting for the timeout.
-
-        One after the other becomes a candidate, for two at once would split the votes, and again until there is a
-        leader: another node may notice the loss a little later. If the leader is alive, nodes that still have a
-        link to it ignore the candidates.
-        """
-        if peer == self.leader:
-            others = sorted(self.electorate.peers.difference({peer}, self.electorate.learners))
-            if self.node in others:
-                self._campaigns_in = 1 + 2 * ((others.index(self.node) + self.shard) % len(others))
-                self._campaigns_every = 2 * len(others)
+        """Reports a lost link to Raft. If the peer leads, the replica forgets that."""
         self.raft.report(peer, "unreachable")
         # A leader waits for a report of the snapshot that it has sent. The report may be lost with the link.
         self.raft.report(peer, "snapshot_failed")
@@ -341,17 +329,7 @@ class Replica:
 
     @property
     def needs_ticks(self) -> bool:
-        return self.is_transferring or bool(self._campaigns_in or self.gated_ticks)
-
-    def before_tick(self) -> None:
-        """Counts down to the next candidacy after a leader's link was lost, and campaigns when it is due."""
-        if self._campaigns_in and self.leader:
-            self._campaigns_in = 0
-        elif self._campaigns_in:
-            self._campaigns_in -= 1
-            if not self._campaigns_in:
-                self._campaigns_in = self._campaigns_every
-                self.raft.campaign()
+        return self.is_transferring or self.gated_ticks > 0
 
     def after_tick(self) -> None:
         """Counts the ticks that a paused entry has taken, and notices an abandoned transfer of leadership."""

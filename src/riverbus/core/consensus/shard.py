@@ -10,11 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from random import Random
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
 from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.batch_numbers import RightsCheck
+from riverbus.core.consensus.elections import ElectionTimer
+from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import EarlyApplier, MemoryAcks, Recovery
 from riverbus.core.consensus.prefetch import Prefetcher
@@ -84,6 +87,7 @@ class Shard:
     read_indexes: ReadIndexes
     lease: ReadLease
     promise: Promise
+    election: ElectionTimer
     keeper: SnapshotKeeper
     install: SnapshotInstall
     memory_acks: MemoryAcks
@@ -134,10 +138,12 @@ class Shard:
     def on_peer_down(self, peer: int) -> None:
         """Handles a lost link. If it led to the leader, the countdown to a candidacy begins when the promise ends."""
         has_lost_leader = peer == self.replica.leader
+        if has_lost_leader:
+            self.election.on_leader_lost()
         self.replica.on_peer_down(peer)
         self.memory_acks.on_link(peer)
         if has_lost_leader and self.promise.is_running and not self.recovery.is_under_way:
-            self.promise.when_free(self.replica.node, self.replica.before_tick)
+            self.promise.when_free(self.replica.node, self.election.count_down)
 
     def before_tick(self) -> bool:
         """Advances a recovery of lost entries, or else the countdown to a candidacy. True if Raft must skip the tick.
@@ -145,10 +151,13 @@ class Shard:
         A node that recovers begins no election.
         """
         if self.recovery.is_under_way:
-            self.recovery.on_tick()
+            self.recovery.on_tick(self.election.vote_ticks)
             return True
-        if self.replica.needs_ticks:
-            self.promise.when_free(self.replica.node, self.replica.before_tick)
+        if self.election.skips_tick():
+            return True
+        if self.election.campaigns_in:
+            self.promise.when_free(self.replica.node, self.election.count_down)
+            return True
         return False
 
     def on_tick(
@@ -181,9 +190,11 @@ class Shard:
         """True if the shard has work for the next tick."""
         has_snapshot = self.keeper.is_wanted or self.install.is_under_way
         counts_ticks = self.replica.needs_ticks or self.recovery.is_under_way or self.replica.prefetcher.is_stepping
+        is_electing = not self.replica.leader or not self.replica.has_committed_in_term
         return (
             has_snapshot
             or counts_ticks
+            or is_electing
             or bool(self.route.pending_bytes or self.large_ticks)
             or self.barriers.is_waiting
         )
@@ -290,6 +301,7 @@ def open_shard(
     journal: Journal,
     rights: RightsCheck,
     request_budget: RequestBudget,
+    latencies: Latencies,
 ) -> Shard:
     """Restores a shard from its newest snapshot, and builds its replica and the parts that work for it."""
 
@@ -324,6 +336,8 @@ def open_shard(
     clock = settings.lease_clock or (lambda: timers.now)
     lease = ReadLease(replica, links, clock)
     promise = Promise(replica, links, timers, clock)
+    random = Random(f"elections {settings.seed} {settings.node} {number}")
+    election = ElectionTimer(replica, latencies, host.batches, lambda: timers.now, random)
     indexes = ReadIndexes(replica, lease, memory_acks, settings.members, links, counters, settings.origin)
     return Shard(
         number,
@@ -333,6 +347,7 @@ def open_shard(
         indexes,
         lease,
         promise,
+        election,
         keeper,
         install,
         memory_acks,

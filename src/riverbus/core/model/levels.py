@@ -69,11 +69,13 @@ WITHDRAWALS = 12  # the table of revocations also has terminated users, and remo
 
 PIPELINES = 13  # a connection's commands travel to the leader between its scripts
 READ_LEASES = 13  # voters promise a leader to elect nobody else for a while
+FLUSH_REPORTS = 13  # nodes report slow flushes to each other
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (
     (PIPELINES, "mixed pipelines in one commit"),
     (READ_LEASES, "lease reads"),
+    (FLUSH_REPORTS, "timeouts that follow slow disks"),
 )
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"

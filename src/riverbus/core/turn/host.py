@@ -23,6 +23,7 @@ from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
 from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.replica import LogBatches, Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
@@ -46,6 +47,7 @@ class Hosting(Protocol):
     timers: Timers
     batches: LogBatches
     disk: DiskWatch
+    latencies: Latencies
     local: LocalState
     registry: Registry
 
@@ -102,6 +104,7 @@ class ReplicaHost:
             journal=registry.journal,
             rights=rights,
             request_budget=registry.request_budget,
+            latencies=engine.latencies,
         )
 
     def _users_index(self) -> int:
@@ -253,12 +256,14 @@ class ReplicaHost:
 
     def on_handover(self, shard: int) -> None:
         self.shards[shard].lease.give_up()
+        self.shards[shard].election.on_handover()
 
     def on_leader(self, replica: Replica) -> None:
         engine = self._engine
         if replica.leader:
             self._journal.on_leader(replica.shard, replica.term, replica.leader)
         self.shards[replica.shard].read_indexes.on_leader()
+        self.shards[replica.shard].election.on_leader()
         engine.drafters[replica.shard].reset()
         engine.maintenance.on_leader(self.shards[replica.shard])
         engine.feeds.has_news = True

@@ -18,6 +18,7 @@ from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.delivery.cluster_query import Questions
@@ -46,6 +47,7 @@ class Receiving(Protocol):
     count_watcher: CountWatcher
     turns: ShardTurns
     disk: DiskWatch
+    latencies: Latencies
     feeds: Feeds
     held_scripts: HeldScripts
     mark: Callable[[int], None]
@@ -94,6 +96,7 @@ class PeerInbox:
         for shard in engine.shards:
             shard.on_peer_down(peer)
             engine.mark(shard.number)
+        engine.latencies.on_peer_down(peer)
         engine.maintenance.on_peer_down(peer)
         engine.feeds.has_news = True
         engine.questions.on_lost(peer)
@@ -123,7 +126,8 @@ class PeerInbox:
                 else:
                     engine.registry.answer(question, lambda answer: engine.questions.answer(peer, asked, answer))
             case kinds.Answer(asked, answer) if asked == CLOCK_ASK:
-                engine.clocks.on_answer(peer, answer)
+                if (trip_s := engine.clocks.on_answer(peer, answer)) is not None:
+                    engine.latencies.on_trip(peer, trip_s)
             case kinds.Answer(asked, answer):
                 engine.questions.on_answer(asked, peer, answer)
             case kinds.SnapshotStatus(number, is_ok):
@@ -153,6 +157,8 @@ class PeerInbox:
                 engine.count_watcher.on_counts(peer, message)
             case kinds.Health():
                 engine.maintenance.on_health(peer, message)
+            case kinds.FlushTime():
+                engine.latencies.on_flush_time(peer, message)
             case kinds.RaftMessage(number, data):
                 if engine.shards[number].on_rare_raft(peer, data):
                     engine.mark(number)

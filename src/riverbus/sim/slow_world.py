@@ -1,0 +1,81 @@
+"""Makes all disks or all links slow, and checks that the cluster goes on (P7).
+
+The leaders must stay and commit. When one is killed, another must commit after few terms. The world stays slow for the
+faults that follow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from riverbus.core.consensus.replica import Replica
+from riverbus.sim.cluster import SimCluster
+from riverbus.sim.swarm import Weather
+
+_SPREAD_S = 8.0  # by then each shard is at its preferred leader
+_ELECTION_S = 7.0  # what a failover may take, besides its rounds
+_FAILOVER_ROUNDS = 12  # two elections and a first commit, each of whose steps may wait for the flush before it
+_STEADY_ROUNDS = 6
+_TERMS_MAX = 3
+
+
+class SlowWorld:
+    def __init__(self, world: SimCluster) -> None:
+        self._world = world
+        self._round_s = world.swarm.slow_flush_s + 2 * world.swarm.slow_link_s
+
+    def run(self, add_clients: Callable[[], None]) -> None:
+        """Lets the leaders settle, adds the clients, slows the world down, and checks it."""
+        world = self._world
+        world.clock.run_for(_SPREAD_S)
+        add_clients()
+        world.waits.expect_failovers()
+        self._slow_down()
+        self._demand_steady_leader()
+        if len(world.nodes) >= 3:
+            self._demand_failover()
+
+    def _slow_down(self) -> None:
+        world, swarm = self._world, self._world.swarm
+        if swarm.slow_flush_s:
+            for node in world.nodes:
+                node.disk.sync_s = (0.7 * swarm.slow_flush_s, swarm.slow_flush_s)
+        if swarm.slow_link_s:
+            world.network.weather = Weather(delay_s=(0.7 * swarm.slow_link_s, swarm.slow_link_s))
+
+    def _demand_steady_leader(self) -> None:
+        term = self._term()
+        half_s = max(_STEADY_ROUNDS * self._round_s / 2, 1.0)
+        self._world.clock.run_for(half_s)
+        index = self._applied_index()
+        self._demand(_ELECTION_S + half_s, lambda: self._applied_index() > index, "nothing was committed")
+        if self._term() != term:
+            self._world.say("P7", "", f"a term rose from {term} to {self._term()} without a fault")
+
+    def _demand_failover(self) -> None:
+        world = self._world
+        leader = world.leader_of(0, world.nodes)
+        if leader is None:
+            return
+        term = self._term()
+        leader.crash()
+        within_s = _ELECTION_S + _FAILOVER_ROUNDS * self._round_s
+        self._demand(within_s, lambda: world.is_led(world.nodes), "no new leader has committed")
+        if self._term() > term + _TERMS_MAX:
+            world.say("P7", "", f"a failover took {self._term() - term} terms")
+        leader.revive()
+
+    def _demand(self, within_s: float, is_done: Callable[[], bool], text: str) -> None:
+        if not self._world.clock.run_for(within_s, is_done):
+            self._world.say("P7", "", f"{text} within {within_s:.1f} s")
+
+    def _replicas(self) -> list[Replica]:
+        return [shard.replica for node in self._world.nodes if node.engine for shard in node.engine.shards]
+
+    def _term(self) -> int:
+        """Returns the newest term of shard 0."""
+        return max(replica.term for replica in self._replicas() if replica.shard == 0)
+
+    def _applied_index(self) -> int:
+        """Returns the sum over all replicas: clients may write to any shard."""
+        return sum(replica.applied_index for replica in self._replicas())
