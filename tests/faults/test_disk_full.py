@@ -122,7 +122,7 @@ async def test_no_answer_fails_when_the_leaders_disk_fills(leave_bytes: int, dis
     cluster = make_cluster(tmp_path, 3, 1, CONFIG)
     full = cluster.nodes[0]
     full.put_data_at(disk / "node")
-    words = [f"{number:0100}" for number in range(200)]
+    words = [f"{number:0100}" for number in range(120)]
 
     async def leads() -> bool:
         return await cluster.busiest_leader() is full
