@@ -205,9 +205,10 @@ FULL = {
         reach={"answers_whole": 5, "answers_repeated": 5, "answers_abandoned": 3, "homes_lost": 1},
     ),
     "restored_writers": Kind(stormy(6, RESTORED_WRITERS), reach={"answers_lost": 1}),
+    "all_slow": Kind(replace(stormy(3), is_slow=True), seeds=4, reach={"acked": 100, "elections": 6}),
     "lagging_gateways": Kind(stormy(5, NO_DISK | LAG), reach={"fallbacks": 1}, never=("gaps",)),
     "million_subscribers": Kind(
-        replace(DRAWN, nodes=3, chaos_s=8.0, publishes_per_s=20.0, gateways=(100, 100), crowd=10_000),
+        replace(DRAWN, nodes=3, chaos_s=8.0, publishes_per_s=20.0, gateways=(100, 100), crowd=10_000, is_slow=False),
         reach={"homes_lost": 1}, never=("miscounted",), measure=crowds,
     ),
     "short_memory": Kind(
