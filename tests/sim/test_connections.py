@@ -175,6 +175,48 @@ def test_a_node_out_of_reach_is_named_unless_the_client_was_found(fault):
     assert asker.do(f"CLIENT KILL ID {near.id}") == 1
 
 
+def without_a_node(world, fault):
+    """Stops a follower that has no worker, and returns the other processes once the edges have homes."""
+    ill = next(node for node in leader_and_followers(world)[1:] if node is not world.gateways[0].parent)
+    getattr(ill, fault)()
+    world.clock.run_for(8.0)
+    return [each for each in (*world.nodes, *world.gateways) if each is not ill]
+
+
+@pytest.mark.parametrize("fault", ["pause", "crash"])
+def test_a_client_that_has_left_counts_as_none_while_a_node_is_down(world, fault):
+    processes = without_a_node(world, fault)
+    asker, leavers = Caller(processes[0]), [Caller(each) for each in processes]
+    for each in leavers:
+        each.link.hang_up()
+    world.clock.run_for(0.2)
+    for id_ in (7, *[each.id for each in leavers]):
+        assert [asker.do(f"CLIENT KILL ID {id_}"), asker.do(f"CLIENT UNBLOCK {id_}")] == [0, 0]
+
+
+def test_a_kill_by_local_address_needs_only_the_node_that_has_it(world):
+    first, second, *_, edge = without_a_node(world, "crash")
+    asker, victims = Caller(first), [Caller(second), Caller(edge)]
+    assert asker.do(f"CLIENT KILL LADDR 10.0.0.{first.id}:6380") == 0
+    assert asker.do(f"CLIENT KILL LADDR 10.0.0.{second.id}:6380 TYPE pubsub") == 0
+    for each in victims:
+        assert asker.do(f"CLIENT KILL LADDR {each.link.session.local_address}") == 1
+    assert not still_open(victims)
+    host, port = asker.do("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
+    assert asker.do(f"CLIENT KILL LADDR {host.decode()}:{port.decode()}") == 0
+    assert "could not reach" in str(asker.do("CLIENT KILL LADDR 10.0.0.77:6380"))
+
+
+@pytest.mark.parametrize("verb", ["KILL ID", "UNBLOCK"])
+def test_a_client_is_found_while_its_edge_changes_home(world, verb):
+    edge = world.gateways[1]
+    asker = Caller(next(node for node in world.nodes if node is not edge.home))
+    reader = Caller(edge, "XREAD BLOCK 0 STREAMS s $")
+    edge.home.pause()
+    assert asker.do(f"CLIENT {verb} {reader.id}") == 1
+    assert reader.replies == [None] if verb == "UNBLOCK" else not reader.link.is_open
+
+
 @pytest.mark.parametrize(("number", "title"), [(0, "gateway-101"), (1, "edge gateway-102")])
 def test_a_silent_gateway_of_another_node_is_named(world, number, title):
     gateway = world.gateways[number]

@@ -2,6 +2,7 @@
 
 Each is a job (core/sessions/everywhere.py) in three layers: the handler asks the nodes, a node asks its gateways, and
 each process searches its sessions. KILL and UNBLOCK fail if their client may be at a process that was not reached.
+A client never changes its process, so the one that has given out an id knows whether that client has left.
 
 A gateway's client may have a proxy at the node. Only one of the two represents it: the proxy while it is pinned,
 blocked or the one that asks, and otherwise the gateway's session. The node names those that gateways leave out.
@@ -9,7 +10,7 @@ blocked or the one that asks, and otherwise the gateway's session. The node name
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 
@@ -26,7 +27,8 @@ from riverbus.core.handlers.reads import by_inquiring
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.refusals import NO_SUCH_CLIENT, UNBLOCKED
-from riverbus.core.sessions.everywhere import GATEWAY_WAIT_S
+from riverbus.core.ports.interfaces import NodeAddress
+from riverbus.core.sessions.everywhere import GATEWAY_WAIT_S, Gathered
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply, Verbatim
@@ -51,6 +53,7 @@ class _Listing(msgspec.Struct):
 class _Lines(msgspec.Struct):
     lines: dict[int, bytes] = {}
     has_more: bool = False
+    is_gone: bool = False  # the listing is for one id, and that client has left this process
 
 
 _Pages = dict[int, _Lines]  # of one node, by origin
@@ -68,6 +71,7 @@ class _Killed(msgspec.Struct):
     count: int
     lacks_user: bool
     may_be_behind: bool = False  # it may let the user log in again
+    has_address: bool = False  # clients reach it under the address of LADDR
 
 
 class _Unblocking(msgspec.Struct):
@@ -103,15 +107,37 @@ def _is_own(registry: Registry, id_: int | None) -> bool:
     return id_ in registry.by_id and not registry.by_id[id_].is_proxy
 
 
-def _peers_to_ask(registry: Registry, id_: int | None) -> Sequence[int]:
-    """Returns the other nodes, unless the client is this one's own."""
-    return () if _is_own(registry, id_) else registry.everywhere.peer_nodes()
+def _is_decided_here(registry: Registry, id_: int | None) -> bool:
+    """True if no other process can have the client."""
+    return id_ is not None and (_is_own(registry, id_) or registry.is_gone(id_))
 
 
-def _is_listed(session: Session, id_: int) -> Task[bool]:
-    """Returns whether a process in reach has the client with this id."""
+def _settle(
+    session: Session, id_: int, nodes: Collection[int], repeat: Callable[[list[int]], Task[int]]
+) -> Task[int | None]:
+    """Returns the count of a job that has missed some process, and done nothing to its client. None: it is unknown.
+
+    `nodes` have answered. If one has the client now, its edge may have come there after the job. So `repeat` does the
+    job again, here and at the given peers. Its 0 holds only if the client is at the same node before and after.
+    """
+    peers = [each for each in session.registry.everywhere.peer_nodes() if each in nodes]
+    homes, is_gone = yield from _locate(session, id_, peers)
+    if is_gone:
+        return 0
+    if not homes:
+        return None
+    peers = [each for each in peers if each in homes]
+    if count := (yield from repeat(peers)):
+        return count
+    later_homes, is_gone = yield from _locate(session, id_, peers)
+    return 0 if is_gone or later_homes == homes else None
+
+
+def _locate(session: Session, id_: int, peers: Sequence[int]) -> Task[tuple[set[int], bool]]:
+    """Returns the nodes that list a client, and whether it is known to have left."""
     listing = _Listing(ClientList((id_,), None), session.id)
-    return bool((yield from _all_lines(session.registry, listing, _list_at_node(session.registry, listing))))
+    pages = yield from _ask_for_pages(session.registry, listing, _list_at_node(session.registry, listing), peers)
+    return {node for node, _, page in pages if page.lines}, any(page.is_gone for _, _, page in pages)
 
 
 def _incomplete(outcome: str, unreached: Mapping[str, str]) -> ErrorReply:
@@ -143,7 +169,7 @@ def _all_lines(registry: Registry, listing: _Listing, own: Task[_Pages]) -> Task
     """Returns the lines of the cluster's clients by id. `own` makes this node's first pages."""
     lines: dict[int, bytes] = {}
     size = 0
-    pages = yield from _ask_for_pages(registry, listing, own, _peers_to_ask(registry, None))
+    pages = yield from _ask_for_pages(registry, listing, own, registry.everywhere.peer_nodes())
     while pages and size <= limits.OUTBOX_REPLIES_BYTES_MAX:  # a longer reply is refused
         node, origin, page = pages.pop(0)
         lines |= page.lines
@@ -178,7 +204,7 @@ def _list_at_node(registry: Registry, listing: _Listing, is_paged: bool = True) 
     def task() -> Task[_Pages]:
         pages = {}
         if _NODE_ITSELF in origins:
-            pages[_NODE_ITSELF] = yield from (_page(own, listing) if is_paged else _lines(own, listing, None))
+            pages[_NODE_ITSELF] = yield from (_page(registry, own, listing) if is_paged else _lines(own, listing, None))
         answers = yield from ask_gateways(_LIST, as_given(listing), _Lines, origins, GATEWAY_WAIT_S)
         return pages | {origin: page for origin, _, page in answers}
 
@@ -187,12 +213,15 @@ def _list_at_node(registry: Registry, listing: _Listing, is_paged: bool = True) 
 
 def _report_lines(registry: Registry, given: Given) -> Task[_Lines]:
     listing = from_given(given, _Listing)
-    return _page([each for each in registry.by_id.values() if each.id not in listing.spared], listing)
+    return _page(registry, [each for each in registry.by_id.values() if each.id not in listing.spared], listing)
 
 
-def _page(sessions: list[Session], listing: _Listing) -> Task[_Lines]:
+def _page(registry: Registry, sessions: list[Session], listing: _Listing) -> Task[_Lines]:
     rest = sorted([each for each in sessions if each.id > listing.after], key=attrgetter("id"))
-    return _lines(rest, listing, _PAGE_BYTES // listing.sharers)
+    page = yield from _lines(rest, listing, _PAGE_BYTES // listing.sharers)
+    ids = listing.command.ids or ()
+    page.is_gone = len(ids) == 1 and registry.is_gone(ids[0])
+    return page
 
 
 def _lines(sessions: list[Session], listing: _Listing, most_bytes: int | None) -> Task[_Lines]:
@@ -235,9 +264,10 @@ def client_kill(session: Session, command: ClientKill) -> Reply:
 
 def _kill_everywhere(session: Session, killing: _Killing, own: Task[_Killed]) -> Steps:
     registry, command = session.registry, killing.command
-    # A user is unknown only if all nodes lack it.
-    peers = _peers_to_ask(registry, command.id) if command.user is None else None
-    answers, unreached = yield from registry.everywhere.run(_NODE_KILL, as_given(killing), _Killed, own, peers)
+    is_decided_here = _is_decided_here(registry, command.id)
+    peers = () if is_decided_here and command.user is None else None  # a user is unknown only if all nodes lack it
+    gathered = yield from registry.everywhere.run(_NODE_KILL, as_given(killing), _Killed, own, peers)
+    answers, unreached = gathered
     for node, answer in answers.items():
         if answer.may_be_behind:
             unreached[name_of(node)] = "it may lack the latest changes of users"
@@ -248,11 +278,32 @@ def _kill_everywhere(session: Session, killing: _Killing, own: Task[_Killed]) ->
     if not session.is_closed and _is_meant(session, killing):
         session.close_when_answered()
         count += 1
+    if command.local_address is not None:
+        unreached = _unreached_at(registry, command.local_address, gathered)
     means_one = command.id is not None or command.address is not None
-    is_complete = not unreached or (means_one and count > 0)
-    if not is_complete and command.id is not None:
-        is_complete = yield from _is_listed(session, command.id)
-    return _kill_reply(command, count) if is_complete else _incomplete(f"closed {count} of the connections", unreached)
+    if not unreached or is_decided_here or (means_one and count > 0):
+        return _kill_reply(command, count)
+    if command.id is not None:
+        settled = yield from _settle(session, command.id, answers, partial(_kill_again, registry, killing))
+        if settled is not None:
+            return settled
+    return _incomplete(f"closed {count} of the connections", unreached)
+
+
+def _kill_again(registry: Registry, killing: _Killing, peers: Sequence[int]) -> Task[int]:
+    own = _kill_at_node(registry, killing)
+    answers, _ = yield from registry.everywhere.run(_NODE_KILL, as_given(killing), _Killed, own, peers)
+    return sum(each.count for each in answers.values())
+
+
+def _unreached_at(registry: Registry, local_address: bytes, gathered: Gathered[_Killed]) -> dict[str, str]:
+    """Returns the unreached processes that may listen at an address: those of its node, or all if that is unknown."""
+    address = text_of(local_address)
+    owners = {name_of(node) for node, answer in gathered.answers.items() if answer.count or answer.has_address}
+    owners |= {name_of(it.node) for it in registry.backend.topology().nodes if it == NodeAddress.of(it.node, address)}
+    if not owners:
+        return gathered.unreached
+    return {name: why for name, why in gathered.unreached.items() if name.partition("/")[0] in owners}
 
 
 def _kill_reply(command: ClientKill, count: int) -> Reply:
@@ -285,11 +336,13 @@ def _kill_present(registry: Registry, killing: _Killing) -> Task[_Killed]:
     meant = [each for each in own if each.id != killing.killer and _is_meant(each, killing)]
     user = killing.command.user
     lacks_user = user is not None and registry.users.get(text_of(user)) is None
+    address = killing.command.local_address
+    has_address = address is not None and any(each.local_address.encode() == address for each in own)
 
     def task() -> Task[_Killed]:
         count = yield from _kill(meant)
         answers = yield from ask_gateways(_KILL, as_given(replace(killing, spared=spared)), int, wait_s=GATEWAY_WAIT_S)
-        return _Killed(count + sum(more for _, _, more in answers), lacks_user)
+        return _Killed(count + sum(more for _, _, more in answers), lacks_user, has_address=has_address)
 
     return task()
 
@@ -331,7 +384,7 @@ def client_unblock(session: Session, command: ClientUnblock) -> Reply:
     """Ends another connection's wait, as its timeout would or with an error. Answers 1 if it was blocked."""
     if _unblock(session.registry, command):
         return 1
-    if _is_own(session.registry, command.id):
+    if _is_decided_here(session.registry, command.id):
         return 0
     return by_inquiring(session, _unblock_everywhere(session, _Unblocking(command)), is_alone=True)
 
@@ -339,12 +392,19 @@ def client_unblock(session: Session, command: ClientUnblock) -> Reply:
 def _unblock_everywhere(session: Session, unblocking: _Unblocking) -> Steps:
     registry, id_ = session.registry, unblocking.command.id
     own = _unblock_at_node(registry, unblocking)
-    peers = _peers_to_ask(registry, id_)
-    answers, unreached = yield from registry.everywhere.run(_NODE_UNBLOCK, as_given(unblocking), int, own, peers)
+    answers, unreached = yield from registry.everywhere.run(_NODE_UNBLOCK, as_given(unblocking), int, own)
     if any(answers.values()):
         return 1
-    is_complete = not unreached or (yield from _is_listed(session, id_))
-    return 0 if is_complete else _incomplete("found no such client", unreached)
+    if not unreached:
+        return 0
+    settled = yield from _settle(session, id_, answers, partial(_unblock_again, registry, unblocking))
+    return _incomplete("found no such client", unreached) if settled is None else settled
+
+
+def _unblock_again(registry: Registry, unblocking: _Unblocking, peers: Sequence[int]) -> Task[int]:
+    own = _unblock_at_node(registry, unblocking)
+    answers, _ = yield from registry.everywhere.run(_NODE_UNBLOCK, as_given(unblocking), int, own, peers)
+    return int(any(answers.values()))
 
 
 def _unblock_at_node(registry: Registry, unblocking: _Unblocking) -> Task[int]:

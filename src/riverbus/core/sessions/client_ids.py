@@ -6,9 +6,7 @@ each run of a process counts up from a random point. Two clients then share an i
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from hashlib import blake2b
-from itertools import count
 
 from riverbus.limits import GATEWAY_CLIENT_IDS
 
@@ -17,7 +15,7 @@ _ROOM = 2**46  # enough for 100,000 connections a second for 22 years
 _FIRST_IDS = range(GATEWAY_CLIENT_IDS, _EXACT_MAX - _ROOM)
 
 
-def client_ids(origin: int) -> Iterator[int]:
-    """Returns the ids for the clients of the process with this boot id."""
+def first_client_id(origin: int) -> int:
+    """Returns the id for the first client of the process with this boot id."""
     drawn = int.from_bytes(blake2b(origin.to_bytes(8), digest_size=16).digest())
-    return count(_FIRST_IDS[drawn % len(_FIRST_IDS)])
+    return _FIRST_IDS[drawn % len(_FIRST_IDS)]

@@ -9,6 +9,7 @@ PUBSUB's questions from other nodes come to `answer`; a state that was replaced 
 
 from __future__ import annotations
 
+import itertools
 from abc import abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -42,7 +43,7 @@ from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL, PIPELINE_TOO_LARGE
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.sessions.applied import Applied
 from riverbus.core.sessions.backpressure import Backpressure, Pause
-from riverbus.core.sessions.client_ids import client_ids
+from riverbus.core.sessions.client_ids import first_client_id
 from riverbus.core.sessions.client_memory import ClientMemory
 from riverbus.core.sessions.clients import Clients
 from riverbus.core.sessions.command_logs import Monitors, Slowlog
@@ -143,11 +144,20 @@ class Registry(Delivery):
         self.rejected = 0  # connections that the front refused, which counts them here
         self.turn = 0  # the number of turns that have ended
         self.seeds = 0  # how many random numbers commands have drawn
-        self.ids = client_ids(origin)
+        self._first_id = first_client_id(origin)
+        self.ids = itertools.count(self._first_id)
         self._take_directly(handlers if direct is None else direct, batched or {})
         self.gateways = Gateways(self, self.slowlog)
         self.everywhere = Everywhere(self, self.gateways.lost_edges, others)
         Clients(self, self).add_reports()
+
+    def is_gone(self, id_: int) -> bool:
+        """True if surely no client of the cluster has this id: it has left this process, or is below all ids.
+
+        It uses up an id.
+        """
+        is_nowhere_else = id_ < limits.GATEWAY_CLIENT_IDS or self._first_id <= id_ < next(self.ids)
+        return is_nowhere_else and id_ not in self.by_id
 
     def open(
         self,
