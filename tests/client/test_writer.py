@@ -356,3 +356,16 @@ def test_the_sync_pipe_sends_and_stops_while_its_model_blocks():
         speaks.set()
         assert closed.wait(deadline(10))
         assert (page, list(reader), answer.attempt, stream.how_ended()) == (["Hel", "lo"], [], 2, "stopped")
+
+
+@virtual
+async def test_a_silent_writer_keeps_its_stream_whichever_node_is_cut_off():
+    async with EmbeddedCluster() as cluster:
+        stream = cluster.connect().stream("a")
+        async with stream.writer(lease=8) as answer:
+            await answer.write("Hel")
+            for node in cluster.numbers:
+                async with cluster.partition(node):
+                    await asyncio.sleep(10)
+            await answer.write("lo")
+        assert answer.end == "complete"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from typing import NamedTuple, Self, cast
@@ -24,6 +24,7 @@ from riverbus.runtime.listening import listen_at_first
 from riverbus.runtime.security.tls import Certificates
 
 _SHUTDOWN_S = 1.0  # for requests in flight when the server closes
+_FIRST_BYTE_S = 0.2  # a new connection is idle too, until its request arrives
 PHRASES = {status.value: status.phrase for status in HTTPStatus}
 
 
@@ -62,6 +63,7 @@ class HttpServer:
         self.tasks: set[asyncio.Task[None]] = set()  # of requests in flight
         self.intake = Intake(lambda _connections, requests, _size: serve(requests), sys.maxsize)
         self._ports: list[Port] = []
+        self._is_closing_idle = False
 
     async def start(
         self,
@@ -98,9 +100,20 @@ class HttpServer:
             port.stop_listening()
 
     def close_idle(self) -> None:
-        for connection in list(self.connections):
-            if connection.is_idle:
-                connection.transport.close()
+        _close_if_idle(list(self.connections))
+
+    def close_idle_soon(self) -> None:
+        """Closes those of the present connections that are idle in a moment. Further calls until then do nothing."""
+        if self._is_closing_idle:
+            return
+        self._is_closing_idle = True
+        present = set(self.connections)
+
+        def close() -> None:
+            self._is_closing_idle = False
+            _close_if_idle(present & self.connections)
+
+        self._loop.call_later(_FIRST_BYTE_S, close)
 
     async def wait_empty(self, timeout_s: float) -> None:
         """Returns when all connections and requests have ended, or the time is over."""
@@ -214,6 +227,12 @@ class Unread:
 
     def forget(self, connection: Connection) -> None:
         self._bytes -= self._sizes.pop(connection, 0)
+
+
+def _close_if_idle(connections: Iterable[Connection]) -> None:
+    for connection in connections:
+        if connection.is_idle:
+            connection.transport.close()
 
 
 def connection_of(request: Request) -> Connection:

@@ -443,7 +443,8 @@ class Gateway(CoreBase):
 
         It ignores elections and a change of home, which are over in a moment.
         """
-        return not self.is_started or self.pusher.is_alone or (self._pulse.is_unfit and not self.has_other_homes)
+        is_cut_off = self.pusher.is_alone or (self.deadline.is_cut_off and self._pulse.is_cut_off)
+        return not self.is_started or is_cut_off or (self._pulse.is_unfit and not self.has_other_homes)
 
     def invariants(self) -> None:
         self.registry.invariants()

@@ -64,6 +64,8 @@ _NO_ROUTE = "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and 
 _MISSING = Route("", (), one_by_one(lambda _: text(404, _NO_ROUTE)))
 _STOPS = Failure(4200, "this node stops")
 _HEAD_TOO_LONG = (414, 431)
+_UNAVAILABLE = (503, 504)
+_NO_ROOM = 507
 _ABOUT_S = 1.0
 _SLICE_S = 0.1  # a draining node disconnects its clients in slices, so far apart
 _IDLE_S = 1.0  # a draining node then closes idle HTTP connections; until then, it closes each after a response
@@ -185,7 +187,23 @@ class PusherServer:
             self.turn.enter()  # for the time
         if response.status in _HEAD_TOO_LONG:
             self.pusher.registry.counters.drop(WEB_OVERSIZED, self.address_of(exchange).host)
+        elif response.status in (*_UNAVAILABLE, _NO_ROOM):
+            self._send_elsewhere(exchange, response.status)
         refusals.note(exchange, response.status, response.body.decode(errors="replace").strip())
+
+    def _send_elsewhere(self, exchange: Exchange, status: int) -> None:
+        """Closes the connection after a failure that another node may not have.
+
+        A TCP balancer chooses a node only for a new connection. So a process that is not ready closes its idle ones
+        too: a writer's lease would lapse while it tried each connection of its pool.
+        """
+        is_unavailable = status in _UNAVAILABLE
+        is_unfit = self._core.is_unfit()
+        if is_unavailable or is_unfit:
+            exchange.request.keep_alive = False
+        is_check = exchange.target.route.methods == HEALTH_CHECK  # it also fails at a node that still serves reads
+        if is_unavailable and is_unfit and not is_check:
+            self.http.close_idle_soon()
 
     def weigh(self, exchange: Exchange) -> None:
         """Counts a large response as unread, and aborts connections if too much is unread.
