@@ -144,7 +144,7 @@ failover: setup clients  ## clients in seven languages while nodes die, for docs
 	cargo build --release --locked --manifest-path tests/clients/rust/Cargo.toml --target-dir $(CLIENTS)/rust
 	mvn --quiet --batch-mode --file tests/clients/java dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(CLIENTS)/java
 	javac -nowarn -d $(CLIENTS)/java/classes -cp "$(CLIENTS)/java/*" tests/clients/java/Failover.java
-	$(PYTEST) -m long -s tests/clients/test_failover.py
+	$(PYTEST) -m long -s tests/clients/test_failover.py tests/clients/test_restarts.py
 
 run: $(VENV)/.built  ## a cluster of three on this machine
 	@$(BIN)/riverbus dev --nodes 3

@@ -118,7 +118,7 @@ class GatewayDriver(Process):
 
         `others` are the addresses that can take them. None: a load balancer knows some, behind the same address.
         """
-        draining = [send_away(self.clients, others)]
+        draining = [send_away(self.clients, others, self.config.resp)]
         if others is None or others():
             draining.append(self.pusher.send_away(self.config.http.drain / 1000))
         await asyncio.gather(*draining)

@@ -305,7 +305,7 @@ class Node(OperatedNode):
 
     async def _send_away(self, engine: Engine) -> None:
         assert self.clients is not None
-        draining = [send_away(self.clients, lambda: self._other_addresses(engine))]
+        draining = [send_away(self.clients, lambda: self._other_addresses(engine), self.config.resp)]
         if self.pusher is not None and self._other_addresses(engine):
             draining += [self.pusher.send_away(self.config.http.drain / 1000), self._edges.send_away()]
         if self.workers is not None:

@@ -21,6 +21,9 @@ func say(words ...any) {
 }
 
 func goRedis(mode string, places []string, name string) redis.UniversalClient {
+	if mode == "direct" || mode == "haproxy" {
+		return redis.NewClient(&redis.Options{Addr: places[0], ClientName: name})
+	}
 	options := &redis.UniversalOptions{Addrs: places, ClientName: name, Password: os.Getenv("PASSWORD"), DialerRetries: 1}
 	if mode == "sentinel" {
 		options.MasterName = master

@@ -168,6 +168,11 @@ class Resp(_ClientPort):
         description="HOST:PORT announced to clients of Sentinel and of a cluster; default: resp.listen, or its "
         "port with the host of the peer address",
     )
+    redirect: Annotated[Literal["auto", "always", "never"], BeforeValidator(parse_choice)] = Field(
+        default="auto",
+        description='whether a stopping node gives clients another node\'s address: "auto" only those that return to '
+        'their URL, "always" also those that keep it; use "never" behind a proxy or a port mapping',
+    )
     publish_count: Annotated[Literal["cluster", "local"], BeforeValidator(parse_choice)] = Field(
         default="cluster",
         description='the receivers that PUBLISH counts: "cluster" for those of all nodes, "local" for this node\'s',
