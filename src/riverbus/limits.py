@@ -517,12 +517,20 @@ REVOCATIONS_PART = 16  # users of all apps, within a day: 700,000 with 4 GiB. Ea
 REVOCATIONS_MIN = 10_000
 APP_IDS_PART = 32  # with those of removed apps, which are never forgotten: 230,000 with 4 GiB
 APP_IDS_MIN = 50_000
-HOOKS_PART = 32  # hooks that wait for their webhooks: 390,000 with 4 GiB. The oldest go first
+HOOKS_PART = 32  # hooks that wait for their webhooks: 390,000 with 4 GiB. The largest app's oldest go first
 HOOKS_MIN = 65_536
 HOOKS_BYTES_MIN = 32 * MIB  # the memory of that minimum, with 300 bytes for each
 EXPIRED_PER_WRITE = 2  # rows that a write frees: more than it adds
 TABLE_ROWS_PER_STEP = 256  # rows that one step changes or sends: some 5 ms among a million
 ROW_WORK = 5  # a change of an offset or a revocation takes as long as so many small writes
+EXPIRED_WHEN_FULL = 32  # revocations that a write frees before it is refused: a millisecond
+
+# Reserves for the apps that have not filled a table (core/model/shares.py), as a part of its limit: 8 stands for an
+# eighth. A change of the first two needs a level.
+REVOCATIONS_RESERVE_PART = 1  # a ban matters more than this memory
+TABLES_RESERVE_PART = 8  # presence and the offsets of web clients, which take memory from keys
+PROCESS_RESERVE_PART = 4  # request bodies, messages that wait for a provider's keys, and the rate of hooks
+WEB_CLIENTS_RESERVE_PART = 15  # this one lies within `limits.sessions`, as file descriptors end there: its last 1/16
 
 # Web clients (core/pusher/): browsers, and other clients of the Pusher protocol.
 WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a client's message without the data that its app allows; more disconnects it
@@ -565,6 +573,7 @@ HOOKS_SEEN_PER_SECOND = 1000  # client events of a node's clients that have a we
 HOOK_ANSWER_S = 10.0  # a webhook has so long to answer
 HOOK_ANSWER_BYTES_MAX = 64 * KIB  # no more of its answer is read
 HOOK_RETRY_S_MAX = 60.0  # the longest time between two tries
+HOOKS_UNWANTED_S = 30.0  # a node that has had no webhook leaves hooks for at least so long: a reload may bring one
 CACHE_MISS_S = 10.0  # the time between two hooks that say that a cache channel has no event
 COUNTED_CHANNELS_MAX = 4096  # the subscribers of so many channels are counted in one second; others wait
 WEB_AWAY_MS = 30_000  # a client that resumes by its name is forgotten when it was away for so long

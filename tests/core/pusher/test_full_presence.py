@@ -90,3 +90,10 @@ def test_a_member_stays_out_if_the_same_entry_makes_room_after_it(full):
     submit_one(engine, 0, PresenceUpdate(engine.pusher.presence._origin, gone=((b"1:b", b""),)))
     full.home.settle()
     assert told(page) == []
+
+
+def test_a_member_of_another_app_still_joins(full):
+    page = Browser(full.pusher, replace(APP, id="2", prefix=b"2:"))
+    enter(page, "ann")
+    full.home.settle()
+    assert [event for event, _ in told(page)] == ["subscription_succeeded"]

@@ -393,8 +393,12 @@ def test_a_hook_is_still_tried_after_most_of_a_day(node: FakeNode) -> None:
     pusher, poster, app = edge_with(node, Webhook(url=URL, retry_s=86_400.0))
     Page(pusher, app).join("chat", "ann")
     node.settle()
-    [job] = pusher.hooks._receivers[0].backlogs[b"1:chat"]
-    job.tries = 1200
+    poster.answer(is_taken=False)
+    [backlog] = pusher.hooks._senders[0].backlogs.values()
+    for _ in range(1200):
+        backlog.count_try(backlog.find(1))
+    poster.take()
+    node.advance(1.0)
     poster.answer(is_taken=False)
     node.advance(limits.HOOK_RETRY_S_MAX)
     assert len(poster.take()) == 2
@@ -414,7 +418,7 @@ def test_a_long_queue_is_read_and_handed_over_in_steps_and_keeps_its_order(node:
     hooks = tuple(Hook("member_added", b"1:chat", b'{"user_id":%d}' % number) for number in range(700))
     submit_one(node, 0, QueueHooks(hooks[:600]))
     node.settle()
-    assert len(pusher.hooks._open[0]) == limits.TABLE_ROWS_PER_STEP
+    assert len(list(pusher.hooks._open[0].starting_at(0))) == limits.TABLE_ROWS_PER_STEP
     node.advance(0.1)
     node.advance(0.1)
     for url in ("https://wrong.example", OTHER):
@@ -428,3 +432,10 @@ def test_a_long_queue_is_read_and_handed_over_in_steps_and_keeps_its_order(node:
     assert {url for url, _, _ in poster.requests} == {OTHER}
     assert [event["user_id"] for event in poster.take()] == list(range(700))
     assert not waiting(node)
+
+
+def test_the_rate_of_hooks_has_a_reserve_for_other_apps(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "HOOKS_SEEN_PER_SECOND", 10)
+    add = edge_of(node, APP).sightings.add
+    hooks = Hook("client_event", b"1:room"), Hook("client_event", b"2:room")
+    assert [sum(add(hook, lambda _: None) for _ in range(20)) for hook in hooks] == [10, 2]

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from riverbus import limits
 from riverbus.commands import WithdrawAccess
 from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher import users
 from riverbus.core.pusher.signatures import sign
 from riverbus.core.pusher.withdrawals import CLUSTER, withdraw
 from riverbus.messages.pusher import ClientEvent, Join, Quit, SignIn, Webhook
@@ -33,9 +34,9 @@ class Site(Place):
             self.linked = self.home.add_gateway(is_worker=kind == "worker")
             self.core = self.linked.gateway
 
-    def take(self, scope: str, user: str = "ann", at=None) -> dict[str, str]:
+    def take(self, scope: str, user: str = "ann", at=None, app=APP) -> dict[str, str]:
         answers = []
-        withdraw((at or self.core).pusher, APP, user, scope, 0, answers.append)
+        withdraw((at or self.core).pusher, app, user, scope, 0, answers.append)
         self.home.settle()
         for _ in range(100):
             if not answers:
@@ -235,3 +236,45 @@ def test_a_removal_outlasts_a_restart() -> None:
     page = Browser(site.home.engine.pusher, APP)
     page.say(Join(TEAM, old), Join(OWN, old))
     assert page.session.private_names() == [OWN]
+
+
+def test_a_ban_is_not_confirmed_if_its_sync_times_out(site, monkeypatch) -> None:
+    pusher, ann = site.home.engine.pusher, site.member()
+    persist = pusher.persist_commit_indexes
+
+    def with_a_stalled_disk(done) -> None:
+        monkeypatch.setattr(site.home, "sync_log", lambda: None)
+        monkeypatch.setattr(type(site.home), "has_log_work", False)  # or `settle` would wait for the disk
+        persist(done)
+
+    monkeypatch.setattr(pusher, "persist_commit_indexes", with_a_stalled_disk)
+    assert site.take(EVERYTHING) == {"1": "its disk is too slow"}
+    assert site.tell(ann)[-1] == 4009
+
+
+def test_a_ban_holds_after_another_app_has_filled_the_table(site, monkeypatch) -> None:
+    limit_table(monkeypatch, "REVOCATIONS", 3)
+    other, old = replace(APP, id="2", prefix=b"2:"), site.token()
+    assert [CLUSTER in site.take(EVERYTHING, user, app=other) for user in "abcd"] == [False, False, False, True]
+    assert site.take(EVERYTHING) == {}
+    assert not site.hears(site.page(Join(OWN, old)))
+
+
+def test_an_app_with_tokens_can_ban_without_waiting(site) -> None:
+    began = site.home.now
+    for user in "abcd":
+        old = site.token(user)
+        assert site.hears(site.page(Join(OWN, old)))
+        assert site.take(EVERYTHING, user, app=replace(APP, ban_waits=False)) == {}
+        assert not site.hears(site.page(Join(OWN, old)))
+    assert site.home.now - began < 1
+
+
+def test_an_app_that_revokes_nothing_closes_only_signed_in_connections(site) -> None:
+    app = replace(APP, terminate_revokes=False)
+    site.home.engine.pusher.configure([app])
+    site.home.advance(2 * limits.TICK_S)
+    signed_in, member = site.page(SignIn(site.token())), site.member()
+    users.terminate(site.core, app, "ann")
+    assert site.tell(signed_in)[-1] == 4009
+    assert site.hears(member)

@@ -213,6 +213,21 @@ async def test_bodies_that_are_slow_or_too_long_are_given_up(monkeypatch: pytest
         assert (await backend.post("/events", EVENT)).status_code == 200, "what they held is free again"
 
 
+@pytest.mark.virtual_time
+async def test_the_slow_bodies_of_one_app_leave_room_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "API_BODIES_BYTES_MAX", 100_000)
+    event = {**EVENT, "data": "x" * 9000}
+    async with http_api() as (_, backend):
+        monkeypatch.setattr(limits, "API_BODY_S", 1.0)
+        slow = asyncio.create_task(backend.post_a_part("/events", bytes(99_000)))
+        await asyncio.sleep(0.2)
+        assert (await backend.post("/events", event)).status_code == 503
+        for _ in range(12):  # more than the budget, unless each gives its part back
+            assert (await Backend(backend.client, OTHER).post("/events", event)).status_code == 200
+        assert await slow == 408
+        assert (await backend.post("/events", event)).status_code == 200
+
+
 async def test_one_backend_cannot_keep_others_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "API_REQUESTS_MAX", 3)
     async with http_api() as (served, backend):

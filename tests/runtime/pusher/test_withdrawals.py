@@ -8,7 +8,10 @@ from collections.abc import AsyncIterator
 import pytest
 
 from riverbus.core.pusher.withdrawals import withdraw
+from riverbus.messages import NotAccepted
 from riverbus.messages.revocations import EVERYTHING
+from riverbus.runtime.config.apps import AppSection
+from tests.core.state.shard import limit_table
 from tests.kit.deadlines import within
 from tests.runtime.pusher.edges import serving
 from tests.runtime.pusher.test_tokens import APP, BACKEND
@@ -64,3 +67,24 @@ async def test_a_ban_ends_live_reads_at_once() -> None:
         assert (await poll).status_code == 401
         assert (await front.client.get(f"{streaming.URL}?{query}")).status_code == 401
         assert not any(pusher.holders._holders.values())
+
+
+async def test_a_ban_that_leaves_tokens_valid_is_an_error(monkeypatch) -> None:
+    limit_table(monkeypatch, "REVOCATIONS", 1)
+    path = f"/sse/key/private-a?token={BACKEND.token(USER, subscribe='private-*')}"
+    async with within(30), serving(APP) as front, front.stream(path) as lines:
+        url = f"http://{front.address}"
+        await BACKEND.revoke_tokens(url, "bob")
+        with pytest.raises(NotAccepted, match="507 the user's tokens still work"):
+            await BACKEND.terminate_connections(url, USER)
+        assert "ended all connections" in [line async for line in lines][-1]
+
+
+@pytest.mark.parametrize(("setting", "status"), [("terminate_revokes", 200), ("ban_waits", 401)])
+async def test_an_app_chooses_whether_terminating_revokes(setting, status) -> None:
+    app = AppSection(id=APP.id, key=APP.key, secret=APP.secret, **{setting: False}).app()
+    assert getattr(app, setting) is False
+    path = f"/sse/key/private-a?token={BACKEND.token(USER, subscribe='private-*')}"
+    async with within(30), serving(app) as front:
+        assert await BACKEND.terminate_connections(f"http://{front.address}", USER) == {}
+        assert (await front.client.head(path)).status_code == status

@@ -35,6 +35,8 @@ const GROUPS = {
   },
   Tokens: {
     tokens: ['Identity provider', 'JSON with jwks, issuer, audience, rights and info; empty is none'],
+    terminate_revokes: ['Terminating connections revokes tokens', 'otherwise it only closes signed-in connections'],
+    ban_waits: ['A ban waits until new tokens are valid', 'that takes up to a second'],
   },
 }
 const WEBHOOK = {

@@ -17,6 +17,7 @@ from itertools import starmap
 
 from riverbus import limits
 from riverbus.core.model.ordered import SortedKeys
+from riverbus.core.model.shares import Shares
 from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS, Revocation, Row
 
 _Key = tuple[str, str, str]  # an app's id, a user, and a scope
@@ -37,6 +38,7 @@ class Revocations:
         self.changes = 0  # not replicated, like the next
         self.refused = 0
         self.memory = 0
+        self._shares = Shares(limits.REVOCATIONS_RESERVE_PART)
 
     def __len__(self) -> int:
         return len(self._seconds)
@@ -62,6 +64,11 @@ class Revocations:
     def has_room(self, row: Revocation, budget: int) -> bool:
         return len(self) < limits.REVOCATIONS_MIN or self.memory < budget or _key_of(row) in self._seconds
 
+    def has_reserve_for(self, app_id: str, budget: int) -> bool:
+        """True if an app may add a row although the table is full."""
+        capacity = max(budget, self.memory * limits.REVOCATIONS_MIN // len(self))
+        return self._shares.has_room(app_id, capacity)
+
     def merge(self, rows: Iterable[Row]) -> None:
         """Adds rows. Of two for the same user and scope, the later second and the higher stamp stay."""
         for row in starmap(Revocation, rows):
@@ -69,6 +76,7 @@ class Revocations:
             known_s = self._seconds.find(key)
             if known_s is None:
                 self.memory += _size(key)
+                self._shares.add(row.app_id, _size(key))
             has_new_stamp = row.stamp > 0 and row.stamp > self.stamp_of(*key)
             if has_new_stamp:
                 self._stamps.put(key, row.stamp)
@@ -104,7 +112,8 @@ class Revocations:
         self._seconds.discard(key)
         self._order.discard(key)
         self.memory -= _size(key)
-        _, _, scope = key
+        app_id, _, scope = key
+        self._shares.add(app_id, -_size(key))
         if scope != ONLY_TOKENS:
             self._stamps.discard(key)
             count = len(self._stamps)

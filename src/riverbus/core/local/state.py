@@ -321,7 +321,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     ),
     queries.LoggedCounts: lambda machine, *_: machine.keyspace.tables.presence.counted,
     queries.QueuedHooks: lambda machine, query, _: (
-        machine.keyspace.tables.hooks.after(query.after),
+        machine.keyspace.tables.hooks.after(query.after, query.most),
         machine.keyspace.tables.hooks.dropped,
     ),
     queries.EvictedHooks: lambda machine, query, _: machine.keyspace.tables.hooks.last_evicted(query.count),

@@ -69,6 +69,7 @@ WITHDRAWALS = 12  # the table of revocations also has terminated users, and remo
 
 PIPELINES = 13  # a connection's commands travel to the leader between its scripts
 READ_LEASES = 13  # voters promise a leader to elect nobody else for a while
+APP_SHARES = 13  # one app can't use up the revocations, presence, web offsets or hooks of the others
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (

@@ -15,7 +15,7 @@ from riverbus.commands import Command, Hook
 from riverbus.core.model.presence import Present, WebOffset
 from riverbus.core.model.rules import Rules
 from riverbus.core.model.slots import Position
-from riverbus.limits import STREAM_PAGE_BYTES
+from riverbus.limits import STREAM_PAGE_BYTES, TABLE_ROWS_PER_STEP
 from riverbus.messages import MessageId, Reply
 from riverbus.messages.http_streams import Start, StreamPage
 
@@ -147,6 +147,7 @@ class QueuedHooks(Query[tuple[list[tuple[int, Hook]], int]]):
     """The first waiting webhook events with numbers above `after`, and how many the queue has ever dropped."""
 
     after: int
+    most: int = TABLE_ROWS_PER_STEP
 
 
 class EvictedHooks(Query[list[int]]):

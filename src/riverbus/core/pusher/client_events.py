@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import NamedTuple
 
 import msgspec
@@ -17,6 +18,7 @@ from riverbus import limits
 from riverbus.commands import Hook, HooksSeen, Publish
 from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE, HOOK_REFUSED, Counters
 from riverbus.core.model.rules import NONE
+from riverbus.core.model.shares import Shares, owner_of
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import Result, submit_one
 from riverbus.core.pusher.hooks import wants
@@ -24,7 +26,7 @@ from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.subscribing import CACHE_MISS
-from riverbus.core.pusher.tally import NOTHING, spend
+from riverbus.core.pusher.tally import spend
 from riverbus.core.pusher.watches import EVENT
 from riverbus.messages import BusError, Kind, MessageId, NotAccepted
 from riverbus.messages.pusher import ClientEvent, Event, Failure
@@ -121,7 +123,8 @@ class Sightings:
         self._gathered: defaultdict[int, deque[_Sighting]] = defaultdict(deque)  # by shard
         self._writing: dict[int, tuple[int, list[_Sighting]]] = {}  # by shard: the write's number and its hooks
         self._sequence = 0
-        self._second = NOTHING  # counts the KiB of hooks in the present second
+        self._second_began = -inf
+        self._spent = Shares(limits.PROCESS_RESERVE_PART)  # the KiB of hooks in that second
         self._missed: dict[bytes, float] = {}  # by channel: no other hook for a miss until then
         # By channel: the calls to make once the log has the hook.
         self._missing: dict[bytes, list[Callable[[], None]]] = {}
@@ -129,13 +132,16 @@ class Sightings:
     def add(self, hook: Hook, on_logged: Callable[[bool], None]) -> bool:
         """Adds a hook. `on_logged` is called once, in a later turn, with whether the log has it.
 
-        Returns False if there are too many hooks. Then `on_logged` is not called.
+        Returns False if its app has too many hooks. Then `on_logged` is not called.
         """
         now = self._backend.time()
-        second = spend(self._second, limits.HOOKS_SEEN_PER_SECOND, now, 1 + len(hook.more) // limits.KIB)
-        if second is None:
+        if now - self._second_began >= 1.0:
+            self._second_began = now
+            self._spent = Shares(limits.PROCESS_RESERVE_PART)
+        app = owner_of(hook.channel)
+        if not self._spent.has_room(app, limits.HOOKS_SEEN_PER_SECOND):
             return False
-        self._second = second
+        self._spent.add(app, 1 + len(hook.more) // limits.KIB)
         shard = self._backend.shard_of(hook.channel)
         self._gathered[shard].append(_Sighting(hook, on_logged, now))
         if shard not in self._writing:

@@ -146,6 +146,10 @@ class Presence:
         """True if this process has a member of the channel, whether or not the log has it."""
         return channel in self._channels
 
+    def web_clients_of(self, pair: Pair) -> list[WebSession]:
+        local = self._local.get(pair)
+        return [] if local is None else list(local.web_clients)
+
     def occupy(self, session: WebSession, channel: bytes) -> None:
         """Marks a channel without members as occupied by this client, if webhooks want occupancy or counts."""
         if hooks := hooks_wanted(session.app) & (OCCUPANCY | COUNTS):

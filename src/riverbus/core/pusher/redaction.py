@@ -62,3 +62,10 @@ def _secrets_in(url: str) -> Iterable[str]:
 
 def _stars(found: re.Match[str]) -> str:
     return "*" * len(found[0])
+
+
+def redacted_url(url: str) -> str:
+    """Returns a webhook's URL as a log may show it: without a password and parameters, which may be secret."""
+    scheme, _, rest = url.partition("?")[0].partition("://")
+    host, slash, path = rest.partition("/")
+    return f"{scheme}://{host.rpartition('@')[2]}{slash}{path}"

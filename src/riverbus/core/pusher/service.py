@@ -23,6 +23,7 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.glob import literal
 from riverbus.core.model.presence import MemberChange
+from riverbus.core.model.shares import is_within_share
 from riverbus.core.ports.interfaces import Done, Output
 from riverbus.core.pusher import client_events, debug_log, grants, search, subscribing, withdrawals
 from riverbus.core.pusher.added import AddedApps
@@ -140,6 +141,7 @@ class PusherService:
         """Sets the apps of a node's configuration, or those of a gateway's home."""
         self.added.configured = apps
         self._follow_apps()
+        self.hooks.watch_unwanted()
 
     def catch_up(self, done: Done) -> None:
         """Calls `done` when this process follows all changes of apps that were answered before, or with an error.
@@ -252,10 +254,22 @@ class PusherService:
             and self.traffic[app.id].connected + others(APP_WEB_CLIENTS, app.id) >= app.web_clients_max
         ):
             return self._over_limit(WEB_FULL, address, "this app is at its connection limit on this node")
+        is_sharing = not app.web_clients_max and len(self.apps) > 1
+        if is_sharing and not self._is_within_share(app, web_clients_max):
+            return self._over_limit(
+                WEB_FULL, address, "this node is near its connection limit: the rest is for other apps"
+            )
         who = f"{app.key} {host_of(address)}"
         if is_new and self._arrivals.is_over(who, app.web_clients_per_second, self.registry.backend.time()):
             return self._over_limit(WEB_TOO_FAST, address, "too many new connections from this address")
         return None
+
+    def _is_within_share(self, app: App, web_clients_max: int) -> bool:
+        """True if one more connection of this app leaves enough of the node's last ones to the other apps."""
+        part = limits.WEB_CLIENTS_RESERVE_PART
+        own = self.traffic[app.id].connected + self.tally.of_others(APP_WEB_CLIENTS, app.id)
+        unreserved = web_clients_max - web_clients_max // (part + 1)
+        return is_within_share(own, self.connection_count, unreserved, part)
 
     def _over_limit(self, reason: str, address: str, text: str) -> Failure:
         self.registry.counters.drop(reason, address)
@@ -362,7 +376,11 @@ class PusherService:
             self.presence.end_grace((channel, member))
 
     def _on_dismiss(self, command: Dismiss) -> None:
-        if (app := self.app_of(command.user)) is not None:
+        if (app := self.app_of(command.user)) is None:
+            return
+        if app.terminate_revokes is False:
+            self.users.disconnect(command.user)
+        else:
             user = command.user.removeprefix(app.prefix + USER_CHANNEL.encode())
             self.withdraw(app.id, user.decode(errors="replace"), EVERYTHING)
 

@@ -18,6 +18,7 @@ import msgspec
 from riverbus import limits
 from riverbus.core.access.tokens import Tokens
 from riverbus.core.loop.steps import Task
+from riverbus.core.model.shares import Shares
 from riverbus.core.pusher import grants
 from riverbus.core.pusher.provider_keys import ProviderKeys
 from riverbus.core.pusher.subscribing import is_private
@@ -46,7 +47,11 @@ class TokenWaits:
         self._tokens = tokens
         self._keys = keys
         self._held: dict[WebSession, _HeldMessages] = {}
-        self.held_bytes = 0
+        self._shares = Shares(limits.PROCESS_RESERVE_PART)
+
+    @property
+    def held_bytes(self) -> int:
+        return self._shares.total
 
     def is_ready(self, app: App, token: str) -> bool:
         """True if a token can be judged now. It verifies a new one, if the turn has time for that."""
@@ -94,7 +99,7 @@ class TokenWaits:
     def forget(self, session: WebSession) -> None:
         """Drops a client's held messages."""
         if (held := self._held.pop(session, None)) is not None:
-            self.held_bytes -= held.size
+            self._shares.add(session.app.id, -held.size)
             held.messages.clear()
 
     def _add(self, session: WebSession, said: Said) -> None:
@@ -104,8 +109,9 @@ class TokenWaits:
         held = self._held[session]
         held.messages.append(said)
         held.size += size
-        self.held_bytes += size
-        if held.size > limits.JWKS_CLIENT_BYTES_MAX or self.held_bytes > limits.JWKS_HELD_BYTES_MAX:
+        self._shares.add(session.app.id, size)
+        has_room = self._shares.has_room(session.app.id, limits.JWKS_HELD_BYTES_MAX)
+        if held.size > limits.JWKS_CLIENT_BYTES_MAX or not has_room:
             self.forget(session)
             session.fail(Failure(_TRY_LATER, _UNAVAILABLE.format("too many messages wait for them")), "token")
 

@@ -22,7 +22,7 @@ from riverbus.core.model.presence import MemberChange
 from riverbus.core.ports.interfaces import Backend, Done
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import grants
-from riverbus.core.pusher.holders import OUTDATED
+from riverbus.core.pusher.holders import OUTDATED, TERMINATED
 from riverbus.core.pusher.members import Presence, member_of
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
@@ -99,6 +99,11 @@ class SignedIn:
                 session.pusher.debug.note(session, SIGNIN, "signed_in", payload=member[1])
             self._presence.hold(session, channel_of(session.app, user), _USER)
             self._watch(session, list(map(str, signed.watchlist or ())))
+
+    def disconnect(self, channel: bytes) -> None:
+        """Closes the connections that have signed in as the user of this channel."""
+        for session in self._presence.web_clients_of((channel, _USER)):
+            session.fail(TERMINATED)
 
     # --- who is online ------------------------------------------------------------------------------------------------
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import islice
 
@@ -10,10 +10,12 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import Hook, HooksSeen
-from riverbus.core.model.levels import NEWEST_HOOKS
+from riverbus.core.model.levels import APP_SHARES, LEVEL, NEWEST_HOOKS
 from riverbus.core.model.ordered import SortedKeys
+from riverbus.core.model.packed_rows import PackedRows
+from riverbus.core.model.shares import EvictionOrder, owner_of
 
-HOOK_COST = 300
+HOOK_COST = 300  # the memory of a hook without its texts: here, and in the leader's index for one webhook
 SIGHTINGS = frozenset({"client_event", "cache_miss"})  # the hooks of `HooksSeen`
 SHRINK_BYTES = 32 * limits.KIB  # a queue above its budget loses so much with each write
 ORIGINS_MAX = 64  # boot ids whose last number is remembered; a node repeats a number for some seconds only
@@ -23,11 +25,11 @@ class HookQueue:
     """One shard's queue of hooks for the apps' webhooks. It is replicated, so the death of a node loses none.
 
     The entry that changes presence also queues its hooks, so each is queued once, whoever made the change. The shard's
-    leader posts them (core/pusher/hooks.py), and logs which ones have arrived. If there are too many, the oldest go
-    first: those of a webhook that is stuck, and not those of the others. Sightings, which web clients cause at will,
-    take at most half of its minimum, so hooks about presence still fit. Beyond that minimum, `budget` bounds its bytes.
+    leader posts them (core/pusher/hooks.py), and logs which ones have arrived. If there are too many, the app that has
+    the most loses its oldest. Sightings, which web clients cause at will, take at most half of its minimum, so hooks
+    about presence still fit. Beyond that minimum, `budget` bounds its bytes.
 
-    Below level NEWEST_HOOKS, a queue that is half full refuses all new sightings.
+    Below level APP_SHARES, the oldest of all apps go. Below NEWEST_HOOKS, a half full queue refuses all new sightings.
     """
 
     def __init__(self) -> None:
@@ -36,8 +38,9 @@ class HookQueue:
         self.memory = 0
         self.dropped = 0
         self.sequences: dict[int, int] = {}  # the last `HooksSeen` number of each boot id, the latest last
-        self._sightings = OrderedDict[int, None]()  # the numbers of those that wait
-        self._sightings_memory = 0
+        self._by_app = EvictionOrder()
+        self._sightings = EvictionOrder()
+        self._sighting_numbers = PackedRows[tuple[int]]("Q")  # of all apps
         self._evicted = deque[int](maxlen=limits.HOOKS_MIN)  # numbers; like `dropped`, they are in no snapshot
 
     def add_seen(self, command: HooksSeen, level: int, budget: int) -> int:
@@ -53,16 +56,17 @@ class HookQueue:
             return 0
         bytes_max = self._bytes_max(budget)
         self._append(command.hooks)
-        while level >= NEWEST_HOOKS and _is_above_half(len(self._sightings), self._sightings_memory):
-            self._evict(*self.after(next(iter(self._sightings)) - 1, 1)[0])
-        self._trim(bytes_max)
+        sightings = self._sightings
+        while level >= NEWEST_HOOKS and _is_above_half(sightings.count, sightings.memory):
+            self._evict(sightings.oldest_of_largest() if level >= APP_SHARES else self._sighting_numbers.first()[0])
+        self._trim(bytes_max, level)
         return len(command.hooks)
 
-    def add(self, hooks: Iterable[Hook], budget: int) -> None:
-        """Queues hooks, and evicts the oldest ones beyond the budget."""
+    def add(self, hooks: Iterable[Hook], budget: int, level: int = LEVEL) -> None:
+        """Queues hooks, and evicts old ones beyond the budget."""
         bytes_max = self._bytes_max(budget)
         self._append(hooks)
-        self._trim(bytes_max)
+        self._trim(bytes_max, level)
 
     def _append(self, hooks: Iterable[Hook]) -> None:
         for hook in hooks:
@@ -71,10 +75,12 @@ class HookQueue:
     def _put(self, number: int, hook: Hook) -> None:
         self.waiting.put((number, hook), number)
         self.next_number = number + 1
-        self.memory += _size(hook)
+        app, size = owner_of(hook.channel), _size(hook)
+        self.memory += size
+        self._by_app.add(app, number, size)
         if hook.name in SIGHTINGS:
-            self._sightings[number] = None
-            self._sightings_memory += _size(hook)
+            self._sightings.add(app, number, size)
+            self._sighting_numbers.add((number,))
 
     def capacity(self, budget: int) -> int:
         """Returns the memory at which the queue is full, if further hooks are of the average size."""
@@ -88,11 +94,12 @@ class HookQueue:
     def _is_above_minimum(self) -> bool:
         return len(self.waiting) > limits.HOOKS_MIN or self.memory > limits.HOOKS_BYTES_MIN
 
-    def _trim(self, bytes_max: int) -> None:
+    def _trim(self, bytes_max: int, level: int) -> None:
         while self.memory > bytes_max and self._is_above_minimum():
-            self._evict(*self.waiting.first())
+            self._evict(self._by_app.oldest_of_largest() if level >= APP_SHARES else self.waiting.first()[0])
 
-    def _evict(self, number: int, hook: Hook) -> None:
+    def _evict(self, number: int) -> None:
+        [(_, hook)] = self.after(number - 1, 1)
         self._remove(number, hook)
         self._evicted.append(number)
         self.dropped += 1
@@ -112,10 +119,12 @@ class HookQueue:
 
     def _remove(self, number: int, hook: Hook) -> None:
         self.waiting.discard((number, hook))
-        self.memory -= _size(hook)
+        app, size = owner_of(hook.channel), _size(hook)
+        self.memory -= size
+        self._by_app.remove(app, number, size)
         if hook.name in SIGHTINGS:
-            del self._sightings[number]
-            self._sightings_memory -= _size(hook)
+            self._sightings.remove(app, number, size)
+            self._sighting_numbers.remove((number,))
 
     def after(self, number: int, most: int = limits.TABLE_ROWS_PER_STEP) -> list[tuple[int, Hook]]:
         """Returns the first hooks that were queued after the one with this number."""
@@ -137,8 +146,10 @@ class HookQueue:
         assert all(number < self.next_number for number in waiting)
         assert self.memory == sum(map(_size, waiting.values()))
         assert len(waiting) == len(self.waiting)
-        assert list(self._sightings) == [number for number, hook in waiting.items() if hook.name in SIGHTINGS]
-        assert self._sightings_memory == sum(_size(waiting[number]) for number in self._sightings)
+        assert (self._by_app.count, self._by_app.memory) == (len(waiting), self.memory)
+        sightings = [number for (number,) in self._sighting_numbers.starting_at(0)]
+        assert sightings == [number for number, hook in waiting.items() if hook.name in SIGHTINGS]
+        assert self._sightings.memory == sum(_size(waiting[number]) for number in sightings)
 
 
 def member_hooks(names: Iterable[str], channel: bytes, member: bytes) -> list[Hook]:

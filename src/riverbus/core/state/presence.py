@@ -7,6 +7,7 @@ last one.
 A dead node cannot remove its presence entries, so the shard's leader does it (core/cluster/departed.py).
 
 From level PRESENCE_BY_MEMORY on, members may exceed the fixed limits of lower levels while they fit their budget.
+From APP_SHARES on, a full table has a reserve for the apps that have not filled it.
 """
 
 from __future__ import annotations
@@ -23,9 +24,10 @@ from riverbus.commands import (
     PresenceMember,
     PresenceUpdate,
 )
-from riverbus.core.model.levels import LEVEL_MIN, PRESENCE_BY_MEMORY, PRESENCE_BYTES
+from riverbus.core.model.levels import APP_SHARES, LEVEL_MIN, PRESENCE_BY_MEMORY, PRESENCE_BYTES
 from riverbus.core.model.presence import MemberChange, Pair, Present
 from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.model.shares import Shares, owner_of
 from riverbus.core.model.typed_table import TypedTable
 from riverbus.core.state.rooms import FrozenRoom, Room, RoomTable, RoomView, Row, key_of, pair_of
 
@@ -43,6 +45,7 @@ class PresenceState:
         self.info_bytes = 0  # of those members
         self.counted = TypedTable(int)  # the last subscriber count of each channel whose app wants to know it
         self.memory = 0
+        self._shares = Shares(limits.TABLES_RESERVE_PART)
 
     def budget(self, level: int, shard_bytes: int, free_bytes: int) -> int:
         """Returns the memory that members may take, in a shard of this size with so much left beside its keys."""
@@ -78,14 +81,21 @@ class PresenceState:
     # --- changes ------------------------------------------------------------------------------------------------------
 
     def change(self, command: PresenceUpdate, level: int = LEVEL_MIN, budget: int = 0) -> list[MemberChange]:
-        """Applies who has gone and who has come. A member that comes while the shard is full is left out."""
+        """Applies who has gone and who has come. A member that comes while its app has no room is left out."""
         changes: list[MemberChange] = []
         for channel, member in command.gone:
             changes += self._leave(command.origin, channel, member)
         for joining in command.come:
-            if not self.is_full(level, budget):
+            if not self.is_full(level, budget) or self._has_reserve_for(joining.channel, level, budget):
                 changes += self._come(command.origin, joining)
         return changes
+
+    def _has_reserve_for(self, channel: bytes, level: int, budget: int) -> bool:
+        return level >= APP_SHARES and self._shares.has_room(owner_of(channel), self.capacity(budget))
+
+    def _charge(self, channel: bytes, size: int) -> None:
+        self.memory += size
+        self._shares.add(owner_of(channel), size)
 
     def recount(self, command: CountSubscribers) -> list[tuple[bytes, int]]:
         """Stores the counts, and returns those that have changed."""
@@ -104,10 +114,10 @@ class PresenceState:
         if row is not None:
             self.rooms.by_channel[channel] = room  # it may have new hooks
             self.rooms.rows[key] = Row(row.number, Present(row.present.info, (*row.present.origins, origin)))
-            self._hold(origin, room, key, member, row.present.info)
+            self._hold(origin, room, key, channel, member, row.present.info)
             return []
         self.rooms.add(channel, room, key, Present(info, (origin,)))
-        self._hold(origin, room, key, member, info)
+        self._hold(origin, room, key, channel, member, info)
         return [MemberChange(channel, member, info, True, self._wanted(channel, room, member, "channel_occupied"))]
 
     def _leave(self, origin: int, channel: bytes, member: bytes) -> list[MemberChange]:
@@ -117,7 +127,7 @@ class PresenceState:
         if row is None or origin not in row.present.origins:
             return []
         info, origins = row.present.info, row.present.origins
-        self._release(origin, key, member, info)
+        self._release(origin, key, channel, member, info)
         if len(origins) > 1:
             others = tuple([other for other in origins if other != origin])
             self.rooms.rows[key] = Row(row.number, Present(info, others))
@@ -126,7 +136,7 @@ class PresenceState:
         wanted = self._wanted(channel, room, member, "channel_vacated")
         self.rooms.remove(channel, room, key, row)
         if not room.size:
-            self.memory -= ROOM_COST + len(channel)
+            self._charge(channel, -(ROOM_COST + len(channel)))
             if room.hooks & COUNTS:
                 del self.counted[channel]
         return [MemberChange(channel, member, info, False, wanted)]
@@ -148,27 +158,27 @@ class PresenceState:
         """Returns a presence channel's record, new if need be, with these webhooks enabled. The caller stores it."""
         room = self.rooms.room_for(channel)
         if not room.size:
-            self.memory += ROOM_COST + len(channel)
+            self._charge(channel, ROOM_COST + len(channel))
         if hooks & COUNTS and not room.hooks & COUNTS:
             self.counted[channel] = 0
         room.hooks |= hooks
         return room
 
-    def _hold(self, origin: int, room: Room, key: bytes, member: bytes, info: bytes) -> None:
+    def _hold(self, origin: int, room: Room, key: bytes, channel: bytes, member: bytes, info: bytes) -> None:
         if origin not in self.origins:
             self.origins[origin] = Table("zset", "skiplist")
         self.origins[origin].set(key, room.number)
         self.count += 1
         self.info_bytes += len(info)
-        self.memory += MEMBER_COST + len(member) + len(info)
+        self._charge(channel, MEMBER_COST + len(member) + len(info))
 
-    def _release(self, origin: int, key: bytes, member: bytes, info: bytes) -> None:
+    def _release(self, origin: int, key: bytes, channel: bytes, member: bytes, info: bytes) -> None:
         self.origins[origin].remove((key,))
         if not self.origins[origin]:
             del self.origins[origin]
         self.count -= 1
         self.info_bytes -= len(info)
-        self.memory -= MEMBER_COST + len(member) + len(info)
+        self._charge(channel, -(MEMBER_COST + len(member) + len(info)))
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -184,7 +194,7 @@ class PresenceState:
                     raise ValueError(f"the member {member!r} of {channel!r} is there twice, or nobody holds it")
                 self.rooms.add(channel, room, key, Present(info, origins))
                 for origin in origins:
-                    self._hold(origin, room, key, member, info)
+                    self._hold(origin, room, key, channel, member, info)
 
     def restore_counted(self, counted: Iterable[tuple[bytes, int]]) -> None:
         """Takes counts from a snapshot, after their channels. Raises ValueError."""

@@ -109,14 +109,14 @@ def update_presence(space: Keyspace, command: commands.PresenceUpdate) -> Reply:
     changes = tables.presence.change(command, space.level, tables.presence_budget)
     hooks = [hook for each in changes for hook in member_hooks(each.hooks, each.channel, each.member)]
     space.work += len(hooks)
-    tables.hooks.add(hooks, tables.hooks_budget)
+    tables.hooks.add(hooks, tables.hooks_budget, space.level)
     return _charged(space, changes)
 
 
 def queue_hooks(space: Keyspace, command: commands.QueueHooks) -> Reply:
     tables = space.tables
     space.work += len(command.hooks)
-    tables.hooks.add(command.hooks, tables.hooks_budget)
+    tables.hooks.add(command.hooks, tables.hooks_budget, space.level)
     return _charged(space, len(tables.hooks.waiting))
 
 
@@ -131,7 +131,7 @@ def count_subscribers(space: Keyspace, command: commands.CountSubscribers) -> Re
     space.work += 2 * len(command.counts)
     new = tables.presence.recount(command)
     hooks = [commands.Hook("subscription_count", channel, count_of(count)) for channel, count in new]
-    tables.hooks.add(hooks, tables.hooks_budget)
+    tables.hooks.add(hooks, tables.hooks_budget, space.level)
     return _charged(space, len(new))
 
 

@@ -6,7 +6,7 @@ Its budget follows the shard's memory, but it is not charged to that: a revocati
 from __future__ import annotations
 
 from riverbus import commands, limits
-from riverbus.core.model.levels import SCALED_TABLES
+from riverbus.core.model.levels import APP_SHARES, SCALED_TABLES
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Reply
 from riverbus.messages.revocations import Revocation
@@ -34,8 +34,23 @@ def _add_row(space: Keyspace, row: Revocation) -> Reply:
     else:
         table.expire_in_order(now_s)
     budget = space.tables.table_budget(limits.REVOCATIONS_PART)
-    if not (has_freed_row or table.has_room(row, budget)):
+    has_room = table.has_room(row, budget)
+    if not has_room:
+        has_room = _make_room(space, row, budget, now_s) if space.level >= APP_SHARES else has_freed_row
+    if not has_room:
         table.refused += 1
         return ErrorReply(f"ERR the tokens of {len(table)} users were revoked within a day: {remedy}")
     table.merge([row])
     return 1
+
+
+def _make_room(space: Keyspace, row: Revocation, budget: int, now_s: int) -> bool:
+    """Frees expired rows of a full table, and returns whether the row's app may add one.
+
+    One freed row is not enough for that, or the app that has filled the table would inherit the rows of the others.
+    """
+    table = space.tables.revocations
+    freed = table.expire(now_s, limits.EXPIRED_WHEN_FULL)
+    space.work += limits.ROW_WORK * freed
+    is_shrinking = freed == limits.EXPIRED_WHEN_FULL
+    return is_shrinking or table.has_room(row, budget) or table.has_reserve_for(row.app_id, budget)

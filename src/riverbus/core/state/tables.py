@@ -101,7 +101,7 @@ class ShardTables(PublishTables):
 
         The same holds for `hooks_budget`.
         """
-        return min(self.table_budget(limits.WEB_OFFSETS_PART), self.web_clients.memory + max(0, self.store.room))
+        return min(self.table_budget(limits.WEB_OFFSETS_PART), max(0, self.web_clients.memory + self.store.room))
 
     @property
     def hooks_budget(self) -> int:

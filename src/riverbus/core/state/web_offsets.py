@@ -8,6 +8,7 @@ A client that was away for WEB_AWAY_MS is forgotten. If there are too many, thos
 There are too many if they fill their `budget`, in bytes, and are at least WEB_OFFSETS_MIN.
 
 From level SCALED_TABLES on, a write frees only a few of the forgotten offsets. The others count as missing meanwhile.
+From APP_SHARES on, a full table has a reserve for the apps that have not filled it, and an app evicts only its own.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ from collections.abc import Iterable
 
 from riverbus import limits
 from riverbus.commands import WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
-from riverbus.core.model.levels import DISTINCT_SOCKETS, LEVEL, SCALED_TABLES
+from riverbus.core.model.levels import APP_SHARES, DISTINCT_SOCKETS, LEVEL, SCALED_TABLES
 from riverbus.core.model.ordered import OrderedTable, SortedKeys
 from riverbus.core.model.presence import Mark, WebOffset
+from riverbus.core.model.shares import EvictionOrder, Shares, owner_of
 from riverbus.limits import WEB_AWAY_MS, WEB_SOCKETS_MAX
 
 OFFSET_COST = 800
@@ -35,10 +37,15 @@ class WebOffsets:
         self.floors: dict[int, tuple[int, Mark]] = {}  # by origin: up to which number, and how far they have come
         self.opened = 0
         self.memory = 0
-        self.away_memory = 0  # a part of it
+        self._shares = Shares(limits.TABLES_RESERVE_PART)
+        self._away_by_app = EvictionOrder()
         self.dropped = 0  # offsets that were refused or evicted; not replicated, like the next two
         self._changes = 0
         self._due_ms = 0  # no client is forgotten before this time
+
+    @property
+    def away_memory(self) -> int:
+        return self._away_by_app.memory
 
     def open(self, command: WebClientOpen, time_ms: int, level: int = LEVEL, budget: int = 0) -> WebOffset | None:
         """Notes that a client has connected. It may be reported twice, or have been presumed lost with its node."""
@@ -56,7 +63,7 @@ class WebOffsets:
                 sockets = known.sockets
             mark, digests = self._resume_point(known)
             self._release(command.web_client, known)
-        elif not self._make_room(time_ms, budget):
+        elif not self._make_room(command.web_client, time_ms, level, budget):
             return None
         self.opened += 1
         offset = WebOffset(mark, sockets, digests, self.opened, command.origin, 0)
@@ -69,7 +76,7 @@ class WebOffsets:
         if known is not None and known.sockets[-1] != command.socket:
             return 0
         if known is None:
-            if not command.mark or not self._make_room(time_ms, budget):
+            if not command.mark or not self._make_room(command.web_client, time_ms, level, budget):
                 return 0
             known = WebOffset((), (command.socket,), (), 0, 0, 0)
         else:
@@ -126,18 +133,31 @@ class WebOffsets:
                 return
             self._remove(web_client, offset)
 
-    def _make_room(self, time_ms: int, budget: int) -> bool:
-        """Evicts an offset if the table is full. False if that is impossible, because all clients are connected."""
+    def _make_room(self, newcomer: bytes, time_ms: int, level: int, budget: int) -> bool:
+        """Evicts an offset if the table is full. False if that is impossible, because the clients are connected."""
         if len(self.offsets) < limits.WEB_OFFSETS_MIN or self.memory < budget:
             return True
-        if not self.away:
+        web_client = self.away.first() if self.away else None
+        has_forgotten = web_client is not None and _is_forgotten(self.offsets[web_client], time_ms)
+        if level >= APP_SHARES and not has_forgotten:
+            app = owner_of(newcomer)
+            capacity = max(budget, self.memory * limits.WEB_OFFSETS_MIN // max(1, len(self.offsets)))
+            if self._shares.has_room(app, capacity):
+                return True
+            web_client = self._longest_away(app)
+        if web_client is None:
             self.dropped += 1
             return False
-        web_client = self.away.first()
         offset = self.offsets[web_client]
         self.dropped += not _is_forgotten(offset, time_ms)
         self._remove(web_client, offset)
         return True
+
+    def _longest_away(self, app: str) -> bytes | None:
+        if (number := self._away_by_app.oldest_of(app)) is None:
+            return None
+        rank = self.away.count_up_to(number - 1)
+        return self.away.between(rank, rank + 1)[0]
 
     def _put(self, web_client: bytes, offset: WebOffset) -> None:
         """Stores an offset. The client's last one must have been released."""
@@ -147,10 +167,11 @@ class WebOffsets:
             self.held[offset.origin] = SortedKeys(bytes)
         group = self.held[offset.origin] if offset.origin else self.away
         group.put(web_client, self._changes)
-        size = _size(web_client, offset)
+        app, size = owner_of(web_client), _size(web_client, offset)
         self.memory += size
+        self._shares.add(app, size)
         if not offset.origin:
-            self.away_memory += size
+            self._away_by_app.add(app, self._changes, size)
 
     def _remove(self, web_client: bytes, offset: WebOffset) -> None:
         self.offsets.remove(web_client)
@@ -158,10 +179,11 @@ class WebOffsets:
 
     def _release(self, web_client: bytes, offset: WebOffset) -> None:
         """Takes an offset out of the indexes and the memory counts, but leaves it in `offsets`."""
-        size = _size(web_client, offset)
+        app, size = owner_of(web_client), _size(web_client, offset)
         self.memory -= size
+        self._shares.add(app, -size)
         if not offset.origin:
-            self.away_memory -= size
+            self._away_by_app.remove(app, self.away[web_client], size)
             self.away.discard(web_client)
             return
         self.held[offset.origin].discard(web_client)

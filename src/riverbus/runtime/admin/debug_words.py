@@ -125,6 +125,7 @@ ADVICE = (
     ("body has at most", "Send fewer or smaller events in one request."),
     ("this app is at its connection limit", "Raise the app's setting connections."),
     ("this node is at its connection limit", "Add nodes or edges, or raise the limit of open files."),
+    ("this node is near its connection limit", "Add nodes or edges, or set the app's connections."),
     (
         "too many new connections",
         "Behind a proxy, set http.proxies. Or raise the app's setting connections_per_second.",

@@ -123,6 +123,8 @@ class AppSection(Section):
     connections_per_second: int = Field(default=0, ge=0)
     events_per_second: int = Field(default=0, ge=0)
     grace: Grace = int(limits.WEB_GRACE_S * 1000)
+    terminate_revokes: bool = True
+    ban_waits: bool = True
     webhooks: Annotated[tuple[WebhookSection, ...], BeforeValidator(_webhooks)] = Field(default=(), max_length=16)
     enabled: bool = True
     stream_prefix: str | None = Field(default=None, max_length=200)  # None: the prefix and `stream:`
@@ -159,6 +161,8 @@ class AppSection(Section):
             web_clients_per_second=self.connections_per_second,
             events_per_second=self.events_per_second,
             grace_s=self.grace / 1000,
+            terminate_revokes=UNSET if self.terminate_revokes else False,
+            ban_waits=UNSET if self.ban_waits else False,
             webhooks=tuple([section.webhook() for section in self.webhooks]),
             own_stream_prefix=None if self.stream_prefix is None else self.stream_prefix.encode(),
             stream_ttl_s=None if self.stream_ttl is None else -(-self.stream_ttl // 1000),

@@ -18,7 +18,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import parse_query
-from riverbus.core.pusher import grants, publishing
+from riverbus.core.pusher import grants, publishing, users
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
 from riverbus.core.pusher.subscribing import is_private
@@ -235,6 +235,9 @@ class Api:
         user = exchange.target.params["user"]
         if not 0 < len(user) <= limits.WEB_USER_LENGTH_MAX:
             return json({})  # no connection has such a user
+        if exchange.app.terminate_revokes is False:
+            await self._turn.call(users.terminate, self._core, exchange.app, user)
+            return json({})
         return await self._withdraw(exchange, user, EVERYTHING)
 
     async def _remove(self, exchange: Exchange) -> Response:

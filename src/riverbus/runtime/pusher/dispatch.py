@@ -28,6 +28,7 @@ from starlette.routing import compile_path
 from riverbus import limits
 from riverbus._native import Request
 from riverbus.core.model.counters import API_UNSIGNED, EVENT_LARGE, EVENTS_FAST
+from riverbus.core.model.shares import Shares
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.core.pusher.service import PusherService
 from riverbus.messages import BusError
@@ -45,6 +46,7 @@ POST = ("POST",)
 HEALTH_CHECK = (*GET, "OPTIONS")  # for health checks: HAProxy uses OPTIONS by default
 PREFIX_SEGMENTS_MAX = 8  # each costs an attempt with every route
 _PATHS_CACHED = 32  # backends repeat a few paths
+_SMALL_BODY_BYTES = limits.API_BODIES_BYTES_MAX // limits.API_REQUESTS_MAX  # such bodies can't fill their budget
 _OF_AN_APP = re.compile("/(?:apps?|sse)/[^/]")  # a wrong path of these must not pass for a prefix
 _DROPS = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
 UNSURE = "this node can't find out now whether there is such an app; retry is safe"
@@ -125,6 +127,7 @@ class Port(Protocol):
     http: HttpServer
     pusher: PusherService
     pace: Pace
+    bodies: Shares  # the bytes of large bodies whose requests have no response yet
     turn: Turn
 
     def route(self, request: Request) -> Target: ...
@@ -159,6 +162,7 @@ class Exchange(msgspec.Struct, eq=False):
     has_caught_up: bool | None = None  # whether it got the read index for which it has waited
     token_error: str | None = None  # after a wait for its token: why that can't be judged, or empty
     wait_s: float = 0.0  # the wait of commands that its deadline allows for
+    counted_bytes: int = 0  # in `Port.bodies`
 
     def respond(self, response: Response) -> None:
         respond([self], [response])
@@ -237,6 +241,7 @@ async def _catch_up(exchange: Exchange) -> None:
 
 def _begin_again(exchange: Exchange) -> None:
     port, request = exchange.port, exchange.request
+    _count_body(exchange, 0)
     if not request.connection.transport.is_closing():
         request.connection.transport.resume_reading()
         request.connection.apply_backpressure()
@@ -256,6 +261,8 @@ def respond(exchanges: Sequence[Exchange], outcomes: Sequence[Response]) -> None
     counters = port.pusher.registry.counters
     for exchange, response in zip(exchanges, outcomes, strict=True):
         request, status = exchange.request, response.status
+        if exchange.counted_bytes:
+            _count_body(exchange, 0)
         if exchange.target.route.is_counted and not request.is_answered:
             counters.api_answers[f"{status}"] += 1
             if status in _DROPS:
@@ -308,8 +315,8 @@ def _admit(port: Port, route: Route, exchanges: Sequence[Exchange]) -> list[Exch
                     _await_body(request, route)
                 if request.body_bytes > route.body_max:
                     raise _too_large(route)
-                if service.body_bytes > limits.API_BODIES_BYTES_MAX:
-                    raise BadRequest(503, "this node has too many requests under way")
+                if request.body_bytes > _SMALL_BODY_BYTES or service.body_bytes > limits.API_BODIES_BYTES_MAX:
+                    _admit_body(exchange)
                 if not request.is_complete:
                     continue
             if route.verify is not None:
@@ -326,6 +333,24 @@ def _admit(port: Port, route: Route, exchanges: Sequence[Exchange]) -> list[Exch
             request.set_deadline(answer_s)
             ready.append(exchange)
     return ready
+
+
+def _admit_body(exchange: Exchange) -> None:
+    """Counts what has arrived of a request's body. Raises BadRequest if its app has no room for that."""
+    port = exchange.port
+    _count_body(exchange, exchange.request.body_bytes)
+    uncounted = port.http.service.body_bytes - port.bodies.total
+    if not port.bodies.has_room(_app_id_of(exchange), limits.API_BODIES_BYTES_MAX, uncounted):
+        raise BadRequest(503, "this node has too many requests under way")
+
+
+def _count_body(exchange: Exchange, size: int) -> None:
+    exchange.port.bodies.add(_app_id_of(exchange), size - exchange.counted_bytes)
+    exchange.counted_bytes = size
+
+
+def _app_id_of(exchange: Exchange) -> str:
+    return exchange.app.id if exchange.app else ""
 
 
 def _await_body(request: Request, route: Route) -> None:

@@ -24,6 +24,7 @@ from riverbus._native import Intake, Request
 from riverbus.core.access.tokens import bearer_of
 from riverbus.core.model.counters import API_CROWDED, CLIENTS_MEMORY, WEB_FULL, WEB_OVERSIZED, WEB_REFUSED
 from riverbus.core.model.membership import name_of
+from riverbus.core.model.shares import Shares
 from riverbus.core.pusher import grants, listeners
 from riverbus.core.pusher.listeners import Credentials
 from riverbus.core.pusher.session import WebSession
@@ -90,6 +91,7 @@ class PusherServer:
         self.pusher = core.pusher
         self.loop = asyncio.get_running_loop()
         self.pace = Pace(self.loop)
+        self.bodies = Shares(limits.PROCESS_RESERVE_PART)
         self.oversized = OversizedStarts()
         self.intake = Intake(receive, sys.maxsize)  # of the WebSockets
         self.web_clients_max = web_clients_max

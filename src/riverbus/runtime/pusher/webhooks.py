@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from riverbus.core.pusher.hooks import redacted_url
 from riverbus.core.pusher.ports import HookAnswer
+from riverbus.core.pusher.redaction import redacted_url
 from riverbus.limits import DEBUG_HOOK_BODY_BYTES, HOOK_ANSWER_BYTES_MAX, HOOK_ANSWER_S
 from riverbus.runtime.turn import Turn
 

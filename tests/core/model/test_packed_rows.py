@@ -1,0 +1,21 @@
+"""Packed rows against a sorted list."""
+
+from random import Random
+
+from riverbus.core.model import packed_rows
+
+
+def test_rows_stay_sorted_while_blocks_split_and_empty(monkeypatch) -> None:
+    monkeypatch.setattr(packed_rows, "_BLOCK_ROWS", 4)
+    random, rows, model = Random(1), packed_rows.PackedRows("Qd"), set()
+    for _ in range(2000):
+        row = random.randrange(8), random.randrange(-4, 4) / 3
+        (rows.remove if row in model else rows.add)(row)
+        model ^= {row}
+        key = random.randrange(9)
+        assert list(rows.starting_at(key)) == sorted(each for each in model if each[0] >= key)
+        assert rows.find(key) == min((each for each in model if each[0] == key), default=None)
+    for row in sorted(model):
+        assert rows.first() == row
+        rows.remove(row)
+    assert not rows
