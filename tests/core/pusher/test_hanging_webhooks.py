@@ -78,7 +78,8 @@ def test_an_app_whose_webhook_hangs_takes_no_room_and_no_request_from_another(mo
     limit_table(monkeypatch, "HOOKS", 40)
     site = Site()
     queue(site.node, b"2:slow", 10)
-    queue(site.node, b"1:hangs", 100, channels=100)
+    for _ in range(4):
+        queue(site.node, b"1:hangs", 25, channels=25)
     let(site.node, 6)
     assert (site.taken, site.dropped) == (10, 70)
 

@@ -75,6 +75,7 @@ APP_SHARES = 13  # one app can't use up the revocations, presence, web offsets o
 NEW_FEATURES = (
     (PIPELINES, "mixed pipelines in one commit"),
     (READ_LEASES, "lease reads"),
+    (APP_SHARES, "reserves for apps in shared tables"),
 )
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"

@@ -11,7 +11,7 @@ from functools import partial
 from struct import Struct
 from typing import Generic, TypeVar, cast
 
-_BLOCK_ROWS = 256  # a change moves the rest of its block
+_BLOCK_ROWS = 128  # a change moves the rest of its block
 
 _Key = tuple[float, ...]  # the first fields of a row
 _Row = TypeVar("_Row", bound=_Key)
@@ -23,6 +23,7 @@ class PackedRows(Generic[_Row]):
     def __init__(self, fields: str) -> None:
         self._format = Struct(f"={fields}")
         self._blocks: list[bytearray] = []  # none is empty
+        self._bounds: list[_Key] = []  # between the blocks: no row of the later one is lower
 
     def __bool__(self) -> bool:
         return bool(self._blocks)
@@ -38,6 +39,7 @@ class PackedRows(Generic[_Row]):
         half = _BLOCK_ROWS // 2 * self._format.size
         if len(block) > 2 * half:
             self._blocks[index : index + 1] = block[:half], block[half:]
+            self._bounds.insert(index, self._format.unpack_from(block, half))
 
     def remove(self, row: _Row) -> None:
         """Removes a row, which must be there."""
@@ -47,6 +49,8 @@ class PackedRows(Generic[_Row]):
         del block[at : at + self._format.size]
         if not block:
             del self._blocks[index]
+            if self._bounds:
+                del self._bounds[max(0, index - 1)]
 
     def first(self) -> _Row:
         """Returns the lowest row. There must be one."""
@@ -54,7 +58,15 @@ class PackedRows(Generic[_Row]):
 
     def find(self, key: int) -> _Row | None:
         """Returns the lowest row with this first field, or None."""
-        return next(self.matching(key), None)
+        if not self._blocks:
+            return None
+        index, at = self._locate((key,))
+        if at == len(self._blocks[index]):
+            index, at = index + 1, 0
+        if index == len(self._blocks):
+            return None
+        row = self._format.unpack_from(self._blocks[index], at)
+        return cast("_Row", row) if row[0] == key else None
 
     def matching(self, key: int) -> Iterator[_Row]:
         """Yields the rows with this first field. The set must not change meanwhile."""
@@ -75,6 +87,10 @@ class PackedRows(Generic[_Row]):
     def _locate(self, key: _Key) -> tuple[int, int]:
         """Returns the block and the offset at which a row with this key is, or would be inserted."""
         unpack, size = self._format.unpack_from, self._format.size
-        index = max(0, bisect_right(self._blocks, key, key=unpack) - 1)
+        index = bisect_right(self._bounds, key)
         block = self._blocks[index]
+        if key <= unpack(block):  # a queue changes at its ends, which need no search
+            return index, 0
+        if key > unpack(block, -size):
+            return index, len(block)
         return index, size * bisect_left(range(0, len(block), size), key, key=partial(unpack, block))

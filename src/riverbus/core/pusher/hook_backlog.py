@@ -56,7 +56,7 @@ class HookBacklog:
         hook = self._get(number)
         self._hooks.remove(hook)
         self._by_channel.remove((hook.channel, number))
-        if self._by_channel.find(hook.channel) is None:
+        if hook.channel not in self._requests and self._by_channel.find(hook.channel) is None:
             self._drop_turn(hook.channel)
 
     def count_try(self, hook: WaitingHook) -> None:
@@ -95,7 +95,8 @@ class HookBacklog:
 
     def begin_request(self, hook: WaitingHook, lane: int) -> None:
         """Notes that a channel's hooks up to this one are in flight. Its others wait for `end_request`."""
-        self._drop_turn(hook.channel)
+        if hook.channel not in self._requests:
+            self._drop_turn(hook.channel)
         self._requests[hook.channel] = lane, hook.number
 
     def end_request(self, channel: int, lane: int, next_at: float) -> None:

@@ -108,7 +108,12 @@ class Hooks:
         """Lets a node without webhooks remove hooks that were left behind. Call it once the node has its apps."""
         if not self._is_watching:
             self._is_watching = True
-            self._find_unwanted(had_hooks=False)
+            self._find_unwanted_later(had_hooks=False)
+
+    def _find_unwanted_later(self, had_hooks: bool) -> None:
+        if not self._is_polling:
+            at = self._backend.time() + limits.HOOKS_UNWANTED_S
+            self._backend.schedule(at, partial(self._find_unwanted, had_hooks))
 
     def _find_unwanted(self, had_hooks: bool) -> None:
         """Starts polling if hooks wait in this node's shards at two checks in a row."""
@@ -120,7 +125,7 @@ class Hooks:
         if had_hooks and has_hooks:
             self._poll_again()
         else:
-            backend.schedule(backend.time() + limits.HOOKS_UNWANTED_S, partial(self._find_unwanted, has_hooks))
+            self._find_unwanted_later(has_hooks)
 
     def _hand_over(self, shard: int) -> None:
         """Takes some unfinished hooks from removed webhooks, and gives them to new ones. Later hooks wait for this."""
