@@ -1,5 +1,7 @@
 """Writers in Redis' protocol, and their leases through outages of the cluster."""
 
+from itertools import permutations
+
 import pytest
 
 from tests.sim.stories import Stage
@@ -77,3 +79,15 @@ def test_a_group_that_has_read_a_failure_has_the_right_lag_once_the_answer_conti
     stage.play("ann: XGROUP CREATE s g 0", "ann: BUS.END s w1 1 2 failed", "ann: XREADGROUP GROUP g c STREAMS s >")
     stage.play("ann: BUS.TAKE s w2 lease AGAIN continue")
     assert "entries-read, (integer) 1, lag, (integer) 0" in stage.play("ann: XINFO GROUPS s")
+
+
+def test_a_leader_that_is_elected_again_grants_a_whole_lease(stage):
+    stage.play("ann: BUS.TAKE long w2 other LEASE 20000", "wait 15")
+    first = stage.leader
+    for old, new in permutations((first, stage.followers[0])):
+        old.input().shards[0].replica.transfer(new.engine.topology().node)
+        stage.reach(lambda new=new: new.engine.shards[0].is_in_charge)
+    term = first.engine.shards[0].replica.term
+    assert "abandoned" not in stage.play("wait 18", "bob: BUS.READ long")
+    assert "abandoned" in stage.play("wait 2", "bob: BUS.READ long")
+    assert first.engine.shards[0].replica.term == term
