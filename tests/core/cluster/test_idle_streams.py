@@ -80,3 +80,25 @@ def test_streams_beyond_the_memory_are_abandoned_later(monkeypatch):
     node.append("abcd")
     assert node.wait(9).abandoned("abcd") == "ab"
     assert node.wait(10).abandoned("abcd") == "abcd"
+
+
+def test_an_app_that_fills_the_memory_does_not_delay_the_streams_of_another(monkeypatch):
+    monkeypatch.setattr(limits, "IDLE_STREAMS_BYTES", 2000)
+    node = Node(APP, replace(APP, id="2", key="other", prefix=b"2:", stream_idle_s=3600))
+    node.do(*[f"XADD 2:stream:{number} * data 1" for number in range(20)])
+    node.append("a")
+    assert node.wait(9).abandoned("a") == "a"
+
+
+def test_an_append_during_the_read_of_a_due_stream_from_disk_keeps_it_open():
+    node = Node(APP)
+    node.append("a")
+    node.wait(7).make_cold()
+    reads, held = node.engine.registry.reads, []
+    with patch.object(reads, "_run", lambda *fetch: held.append(fetch)):
+        node.wait(2)
+    [fetch] = held
+    node.append("a")
+    reads._run(*fetch)
+    assert node.wait(7).abandoned("a") == ""
+    assert node.wait(2).abandoned("a") == "a"

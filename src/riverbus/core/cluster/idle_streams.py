@@ -32,6 +32,7 @@ from riverbus.messages.pusher import App
 
 _CHECKS_PER_TICK = 256  # at a node
 _NAME_COST = 200  # the memory of a timed name, without its bytes
+_RESERVE_PART = 4  # of the room: so much more is divided among the apps, so that none can fill it for the others
 _REST_AFTER_FAILURE_S = 10.0
 _ARRIVALS = ("xcreate", "xgroup-create", "rename_to")  # the events by which a stream appears without an append
 
@@ -81,7 +82,8 @@ class IdleWatch:
     def __init__(self, shard: Shard, pusher: PusherService, room: int) -> None:
         self._shard = shard
         self._pusher = pusher
-        self._room = room  # in bytes. A page of the scan may overdraw it
+        self._room = room  # in bytes. A page of the scan may overdraw it, and so may the reserve
+        self._reserved_names = room // _RESERVE_PART // _NAME_COST
         self._term = shard.replica.term
         self._machine = shard.replica.machine
         self._time = ServedTime()
@@ -202,10 +204,16 @@ class IdleWatch:
 
     def _admit(self, name: bytes) -> None:
         """Times a name if there is room, and otherwise leaves it to a later scan."""
-        if self._room > 0:
+        if self._room > 0 or self._fits_reserve(name):
             self._add(name)
         elif self._prefix_of(name) is not None:
             self._needs_scan = True
+
+    def _fits_reserve(self, name: bytes) -> bool:
+        prefix = self._prefix_of(name)
+        if prefix is None or len(name) - len(prefix) > limits.STREAM_NAME_BYTES_MAX:
+            return False
+        return len(self._queues[prefix]) < self._reserved_names // len(self._queues)
 
     def _add(self, name: bytes) -> None:
         prefix = self._prefix_of(name)
