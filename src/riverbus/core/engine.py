@@ -53,7 +53,7 @@ from riverbus.core.local.state import LocalState
 from riverbus.core.model.rules import Capacity, Rules
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
-from riverbus.core.observe import health
+from riverbus.core.observe import headroom, health
 from riverbus.core.observe.explain.explain import Explain
 from riverbus.core.ports.interfaces import Done, Links, Snapshots, Topology
 from riverbus.core.ports.writes import Write
@@ -61,6 +61,7 @@ from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.everywhere import OtherNodes
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.streams import storage_shares
 from riverbus.core.streams.local import LocalSource
 from riverbus.core.streams.service import StreamService
 from riverbus.core.turn.base import CoreBase
@@ -133,6 +134,7 @@ class Engine(CoreBase):
         )
         self.pusher.add_reports()
         self.streams = StreamService(self.pusher, LocalSource(registry))
+        registry.reports.add(storage_shares.REPORT, lambda _: headroom.storage_budgets(self.machines))
 
     def _open_shards(self, snapshots: Snapshots) -> None:
         """Restores the shards, and makes the parts that take writes to their logs."""

@@ -61,9 +61,10 @@ async def serving(
     proxies: Sequence[str] = (),
     certificates: Certificates | None = None,
     compresses: bool = False,
+    settings: dict[str, Any] | None = None,
 ) -> AsyncIterator[Front]:
     async with AsyncExitStack() as stack:
-        node = EmbeddedNode(configuration(None), None)
+        node = EmbeddedNode(configuration(settings), None)
         stack.push_async_callback(node.close)
         await node.start()
         assert node.engine is not None

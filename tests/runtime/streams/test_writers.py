@@ -144,3 +144,30 @@ async def test_a_reader_may_not_act_as_a_writer(action):
     async with streaming() as front:
         response = await request(front, action, authorization=f"Bearer {token(read=('*',))}")
         assert response.status_code == 403
+
+
+async def test_only_readers_that_may_be_of_the_package_0_4_get_a_failure_behind_the_mark_of_a_dead_writer():
+    async def follow(headers):
+        async with events(front, **headers) as reader:
+            return [message async for data, _ in reader if isinstance(data, list) for message in data]
+
+    node, browser = {"sec-fetch-mode": "cors"}, {"accept-language": "en"}
+    clients = [{}, node, browser | {"accept": "text/event-stream"}, browser]
+    stored = ["Hel", {"streamError": "abandoned"}]
+    expected = [stored, [*stored, {"streamError": "failed"}]] * 2
+    async with streaming() as front:
+        await take(front, writer_lease=1000)
+        await write(front, 1, "Hel")
+        assert await asyncio.gather(*map(follow, clients)) == expected
+        pages = [await front.client.get(URL, headers=SECRET | headers) for headers in clients]
+        assert [page.json() for page in pages] == expected
+        [tail] = {page.headers["stream-next-offset"] for page in pages}
+        assert (await front.client.get(f"{URL}?offset={tail}", headers=SECRET | node)).json() == []
+
+
+@pytest.mark.parametrize(("fields", "outcome"), [({}, "abandoned"), ({"writer_lease": 60_000}, "ok")])
+async def test_a_writer_that_is_frozen_for_26_s_needs_a_longer_lease(fields, outcome):
+    async with streaming() as front:
+        await take(front, **fields)
+        await asyncio.sleep(26)
+        assert await write(front, 1, "late") == outcome

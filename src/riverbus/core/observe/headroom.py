@@ -14,10 +14,10 @@ from riverbus.core.state.web_offsets import OFFSET_COST
 
 def cluster_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
     """Returns how full each budget is: memory and disk over all shards, and each table in its fullest shard."""
-    return fullest([_shared(machines), *(_of_shard(machine.keyspace) for machine in machines)])
+    return fullest([storage_budgets(machines), *(_of_shard(machine.keyspace) for machine in machines)])
 
 
-def _shared(machines: Sequence[StateMachine]) -> dict[str, Fill]:
+def storage_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
     """Returns the fill of memory and disk, without the history of channels, which is evicted to make room."""
     stores = [machine.store for machine in machines]
     retained_max = sum(machine.rules.shard_bytes_max for machine in machines)

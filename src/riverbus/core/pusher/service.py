@@ -95,6 +95,7 @@ class PusherService:
         self.apps: dict[str, App] = {}  # by key. A change replaces the dict
         self.by_id: dict[str, App] = {}
         self.built_in: App | None = None
+        self.has_several_apps = False  # beside the built-in one
         self._by_prefix: GlobIndex[App] | None = None  # made on demand
         self._by_stream_prefix: GlobIndex[App] | None = None
         # The world gets the keys of the apps that have come, changed or gone, and their sessions.
@@ -165,6 +166,7 @@ class PusherService:
         self.by_id = {app.id: app for app in apps.values()}
         self._by_prefix = self._by_stream_prefix = None
         self.built_in = next((app for app in apps.values() if app.is_local), None)
+        self.has_several_apps = sum(not app.is_local for app in apps.values()) > 1
         keys = [*changed, *(key for key in old if key not in apps)]
         sessions = [session for key in keys for session in self._sessions_of.get(key, ())]
         self.hooks.configure(list(apps.values()))

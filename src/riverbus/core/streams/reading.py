@@ -25,6 +25,7 @@ from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.watches import READER, Subject, stream_name
 from riverbus.core.streams.ports import EventEncoder, ReadClient, Shared, StreamSource
+from riverbus.core.streams.shares import Slots, Tenant
 from riverbus.messages import BusError, Unavailable
 from riverbus.messages.http_streams import NO_MARK, Start, StreamFacts, StreamPage
 from riverbus.messages.pusher import App, BadRequest, Failure
@@ -47,6 +48,7 @@ class StreamRead(msgspec.Struct):
     address: str = ""
     origin: str = ""  # of a browser
     mark: int = NO_MARK  # of the offset `after`
+    tenants: tuple[Tenant, ...] = ()  # whose shares a live reader counts for
 
     @property
     def user(self) -> str:
@@ -58,6 +60,7 @@ class Readers(Protocol):
 
     pusher: PusherService
     source: StreamSource
+    live_readers: Slots
 
     def renew(self, key: bytes, facts: StreamFacts) -> None: ...
 
@@ -150,6 +153,8 @@ class LiveReader(PageReader, BlockedRead):
         self._ends_at = self.backend.time() + self.lasts_s
         self._is_fetching = self._was_woken = False
         self.service.pusher.count_readers(self.read.app, 1)
+        if self.read.tenants:
+            self.service.live_readers.take(self.read.tenants)
         self.access_stamp = self.backend.view.revocations.stamp
         if user := self.read.user:
             self.service.pusher.holders.add(self.read.app.id, user, self)
@@ -169,6 +174,8 @@ class LiveReader(PageReader, BlockedRead):
         if self.queue_position:
             self.service.pusher.registry.blocked.waiting.remove(self.queue_position)
             self.queue_position = 0
+            if self.read.tenants:
+                self.service.live_readers.release(self.read.tenants)
             if user := self.read.user:
                 self.service.pusher.holders.remove(self.read.app.id, user, self)
 
@@ -362,12 +369,13 @@ class EventReader(LiveReader):
             self.leave()
             return
         cursor = self.read.cursor
-        data = None if shared is None else shared.get((id(page), cursor))
+        encoded_as = id(page), cursor, session.encoder.key
+        data = None if shared is None else shared.get(encoded_as)
         if data is None:
             data = session.encoder.page(page, cursor)
             session.registry.queue.left -= len(data) // limits.BYTES_PER_US
             if shared is not None and len(shared) < _SHARED_MAX:
-                shared[id(page), cursor] = data
+                shared[encoded_as] = data
         session.deliver(data)
         self.count_delivered(page)
         query.after = page.cursor

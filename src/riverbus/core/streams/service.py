@@ -16,6 +16,7 @@ from riverbus.core.pusher.service import PusherService
 from riverbus.core.streams import search
 from riverbus.core.streams.ports import ReadClient, StreamSource
 from riverbus.core.streams.reading import EventReader, LiveReader, LongPoll, PageReader, StreamRead
+from riverbus.core.streams.shares import Slots
 from riverbus.messages.http_streams import StreamFacts
 from riverbus.messages.pusher import App, BadRequest
 
@@ -34,6 +35,7 @@ class StreamService:
     def __init__(self, pusher: PusherService, source: StreamSource) -> None:
         self.pusher = pusher
         self.source = source
+        self.live_readers = Slots()
         self._backend = pusher.registry.backend
         self._renewing: set[bytes] = set()
         pusher.registry.reports.add(search.REPORT, partial(search.report, pusher.registry.blocked))

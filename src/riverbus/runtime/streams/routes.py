@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import inf
-from random import randrange
+from random import random, randrange
 from typing import Protocol
 from urllib.parse import quote
 
@@ -26,6 +26,8 @@ from riverbus.core.pusher.session import WebSession
 from riverbus.core.streams.ports import EventEncoder, Shared
 from riverbus.core.streams.reading import LiveReader, StreamRead
 from riverbus.core.streams.service import MissingRight
+from riverbus.core.streams.shares import Tenant, refusal_of, tenants_of
+from riverbus.core.streams.storage_shares import StorageShares
 from riverbus.core.streams.writing import Change, Outcome, PendingWrite, Writes
 from riverbus.messages import BusError
 from riverbus.messages.http_streams import NOW, LeaseRequest, StreamPage
@@ -51,6 +53,7 @@ from riverbus.runtime.streams.writers import Renewals, response_of
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.streams import requests, writers
+from riverbus.wire.streams.old_readers import OldReaderEncoder, may_be_old_reader, with_known_failure
 from riverbus.wire.streams.pages import PageEncoder
 from riverbus.wire.streams.requests import ENDED
 
@@ -62,6 +65,7 @@ _DESTINATIONS = (b"empty", b"document")  # of `fetch` and `EventSource`; and of 
 # How long an `EventSource` waits before it comes back, each for its own time. The first may interrupt an answer.
 _RESUME_MS, _REFUSED_MS = (100, 500), (1000, 3000)
 _ENCODER = PageEncoder("streams")
+_OLD_READER_ENCODER = OldReaderEncoder("streams of old readers")
 _SHARED_MAX = 32
 _IN_PATHS = "/%:@!$&'()*+,;="
 _DONE = StreamVerdict.DONE  # an enum lookup takes as long as a call
@@ -89,6 +93,7 @@ class StreamRoutes:
         self._pusher = core.pusher
         self._writes = Writes[Exchange](core.registry, self._on_written)
         self._renewals = Renewals(core)
+        self._shares = StorageShares(core.registry, core.streams.source, random)
         self.waiting: dict[_Get, None] = {}  # live readers that have no response yet
         # A request may be repeated for as long as a command may wait, and its last attempt may wait as long again.
         reads = Route(_PATH, GET, one_by_one(self._read), 0, self._authorize, failure=responses.failure, waits=2)
@@ -177,7 +182,9 @@ class StreamRoutes:
 
     def _add_write(self, exchange: Exchange) -> None:
         """Reads a request, and adds it to the batch. Raises BadRequest."""
-        request, app, (key, _) = exchange.request, exchange.app, exchange.subject
+        request, app, (key, grant) = exchange.request, exchange.app, exchange.subject
+        has_share = grant is not None or self._pusher.has_several_apps  # the only app's backend may use everything
+        tenants = tenants_of(app.id, grant) if has_share else ()
         command: Change | LeaseRequest
         if request.method == "DELETE":
             command = StreamDelete(key)
@@ -187,12 +194,18 @@ class StreamRoutes:
             read = requests.read_append if request.method == "POST" else requests.read_create
             command = read(app, key, request.headers, request.body)
         if isinstance(command, LeaseRequest):
-            self._renewals.begin(exchange, key, command, self.server.http.service.is_draining)
+            self._renewals.begin(exchange, key, command, tenants, self.server.http.service.is_draining)
             return
         most = app.events_per_second
         if most and self._pusher.event_rates.is_over(app.id, most, self._core.time()):
             raise BadRequest(429, f"this app may make {most} events and writes a second at each node")
-        self._writes.add(command, exchange)
+        if tenants:
+            self._shares.admit(tenants, command, exchange)
+        try:
+            self._writes.add(command, exchange)
+        except BadRequest as refusal:
+            self._shares.settle(exchange, command, refusal)
+            raise
 
     def _read_of_writer(self, exchange: Exchange, key: bytes) -> Change | LeaseRequest:
         request = exchange.request
@@ -207,6 +220,8 @@ class StreamRoutes:
         exchanges, answers = [], []
         for attempt, outcome in zip(attempts, outcomes, strict=True):
             exchanges.append(exchange := attempt.asker)
+            if exchange in self._shares.unsettled:
+                self._shares.settle(exchange, attempt.command, outcome)
             if isinstance(outcome, BusError):
                 answers.append(responses.failure(outcome))
                 continue
@@ -246,8 +261,12 @@ class StreamRoutes:
             return None
         address = str(self.server.address_of(exchange))
         read = StreamRead(exchange.app, key, after, grant, cursor, address, request.header(b"origin"), mark)
+        if read.user:  # a token without one may be that of a whole audience
+            read.tenants += ((read.app.id, read.user),)
+        if self._pusher.has_several_apps:
+            read.tenants += ((read.app.id, None),)
         try:
-            self._admit(exchange, address, is_new=live == "sse")
+            self._admit(exchange, address, read.tenants, is_new=live == "sse")
             client.hold(streams.follow(read, client, as_events=live == "sse"))
         except (BadRequest, BusError) as error:
             client.fail(error)
@@ -255,7 +274,7 @@ class StreamRoutes:
             client.reader.hurry()
         return None
 
-    def _admit(self, exchange: Exchange, address: str, is_new: bool) -> None:
+    def _admit(self, exchange: Exchange, address: str, tenants: tuple[Tenant, ...], is_new: bool) -> None:
         """Raises BadRequest if there is no room for another live reader. Each counts as a connection of its app."""
         if are_short():
             self._count_refusal(WEB_FULL, exchange)
@@ -263,6 +282,10 @@ class StreamRoutes:
             raise BadRequest(503, "this node is at its connection limit")
         if refusal := self._pusher.crowd(exchange.app, address, self.server.web_clients_max, is_new):
             raise BadRequest(429, refusal.message)
+        free = self.server.web_clients_max - self._pusher.connection_count
+        if tenant := self._core.streams.live_readers.at_share(tenants, free):
+            self._count_refusal(WEB_FULL, exchange)
+            raise BadRequest(429, refusal_of(tenant, "this node's connections"))
 
 
 class _Get:
@@ -311,9 +334,12 @@ class _Get:
             request.begin(response.status, response.lines(request))  # without a length, which would be that of GET
             request.finish()
             return
-        asked = id(page), self._cursor, self._has_tag
+        is_abandoned = page.facts is not None and page.facts.end == "abandoned"
+        needs_old_mark = is_abandoned and not self._mode and may_be_old_reader(request.headers)  # it makes no long poll
+        asked = id(page), self._cursor, self._has_tag, needs_old_mark
         if shared is None or (response := shared.get(asked)) is None:
-            response = responses.of_page(key, page, self._cursor, self._has_tag)
+            shown = with_known_failure(page) if needs_old_mark else page
+            response = responses.of_page(key, shown, self._cursor, self._has_tag)
             if shared is not None and len(shared) < _SHARED_MAX:
                 shared[asked] = response
         if b"if-none-match" in request.headers:
@@ -352,8 +378,9 @@ class _Get:
         request.keep_alive = False
         request.begin(200, responses.of_events(page.facts).lines(request))
         request.write(event_stream.retry(randrange(*_RESUME_MS))[:-1])  # a line of the first event, not an event
+        encoder = _OLD_READER_ENCODER if may_be_old_reader(request.headers) else _ENCODER
         self._connection = self._routes.server.take_over(request)
-        return self._connection, _ENCODER
+        return self._connection, encoder
 
     def on_session(self, session: WebSession) -> None:
         self._connection.session = session

@@ -10,6 +10,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import WRITER_OUTCOMES, StreamTake, StreamWritten
+from riverbus.core.streams.shares import Slots, Tenant
 from riverbus.core.streams.writing import Change
 from riverbus.messages import BusError, NotAccepted
 from riverbus.messages.http_streams import LeaseNews, LeaseRequest
@@ -32,28 +33,37 @@ def response_of(command: Change, written: StreamWritten, shard: int) -> Response
 
 
 class Renewals:
-    """The requests that wait for news of their leases. They count for no quota of the app, which could abandon it."""
+    """The requests that wait for news of their leases.
+
+    None is refused, which could abandon a writer. Beyond the limit or its tenant's share, it is answered at once.
+    """
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._waiting: dict[int, Exchange] = {}  # by their `id`
+        self._waiting: dict[Exchange, tuple[Tenant, ...]] = {}
+        self._slots = Slots()
 
-    def begin(self, exchange: Exchange, key: bytes, request: LeaseRequest, is_draining: bool) -> None:
-        if is_draining or len(self._waiting) >= limits.LEASE_WAITS_MAX:
+    def begin(
+        self, exchange: Exchange, key: bytes, request: LeaseRequest, tenants: tuple[Tenant, ...], is_draining: bool
+    ) -> None:
+        free = limits.LEASE_WAITS_MAX - len(self._waiting)
+        if is_draining or free <= 0 or self._slots.at_share(tenants, free):
             request = request._replace(wait_ms=0)
-        self._waiting[id(exchange)] = exchange
+        self._waiting[exchange] = tenants
+        self._slots.take(tenants)
         exchange.request.set_deadline(inf)  # the call has its own
         connection_of(exchange.request).hold(lambda: None)  # it ends soon, whether or not its client stays
         self._core.streams.source.renew_lease(key, request, partial(self._answer, exchange))
 
     def end_all(self) -> None:
         """Sends the clients elsewhere, for a drain."""
-        for exchange in list(self._waiting.values()):
+        for exchange in list(self._waiting):
             self._answer(exchange, NotAccepted("this process stops; retry is safe"))
 
     def _answer(self, exchange: Exchange, news: LeaseNews | BusError) -> None:
-        if self._waiting.pop(id(exchange), None) is None:
+        if exchange not in self._waiting:
             return
+        self._slots.release(self._waiting.pop(exchange))
         connection_of(exchange.request).release()
         if isinstance(news, BusError):
             exchange.respond(responses.failure(news))

@@ -1,0 +1,229 @@
+"""Refuses the writes of an app or a user that holds its share of the cluster's memory or disk (shares.py).
+
+No stream stores its owner. So each process estimates what a tenant holds by sampling the writes that it admits, as a
+heap profiler samples allocations: a write's chance follows its size. A sample counts from its admission until its write
+is refused, or a read shows that the stream has let go of it. So nothing here follows trims, expiry or FLUSHALL.
+
+A gateway learns from its home how full the budgets are. Until it knows, as at a home of 0.5, it refuses nothing.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import islice
+from typing import TypeAlias
+
+import msgspec
+
+from riverbus import limits
+from riverbus.commands import StreamDelete, StreamTake, StreamWrite
+from riverbus.core.delivery import cluster_query
+from riverbus.core.delivery.reports import NodeReport
+from riverbus.core.model.budgets import Fill
+from riverbus.core.model.rules import MEMORY
+from riverbus.core.ports.queries import ReadStream
+from riverbus.core.sessions.registry import Registry
+from riverbus.core.streams.ports import StreamSource
+from riverbus.core.streams.shares import Tenant, refusal_of, share_of
+from riverbus.core.streams.writing import Change, Outcome
+from riverbus.messages import ID_MAX, BusError, MessageId, OutcomeUnknown
+from riverbus.messages.http_streams import NOW, StreamFacts, StreamPage
+from riverbus.messages.pusher import BadRequest
+
+REPORT = "storage budgets"
+_QUESTION = cluster_query.encode(cluster_query.About(REPORT, {}))
+_REVIEW_S = 1.0
+_CHECKS_PER_TENANT = 64  # in one review
+_CHECKS_MAX = 256  # in flight
+# About what the state charges, beside the strings:
+_LEASED_KEY_COST = 1750  # a lease keeps the whole key in memory
+_LEASE_COST = 400
+_MEMORY_STREAM_COST = 1050
+_WRITER_COST = 600
+_DISK_STREAM_COST = 128
+_PRODUCER_COST = 100
+_MESSAGE_COST = 24
+
+
+class Sample(msgspec.Struct, eq=False):
+    """A write that stands for `weight` bytes of its tenants."""
+
+    ledger: Ledger
+    tenants: tuple[Tenant, ...]
+    weight: int
+    key: bytes
+    ends_at_close: bool  # as a lease or a producer does
+    until: MessageId | None = None  # it is held while the stream's floor is below this. None: the write is in flight
+
+    def is_held_by(self, facts: StreamFacts | None) -> bool:
+        """True unless the stream is gone, was replaced or trimmed, or has freed this by its end."""
+        if facts is None or (self.ends_at_close and facts.is_closed):
+            return False
+        return self.until is None or facts.floor < self.until
+
+
+class SampleAccount:
+    """Samples and their weight. The one that was checked longest ago comes first."""
+
+    def __init__(self) -> None:
+        self.samples = OrderedDict[Sample, None]()
+        self.weight = 0
+
+    def add(self, sample: Sample) -> None:
+        self.samples[sample] = None
+        self.weight += sample.weight
+
+    def remove(self, sample: Sample) -> None:
+        del self.samples[sample]
+        self.weight -= sample.weight
+
+    def rotate(self, count: int) -> Iterator[Sample]:
+        """Yields the first samples, and moves each to the end."""
+        for sample in list(islice(self.samples, count)):
+            self.samples.move_to_end(sample)
+            yield sample
+
+
+class Ledger:
+    """What the tenants hold of one budget."""
+
+    def __init__(self, title: str) -> None:
+        self.title = title
+        self.fill = Fill()  # as last reported, and the samples since then
+        self.accounts: dict[Tenant, SampleAccount] = {}
+        self._all = SampleAccount()
+        self._added = 0  # samples since the last review
+
+    def exceeds(self, tenant: Tenant, part: float = 1.0) -> bool:
+        """True if a tenant that has an account holds more than this part of its share."""
+        held = min(self.accounts[tenant].weight, self.fill.used)
+        return held > part * share_of(tenant, self.fill.limit - self.fill.used)
+
+    def add(self, sample: Sample) -> None:
+        self._all.add(sample)
+        for tenant in sample.tenants:
+            self.accounts.setdefault(tenant, SampleAccount()).add(sample)
+        self._added += 1
+        self.fill = Fill(self.fill.used + sample.weight, self.fill.limit)
+
+    def cancel(self, sample: Sample) -> None:
+        """Undoes `add`, for a write that has stored nothing."""
+        self.remove(sample)
+        self.fill = Fill(self.fill.used - sample.weight, self.fill.limit)
+
+    def remove(self, sample: Sample) -> None:
+        self._all.remove(sample)
+        for tenant in sample.tenants:
+            self.accounts[tenant].remove(sample)
+            if not self.accounts[tenant].samples:
+                del self.accounts[tenant]
+
+    def due(self) -> Iterator[Sample]:
+        """Yields the samples to check: two for each new one, which bounds the stale ones, and those near a refusal."""
+        added, self._added = self._added, 0
+        yield from self._all.rotate(2 * added)
+        for tenant in [each for each in self.accounts if self.exceeds(each, 0.5)]:
+            account = self.accounts[tenant] = self.accounts.pop(tenant)  # the others come first next time
+            yield from account.rotate(_CHECKS_PER_TENANT)
+
+
+_Cost: TypeAlias = tuple[Ledger, int, bool]  # so many bytes of a budget, and whether the stream's end frees them
+
+
+class StorageShares:
+    def __init__(self, registry: Registry, source: StreamSource, random: Callable[[], float]) -> None:
+        self.unsettled: dict[object, list[Sample]] = {}  # of the writes in flight, by their askers
+        self._registry = registry
+        self._backend = registry.backend
+        self._source = source
+        self._random = random  # from 0 to 1
+        self._memory = Ledger("the cluster's memory")
+        self._disk = Ledger("the cluster's disk")
+        self._checking: set[Sample] = set()
+        self._is_reviewing = False
+        self._has_new_writes = False
+
+    def admit(self, tenants: tuple[Tenant, ...], command: Change, asker: object) -> None:
+        """Counts a write for its tenants, or raises BadRequest. If `asker` is then `unsettled`, call `settle` later."""
+        self._has_new_writes = True
+        if not self._is_reviewing:
+            self._review()
+        if isinstance(command, StreamDelete) or not self._memory.fill.limit:
+            return
+        costs = self._costs_of(command)
+        for ledger, _, _ in costs:
+            for tenant in tenants:
+                if tenant in ledger.accounts and ledger.exceeds(tenant):
+                    raise BadRequest(507, f"not done: {refusal_of(tenant, ledger.title)}")
+        for ledger, size, ends_at_close in costs:
+            interval = ledger.fill.limit // limits.SHARE_SAMPLES
+            if size > interval * self._random():
+                sample = Sample(ledger, tenants, max(size, interval), command.key, ends_at_close)
+                ledger.add(sample)
+                self.unsettled.setdefault(asker, []).append(sample)
+
+    def settle(self, asker: object, command: Change, outcome: Outcome | BadRequest) -> None:
+        """Notes where a sampled write is in its stream, or drops its samples if it has stored nothing."""
+        has_messages = type(command) is StreamWrite and bool(command.bodies)
+        for sample in self.unsettled.pop(asker, ()):
+            if isinstance(outcome, OutcomeUnknown):
+                sample.until = ID_MAX
+            elif isinstance(outcome, Exception) or not outcome.has_appended:
+                sample.ledger.cancel(sample)
+            elif has_messages or outcome.tail == ID_MAX:
+                sample.until = outcome.tail
+            else:
+                sample.until = outcome.tail.next()
+
+    def _costs_of(self, command: StreamWrite | StreamTake) -> list[_Cost]:
+        """Estimates what a write adds. An end without messages adds nothing, so it is never refused."""
+        is_on_disk = self._disk.fill.limit > 0 and self._backend.view.rule_of(command.key).storage != MEMORY
+        ledger = self._disk if is_on_disk else self._memory
+        name = len(command.key)
+        stream = _DISK_STREAM_COST + name if is_on_disk else _MEMORY_STREAM_COST + 2 * name
+        if isinstance(command, StreamTake):
+            strings = len(command.writer) + len(command.terms.name) + len(command.hook_channel)
+            if is_on_disk:
+                return [(ledger, stream, False), (self._memory, _LEASED_KEY_COST + name + strings, True)]
+            return [(ledger, stream + _WRITER_COST + strings, False), (ledger, _LEASE_COST, True)]
+        messages = _MESSAGE_COST * len(command.bodies) + sum(map(len, command.bodies))
+        if command.verb == "create":
+            return [(ledger, stream + messages, False)]
+        if not messages:
+            return []
+        producer = command.producer
+        if producer is None or producer.seq > 0 or command.closes:
+            return [(ledger, messages, False)]
+        return [(ledger, messages, False), (self._memory, _PRODUCER_COST + len(producer.id), True)]
+
+    # --- reviews: one a second, while tenants write or one is above its share -----------------------------------------
+
+    def _review(self) -> None:
+        ledgers = self._memory, self._disk
+        is_refusing = any(ledger.exceeds(tenant) for ledger in ledgers for tenant in ledger.accounts)
+        self._is_reviewing = self._has_new_writes or is_refusing
+        self._has_new_writes = False
+        if not self._is_reviewing:
+            return
+        room = (_CHECKS_MAX - len(self._checking)) // len(ledgers)
+        due = dict.fromkeys(sample for ledger in ledgers for sample in islice(ledger.due(), room))
+        for sample in due:
+            if sample.until is not None and sample not in self._checking:
+                self._checking.add(sample)
+                self._source.read(ReadStream(sample.key, NOW), False, partial(self._on_checked, sample))
+        self._registry.ask_node(_QUESTION, self._on_budgets)
+
+    def _on_checked(self, sample: Sample, page: StreamPage | BusError) -> None:
+        self._checking.remove(sample)
+        if isinstance(page, StreamPage) and not sample.is_held_by(page.facts):
+            sample.ledger.remove(sample)
+
+    def _on_budgets(self, answers: list[bytes]) -> None:
+        reports = cluster_query.decode_answers(answers, NodeReport)
+        if reports and reports[0].json:
+            fills = msgspec.json.decode(reports[0].json, type=dict[str, Fill])
+            self._memory.fill = fills["retained"]
+            self._disk.fill = fills["stored"]
+        self._backend.schedule(self._backend.time() + _REVIEW_S, self._review)
