@@ -266,6 +266,7 @@ $(PREVIOUS)/.built-$(PREVIOUS_COMMIT): | $(VENV)/.python
 	@touch $@
 
 # A rolling upgrade from there to here, and back before it is finished; each release's commands with the other's nodes.
+# It also runs the Python and JavaScript clients of 0.4 and 0.5, which it takes from git.
 upgrade: setup clients $(PREVIOUS)/.built-$(PREVIOUS_COMMIT)  ## a rolling upgrade from the previous release, which it builds
 	$(PYTEST) -m long -s tests/upgrade
 
