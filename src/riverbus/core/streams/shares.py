@@ -1,7 +1,7 @@
 """Says whose a request is, and how much of a shared resource an app or a user may hold.
 
 A share is a multiple of what is still free, and no fixed part. So something is always left, however many tenants there
-are, and however many processes each grant a share (decision 57).
+are, and however many processes each grant a share (decision 58).
 """
 
 from __future__ import annotations
