@@ -19,13 +19,13 @@ from riverbus.core.delivery.reports import Given, limit_of, name_of_text, text_o
 from riverbus.core.local.state import keyspace_of, machine_of, machines_of, read_time_ms
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.glob import Glob, literal
+from riverbus.core.model.glob import literal
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.observe.health import data_status
 from riverbus.core.ports.queries import KeyCount
 from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey, Key, StreamKey
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.scanning import Page, Scanner, key_names, position_after
+from riverbus.core.state.scanning import Selection, position_after
 from riverbus.limits import BYTES_PER_US, CHANNEL_BYTES_MAX, KEY_PAGE_BYTES, KEY_SEARCH_US, STORED_PREFIX_BYTES
 from riverbus.wire.redis.parsing import CommandError, checked_pattern
 
@@ -66,7 +66,7 @@ def find(registry: Registry, given: Given) -> Task[object]:
     `next`: the cursor of the next page. `databases`: the number of keys in each that has any.
     """
     database = database_of(given)
-    names, following = yield from find_names(registry, given, database, _type_of(given), _glob_of(given))
+    names, following = yield from find_names(registry, given, database, _type_of(given), _pattern_of(given))
     found = []
     for name in names:
         found.append((yield from fetching(registry.reads.volume, partial(_summary, registry, name, database))))
@@ -76,14 +76,14 @@ def find(registry: Registry, given: Given) -> Task[object]:
 
 
 def find_names(
-    registry: Registry, given: Given, database: int, wanted_type: str, glob: Glob
+    registry: Registry, given: Given, database: int, wanted_type: str, pattern: bytes
 ) -> Task[tuple[list[bytes], str | None]]:
     """Returns the sorted names of the page that `cursor` and `limit` ask for, and the cursor of the next one."""
     limit = limit_of(given)
     shards = len(registry.backend.view.shards)
     names: list[bytes] = []
     following, spent_us, size = None, 0, 0
-    for step in _walk(registry, _cursor_of(given, shards), database, wanted_type, glob):
+    for step in _walk(registry, _cursor_of(given, shards), database, wanted_type, pattern):
         if isinstance(step, int):
             spent_us += step
             yield step
@@ -99,7 +99,7 @@ def find_names(
 
 
 def _walk(
-    registry: Registry, start: _Cursor, database: int, wanted_type: str, glob: Glob
+    registry: Registry, start: _Cursor, database: int, wanted_type: str, pattern: bytes
 ) -> Iterator[int | tuple[bytes | None, _Cursor]]:
     """The names that are wanted, each with the cursor behind it. None marks the end of a page of the scan.
 
@@ -108,15 +108,14 @@ def _walk(
     for shard in registry.backend.view.shards[start.shard :]:
         if not registry.backend.query(shard, KeyCount(database)):
             continue
-        scanner = Scanner(partial(keyspace_of, registry, shard), Page.keys)
+        selection = Selection(database, pattern, read_time_ms(registry, shard))
+        scanner = selection.scanner(partial(keyspace_of, registry, shard))
         if shard == start.shard:
             scanner.position = start.partition, start.name
         while scanner.has_more:
             keys = yield from scanner.next_page()
-            by_name = {key.name: key for key in keys if wanted_type in ("", key.type_name)}
-            names = key_names([*by_name.values()], database, read_time_ms(registry, shard))
-            yield len(keys) // 2
-            names = yield from glob.select(names)
+            by_name = yield from selection.among(keys)
+            names = selection.as_shown(by_name, wanted_type.encode() or None)
             ordered = sorted([(position_after(by_name[stored_name(name, database)]), name) for name in names])
             yield _SORT_US * len(names)
             for position, name in ordered:
@@ -148,12 +147,12 @@ def summary_of(machine: StateMachine, key: Key, name: bytes, now_ms: int) -> Sum
 # --- what is asked. Each raises ValueError ----------------------------------------------------------------------------
 
 
-def _glob_of(given: Given) -> Glob:
+def _pattern_of(given: Given) -> bytes:
     try:
         wanted = checked_pattern(name_of_text(given.get("match", "")))
     except CommandError as error:
         raise ValueError(str(error).removeprefix("ERR ")) from None
-    return Glob(wanted if _WILDCARDS.intersection(wanted) else b"*%b*" % literal(wanted))
+    return wanted if _WILDCARDS.intersection(wanted) else b"*%b*" % literal(wanted)
 
 
 def _type_of(given: Given) -> str:

@@ -11,7 +11,7 @@ from riverbus.console.keys import find_names, look_up, summary_of
 from riverbus.core.delivery.reports import Given, name_of_text
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.glob import Glob, literal
+from riverbus.core.model.glob import literal
 from riverbus.core.state.keys.key import StreamKey
 
 if TYPE_CHECKING:
@@ -54,8 +54,8 @@ class StreamRows(msgspec.Struct):
 def find(registry: Registry, given: Given) -> Task[StreamRows]:
     """Finds the streams under `prefix` whose name contains `match`. It takes `cursor` and `limit` too."""
     prefix = name_of_text(given.get("prefix", ""))
-    glob = Glob(b"%b*%b*" % (literal(prefix), literal(name_of_text(given.get("match", "")))))
-    keys, following = yield from find_names(registry, given, 0, "stream", glob)
+    pattern = b"%b*%b*" % (literal(prefix), literal(name_of_text(given.get("match", ""))))
+    keys, following = yield from find_names(registry, given, 0, "stream", pattern)
     rows = []
     for key in keys:
         rows.append((yield from fetching(registry.reads.volume, partial(_row, registry, key, prefix))))

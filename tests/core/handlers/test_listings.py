@@ -1,13 +1,19 @@
 """KEYS, SCAN, RANDOMKEY and DBSIZE are as isolated in a script or a transaction as any other command."""
 
+from fnmatch import fnmatchcase
 from itertools import count
+from unittest.mock import Mock, patch
 
 import pytest
 
 from riverbus import limits
-from riverbus.commands import Eval, HoldExpiry, MSet
+from riverbus.commands import Eval, HoldExpiry, ListKeys, MSet
 from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.writes import Write
+from riverbus.core.state import scanning
+from riverbus.core.state.channels.catalog import Catalog
+from riverbus.core.state.channels.seeking import Prefixes, read_records
 from tests.core.cold_node import ColdNode
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import commands_of, multi, overtaken
@@ -215,3 +221,100 @@ def test_the_stored_stamps_of_listings_admit_one_script_and_refuse_the_next(clie
     client.node.queues[0] += [Write([entry], lambda _: None) for entry in LISTINGS]
     client.node.settle()
     assert ask(client, "MGET listed:2 listed:3") == [b"11", None]
+
+
+# --- beside streams on disk -------------------------------------------------------------------------------------------
+
+LOCKS = [b"lock:a", b"lock:b", b"lock:c"]
+ANSWERS = 20_000
+
+
+def add_streams(client, names):
+    for start in range(0, len(names), 500):
+        client.do(*commands_of(*[f"XADD {name} * f 1" for name in names[start : start + 500]]))
+
+
+def work_of(machine, pattern, database=0):
+    before = machine.keyspace.work
+    machine.query(ListKeys("keys", database, pattern), 0)
+    return machine.keyspace.work - before
+
+
+@pytest.mark.full
+def test_a_listing_costs_what_can_match(monkeypatch):
+    client = with_lua(ColdNode()).connect()
+    [machine] = client.node.machines
+    for database in 0, 1, 2:
+        client.do(*commands_of(f"SELECT {database}", "SET lock:a 1", "SET lock:b 1", "XADD lock:c * f 1"))
+    add_streams(client, [f"answer:{number}" for number in range(ANSWERS)])
+    client.node.cool()
+    monkeypatch.setattr(limits, "TRANSACTION_WORK_MAX", 4000)
+    monkeypatch.setattr(limits, "SCRIPT_WORK_MAX", 4000)
+    with patch.object(Catalog, "_decode", autospec=True, side_effect=Catalog._decode) as decode:
+        for database, pattern in (0, "*"), (1, "*:?"), (2, "lock:*"):
+            ask(client, f"SELECT {database}")
+            script = lua(f"redis.call('SET', 'lock:a', 2) return redis.call('KEYS', '{pattern}')")
+            assert sorted(client.do(script)) == LOCKS
+            assert sorted(multi(client, "SET lock:a 3", f"KEYS {pattern}")[1]) == LOCKS
+            assert sorted(ask(client, f"KEYS {pattern}")) == LOCKS
+        ask(client, "SCAN 0 MATCH lock:* COUNT 4000")
+        ask(client, "SELECT 1")
+        assert sorted(ask(client, "SCAN 0")[1]) == sorted(multi(client, "SET lock:a 4", "SCAN 0")[1][1]) == LOCKS
+        assert {ask(client, "RANDOMKEY"), multi(client, "SET lock:a 5", "RANDOMKEY")[1]} <= {*LOCKS}
+    assert {call.args[1][-6:] for call in decode.call_args_list} == {b"lock:c"}
+
+    with patch.object(scanning, "read_records", side_effect=read_records) as read:
+        work_of(machine, b"lock:*", 2)
+    assert read.call_count <= 2, "a repeated listing reads only the span that has a match"
+    assert work_of(machine, b"answer:*", 2) > ANSWERS
+
+
+def test_a_prefix_takes_one_short_read_in_each_partition():
+    client = ColdNode().connect()
+    add_streams(client, [f"{start}:{number}" for start in "az" for number in range(2000)])
+    client.node.cool()
+    spy = Mock(wraps=client.node.machines[0].catalog.archive)
+    position = 0, b""
+    while position[0] < PARTITIONS:
+        records, position, _ = read_records(spy, 10**6, Prefixes((b"lock:",)), position, PARTITIONS)
+        assert records == []
+    assert sum(call.args[3] for call in spy.records.call_args_list) <= 2 * PARTITIONS
+
+
+@pytest.mark.parametrize("seek_records", [0, 16], ids=["seeking", "reading through"])
+def test_replies_and_work_do_not_depend_on_what_is_in_memory_or_was_listed_before(monkeypatch, seek_records):
+    monkeypatch.setattr(limits, "SCAN_SEEK_RECORDS", seek_records)
+    monkeypatch.setattr(limits, "SCAN_RECORDS_MAX", 5)
+    monkeypatch.setattr(scanning, "_SEEK_US", 0)
+    client = ColdNode().connect()
+    [machine] = client.node.machines
+    patterns = "*", "a*", "apart:1*", "0*", "z:1?", "A:7", "none*"
+    names = []
+    for numbers in range(10), range(10, 20):
+        new = [f"{start}:{number}" for start in ("0", "A", "a", "apart", "z") for number in numbers]
+        names += map(str.encode, new)
+        for database in 3, 0:
+            ask(client, f"SELECT {database}")
+            add_streams(client, new)
+        works = [work_of(machine, pattern.encode()) for pattern in patterns]
+        client.node.cool()
+        machine.invariants()
+        for pattern in patterns:
+            expected = sorted(name for name in names if fnmatchcase(name, pattern.encode()))
+            assert sorted(ask(client, f"KEYS {pattern}")) == expected
+            for database in 0, 3:
+                assert sorted(machine.query(ListKeys("keys", database, pattern.encode()), 0)) == expected
+        machine.catalog.vacancies.masks.clear()
+        assert [work_of(machine, pattern.encode()) for pattern in patterns] == works
+
+
+def test_at_level_12_listings_count_the_work_that_its_release_counts():
+    client = ColdNode().connect()
+    [machine] = client.node.machines
+    for database in 0, 3:
+        ask(client, f"SELECT {database}")
+        add_streams(client, [f"{start}:{number}" for start in ("answer", "apart") for number in range(600)])
+    client.node.cool()
+    machine.store.level = 12
+    works = [work_of(machine, pattern, database) for pattern in (b"*", b"_*", b"ap*1", b"x") for database in (0, 3)]
+    assert works == [4529, 4289, 4251, 4011, 4252, 4252, 4011, 4011]  # as 0.5 gives them

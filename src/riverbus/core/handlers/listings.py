@@ -1,4 +1,4 @@
-"""Prepares KEYS, SCAN, RANDOMKEY and DBSIZE for a transaction or a script. core/state/listing.py answers them."""
+"""Prepares KEYS, SCAN, RANDOMKEY and DBSIZE for a transaction or a script. core/state/scanning.py answers them."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ from riverbus.core.model.refusals import TOO_MANY_MASTERS
 from riverbus.core.model.slots import slot_of, slots_of
 from riverbus.core.ports.interfaces import NodeAddress, Topology
 from riverbus.core.sessions.session import Session
-from riverbus.core.state.scanning import Page, Scanner, key_names
+from riverbus.core.state.scanning import Selection
 from riverbus.limits import SLOTS
 from riverbus.messages import ErrorReply, Reply, Status, Verbatim
 
@@ -162,11 +162,13 @@ def keys_in_slot(session: Session, command: ClusterKeys) -> Reply:
     shard = command.slot * len(session.backend.view.shards) // SLOTS
 
     def steps() -> Steps:
-        scanner = Scanner(partial(keyspace_of, session.registry, shard), Page.keys)
+        selection = Selection(0, b"*", read_time_ms(session.registry, shard))
+        scanner = selection.scanner(partial(keyspace_of, session.registry, shard))
         found: list[bytes] = []
         count = 0
         while scanner.has_more and len(found) != command.limit:
-            names = key_names((yield from scanner.next_page()), 0, read_time_ms(session.registry, shard))
+            keys = yield from scanner.next_page()
+            names = yield from selection.among(keys)
             some = [name for name in names if slot_of(name) == command.slot]
             count += len(some)
             found += some[: (command.limit or 0) - len(found)]

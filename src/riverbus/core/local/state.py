@@ -198,7 +198,7 @@ def _subscribed(
         yield from ((name, new.last_id(name)) for name in filter(is_received, names))
         return
     while position[0] < PARTITIONS:
-        page = Page(new.keyspace, position, SCAN_NAMES_PER_STEP)
+        page = Page.of_about(new.keyspace, position, SCAN_NAMES_PER_STEP)
         for channel in page.channels(is_received):
             if is_received(name := channel.name):
                 yield name, new.last_id(name) if store.is_deleted(channel) else channel.last_id
@@ -249,7 +249,7 @@ def _subscriber_lag(
 
 def _changed_channels(machine: StateMachine, query: queries.ChangedChannels, _: int) -> queries.Changes:
     """Scans one page of a shard for channels that got messages after an id, also forgotten ones."""
-    page = Page(machine.keyspace, query.start, query.count)
+    page = Page.of_about(machine.keyspace, query.start, query.count)
     channels = page.channels(Glob(query.pattern).matches)
     last_ids = [(channel.name, channel.last_id) for channel in channels if channel.last_ms > query.after.ms]
     for number in page.partitions:

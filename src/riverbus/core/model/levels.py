@@ -68,12 +68,14 @@ WITHDRAWALS = 12  # the table of revocations also has terminated users, and remo
 # --- what holds from the newest level on ------------------------------------------------------------------------------
 
 PIPELINES = 13  # a connection's commands travel to the leader between its scripts
+NARROW_LISTINGS = 13  # a listing's work leaves out the streams on disk that can't match
 READ_LEASES = 13  # voters promise a leader to elect nobody else for a while
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (
     (PIPELINES, "mixed pipelines in one commit"),
     (READ_LEASES, "lease reads"),
+    (NARROW_LISTINGS, "KEYS in scripts beside any number of streams"),
 )
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"

@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 
 from riverbus._native import CHANNEL_COST, Archive, Channel, Flush, Job, catalog_partition, channel_of_record
 from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.state.channels.seeking import Records, Vacancies
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.store import Store
@@ -29,7 +30,6 @@ _CAPTURES_PER_STEP = 256
 
 # A set in a fixed order, so that the simulator can replay a run. In a flush, True marks the names that are captured.
 Names = dict[bytes, bool | None]
-_Records = list[tuple[bytes, bytes]]  # each with its name
 
 
 class KeyRecords(Protocol):
@@ -73,6 +73,7 @@ class Catalog:
         self.channels = 0  # resident or not
         self.dirty: Names = {}
         self.pinned: Names = {}
+        self.vacancies = Vacancies()
         self.has_cold = False  # something has left memory, so reads may need the archive
         self.quarantine: Quarantined | None = None
         self._held: Container[bytes] = ()
@@ -117,6 +118,8 @@ class Catalog:
         channel.wipes = store.wipes
         self._put(channel.name, channel)
         self.channels += 1
+        if self.vacancies.masks:
+            self.vacancies.on_new_channel(channel.name)
         store.stored_bytes += channel.stored()
         store.cuttable_bytes += 0 if channel.is_explicit else channel.stored()
         store.disk_messages += channel.length
@@ -181,7 +184,7 @@ class Catalog:
         yield from [each for table in (store.resident or [])[start:stop] for each in table.values() if each is not None]
         yield from copies
 
-    def copies(self, records: _Records) -> list[Channel]:
+    def copies(self, records: Records) -> list[Channel]:
         """Returns the channels of those records whose names are not resident. They must not be changed."""
         return [self._decode(name, record) for name, record in records if name not in self._table(name)]
 
@@ -273,7 +276,7 @@ class Catalog:
         if is_pinned:
             flush.pinned_records.append((name, record))
 
-    def finish_flush(self, start: Callable[[Job], object]) -> Generator[bytes, None, _Records]:
+    def finish_flush(self, start: Callable[[Job], object]) -> Generator[bytes, None, Records]:
         """Captures the flush's remaining channels, and writes all of them to the archive.
 
         Yields b"" after each step. Returns the records of the pinned channels. Raises OSError.
@@ -318,6 +321,8 @@ class Catalog:
         assert sum(channel.length for channel in channels) == store.disk_messages
         assert sum(channel.retained_bytes for channel in channels) == store.disk_bytes
         assert sum(map(_cost, resident, resident.values())) == store.resident_bytes
+        for prefixes, mask in self.vacancies.masks.items():
+            assert not any(mask >> catalog_partition(each.name) & 1 for each in channels if prefixes.has(each.name))
         assert self.dirty.keys() | self.pinned.keys() <= resident.keys()
         assert all(channel.name in self.dirty for channel in channels if channel.epoch == store.epoch)
 
@@ -329,7 +334,7 @@ class _Flush:
     pinned: Names
     bytes: int
     job: Job | None = None
-    pinned_records: _Records = field(default_factory=list)
+    pinned_records: Records = field(default_factory=list)
 
 
 def _cost(name: bytes, channel: Channel | None) -> int:

@@ -16,7 +16,7 @@ from riverbus.core.state.drafts.draft import Draft
 from riverbus.core.state.drafts.stamps import Stamps
 from riverbus.core.state.keys.key import NO_EXPIRY
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.listing import Listed, Lister, Selection
+from riverbus.core.state.scanning import Listed, Lister, Selection
 
 
 class DraftLister(Lister):

@@ -18,7 +18,7 @@ from riverbus.commands import OTHERS
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.listing import Listed, Selection, spans_of
+from riverbus.core.state.scanning import Listed, Selection, spans_of
 from riverbus.limits import DATABASES, STORED_PREFIX_BYTES
 
 _LISTED = [OTHERS + b"%02d*" % database for database in range(DATABASES)]

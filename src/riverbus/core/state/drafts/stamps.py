@@ -15,7 +15,7 @@ from riverbus.core.state.drafts.listing_stamps import ListedPartitions, count_st
 from riverbus.core.state.drafts.stream_parts import ENTRIES, Parts
 from riverbus.core.state.keys.key import Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.listing import Listed, Selection
+from riverbus.core.state.scanning import Listed, Selection
 from riverbus.messages import SEQ_MAX
 
 _pack = Struct("<6Q").pack
