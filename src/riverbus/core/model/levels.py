@@ -68,6 +68,7 @@ WITHDRAWALS = 12  # the table of revocations also has terminated users, and remo
 # --- what holds from the newest level on ------------------------------------------------------------------------------
 
 PIPELINES = 13  # a connection's commands travel to the leader between its scripts
+NARROW_LISTINGS = 13  # a listing's work leaves out the streams on disk that can't match
 READ_LEASES = 13  # voters promise a leader to elect nobody else for a while
 FLUSH_REPORTS = 13  # nodes report slow flushes to each other
 APP_SHARES = 13  # one app can't use up the revocations, presence, web offsets or hooks of the others
@@ -78,6 +79,7 @@ NEW_FEATURES = (
     (READ_LEASES, "lease reads"),
     (FLUSH_REPORTS, "timeouts that follow slow disks"),
     (APP_SHARES, "reserves for apps in shared tables"),
+    (NARROW_LISTINGS, "KEYS in scripts beside any number of streams"),
 )
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
