@@ -1,6 +1,6 @@
 """Names the operation at which a bug has broken off an entry, and leaves such operations out of an entry.
 
-Only a salvage leaves any out (docs/decisions/0057-a-failing-write-is-set-aside-offline.md).
+Only a salvage leaves any out (docs/decisions/0059-a-failing-write-is-set-aside-offline.md).
 """
 
 from __future__ import annotations
