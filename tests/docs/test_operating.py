@@ -132,7 +132,7 @@ class Operator:
         self.lose_disk(1)
         self.lose_disk(2)
         self.nodes[3].stop(signal.SIGKILL)
-        salvage, restore = commands(block("backup", "riverbus salvage"))
+        salvage, restore = commands(block("backup", "riverbus-new"))
         self.at[3].run(f"echo 2 | {salvage.line}")
         assert "with its file in place of OLD.toml" in self.at[3].run(restore.line)
         self.start(3, data="/var/lib/riverbus-new")

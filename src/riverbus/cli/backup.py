@@ -239,8 +239,11 @@ def salvage(
         int | None, typer.Option(metavar="N", help="Go on without a question if so many voters are missing.")
     ] = None,
     progress: Progress = None,
+    set_aside: Annotated[
+        bool, typer.Option("--set-aside", help="Leave out each write that raises an internal error, and list it.")
+    ] = False,
 ) -> None:
-    """Make a backup of what is left when most nodes of a cluster are gone for ever.
+    """Make a backup of what is left when most nodes of a cluster are gone for ever, or one write stops them all.
 
     If more than half of the nodes can still be started, start them instead: then nothing is lost.
     """
@@ -253,7 +256,7 @@ def salvage(
     clean_up_when_ended()
     os.umask(0o077)
     try:
-        with new_file(out) as file, opened(sources, out.absolute().parent) as salvaged:
+        with new_file(out) as file, opened(sources, out.absolute().parent, set_aside) as salvaged:
             _print_missing(salvaged)
             if yes is not None:
                 _check(salvaged, yes)

@@ -138,9 +138,11 @@ class Process(Turning):
             self.stopped.set_result(None)
 
     def _stop_with(self, error: BaseException) -> None:
+        """Ends the process with a failure. If the error has notes, those are the reason."""
         if not self.stopped.done():
             is_worded = isinstance(error, self.failures)
-            self.stopped.set_exception(error if is_worded else self.failures[0](f"{type(error).__name__}: {error}"))
+            reason = "; ".join(getattr(error, "__notes__", ())) or f"{type(error).__name__}: {error}"
+            self.stopped.set_exception(error if is_worded else self.failures[0](reason))
 
     def on_loop_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
         """No callback has handled an exception, so it is an internal error: log its traceback, and stop."""

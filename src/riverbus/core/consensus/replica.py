@@ -34,6 +34,7 @@ from riverbus.core.loop.meter import ENTRY_FIXED_S, LoopMeter
 from riverbus.core.ports.interfaces import Clock, Links
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.entries import BATCH, SCRIPTS_OP, encode_entry, operations_in
+from riverbus.core.state.failed_operations import PROCEDURE
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.pausing import BEHIND_GATE, MAY_BE_HEAVY, ON_TABLES, ROWS_OF
 from riverbus.messages import NotAccepted, Overloaded
@@ -460,7 +461,7 @@ class Replica:
                 may_need_disk = self.prefetcher.catalog.has_cold and not was_paused
                 if may_need_disk and not self.prefetcher.is_ready(index, data):
                     break
-                applied = self._step(index, data)
+                applied = self._step(index, term, data)
                 if applied is None:
                     break
 
@@ -508,6 +509,9 @@ class Replica:
             self.applied_index -= 1
             self._rewind(self.applied_index)
             return False
+        except BaseException as error:
+            self._name_failure(error, term)
+            raise
         self._host.on_applied(self, index, applied)
         return True
 
@@ -523,7 +527,7 @@ class Replica:
         self.machine.store.gate.open()
         self._host.mark(self.shard)
 
-    def _step(self, index: int, data: bytes) -> AppliedEntry | None:
+    def _step(self, index: int, term: int, data: bytes) -> AppliedEntry | None:
         """Applies the first or the next step of an entry. Returns the result after its last step, and else None."""
         machine, prefetcher, host = self.machine, self.prefetcher, self._host
         has_paused = machine.paused is not None
@@ -538,12 +542,21 @@ class Replica:
             machine.store.gate.open()
             host.apply_later(self.shard)
             return None
+        except BaseException as error:
+            self._name_failure(error, term)
+            raise
         if applied is None:
             self._may_step = False
             host.on_long_entry()
             if prefetcher.is_advancing:  # otherwise its job asks for the turn
                 host.apply_later(self.shard)
         return applied
+
+    def _name_failure(self, error: BaseException, term: int) -> None:
+        """Adds a note for the operator to an exception that a bug has raised within an entry."""
+        if (failure := self.machine.failure) is not None:
+            entry = failure.describe(self.shard, term)
+            error.add_note(f"an entry can't be applied: {entry}. If that happens again, see {PROCEDURE}")
 
     @property
     def may_apply_early(self) -> bool:
@@ -568,6 +581,9 @@ class Replica:
         except BrokenState:
             self._rewind(self.applied_index)
             return False
+        except BaseException as error:
+            self._name_failure(error, self.term)
+            raise
         self.early.append(_new(Early, (self.term, applied, before)))
         self.machine.early_count += 1
         self._host.on_applied(self, index, applied)

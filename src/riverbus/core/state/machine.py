@@ -35,6 +35,7 @@ from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.drafts.effects import apply_effects
 from riverbus.core.state.entries import Entry, decode_entry
 from riverbus.core.state.execute import READS, WRITES, execute_unchecked, query
+from riverbus.core.state.failed_operations import NOT_BUGS, FailedOperation
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
@@ -88,6 +89,7 @@ class StateMachine:
         self._sizes_before: dict[int, tuple[int, int]] = {}  # of the databases, while an entry is applied in part
         self.paused: Lookups[AppliedEntry] | None = None  # the rest of such an entry
         self.lookups = NO_LOOKUPS  # of its next step
+        self.failure: FailedOperation | None = None  # where a bug has broken off an entry: the state is unusable
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
@@ -138,27 +140,33 @@ class StateMachine:
         functions = _APPLIERS, open_channel, effect_of
         hashed = [self.running_hash, data]
         results: list[BatchResult] = []
-        for batch in entry.batches:
-            ops = batch.ops.copy()
-            outcomes: list[Any] = []
-            marks = [keyspace.work]
-            shared_until = 0
-            while (
-                appended := apply_batch(store, keyspace, ops, time_ms, functions, (outcomes, marks, hashed))
-            ) is None:
-                is_last = len(outcomes) == len(ops) and batch is entry.batches[-1]
-                for lookups in self._go_on(ops, outcomes, is_last):
-                    scratch.reply_strings = scratch.reply_strings or {}
-                    outcomes[shared_until:] = shared(scratch.reply_strings, outcomes[shared_until:])
-                    shared_until = len(outcomes)
-                    applied_ops = chain(*[result.ops for result in results], ops[: len(outcomes)])
-                    if BEHIND_GATE.issuperset(map(type, applied_ops)):
-                        yield lookups
-            results.append(BatchResult(batch.origin, batch.seq, ops, outcomes, appended, scratch.events, marks))
-            scratch.events = {}
-            if store.ranking.heaps:
-                store.ranking.changed.update(dict(appended.counts()))
-        return self._finish(index, data, results, hashed, before)
+        try:
+            for batch in entry.batches:
+                ops = batch.ops.copy()
+                outcomes: list[Any] = []
+                marks = [keyspace.work]
+                shared_until = 0
+                while (
+                    appended := apply_batch(store, keyspace, ops, time_ms, functions, (outcomes, marks, hashed))
+                ) is None:
+                    is_last = len(outcomes) == len(ops) and batch is entry.batches[-1]
+                    for lookups in self._go_on(ops, outcomes, is_last):
+                        scratch.reply_strings = scratch.reply_strings or {}
+                        outcomes[shared_until:] = shared(scratch.reply_strings, outcomes[shared_until:])
+                        shared_until = len(outcomes)
+                        applied_ops = chain(*[result.ops for result in results], ops[: len(outcomes)])
+                        if BEHIND_GATE.issuperset(map(type, applied_ops)):
+                            yield lookups
+                results.append(BatchResult(batch.origin, batch.seq, ops, outcomes, appended, scratch.events, marks))
+                scratch.events = {}
+                if store.ranking.heaps:
+                    store.ranking.changed.update(dict(appended.counts()))
+            return self._finish(index, data, results, hashed, before)
+        except NOT_BUGS:
+            raise
+        except BaseException as error:
+            self.failure = FailedOperation.of(index, entry, (len(results), store.operation), error)
+            raise
 
     def _go_on(self, ops: list[AnyCommand], outcomes: list[Any], is_last: bool) -> Lookups[None]:
         """Runs the remaining steps of a batch's current operation, with pauses, and puts its result in `outcomes`.

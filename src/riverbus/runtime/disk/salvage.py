@@ -1,4 +1,4 @@
-"""Makes a backup of what is left, when a majority of a cluster's nodes is gone for ever.
+"""Makes a backup of what is left, when a majority of a cluster's nodes is gone for ever, or can't apply its log.
 
 For each shard, the source with the latest entry says what the log is, committed or not: nobody can say any more which
 of the last entries were committed. The newest snapshot that can be read begins the state, and the log is applied to it,
@@ -7,6 +7,8 @@ whichever source has the entries. Trees are copied to a temporary folder, one sh
 An entry that no source can read is skipped. A reader is notified of the gap, as it is where a
 backup was restored (core/state/channels/windows.py). Ids stay what they were: a message gets the time of its
 entry. Only what came within a millisecond after the lost part could be numbered otherwise, and is left out, too.
+
+An operation that raises an exception ends the salvage, unless the operator lets it be set aside (setting_aside.py).
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -29,6 +31,7 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.mending import run_now
 from riverbus.core.state.snapshot.trees import live_rows
 from riverbus.limits import RESTORE_GAPS_MAX, SALVAGE_RESIDENT_BYTES
+from riverbus.runtime.disk.setting_aside import ReplayAgain, SetAside
 from riverbus.runtime.disk.sources import BackupSource, DirectorySource, Last, SalvageError, Scratch, Source
 from riverbus.runtime.disk.storage import FOLDER, open_volume
 
@@ -46,25 +49,37 @@ class Rebuilt(NamedTuple):
     faults: tuple[str, ...] = ()
 
 
-def rebuild(shard: int, sources: Sequence[Source], scratch: Scratch) -> Rebuilt:
-    """Rebuilds a shard's state from the best snapshot and the log entries in the sources. Raises OSError, LogError."""
+def rebuild(shard: int, sources: Sequence[Source], scratch: Scratch, sets_aside: bool = False) -> Rebuilt:
+    """Rebuilds a shard's state from the best snapshot and the log entries in the sources.
+
+    Raises SalvageError, OSError, LogError.
+    """
     there = [source for source in sources if source.lasts[shard].entry]
     if not there:
         return Rebuilt(StateMachine(Rules(), BOOTSTRAP_INDEX), None)
     term = max(source.lasts[shard].term for source in there)
     latest = max(there, key=lambda source: (source.lasts[shard].term or term, source.lasts[shard].entry))
     log = _Log(shard, latest, there)
-    machine, missing, losses = _begin(shard, latest, there, log, scratch)
-    if machine is None:
-        begins_late = log.first > BOOTSTRAP_INDEX + 1
-        machine = StateMachine(_KEEP_ALL if begins_late else Rules(), BOOTSTRAP_INDEX, scratch.volume)
-        if begins_late and log.first > latest.lasts[shard].entry:
-            return Rebuilt(machine, None)
-    faults = [f"shard {shard}: {text}" for text in losses]
-    for lost, text in _go_on(machine, log, latest.lasts[shard].entry, scratch):
-        missing += lost
-        faults.append(f"shard {shard}: {text}")
-    return Rebuilt(machine, latest, missing, tuple(faults))
+    aside = SetAside(shard, sets_aside, scratch.folder)
+    gaps: dict[str, int] = {}  # how many entries each lacks. A second replay finds the same ones
+    while True:  # each further round has set one more operation aside
+        machine = aside.load_checkpoint()
+        if machine is None:
+            machine, missing, losses = _begin(shard, latest, there, log, scratch)
+        if machine is None:
+            begins_late = log.first > BOOTSTRAP_INDEX + 1
+            machine = StateMachine(_KEEP_ALL if begins_late else Rules(), BOOTSTRAP_INDEX, scratch.volume)
+            if begins_late and log.first > latest.lasts[shard].entry:
+                return Rebuilt(machine, None)
+        with suppress(ReplayAgain):
+            for lost, text in _go_on(machine, log, latest.lasts[shard].entry, scratch, aside):
+                gaps[text] = lost
+            faults = [f"shard {shard}: {text}" for text in (*losses, *gaps)]
+            return Rebuilt(machine, latest, missing + sum(gaps.values()), (*faults, *aside.reports))
+        while machine.release_some():
+            pass
+        del machine  # so that its trees can go
+        run_now(scratch.volume.collect())
 
 
 def _begin(
@@ -123,14 +138,15 @@ class _Log:
     def has_all(self, after: int, last: int) -> bool:
         return all(self.read(index) is not None for index in range(after + 1, last + 1))
 
-    def read(self, index: int) -> bytes | None:
+    def read(self, index: int) -> tuple[int, bytes] | None:
+        """Returns an entry's term and content, or None if no source can read it."""
         for source, until in self._parts:
             if index <= until and (found := source.entry(self._shard, index)) is not None:
-                return found[1]
+                return found
         return None
 
 
-def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch) -> Iterator[tuple[int, str]]:
+def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch, aside: SetAside) -> Iterator[tuple[int, str]]:
     """Apply all entries that can be read. For each gap, yield how many entries it lacks, and what that means."""
     first_lost: int | None = None
     sure_ms: int | None = None  # from then on ids are what they were
@@ -141,8 +157,9 @@ def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch) -> Ite
             first_lost, index = index, min(log.first, last + 1) - 1
             continue
         try:
-            if (data := log.read(index)) is None:
+            if (found := log.read(index)) is None:
                 raise DamagedEntry("it can't be read")
+            term, data = found
             if first_lost is not None:
                 time_ms = decode_entry(data).time_ms if data else 0
                 sure_ms = max(time_ms, machine.time_ms) + 2 if data and sure_ms is None else sure_ms
@@ -153,7 +170,10 @@ def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch) -> Ite
                 yield index - first_lost, _gap(first_lost, index - 1, machine.time_ms, time_ms - 1)
                 machine.store.restore_gaps = machine.store.restore_gaps.with_hole(time_ms - 1)
                 first_lost = sure_ms = None
-            machine.apply(index, data)
+            if aside.wants_checkpoint_before(index):
+                _flush(machine)
+                aside.save_checkpoint(machine, index)
+            aside.apply(machine, index, term, data)
             scratch.on_bytes(len(data))
             if machine.keyspace.store.resident_bytes > flush_above:
                 _flush(machine)
@@ -180,7 +200,7 @@ def _flush(machine: StateMachine) -> None:
 def _scratch(room: Path, on_bytes: Callable[[int], None] = lambda _: None) -> Iterator[Scratch]:
     with tempfile.TemporaryDirectory(prefix=".salvage-", dir=room) as folder:
         Path(folder, FOLDER).mkdir()
-        yield Scratch(open_volume(Path(folder)), on_bytes)
+        yield Scratch(open_volume(Path(folder)), on_bytes, Path(folder))
 
 
 def _gap(first: int, last: int, after_ms: int, until_ms: int | None) -> str:
@@ -205,9 +225,10 @@ class Salvage:
     Check `missing`, call `write`, and then read `found` and `faults`: only they say what the backup has.
     """
 
-    def __init__(self, sources: Sequence[Source], room: Path) -> None:
+    def __init__(self, sources: Sequence[Source], room: Path, sets_aside: bool = False) -> None:
         """Checks that the sources are of one cluster, and finds the missing voters. Raises SalvageError."""
         self._room = room
+        self._sets_aside = sets_aside
         self._sources, first = sources, sources[0]
         for source in sources[1:]:
             if (source.cluster, len(source.lasts)) != (first.cluster, len(first.lasts)):
@@ -248,7 +269,7 @@ class Salvage:
         file.write(writer.end())
 
     def _shard(self, shard: int, writer: BackupWriter, scratch: Scratch) -> Iterator[bytes]:
-        machine, source, missing, faults = rebuild(shard, self._sources, scratch)
+        machine, source, missing, faults = rebuild(shard, self._sources, scratch, self._sets_aside)
         self._lost += faults
         machine.settle()
         last = Last() if source is None else source.lasts[shard]
@@ -261,10 +282,11 @@ class Salvage:
 
 
 @contextmanager
-def opened(paths: Sequence[Path], room: Path) -> Iterator[Salvage]:
+def opened(paths: Sequence[Path], room: Path, sets_aside: bool = False) -> Iterator[Salvage]:
     """Opens data directories and backups as the sources of a salvage, for the length of the block.
 
-    `room` is a folder for copies. Raises SalvageError, IdentityError, LogError, OSError.
+    `room` is a folder for copies. With `sets_aside`, operations that raise are left out.
+    Raises SalvageError, IdentityError, LogError, OSError.
     """
     with ExitStack() as stack:
         sources: list[Source] = []
@@ -275,10 +297,10 @@ def opened(paths: Sequence[Path], room: Path) -> Iterator[Salvage]:
                     with _scratch(room) as scratch:
                         membership = None
                         if directory.lasts:
-                            membership = rebuild(0, [directory], scratch).machine.keyspace.tables.membership
+                            membership = rebuild(0, [directory], scratch, sets_aside).machine.keyspace.tables.membership
                         directory.identify(membership)
             else:
                 sources.append(BackupSource(path))
         for source in sources:  # without its identity, a directory has only the shards that are found in it
             source.lasts += [Last()] * (max(len(each.lasts) for each in sources) - len(source.lasts))
-        yield Salvage(sources, room)
+        yield Salvage(sources, room, sets_aside)

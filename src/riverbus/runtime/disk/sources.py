@@ -53,6 +53,7 @@ class Scratch(NamedTuple):
 
     volume: Volume
     on_bytes: Callable[[int], None]  # so many more were read or written
+    folder: Path
 
     def watched(self, parts: Iterable[bytes]) -> Iterator[bytes]:
         for part in parts:
