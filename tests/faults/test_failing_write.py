@@ -3,6 +3,7 @@
 import asyncio
 import re
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -59,8 +60,8 @@ async def test_a_write_that_stops_every_node_is_set_aside_and_all_else_stays(tmp
             id_ = await client.xadd("stream", {"f": "v"})
         _, writer = await asyncio.open_connection("127.0.0.1", first.resp_port)
         writer.write(b"INCR before\r\nINCR poison\r\nINCR after\r\n")
-        named = await entry_named_by(await first_to_exit(first, second))
-        writer.close()
+        with closing(writer):
+            named = await entry_named_by(await first_to_exit(first, second))
         await cluster.close()
         await first.start()
         await second.start()
