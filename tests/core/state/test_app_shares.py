@@ -95,3 +95,14 @@ def test_the_app_with_the_most_hooks_loses_its_oldest(level, name, room) -> None
 def test_a_colon_in_the_id_of_a_user_makes_no_other_app() -> None:
     names = b"7:#server-to-user-a:b", b"#server-to-user-a:b", b"news"
     assert list(map(owner_of, names)) == ["7", "", ""]
+
+
+@both_levels
+def test_only_an_older_level_refills_forgotten_offsets_in_an_overdrawn_shard(level, monkeypatch) -> None:
+    monkeypatch.setattr(limits, "WEB_OFFSETS_PART", 1)
+    shard = Shard(Rules(shard_bytes_max=limits.MIB), level)
+    assert all(connect(shard, 1, user) for user in range(ROWS))
+    assert shard.do(WebClientLeft(b"1:gone", b"1", (1,))) == 1
+    monkeypatch.setattr(type(shard.machine.store), "room", -10_000)
+    shard.at_ms += 2 * limits.WEB_AWAY_MS
+    assert connect(shard, 1, 99) == (level < APP_SHARES)

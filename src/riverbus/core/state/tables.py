@@ -11,7 +11,7 @@ from riverbus.core.access.apps import AppTable
 from riverbus.core.access.replicated import AclState
 from riverbus.core.access.revocations import Revocations
 from riverbus.core.model.known_scripts import ScriptTable
-from riverbus.core.model.levels import SCALED_TABLES
+from riverbus.core.model.levels import APP_SHARES, SCALED_TABLES
 from riverbus.core.model.membership import Membership
 from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.channels.store import Store
@@ -99,9 +99,11 @@ class ShardTables(PublishTables):
     def web_offsets_budget(self) -> int:
         """The memory that the offsets of web clients may take, as far as keys leave it free.
 
-        The same holds for `hooks_budget`.
+        The same holds for `hooks_budget`. From APP_SHARES on, what the shard has overdrawn lowers this budget.
+        Otherwise it would grow with each offset in the reserve.
         """
-        return min(self.table_budget(limits.WEB_OFFSETS_PART), max(0, self.web_clients.memory + self.store.room))
+        room = self.store.room if self.store.level >= APP_SHARES else max(0, self.store.room)
+        return min(self.table_budget(limits.WEB_OFFSETS_PART), max(0, self.web_clients.memory + room))
 
     @property
     def hooks_budget(self) -> int:
