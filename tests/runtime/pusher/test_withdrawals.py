@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator
 import pytest
 
 from riverbus.core.pusher.withdrawals import withdraw
-from riverbus.messages import NotAccepted
 from riverbus.messages.revocations import EVERYTHING
 from riverbus.runtime.config.apps import AppSection
 from tests.core.state.shard import limit_table
@@ -69,14 +68,13 @@ async def test_a_ban_ends_live_reads_at_once() -> None:
         assert not any(pusher.holders._holders.values())
 
 
-async def test_a_ban_that_leaves_tokens_valid_is_an_error(monkeypatch) -> None:
+async def test_a_ban_without_room_in_the_table_is_unconfirmed(monkeypatch) -> None:
     limit_table(monkeypatch, "REVOCATIONS", 1)
     path = f"/sse/key/private-a?token={BACKEND.token(USER, subscribe='private-*')}"
     async with within(30), serving(APP) as front, front.stream(path) as lines:
         url = f"http://{front.address}"
         await BACKEND.revoke_tokens(url, "bob")
-        with pytest.raises(NotAccepted, match="507 the user's tokens still work"):
-            await BACKEND.terminate_connections(url, USER)
+        assert list(await BACKEND.terminate_connections(url, USER)) == ["cluster"]
         assert "ended all connections" in [line async for line in lines][-1]
 
 

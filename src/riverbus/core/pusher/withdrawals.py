@@ -6,8 +6,7 @@
 3. The row refuses the tokens of the present second too. So for an app that uses tokens, the answer waits for the next.
    No node could tell them apart: a token from just before the call and one from just after it have the same bytes.
 
-If there is no row, because the table is full, the job itself ends the access. The call then fails for an app that uses
-tokens, since these still work.
+If there is no row, because the table is full, the job itself ends the access.
 """
 
 from __future__ import annotations
@@ -32,14 +31,13 @@ from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import grants, users
 from riverbus.core.sessions.everywhere import GATEWAY_WAIT_S
 from riverbus.messages import BusError, ErrorReply
-from riverbus.messages.pusher import App, BadRequest
+from riverbus.messages.pusher import App
 from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
     from riverbus.core.pusher.service import PusherService
 
 Unconfirmed = dict[str, str]  # reasons, by the name of a process or CLUSTER. Empty: the withdrawal holds everywhere
-Outcome = Unconfirmed | BusError | BadRequest
 CLUSTER = "cluster"
 _IN_CLUSTER, _AT_NODE, _AT_GATEWAY = "withdrawal", "withdrawal at node", "withdrawal at gateway"
 _BEHIND = "it could not catch up with the log"
@@ -64,7 +62,7 @@ class _Confirmation(msgspec.Struct):
 
 
 def withdraw(
-    pusher: PusherService, app: App, user: str, scope: str, sent_s: int, done: Callable[[Outcome], None]
+    pusher: PusherService, app: App, user: str, scope: str, sent_s: int, done: Callable[[Unconfirmed | BusError], None]
 ) -> None:
     """Takes the channel named `scope`, or EVERYTHING, from a user.
 
@@ -83,7 +81,7 @@ class _WithdrawalCall:
     _app: App
     _what: _Withdrawn
     _next_second_at: float
-    _done: Callable[[Outcome], None]
+    _done: Callable[[Unconfirmed | BusError], None]
     _unconfirmed: Unconfirmed = field(default_factory=dict)
 
     def write(self, until_s: int) -> None:
@@ -117,14 +115,10 @@ class _WithdrawalCall:
         else:
             found = msgspec.json.decode(report.json, type=_Confirmation)
         backend = self._pusher.registry.backend
-        outcome: Outcome = found.unconfirmed | self._unconfirmed
         answer_at = backend.time()
-        has_provider = self._app.provider is not msgspec.UNSET
-        if not self._what.has_row and (found.has_tokens or has_provider):
-            outcome = BadRequest(507, f"the user's tokens still work, because {self._unconfirmed[CLUSTER]}")
-        elif found.has_tokens and self._app.ban_waits is not False:
+        if found.has_tokens and self._app.ban_waits is not False:
             answer_at = max(answer_at, self._next_second_at)
-        backend.schedule(answer_at, partial(self._done, outcome))
+        backend.schedule(answer_at, partial(self._done, found.unconfirmed | self._unconfirmed))
 
 
 # --- the job ----------------------------------------------------------------------------------------------------------
