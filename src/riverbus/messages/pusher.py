@@ -116,6 +116,7 @@ class App(
     stream_ttl_s: int | None = None  # for a PUT without an expiry
     stream_bytes_max: int = STREAM_BYTES_DEFAULT  # for appends over HTTP
     stream_idle_s: float | msgspec.UnsetType = msgspec.UNSET  # unset, it is in no frame. A gateway ignores it
+    stream_shares: bool | msgspec.UnsetType = msgspec.UNSET  # unset stands for True, and is in no frame
     provider: Provider | msgspec.UnsetType = msgspec.UNSET  # unset, it is in no frame
 
     @property

@@ -211,3 +211,11 @@ def test_the_last_connections_of_a_node_are_for_other_apps(apps, own_limit, take
             if pusher.crowd(app, "127.0.0.1:1", 32) is None:
                 Browser(pusher, app)
     assert [pusher.traffic[app.id].connected for app in served] == taken
+
+
+def test_no_connections_are_reserved_for_the_built_in_app() -> None:
+    pusher = Home().engine.pusher
+    pusher.configure([APP, replace(APP, id="2", key="two", prefix=b"2:", is_local=True)])
+    for _ in range(32):
+        assert pusher.crowd(APP, "127.0.0.1:1", 32) is None
+        Browser(pusher, APP)

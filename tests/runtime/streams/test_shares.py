@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random
 
 import httpx
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -15,6 +16,7 @@ from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.observe.headroom import storage_budgets
 from riverbus.messages.tokens import Rights, issue
 from riverbus.runtime import driver
+from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.streams import routes
 from tests.kit.edges import with_edges
 from tests.runtime.pusher.edges import serving
@@ -56,6 +58,11 @@ class Caller:
     async def add_producer(self, number):
         producer = {"producer-id": f"{number:0256}", "producer-epoch": "0", "producer-seq": "0"}
         return await (self.post(0, producer, b"1") if number else self.create(0))
+
+    async def follow(self, stack):
+        await self.create(0)
+        events = self.client.stream("GET", f"{self.url}0?offset=now&live=sse", headers=self.headers)
+        return (await stack.enter_async_context(events)).status_code
 
     async def fill(self, write):
         """Writes until that is refused. Returns the count of writes, and the refusal's text."""
@@ -102,6 +109,7 @@ async def test_a_user_gets_a_fifth_of_a_budget(write, storage, budget, user):
     async with small_node(APP, storage=storage) as front:
         count, refusal = await Caller(front.client, user=user).fill(write)
         assert "this user has its share" in refusal
+        assert "stream_shares = false" in refusal
         assert 0.15 < used(front, budget) < 0.25
         await asyncio.sleep(3)
         with_new_token = Caller(front.client, user=user)
@@ -164,18 +172,13 @@ async def test_neither_refused_writes_nor_those_of_a_replaced_stream_count():
 @in_virtual_time
 @pytest.mark.parametrize(("user", "share"), [("ann", 4), ("", 16), (None, 16)])
 async def test_live_readers_leave_connections_to_the_others(monkeypatch, user, share):
-    async def follow(caller, stack):
-        await caller.create(0)
-        events = front.client.stream("GET", f"{caller.url}0?offset=now&live=sse", headers=caller.headers)
-        return (await stack.enter_async_context(events)).status_code
-
     monkeypatch.setattr(limits, "SHARE_SLOTS_MIN", 2)
     async with small_node(APP, OTHER, web_clients_max=20) as front:
         greedy = Caller(front.client, user=user)
         for _ in range(2):  # readers that have left don't count
             async with AsyncExitStack() as stack:
-                assert [await follow(greedy, stack) for _ in range(share + 1)] == [200] * share + [429]
-                assert await follow(Caller(front.client, OTHER, "ann"), stack) == 200
+                assert [await greedy.follow(stack) for _ in range(share + 1)] == [200] * share + [429]
+                assert await Caller(front.client, OTHER, "ann").follow(stack) == 200
             await asyncio.sleep(1)
 
 
@@ -197,6 +200,20 @@ async def test_the_renewals_of_one_user_leave_room_for_others_to_wait(monkeypatc
             async with asyncio.TaskGroup() as tasks:
                 assert await count_waiting(Caller(front.client, user="ann"), 20) == 4
                 assert await count_waiting(Caller(front.client, user="bob"), 1) == 1
+
+
+@in_virtual_time
+async def test_a_setting_exempts_an_app_and_its_users(monkeypatch):
+    monkeypatch.setattr(limits, "SHARE_SLOTS_MIN", 2)
+    names = {"id": APP.id, "key": APP.key, "secret": APP.secret}
+    assert "stream_shares" not in msgspec.to_builtins(AppSection(**names).app())
+    exempt = AppSection(**names, stream_shares=False).app()
+    async with small_node(exempt, OTHER, web_clients_max=20) as front:
+        ann = Caller(front.client, user="ann")
+        async with AsyncExitStack() as stack:
+            assert {await ann.follow(stack) for _ in range(18)} == {200}
+        await ann.fill(Caller.append)
+        assert used(front, "stored") >= 1
 
 
 @pytest.mark.full

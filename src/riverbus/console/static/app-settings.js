@@ -37,6 +37,7 @@ const GROUPS = {
     tokens: ['Identity provider', 'JSON with jwks, issuer, audience, rights and info; empty is none'],
     terminate_revokes: ['Terminating connections revokes tokens', 'otherwise it only closes signed-in connections'],
     ban_waits: ['A ban waits until new tokens are valid', 'that takes up to a second'],
+    stream_shares: ['Streams leave room for other apps and users', 'otherwise one may take all memory and disk'],
   },
 }
 const WEBHOOK = {

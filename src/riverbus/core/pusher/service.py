@@ -256,7 +256,7 @@ class PusherService:
             and self.traffic[app.id].connected + others(APP_WEB_CLIENTS, app.id) >= app.web_clients_max
         ):
             return self._over_limit(WEB_FULL, address, "this app is at its connection limit on this node")
-        is_sharing = not app.web_clients_max and len(self.apps) > 1
+        is_sharing = not app.web_clients_max and self.has_several_apps
         if is_sharing and not self._is_within_share(app, web_clients_max):
             return self._over_limit(
                 WEB_FULL, address, "this node is near its connection limit: the rest is for other apps"

@@ -34,7 +34,8 @@ def share_of(tenant: Tenant, free: int) -> float:
 
 def refusal_of(tenant: Tenant, resource: str) -> str:
     _, user = tenant
-    return f"this {'app' if user is None else 'user'} has its share of {resource}, and must leave the rest to others"
+    who = "app" if user is None else "user"
+    return f"this {who} has its share of {resource}, and must leave the rest unless the app has stream_shares = false"
 
 
 class Slots:

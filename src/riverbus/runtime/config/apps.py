@@ -125,6 +125,7 @@ class AppSection(Section):
     grace: Grace = int(limits.WEB_GRACE_S * 1000)
     terminate_revokes: bool = True
     ban_waits: bool = True
+    stream_shares: bool = True
     webhooks: Annotated[tuple[WebhookSection, ...], BeforeValidator(_webhooks)] = Field(default=(), max_length=16)
     enabled: bool = True
     stream_prefix: str | None = Field(default=None, max_length=200)  # None: the prefix and `stream:`
@@ -163,6 +164,7 @@ class AppSection(Section):
             grace_s=self.grace / 1000,
             terminate_revokes=UNSET if self.terminate_revokes else False,
             ban_waits=UNSET if self.ban_waits else False,
+            stream_shares=UNSET if self.stream_shares else False,
             webhooks=tuple([section.webhook() for section in self.webhooks]),
             own_stream_prefix=None if self.stream_prefix is None else self.stream_prefix.encode(),
             stream_ttl_s=None if self.stream_ttl is None else -(-self.stream_ttl // 1000),

@@ -73,6 +73,7 @@ _TAIL = """\
 # stream_prefix = "1:stream:"  # the stream `runs/7` over HTTP is this key: `1:stream:runs/7`
 # stream_ttl = "7d"      # for a stream whose PUT names no expiry; none: it stays until it is deleted
 # stream_idle = "5m"     # abandons an open stream without a writer that gets no append for so long; none: never
+# stream_shares = true   # false: the app's streams, and those of each user, may take all memory and disk
 # stream_bytes = "64MiB" # an append over HTTP must not make a stream larger
 # enabled = true
 # [app.tokens]           # also take the tokens of an identity provider: docs/reference/identity-providers.md

@@ -184,7 +184,7 @@ class StreamRoutes:
         """Reads a request, and adds it to the batch. Raises BadRequest."""
         request, app, (key, grant) = exchange.request, exchange.app, exchange.subject
         has_share = grant is not None or self._pusher.has_several_apps  # the only app's backend may use everything
-        tenants = tenants_of(app.id, grant) if has_share else ()
+        tenants = tenants_of(app.id, grant) if has_share and app.stream_shares is not False else ()
         command: Change | LeaseRequest
         if request.method == "DELETE":
             command = StreamDelete(key)
@@ -261,9 +261,9 @@ class StreamRoutes:
             return None
         address = str(self.server.address_of(exchange))
         read = StreamRead(exchange.app, key, after, grant, cursor, address, request.header(b"origin"), mark)
-        if read.user:  # a token without one may be that of a whole audience
+        if read.user and read.app.stream_shares is not False:  # a token without a user may be that of a whole audience
             read.tenants += ((read.app.id, read.user),)
-        if self._pusher.has_several_apps:
+        if self._pusher.has_several_apps and read.app.stream_shares is not False:
             read.tenants += ((read.app.id, None),)
         try:
             self._admit(exchange, address, read.tenants, is_new=live == "sse")
