@@ -528,12 +528,12 @@ TABLE_ROWS_PER_STEP = 256  # rows that one step changes or sends: some 5 ms amon
 ROW_WORK = 5  # a change of an offset or a revocation takes as long as so many small writes
 EXPIRED_WHEN_FULL = 32  # revocations that a write frees before it is refused: a millisecond
 
-# Reserves for the apps that have not filled a table (core/model/shares.py), as a part of its limit: 8 stands for an
-# eighth. A change of the first two needs a level.
-REVOCATIONS_RESERVE_PART = 1  # a ban matters more than this memory
-TABLES_RESERVE_PART = 8  # presence and the offsets of web clients, which take memory from keys
-PROCESS_RESERVE_PART = 4  # request bodies, messages that wait for a provider's keys, and the rate of hooks
-WEB_CLIENTS_RESERVE_PART = 15  # this one lies within `limits.sessions`, as file descriptors end there: its last 1/16
+# An app may hold so many times what is free (core/model/shares.py). The first three have a reserve beyond their limit:
+# with 8, an eighth of it. A change of the first two needs a level.
+REVOCATIONS_SHARE_OF_FREE = 1  # a ban matters more than this memory
+TABLES_SHARE_OF_FREE = 8  # presence and the offsets of web clients, which take memory from keys
+PROCESS_SHARE_OF_FREE = 4  # request bodies, messages that wait for a provider's keys, and the rate of hooks
+WEB_CLIENTS_SHARE_OF_FREE = 15  # 15/16 of `limits.sessions`. File descriptors end there, so it has no reserve
 
 # Web clients (core/pusher/): browsers, and other clients of the Pusher protocol.
 WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a client's message without the data that its app allows; more disconnects it

@@ -170,7 +170,7 @@ async def test_neither_refused_writes_nor_those_of_a_replaced_stream_count():
 
 
 @in_virtual_time
-@pytest.mark.parametrize(("user", "share"), [("ann", 4), ("", 16), (None, 16)])
+@pytest.mark.parametrize(("user", "share"), [("ann", 4), ("", 19), (None, 19)])
 async def test_live_readers_leave_connections_to_the_others(monkeypatch, user, share):
     monkeypatch.setattr(limits, "SHARE_SLOTS_MIN", 2)
     async with small_node(APP, OTHER, web_clients_max=20) as front:

@@ -38,7 +38,7 @@ class Revocations:
         self.changes = 0  # not replicated, like the next
         self.refused = 0
         self.memory = 0
-        self._shares = Shares(limits.REVOCATIONS_RESERVE_PART)
+        self._shares = Shares()
 
     def __len__(self) -> int:
         return len(self._seconds)
@@ -67,7 +67,7 @@ class Revocations:
     def has_reserve_for(self, app_id: str, budget: int) -> bool:
         """True if an app may add a row although the table is full."""
         capacity = max(budget, self.memory * limits.REVOCATIONS_MIN // len(self))
-        return self._shares.has_room(app_id, capacity)
+        return self._shares.has_room(app_id, capacity, limits.REVOCATIONS_SHARE_OF_FREE)
 
     def merge(self, rows: Iterable[Row]) -> None:
         """Adds rows. Of two for the same user and scope, the later second and the higher stamp stay."""

@@ -1,23 +1,26 @@
-"""Keeps one app from using up a table or a budget that all apps share. Any app may fill one while nobody else needs it.
+"""Keeps one tenant, an app or a user, from using up a table or a budget that all share (decision 58).
 
-What refuses when it is full has a *reserve* beyond its limit. The more of the reserve is taken, the less an app may
-hold and still add to it. So the app that has filled the table gets none of it, and no other app gets all that is left.
-That needs no list of the apps, which replicas don't have.
+What refuses when it is full has one rule: a tenant may hold a multiple of what is still free. So something is always
+left, however many tenants there are. That needs no list of them, which replicas don't have.
+
+Where one app must be able to reach a limit alone, a *reserve* of `limit / multiple` beyond it counts as free too.
 
 What evicts when it is full takes from the app that holds the most.
 
-Both follow from the rows of a table, so nothing of this is stored.
+Both follow from what is held, so nothing of this is stored.
 """
 
 from __future__ import annotations
+
+from collections.abc import Hashable
 
 from riverbus.core.model.ordered import SortedKeys
 from riverbus.core.model.packed_rows import PackedRows
 
 
-def is_within_share(own: int, total: int, limit: int, reserve_part: int) -> bool:
-    """True if an app that holds `own` of the `total` may take more. The reserve is `limit / reserve_part`."""
-    return own + reserve_part * (total - limit) < limit
+def is_within_share(held: float, free: int, multiple: float) -> bool:
+    """True if a tenant that holds so much may take more."""
+    return held < multiple * free
 
 
 def owner_of(name: bytes) -> str:
@@ -31,22 +34,27 @@ def owner_of(name: bytes) -> str:
 
 
 class Shares:
-    """How much each app holds of something that has a reserve."""
+    """Counts how much each tenant holds of one resource."""
 
-    def __init__(self, reserve_part: int) -> None:
-        self._reserve_part = reserve_part
-        self._held: dict[str, int] = {}
+    def __init__(self) -> None:
+        self._held: dict[Hashable, int] = {}
         self.total = 0
 
-    def add(self, app: str, more: int) -> None:
-        """Counts what an app takes, or with a negative amount what it gives back."""
+    def add(self, tenant: Hashable, more: int) -> None:
+        """Counts what a tenant takes, or with a negative amount what it gives back."""
         self.total += more
-        if held := self._held.pop(app, 0) + more:
-            self._held[app] = held
+        if held := self._held.pop(tenant, 0) + more:
+            self._held[tenant] = held
 
-    def has_room(self, app: str, limit: int, uncounted: int = 0) -> bool:
-        """True if the app may take more. `uncounted` is in use too, by any app."""
-        return is_within_share(self._held.get(app, 0), self.total + uncounted, limit, self._reserve_part)
+    def held_by(self, tenant: Hashable) -> int:
+        return self._held.get(tenant, 0)
+
+    def has_room(self, tenant: Hashable, limit: int, multiple: int, uncounted: int = 0) -> bool:
+        """True if a tenant may take more of a limit and its reserve. `uncounted` is in use too, by anyone."""
+        # Both are scaled by `multiple`, so that the reserve is an integer: replicas must agree.
+        held = multiple * self._held.get(tenant, 0)
+        free = multiple * (limit - self.total - uncounted) + limit
+        return is_within_share(held, free, multiple)
 
 
 class EvictionOrder:

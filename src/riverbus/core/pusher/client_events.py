@@ -124,7 +124,7 @@ class Sightings:
         self._writing: dict[int, tuple[int, list[_Sighting]]] = {}  # by shard: the write's number and its hooks
         self._sequence = 0
         self._second_began = -inf
-        self._spent = Shares(limits.PROCESS_RESERVE_PART)  # the KiB of hooks in that second
+        self._spent = Shares()  # the KiB of hooks in that second
         self._missed: dict[bytes, float] = {}  # by channel: no other hook for a miss until then
         # By channel: the calls to make once the log has the hook.
         self._missing: dict[bytes, list[Callable[[], None]]] = {}
@@ -137,9 +137,9 @@ class Sightings:
         now = self._backend.time()
         if now - self._second_began >= 1.0:
             self._second_began = now
-            self._spent = Shares(limits.PROCESS_RESERVE_PART)
+            self._spent = Shares()
         app = owner_of(hook.channel)
-        if not self._spent.has_room(app, limits.HOOKS_SEEN_PER_SECOND):
+        if not self._spent.has_room(app, limits.HOOKS_SEEN_PER_SECOND, limits.PROCESS_SHARE_OF_FREE):
             return False
         self._spent.add(app, 1 + len(hook.more) // limits.KIB)
         shard = self._backend.shard_of(hook.channel)

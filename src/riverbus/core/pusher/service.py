@@ -268,10 +268,8 @@ class PusherService:
 
     def _is_within_share(self, app: App, web_clients_max: int) -> bool:
         """True if one more connection of this app leaves enough of the node's last ones to the other apps."""
-        part = limits.WEB_CLIENTS_RESERVE_PART
         own = self.traffic[app.id].connected + self.tally.of_others(APP_WEB_CLIENTS, app.id)
-        unreserved = web_clients_max - web_clients_max // (part + 1)
-        return is_within_share(own, self.connection_count, unreserved, part)
+        return is_within_share(own, web_clients_max - self.connection_count, limits.WEB_CLIENTS_SHARE_OF_FREE)
 
     def _over_limit(self, reason: str, address: str, text: str) -> Failure:
         self.registry.counters.drop(reason, address)

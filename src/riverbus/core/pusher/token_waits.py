@@ -47,7 +47,7 @@ class TokenWaits:
         self._tokens = tokens
         self._keys = keys
         self._held: dict[WebSession, _HeldMessages] = {}
-        self._shares = Shares(limits.PROCESS_RESERVE_PART)
+        self._shares = Shares()
 
     @property
     def held_bytes(self) -> int:
@@ -110,7 +110,7 @@ class TokenWaits:
         held.messages.append(said)
         held.size += size
         self._shares.add(session.app.id, size)
-        has_room = self._shares.has_room(session.app.id, limits.JWKS_HELD_BYTES_MAX)
+        has_room = self._shares.has_room(session.app.id, limits.JWKS_HELD_BYTES_MAX, limits.PROCESS_SHARE_OF_FREE)
         if held.size > limits.JWKS_CLIENT_BYTES_MAX or not has_room:
             self.forget(session)
             session.fail(Failure(_TRY_LATER, _UNAVAILABLE.format("too many messages wait for them")), "token")

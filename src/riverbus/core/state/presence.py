@@ -45,7 +45,7 @@ class PresenceState:
         self.info_bytes = 0  # of those members
         self.counted = TypedTable(int)  # the last subscriber count of each channel whose app wants to know it
         self.memory = 0
-        self._shares = Shares(limits.TABLES_RESERVE_PART)
+        self._shares = Shares()
 
     def budget(self, level: int, shard_bytes: int, free_bytes: int) -> int:
         """Returns the memory that members may take, in a shard of this size with so much left beside its keys."""
@@ -91,7 +91,9 @@ class PresenceState:
         return changes
 
     def _has_reserve_for(self, channel: bytes, level: int, budget: int) -> bool:
-        return level >= APP_SHARES and self._shares.has_room(owner_of(channel), self.capacity(budget))
+        if level < APP_SHARES:
+            return False
+        return self._shares.has_room(owner_of(channel), self.capacity(budget), limits.TABLES_SHARE_OF_FREE)
 
     def _charge(self, channel: bytes, size: int) -> None:
         self.memory += size

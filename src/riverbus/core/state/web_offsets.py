@@ -37,7 +37,7 @@ class WebOffsets:
         self.floors: dict[int, tuple[int, Mark]] = {}  # by origin: up to which number, and how far they have come
         self.opened = 0
         self.memory = 0
-        self._shares = Shares(limits.TABLES_RESERVE_PART)
+        self._shares = Shares()
         self._away_by_app = EvictionOrder()
         self.dropped = 0  # offsets that were refused or evicted; not replicated, like the next two
         self._changes = 0
@@ -142,7 +142,7 @@ class WebOffsets:
         if level >= APP_SHARES and not has_forgotten:
             app = owner_of(newcomer)
             capacity = max(budget, self.memory * limits.WEB_OFFSETS_MIN // max(1, len(self.offsets)))
-            if self._shares.has_room(app, capacity):
+            if self._shares.has_room(app, capacity, limits.TABLES_SHARE_OF_FREE):
                 return True
             web_client = self._longest_away(app)
         if web_client is None:

@@ -19,13 +19,14 @@ import msgspec
 from riverbus import limits
 from riverbus.core.access.tokens import Grant
 from riverbus.core.delivery.waiting import BlockedRead
+from riverbus.core.model.shares import Shares
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.pusher.holders import TERMINATED
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.watches import READER, Subject, stream_name
 from riverbus.core.streams.ports import EventEncoder, ReadClient, Shared, StreamSource
-from riverbus.core.streams.shares import Slots, Tenant
+from riverbus.core.streams.tenants import Tenant
 from riverbus.messages import BusError, Unavailable
 from riverbus.messages.http_streams import NO_MARK, Start, StreamFacts, StreamPage
 from riverbus.messages.pusher import App, BadRequest, Failure
@@ -48,7 +49,7 @@ class StreamRead(msgspec.Struct):
     address: str = ""
     origin: str = ""  # of a browser
     mark: int = NO_MARK  # of the offset `after`
-    tenants: tuple[Tenant, ...] = ()  # whose shares a live reader counts for
+    tenant: Tenant | None = None  # the user whose share a live reader counts for
 
     @property
     def user(self) -> str:
@@ -60,7 +61,7 @@ class Readers(Protocol):
 
     pusher: PusherService
     source: StreamSource
-    live_readers: Slots
+    live_readers: Shares
 
     def renew(self, key: bytes, facts: StreamFacts) -> None: ...
 
@@ -153,8 +154,8 @@ class LiveReader(PageReader, BlockedRead):
         self._ends_at = self.backend.time() + self.lasts_s
         self._is_fetching = self._was_woken = False
         self.service.pusher.count_readers(self.read.app, 1)
-        if self.read.tenants:
-            self.service.live_readers.take(self.read.tenants)
+        if self.read.tenant:
+            self.service.live_readers.add(self.read.tenant, 1)
         self.access_stamp = self.backend.view.revocations.stamp
         if user := self.read.user:
             self.service.pusher.holders.add(self.read.app.id, user, self)
@@ -174,8 +175,8 @@ class LiveReader(PageReader, BlockedRead):
         if self.queue_position:
             self.service.pusher.registry.blocked.waiting.remove(self.queue_position)
             self.queue_position = 0
-            if self.read.tenants:
-                self.service.live_readers.release(self.read.tenants)
+            if self.read.tenant:
+                self.service.live_readers.add(self.read.tenant, -1)
             if user := self.read.user:
                 self.service.pusher.holders.remove(self.read.app.id, user, self)
 

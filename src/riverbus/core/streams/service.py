@@ -11,12 +11,12 @@ from functools import partial
 
 from riverbus.commands.http_streams import StreamWrite
 from riverbus.core.access.tokens import Grant
+from riverbus.core.model.shares import Shares
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.streams import search
 from riverbus.core.streams.ports import ReadClient, StreamSource
 from riverbus.core.streams.reading import EventReader, LiveReader, LongPoll, PageReader, StreamRead
-from riverbus.core.streams.shares import Slots
 from riverbus.messages.http_streams import StreamFacts
 from riverbus.messages.pusher import App, BadRequest
 
@@ -35,7 +35,7 @@ class StreamService:
     def __init__(self, pusher: PusherService, source: StreamSource) -> None:
         self.pusher = pusher
         self.source = source
-        self.live_readers = Slots()
+        self.live_readers = Shares()  # of users. `PusherService.crowd` bounds those of an app
         self._backend = pusher.registry.backend
         self._renewing: set[bytes] = set()
         pusher.registry.reports.add(search.REPORT, partial(search.report, pusher.registry.blocked))

@@ -1,4 +1,4 @@
-"""Refuses the writes of an app or a user that holds its share of the cluster's memory or disk (shares.py).
+"""Refuses the writes of an app or a user that holds its share of the cluster's memory or disk (tenants.py).
 
 No stream stores its owner. So each process estimates what a tenant holds by sampling the writes that it admits, as a
 heap profiler samples allocations: a write's chance follows its size. A sample counts from its admission until its write
@@ -23,10 +23,11 @@ from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.model.budgets import Fill
 from riverbus.core.model.rules import MEMORY
+from riverbus.core.model.shares import is_within_share
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.streams.ports import StreamSource
-from riverbus.core.streams.shares import Tenant, refusal_of, share_of
+from riverbus.core.streams.tenants import Tenant, multiple_of, refusal_of
 from riverbus.core.streams.writing import Change, Outcome
 from riverbus.messages import ID_MAX, BusError, MessageId, OutcomeUnknown
 from riverbus.messages.http_streams import NOW, StreamFacts, StreamPage
@@ -97,9 +98,9 @@ class Ledger:
         self._added = 0  # samples since the last review
 
     def exceeds(self, tenant: Tenant, part: float = 1.0) -> bool:
-        """True if a tenant that has an account holds more than this part of its share."""
+        """True if a tenant that has an account holds at least this part of its share."""
         held = min(self.accounts[tenant].weight, self.fill.used)
-        return held > part * share_of(tenant, self.fill.limit - self.fill.used)
+        return not is_within_share(held, self.fill.limit - self.fill.used, part * multiple_of(tenant))
 
     def add(self, sample: Sample) -> None:
         self._all.add(sample)

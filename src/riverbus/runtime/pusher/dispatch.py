@@ -340,7 +340,8 @@ def _admit_body(exchange: Exchange) -> None:
     port = exchange.port
     _count_body(exchange, exchange.request.body_bytes)
     uncounted = port.http.service.body_bytes - port.bodies.total
-    if not port.bodies.has_room(_app_id_of(exchange), limits.API_BODIES_BYTES_MAX, uncounted):
+    app_id = _app_id_of(exchange)
+    if not port.bodies.has_room(app_id, limits.API_BODIES_BYTES_MAX, limits.PROCESS_SHARE_OF_FREE, uncounted):
         raise BadRequest(503, "this node has too many requests under way")
 
 

@@ -93,7 +93,7 @@ class PusherServer:
         self.pusher = core.pusher
         self.loop = asyncio.get_running_loop()
         self.pace = Pace(self.loop)
-        self.bodies = Shares(limits.PROCESS_RESERVE_PART)
+        self.bodies = Shares()
         self.oversized = OversizedStarts()
         self.intake = Intake(receive, sys.maxsize)  # of the WebSockets
         self.web_clients_max = web_clients_max

@@ -26,8 +26,8 @@ from riverbus.core.pusher.session import WebSession
 from riverbus.core.streams.ports import EventEncoder, Shared
 from riverbus.core.streams.reading import LiveReader, StreamRead
 from riverbus.core.streams.service import MissingRight
-from riverbus.core.streams.shares import Tenant, refusal_of, tenants_of
 from riverbus.core.streams.storage_shares import StorageShares
+from riverbus.core.streams.tenants import Tenant, may_wait, refusal_of, tenants_of
 from riverbus.core.streams.writing import Change, Outcome, PendingWrite, Writes
 from riverbus.messages import BusError
 from riverbus.messages.http_streams import NOW, LeaseRequest, StreamPage
@@ -262,11 +262,9 @@ class StreamRoutes:
         address = str(self.server.address_of(exchange))
         read = StreamRead(exchange.app, key, after, grant, cursor, address, request.header(b"origin"), mark)
         if read.user and read.app.stream_shares is not False:  # a token without a user may be that of a whole audience
-            read.tenants += ((read.app.id, read.user),)
-        if self._pusher.has_several_apps and read.app.stream_shares is not False:
-            read.tenants += ((read.app.id, None),)
+            read.tenant = read.app.id, read.user
         try:
-            self._admit(exchange, address, read.tenants, is_new=live == "sse")
+            self._admit(exchange, address, read.tenant, is_new=live == "sse")
             client.hold(streams.follow(read, client, as_events=live == "sse"))
         except (BadRequest, BusError) as error:
             client.fail(error)
@@ -274,7 +272,7 @@ class StreamRoutes:
             client.reader.hurry()
         return None
 
-    def _admit(self, exchange: Exchange, address: str, tenants: tuple[Tenant, ...], is_new: bool) -> None:
+    def _admit(self, exchange: Exchange, address: str, tenant: Tenant | None, is_new: bool) -> None:
         """Raises BadRequest if there is no room for another live reader. Each counts as a connection of its app."""
         if are_short():
             self._count_refusal(WEB_FULL, exchange)
@@ -283,7 +281,7 @@ class StreamRoutes:
         if refusal := self._pusher.crowd(exchange.app, address, self.server.web_clients_max, is_new):
             raise BadRequest(429, refusal.message)
         free = self.server.web_clients_max - self._pusher.connection_count
-        if tenant := self._core.streams.live_readers.at_share(tenants, free):
+        if tenant and not may_wait(self._core.streams.live_readers, tenant, free):
             self._count_refusal(WEB_FULL, exchange)
             raise BadRequest(429, refusal_of(tenant, "this node's connections"))
 

@@ -10,7 +10,8 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import WRITER_OUTCOMES, StreamTake, StreamWritten
-from riverbus.core.streams.shares import Slots, Tenant
+from riverbus.core.model.shares import Shares
+from riverbus.core.streams.tenants import Tenant, may_wait
 from riverbus.core.streams.writing import Change
 from riverbus.messages import BusError, NotAccepted
 from riverbus.messages.http_streams import LeaseNews, LeaseRequest
@@ -41,16 +42,18 @@ class Renewals:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._waiting: dict[Exchange, tuple[Tenant, ...]] = {}
-        self._slots = Slots()
+        self._shares = Shares()
 
     def begin(
         self, exchange: Exchange, key: bytes, request: LeaseRequest, tenants: tuple[Tenant, ...], is_draining: bool
     ) -> None:
         free = limits.LEASE_WAITS_MAX - len(self._waiting)
-        if is_draining or free <= 0 or self._slots.at_share(tenants, free):
+        has_room = free > 0 and all(may_wait(self._shares, tenant, free) for tenant in tenants)
+        if is_draining or not has_room:
             request = request._replace(wait_ms=0)
         self._waiting[exchange] = tenants
-        self._slots.take(tenants)
+        for tenant in tenants:
+            self._shares.add(tenant, 1)
         exchange.request.set_deadline(inf)  # the call has its own
         connection_of(exchange.request).hold(lambda: None)  # it ends soon, whether or not its client stays
         self._core.streams.source.renew_lease(key, request, partial(self._answer, exchange))
@@ -63,7 +66,8 @@ class Renewals:
     def _answer(self, exchange: Exchange, news: LeaseNews | BusError) -> None:
         if exchange not in self._waiting:
             return
-        self._slots.release(self._waiting.pop(exchange))
+        for tenant in self._waiting.pop(exchange):
+            self._shares.add(tenant, -1)
         connection_of(exchange.request).release()
         if isinstance(news, BusError):
             exchange.respond(responses.failure(news))

@@ -1,0 +1,40 @@
+"""Says whose a request to a stream is, and which share that tenant has. core/model/shares.py has the rule."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from riverbus import limits
+from riverbus.core.access.tokens import Grant
+from riverbus.core.model.shares import Shares, is_within_share
+from riverbus.messages.tokens import Rights
+
+Tenant: TypeAlias = tuple[str, str | Rights | None]  # an app's id, and a user of it. None: the whole app
+
+
+def tenants_of(app_id: str, grant: Grant | None) -> tuple[Tenant, ...]:
+    """Returns the tenants that a write counts for.
+
+    Tokens without a user are one user if they have the same rights, so a renewed token gets no new share.
+    """
+    if grant is None:
+        return ((app_id, None),)
+    return (app_id, grant.user or grant.claims.rights), (app_id, None)
+
+
+def multiple_of(tenant: Tenant) -> float:
+    """Returns how many times what is free a tenant may hold."""
+    _, user = tenant
+    return limits.APP_SHARE_OF_FREE if user is None else limits.USER_SHARE_OF_FREE
+
+
+def refusal_of(tenant: Tenant, resource: str) -> str:
+    _, user = tenant
+    who = "app" if user is None else "user"
+    return f"this {who} has its share of {resource}, and must leave the rest unless the app has stream_shares = false"
+
+
+def may_wait(waiting: Shares, tenant: Tenant, free: int) -> bool:
+    """True if a tenant may have one more live reader or waiting renewal, while there is room for `free` more."""
+    held = waiting.held_by(tenant)
+    return held < limits.SHARE_SLOTS_MIN or is_within_share(held, free, multiple_of(tenant))
