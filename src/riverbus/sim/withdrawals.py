@@ -24,8 +24,8 @@ from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.holders import TERMINATED
 from riverbus.core.pusher.signatures import TIMESTAMP_APART_S
-from riverbus.core.pusher.withdrawals import CLUSTER, Outcome, withdraw
-from riverbus.messages import Kind
+from riverbus.core.pusher.withdrawals import CLUSTER, Unconfirmed, withdraw
+from riverbus.messages import BusError, Kind
 from riverbus.messages.revocations import EVERYTHING
 from riverbus.messages.tokens import Rights, issue
 from riverbus.sim.browsers import OTHER_APP, PusherJs, WebClients, WebSocketClient
@@ -110,8 +110,8 @@ class Moderator:
         account.asked.add(scope)
         withdraw(core.pusher, OTHER_APP, account.name, scope, self.now_s, partial(self._on_answer, account, scope))
 
-    def _on_answer(self, account: _Account, scope: str, answer: Outcome) -> None:
-        if isinstance(answer, Exception):
+    def _on_answer(self, account: _Account, scope: str, answer: Unconfirmed | BusError) -> None:
+        if isinstance(answer, BusError):
             return
         if CLUSTER not in answer:
             account.logged.setdefault(scope, self._events)
