@@ -34,7 +34,7 @@ from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, Fram
 from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
 from tests.core.state.streams.over_http import messages_of, page_of
-from tests.golden import drafted_scripts, http_streams, level_8, level_9, level_10, level_12
+from tests.golden import drafted_scripts, full_tables, http_streams, level_8, level_9, level_10, level_12
 from tests.golden.apps import APP_ROWS
 from tests.golden.drafted_scripts import DRAFTED_SCRIPTS
 from tests.golden.functions import LIBRARIES
@@ -323,3 +323,9 @@ def test_every_operation_and_every_frame_is_stored() -> None:
     assert len(newest) == len(ENTRIES) + len(LAST)
     assert {type(frame) for frame in FRAMES} == set(get_args(Frame)) - {OtherVersion}
     assert (SETS[-1] / "frames.txt").read_text().split() == [encode(frame).hex() for frame in FRAMES]
+
+
+@pytest.mark.parametrize("level", [12, 13])
+def test_full_tables_keep_the_rows_that_they_kept(level: int) -> None:
+    """Release 0.5 stored the file of level 12."""
+    assert full_tables.outcomes_at(level) == (full_tables.STORED / f"level-{level}.txt").read_text().splitlines()
