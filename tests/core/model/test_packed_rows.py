@@ -19,3 +19,11 @@ def test_rows_stay_sorted_while_blocks_split_and_empty(monkeypatch) -> None:
         assert rows.first() == row
         rows.remove(row)
     assert not rows
+
+
+def test_bytes_that_span_two_rows_are_no_row() -> None:
+    rows = packed_rows.PackedRows("BB")
+    for row in (1, 3), (2, 0), (3, 2):
+        rows.add(row)
+    rows.remove((3, 2))
+    assert list(rows.starting_at(0)) == [(1, 3), (2, 0)]

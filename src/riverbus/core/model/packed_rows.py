@@ -43,10 +43,13 @@ class PackedRows(Generic[_Row]):
 
     def remove(self, row: _Row) -> None:
         """Removes a row, which must be there."""
-        index, at = self._locate(row)
+        packed, size = self._format.pack(*row), self._format.size
+        index = bisect_right(self._bounds, row)
         block = self._blocks[index]
-        assert self._format.unpack_from(block, at) == row
-        del block[at : at + self._format.size]
+        at = block.index(packed)  # faster than a bisection, which unpacks rows
+        while at % size:  # the match spans two rows
+            at = block.index(packed, at + 1)
+        del block[at : at + size]
         if not block:
             del self._blocks[index]
             if self._bounds:

@@ -115,8 +115,11 @@ class HookSender:
 
     def _next_backlog(self, lane: int) -> tuple[HookBacklog | None, float]:
         """Returns the backlog with the lane's next turn, and the time of that."""
-        backlog = min(self.backlogs.values(), key=lambda each: each.next_turn_at(lane), default=None)
-        return backlog, inf if backlog is None else backlog.next_turn_at(lane)
+        first, first_at = None, inf
+        for backlog in self.backlogs.values():
+            if (at := backlog.next_turn_at(lane)) < first_at:
+                first, first_at = backlog, at
+        return first, first_at
 
     def _wake_for(self, lane: int) -> None:
         """Schedules `pump` for the lane's next turn."""

@@ -235,8 +235,8 @@ class Hooks:
         return [serial for _, serial in self._open[shard].matching(number)]
 
     def _take(self, shard: int, number: int, hook: Hook, some: Sequence[HookSender] | None = None) -> None:
-        """Queues a hook for all webhooks that want it, or only for those in `some`."""
-        serials = self._serials_of(shard, number)
+        """Queues a new hook for all webhooks that want it, or a known one only for those in `some`."""
+        serials = [] if some is None else self._serials_of(shard, number)
         for sender in chain.from_iterable(self._by_prefix.matching(hook.channel)):
             app, webhook = sender.app, sender.webhook
             is_offered = (some is None or sender in some) and sender.serial not in serials
@@ -244,7 +244,9 @@ class Hooks:
                 sender.add(shard, number, hook.channel)
                 self._open[shard].add((number, sender.serial))
                 self._due[sender] = None
-        self._maybe_settle(shard, number)
+                serials.append(sender.serial)
+        if not serials:
+            self._maybe_settle(shard, number)
 
     # --- what need not be posted any more -----------------------------------------------------------------------------
 
