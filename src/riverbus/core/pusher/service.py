@@ -256,7 +256,7 @@ class PusherService:
             and self.traffic[app.id].connected + others(APP_WEB_CLIENTS, app.id) >= app.web_clients_max
         ):
             return self._over_limit(WEB_FULL, address, "this app is at its connection limit on this node")
-        is_sharing = not app.web_clients_max and len(self.apps) > 1
+        is_sharing = not app.web_clients_max and self.has_several_apps
         if is_sharing and not self._is_within_share(app, web_clients_max):
             return self._over_limit(
                 WEB_FULL, address, "this node is near its connection limit: the rest is for other apps"
@@ -268,10 +268,8 @@ class PusherService:
 
     def _is_within_share(self, app: App, web_clients_max: int) -> bool:
         """True if one more connection of this app leaves enough of the node's last ones to the other apps."""
-        part = limits.WEB_CLIENTS_RESERVE_PART
         own = self.traffic[app.id].connected + self.tally.of_others(APP_WEB_CLIENTS, app.id)
-        unreserved = web_clients_max - web_clients_max // (part + 1)
-        return is_within_share(own, self.connection_count, unreserved, part)
+        return is_within_share(own, web_clients_max - self.connection_count, limits.WEB_CLIENTS_SHARE_OF_FREE)
 
     def _over_limit(self, reason: str, address: str, text: str) -> Failure:
         self.registry.counters.drop(reason, address)
