@@ -26,6 +26,18 @@ if TYPE_CHECKING:
 _PROBLEMS_SHOWN = 10
 _GATEWAYS_MAX = 1000
 
+# What a seed draws, unless it is given.
+Apps = Annotated[
+    bool | None, typer.Option(help="Add, change and remove apps, and ban users. By default one seed in four does.")
+]
+HttpStreams = Annotated[
+    bool | None, typer.Option(help="Add readers and writers of streams over HTTP. By default each seed decides.")
+]
+SmallPresence = Annotated[
+    bool | None, typer.Option(help="Let web clients fill a small presence table. By default one seed in six does.")
+]
+Slow = Annotated[bool | None, typer.Option(help="Make all disks or all links slow. By default one seed in 16 does.")]
+
 
 def sim(
     seed: Annotated[int, typer.Option(help="Decides everything that happens.")] = 1,
@@ -49,18 +61,10 @@ def sim(
     crowd: Annotated[
         int, typer.Option(metavar="N", min=0, help="Give each gateway a subscriber that is counted N times.")
     ] = 0,
-    apps: Annotated[
-        bool | None, typer.Option(help="Add, change and remove apps, and ban users. By default one seed in four does.")
-    ] = None,
-    http_streams: Annotated[
-        bool | None, typer.Option(help="Add readers and writers of streams over HTTP. By default each seed decides.")
-    ] = None,
-    small_presence: Annotated[
-        bool | None, typer.Option(help="Let web clients fill a small presence table. By default one seed in six does.")
-    ] = None,
-    slow: Annotated[
-        bool | None, typer.Option(help="Make all disks or all links slow. By default one seed in 16 does.")
-    ] = None,
+    apps: Apps = None,
+    http_streams: HttpStreams = None,
+    small_presence: SmallPresence = None,
+    slow: Slow = None,
     jobs: Annotated[int, typer.Option(min=0, help="Number of processes. 0: one for each core.")] = 0,
     minutes: Annotated[
         float, typer.Option(metavar="N", parser=as_minutes, help="Begin no new seed after this time. 0: run all.")

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
-from random import Random
+from zlib import crc32
 
 from riverbus import limits
 from riverbus.core.consensus.latencies import Latencies
@@ -33,7 +33,7 @@ class ElectionTimer:
     _latencies: Latencies
     _batches: LogBatches
     _clock: Callable[[], float]
-    _random: Random
+    _seed: int
 
     def __post_init__(self) -> None:
         self.campaigns_in = 0  # ticks. While it is 0, Raft's own election timeout runs instead
@@ -100,12 +100,17 @@ class ElectionTimer:
         was_futile = self._replica.applied_term < self._term
         doubled_s = 2 * max(self._backoff_s_max, limits.TICK_S)
         self._backoff_s_max = min(doubled_s, limits.ELECTION_BACKOFF_S_MAX) if was_futile else 0.0
-        self._backoff_s = self._random.uniform(0.5, 1.0) * self._backoff_s_max
+        self._backoff_s = self._jitter() * self._backoff_s_max
         self._asked_at = self._clock()
         has_just_started = not self._term
         if not has_just_started:
             self._line_up(self._campaigns_every if self._lost_leader else limits.ELECTION_TICKS)
         self._term = self._replica.term
+
+    def _jitter(self) -> float:
+        """Returns a number from 0.5 to 1, which differs among nodes and terms."""
+        drawn = crc32(b"%d %d %d" % (self._replica.node, self._replica.term, self._seed))
+        return 0.5 + drawn / 2**33
 
     def _line_up(self, first_ticks: int) -> None:
         """Schedules this node's candidacies. The first node's is due in `first_ticks`.
@@ -118,6 +123,6 @@ class ElectionTimer:
         if replica.node not in voters:
             return
         apart_ticks = _APART_TICKS + int(self._latencies.trip_s / limits.TICK_S)
-        place = (voters.index(replica.node) + replica.shard) % len(voters)
+        position = (voters.index(replica.node) + replica.shard) % len(voters)
         self._campaigns_every = len(voters) * apart_ticks
-        self.campaigns_in = first_ticks + place * apart_ticks
+        self.campaigns_in = first_ticks + position * apart_ticks

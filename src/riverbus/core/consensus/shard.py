@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from random import Random
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
@@ -336,8 +335,7 @@ def open_shard(
     clock = settings.lease_clock or (lambda: timers.now)
     lease = ReadLease(replica, links, clock)
     promise = Promise(replica, links, timers, clock)
-    random = Random(f"elections {settings.seed} {settings.node} {number}")
-    election = ElectionTimer(replica, latencies, host.batches, lambda: timers.now, random)
+    election = ElectionTimer(replica, latencies, host.batches, lambda: timers.now, settings.seed)
     indexes = ReadIndexes(replica, lease, memory_acks, settings.members, links, counters, settings.origin)
     return Shard(
         number,
