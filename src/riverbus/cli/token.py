@@ -28,6 +28,7 @@ def token(
     cluster: Cluster,
     read: Annotated[list[str] | None, typer.Option(help=f"Streams that it may read. {_RIGHT}")] = None,
     write: Annotated[list[str] | None, typer.Option(help=f"Streams that it may write. {_RIGHT}")] = None,
+    stop: Annotated[list[str] | None, typer.Option(help=f"Streams that it may stop. {_RIGHT}")] = None,
     subscribe: Annotated[list[str] | None, typer.Option(help=f"Private and presence channels. {_RIGHT}")] = None,
     user: Annotated[str | None, typer.Option(help="The user's id, for presence, signing in and revoking.")] = None,
     info: Annotated[str | None, typer.Option(help="JSON that other members of a presence channel see.")] = None,
@@ -47,7 +48,7 @@ def token(
         output.fail("--admin needs --app: for which app shall the node sign?", code=output.USAGE)
     with output.usage_errors("--info: "):
         about = None if info is None else msgspec.json.decode(info, type=msgspec.Raw)
-    rights = Rights(tuple(read or ()), tuple(write or ()), tuple(subscribe or ()))
+    rights = Rights(tuple(read or ()), tuple(write or ()), tuple(subscribe or ()), tuple(stop or ()))
     if app is not None and config is None:
         asked = {"rights": rights, "user": user, "info": about, "ttl_s": ttl}
         output.say(cluster.ask("POST", f"{path_of(app)}/token", dict[str, str], asked)["token"])

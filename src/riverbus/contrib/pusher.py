@@ -121,16 +121,17 @@ class App:
         read: Iterable[str] = (),
         write: Iterable[str] = (),
         subscribe: Iterable[str] = (),
+        stop: Iterable[str] = (),
         info: Any = None,
         ttl: float = 3600,
     ) -> str:
         """A token with which a browser may `read` and `write` streams, and `subscribe` to channels, for `ttl` seconds.
 
         Each right is a name, or a prefix and `*`. Presence, signing in and revoking need a `user`. Other members see
-        `info`. Raises ValueError if the token would exceed a limit.
+        `info`. With `stop` it may stop answers, and not write them. Raises ValueError if the token would exceed a limit.
         """
         # A lone string is one right. Its characters would be many, and its `*` would allow everything.
-        rights = [(names,) if isinstance(names, str) else tuple(names) for names in (read, write, subscribe)]
+        rights = [(names,) if isinstance(names, str) else tuple(names) for names in (read, write, subscribe, stop)]
         return issue(self._secret, Rights(*rights), user, info, time.time(), ttl)
 
     async def revoke_tokens(self, url: str, user: str | int, *, tls: SSLContext | None = None) -> None:

@@ -26,4 +26,4 @@ export function lastEventId(channel: object): string | undefined
  *
  * `fetchToken` asks the backend for a new one. It is called again before that expires, and after a refusal.
  */
-export function withToken<P extends object>(pusher: P, fetchToken: () => string | Promise<string>): P
+export function withToken<P extends object>(pusher: P, fetchToken: import('./streams.js').TokenFunction): P

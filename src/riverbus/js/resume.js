@@ -12,7 +12,7 @@
 const HISTORY_EVENTS_MAX = 1000 // as in core/pusher/subscribing.py
 const FETCH_MS_MAX = 15000 // a backend that never answers must not stop all later attempts
 const TOKEN_PAUSE_MS_MAX = 30000 // between requests to the backend, while it fails or its tokens are refused
-const TOKEN_LIFE_MS_MAX = 86400000 // nodes refuse a longer one, whose timer could overflow
+const TOKEN_LIFE_MS_MAX = 86400000 // a longer one is renewed sooner, or its timer could overflow
 const resuming = new WeakSet() // the objects that `resumable` was called with
 const positions = new WeakMap() // a channel of pusher-js -> { start, isSent, id }: what it asks for, and how far it is
 
@@ -104,11 +104,11 @@ export function withToken(pusher, fetchToken) {
   }
 
   // About rights, a token that was made after the page asked for the channel is the backend's last word.
-  const onRefused = (asker, token, { status = 401, type, error }) => {
+  const onRefused = (asker, token, { status = 401, type, error, message }) => {
     asker.subscriptionPending = false // pusher-js would never subscribe or unsubscribe it again
     const lacksRight = type === 'Removed' || /rights\.subscribe/.test(error)
     const mayHelp = lacksRight ? token.number <= askedAfter.get(asker) : status === 401
-    if (mayHelp) tokens.discard(token)
+    if (mayHelp) tokens.discard(token, { status, reason: error ?? message })
     else askedAfter.delete(asker)
     if (mayHelp || asker.subscriptionCancelled) askAgain(asker)
   }
@@ -134,7 +134,7 @@ export function withToken(pusher, fetchToken) {
       unanswered.delete(asker)
       tokens.pauseMs = 0
     } else if (code && /\btoken\b/.test(data.message)) {
-      tokens.discard(inUse) // it was refused as a renewal, or has expired, or is revoked
+      tokens.discard(inUse, { status: 401, reason: data.message }) // as a renewal, or it has expired, or is revoked
     }
   })
   connection.bind('state_change', ({ previous }) => {
@@ -168,9 +168,10 @@ class TokenSource {
   }
 
   /** All refusals of one token cost one request. */
-  discard(token) {
+  discard(token, refusal) {
     if (!token || token !== this.token) return
     this.token = undefined
+    this.refusal = refusal
     this.planAttempt()
   }
 
@@ -197,8 +198,10 @@ class TokenSource {
     const number = (this.request = ++this.requests)
     let error = null
     let token
+    const { fetchToken, refusal } = this
+    const ask = refusal && fetchToken.length ? () => fetchToken(refusal) : fetchToken // as `askForToken` in retries.js
     try {
-      token = { ...readToken(await within(FETCH_MS_MAX, this.fetchToken), this.token), number }
+      token = { ...readToken(await within(FETCH_MS_MAX, ask), this.token), number }
     } catch (reason) {
       error = reason instanceof Error ? reason : new Error(String(reason))
     }
@@ -206,6 +209,7 @@ class TokenSource {
     this.request = undefined
     if (token) {
       this.token = token
+      this.refusal = undefined
       this.planRenewal()
       this.onToken(token)
     } else if (this.token) {

@@ -18,14 +18,21 @@ export class StreamError extends Error {
   }
 }
 
+/** Calls a token function. It gets the refusal only if it declares a parameter, so a default value stays in force. */
+export function askForToken(token, refusal) {
+  return refusal && token.length ? token(refusal) : token()
+}
+
 /** Holds a token until a node refuses it. So the browser's clock does not matter. */
 export class Credential {
+  #refusal // of the last token
+
   constructor(token) {
     const isFixed = typeof token === 'string' && /^[ -~]+$/.test(token.trim())
     if (!isFixed && typeof token !== 'function' && token !== undefined) {
       throw new TypeError('token is a function that fetches a token, or the text of one')
     }
-    if (typeof token === 'function') this.fetchToken = () => token()
+    if (typeof token === 'function') this.fetchToken = () => askForToken(token, this.#refusal)
     else this.text = token?.trim()
   }
 
@@ -38,8 +45,9 @@ export class Credential {
     return this.text ? { Authorization: `Bearer ${this.text}` } : {}
   }
 
-  /** Forgets the token, and returns true, if another can be fetched. */
-  discard() {
+  /** Forgets the token that a response has refused, and returns true, if another can be fetched. */
+  discard({ status, text }) {
+    this.#refusal = { status, reason: text?.trim() ?? '' }
     if (this.fetchToken) this.text = undefined
     return Boolean(this.fetchToken)
   }
@@ -89,7 +97,7 @@ export class Retries {
   }
 
   #pauseAfterRefusal(error) {
-    const isRenewable = [401, 403].includes(error.status) && this.#credential.discard()
+    const isRenewable = [401, 403].includes(error.status) && this.#credential.discard(error)
     this.#refusal = error
     this.#refusedTokens += 1
     const tokensMax = error.status === 401 ? REFUSED_TOKENS_MAX : 2 // one new token shows whether a right was added

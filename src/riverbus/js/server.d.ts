@@ -11,6 +11,8 @@ export interface TokenOptions {
   read?: Rights
   /** The streams that the holder may create, append to, close and delete. */
   write?: Rights
+  /** The streams whose answers the holder may stop, without a right to write them. */
+  stop?: Rights
   /** The private and presence channels that the holder may join. */
   subscribe?: Rights
   /** What other members of a presence channel see. */

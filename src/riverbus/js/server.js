@@ -14,14 +14,14 @@ const USER_LENGTH_MAX = 128
 export function createToken(secret, options = {}) {
   if (typeof secret !== 'string' || !secret) throw new TypeError("createToken needs the app's secret")
   if (typeof options !== 'object') throw new TypeError('createToken takes its options as an object')
-  const { user, read, write, subscribe, info, ttl = 3600, ...others } = options
+  const { user, read, write, subscribe, stop, info, ttl = 3600, ...others } = options
   const [unknown] = Object.keys(others)
   if (unknown) throw new TypeError(`createToken has no option ${unknown}`)
   const isValidTtl = typeof ttl === 'number' && ttl >= 1 && ttl <= TTL_S_MAX
   if (!isValidTtl) throw new RangeError(`ttl is a number of seconds from 1 to ${TTL_S_MAX}`)
 
   const iat = Math.floor(Date.now() / 1000)
-  const rights = rightsOf({ read, write, subscribe })
+  const rights = rightsOf({ read, write, subscribe, stop })
   const claims = { iat, exp: iat + Math.floor(ttl), sub: subjectOf(user), info: info ?? undefined, rights }
   const signed = `${encode({ alg: 'HS256', typ: 'JWT' })}.${encode(claims)}`
   const token = `${signed}.${createHmac('sha256', secret).update(signed).digest('base64url')}`

@@ -15,7 +15,7 @@ export type Fetch = (
 
 export type ReadOptions = Start & {
   /** A function that asks the backend for a new token. Or a fixed token, or in a backend the app's secret. */
-  token?: string | (() => string | Promise<string>)
+  token?: string | TokenFunction
   /** Replaces the global `fetch`. If its responses have no streaming body, the reader uses long polls. */
   fetch?: Fetch
   /** Ends the reading, which throws the signal's reason. The writer goes on. */
@@ -51,3 +51,6 @@ export class StreamError extends Error {
 
 /** Reads a JSON stream, each message once and in order. A loop over it ends when the stream is closed, or it throws. */
 export function readStream<Message = unknown>(url: string | URL, options?: ReadOptions): StreamReader<Message>
+
+/** Returns a token. After a refusal it gets `{ status, reason }`, and must not take the next from a cache. */
+export type TokenFunction = (refusal?: any) => string | Promise<string>

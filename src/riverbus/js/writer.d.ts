@@ -4,7 +4,7 @@ export interface CreateOptions {
   /** The app's secret. Keep it out of browsers. */
   secret?: string
   /** In place of the secret: a token with the right `write`, or a function that returns a new one. */
-  token?: string | (() => string | Promise<string>)
+  token?: string | import('./streams.js').TokenFunction
   /** The seconds without a write after which the stream expires. */
   ttl?: number
   /** Cancels the call, which throws the signal's reason. */

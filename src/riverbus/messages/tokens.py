@@ -20,11 +20,26 @@ _NULL = msgspec.Raw(b"null")
 
 
 class Rights(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Each right is a name, or a prefix and `*`. `read` and `write` are for streams, and `subscribe` for channels."""
+    """Each right is a name, or a prefix and `*`. `subscribe` is for channels, and the others are for streams."""
 
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
     subscribe: tuple[str, ...] = ()
+    stop: tuple[str, ...] = ()
+
+
+class TokenRules(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Which tokens count. Only those of an identity provider can have other rules than these defaults."""
+
+    algorithms: tuple[str, ...] = ("RS256", "ES256", "EdDSA")
+    allows_no_audience: bool = False
+    ttl_s_max: int = limits.TOKEN_TTL_S_MAX
+    bytes_max: int = limits.TOKEN_BYTES_MAX
+    rights_max: int = limits.TOKEN_RIGHTS_MAX
+    backdated_s: int = 0  # a token was issued so long after its `iat`
+
+
+STRICT = TokenRules()
 
 
 class Provider(msgspec.Struct, frozen=True):
@@ -35,6 +50,11 @@ class Provider(msgspec.Struct, frozen=True):
     audiences: tuple[str, ...]
     rights: Rights  # templates: see core/access/templates.py
     info: tuple[tuple[str, str], ...] = ()  # the fields of `user_info`, each with the name of its claim
+    own_rules: TokenRules | msgspec.UnsetType = msgspec.UNSET  # unset, it is in no frame
+
+    @property
+    def rules(self) -> TokenRules:
+        return STRICT if self.own_rules is msgspec.UNSET else self.own_rules
 
 
 class FetchedKeys(msgspec.Struct, frozen=True, array_like=True):
@@ -59,17 +79,17 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
         """The user as a member of a presence channel: what `channel_data` is to a signature."""
         return msgspec.json.encode({"user_id": self.sub, "user_info": self.info})
 
-    def fault(self) -> str | None:
+    def fault(self, rules: TokenRules = STRICT) -> str | None:
         """Which limit the claims exceed, or None."""
-        rights = (*self.rights.read, *self.rights.write, *self.rights.subscribe)
-        if not 0 < self.exp - self.iat <= limits.TOKEN_TTL_S_MAX:
-            return f"the token's exp must be after its iat, by at most {limits.TOKEN_TTL_S_MAX} s"
+        rights = (*self.rights.read, *self.rights.write, *self.rights.subscribe, *self.rights.stop)
+        if not 0 < self.exp - self.iat <= rules.ttl_s_max + rules.backdated_s:
+            return f"the token's exp must be after its iat, by at most {rules.ttl_s_max} s"
         if self.sub is not None and not 0 < len(str(self.sub)) <= limits.WEB_USER_LENGTH_MAX:
             return f"the token's sub must have 1 to {limits.WEB_USER_LENGTH_MAX} characters"
         if "\n" in str(self.sub):  # the path that revokes its tokens could not name it
             return "the token's sub must not have a line break"
-        if len(rights) > limits.TOKEN_RIGHTS_MAX:
-            return f"the token's rights may have {limits.TOKEN_RIGHTS_MAX} names in all"
+        if len(rights) > rules.rights_max:
+            return f"the token's rights may have {rules.rights_max} names in all"
         if any(not right or "*" in right[:-1] for right in rights):
             return "each of the token's rights must be a name, or a prefix with one * at its end"
         return None

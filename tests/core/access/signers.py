@@ -9,6 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from riverbus.messages.tokens import Provider, Rights
 
+CURVES = {"ES256": ec.SECP256R1(), "ES384": ec.SECP384R1(), "ES512": ec.SECP521R1()}
 RIGHTS = Rights(read=("runs/{sub}/*",), subscribe=("private-{sub}", "private-{sub}.*", "presence-room"))
 PROVIDER = Provider("/keys.json", "https://login.example/", ("bus",), RIGHTS, (("name", "profile.name"),))
 
@@ -17,10 +18,10 @@ class Signer:
     def __init__(self, kid: str | None, algorithm: str = "ES256", bits: int = 2048) -> None:
         self.kid = kid
         self.algorithm = algorithm
-        if algorithm == "RS256":
+        if algorithm.startswith(("RS", "PS")):
             self.key = rsa.generate_private_key(65537, bits)
-        elif algorithm == "ES256":
-            self.key = ec.generate_private_key(ec.SECP256R1())
+        elif algorithm in CURVES:
+            self.key = ec.generate_private_key(CURVES[algorithm])
         else:
             self.key = ed25519.Ed25519PrivateKey.generate()
         self.jwk = jwt.get_algorithm_by_name(algorithm).to_jwk(self.key.public_key(), as_dict=True) | {"kid": kid}

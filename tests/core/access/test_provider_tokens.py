@@ -89,8 +89,8 @@ def test_only_strong_keys_for_signatures_are_used() -> None:
     assert KeySet(jwks(*useless)).keys == {}
     keys = KeySet(jwks(*useless, RSA.jwk | {"kid": None, "x5c": ["MIIC"], "use": "sig"}, ED.jwk | {"alg": "Ed25519"}))
     assert [check(each.token(NOW), keys).user for each in (RSA, ED)] == ["ann", "ann"]
-    with pytest.raises(ValueError, match="more than 16 keys"):
-        KeySet(jwks(*[EC.jwk | {"kid": str(number)} for number in range(17)]))
+    with pytest.raises(ValueError, match="more than 32 keys"):
+        KeySet(jwks(*[EC.jwk | {"kid": str(number)} for number in range(33)]))
 
 
 def test_a_verdict_holds_only_for_its_settings_and_keys() -> None:

@@ -17,10 +17,17 @@ from riverbus import limits
 if TYPE_CHECKING:
     from jwt import PyJWK
 
+# The algorithms of each type and curve. A key that names none has the first.
+_BY_TYPE = {
+    ("RSA", None): ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
+    ("EC", "P-256"): ("ES256",),
+    ("EC", "P-384"): ("ES384",),
+    ("EC", "P-521"): ("ES512",),
+    ("OKP", "Ed25519"): ("EdDSA",),
+}
 # By their names in a header or a key. RFC 9864 has given EdDSA a second one.
-ALGORITHMS = {"RS256": "RS256", "ES256": "ES256", "EdDSA": "EdDSA", "Ed25519": "EdDSA"}
-SUPPORTED = "RS256, ES256 or EdDSA"
-_BY_TYPE = {("RSA", None): "RS256", ("EC", "P-256"): "ES256", ("OKP", "Ed25519"): "EdDSA"}
+ALGORITHMS = {name: name for names in _BY_TYPE.values() for name in names} | {"Ed25519": "EdDSA"}
+SUPPORTED = "RSA, ECDSA or EdDSA"
 _PUBLIC_MEMBERS = ("kid", "kty", "crv", "n", "e", "x", "y")
 _EXPONENT_BITS_MAX = 32  # a longer one makes each signature slow to verify
 
@@ -75,16 +82,21 @@ def _read_key(members: object) -> ProviderKey:
         raise TypeError("not an object")
     stated = {name: value for name, value in members.items() if value is not None}
     public = {name: stated[name] for name in _PUBLIC_MEMBERS if isinstance(stated.get(name), str)}
-    algorithm = _BY_TYPE.get((public.get("kty", ""), public.get("crv")))
-    if algorithm is None or ALGORITHMS.get(stated.get("alg", algorithm)) != algorithm:
+    possible = _BY_TYPE.get((public.get("kty", ""), public.get("crv")))
+    if possible is None:
+        raise ValueError("another type")
+    algorithm = ALGORITHMS.get(stated.get("alg", possible[0]), "")
+    if algorithm not in possible:
         raise ValueError("another algorithm")
+    if algorithm != possible[0]:
+        public["alg"] = algorithm
     if stated.get("use", "sig") != "sig" or "verify" not in stated.get("key_ops", ["verify"]):
         raise ValueError("not for signatures")
     try:
         jwk = jwt.PyJWK(public, algorithm)
     except jwt.PyJWTError as error:
         raise ValueError("malformed") from error
-    if algorithm == "RS256":
+    if public["kty"] == "RSA":
         has_usual_size = limits.JWKS_RSA_BITS_MIN <= jwk.key.key_size <= limits.JWKS_RSA_BITS_MAX
         if not has_usual_size or jwk.key.public_numbers().e.bit_length() > _EXPONENT_BITS_MAX:
             raise ValueError("weak or slow")

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from riverbus import limits
-from riverbus.core.access.jwks import ALGORITHMS, SUPPORTED, KeySet
+from riverbus.core.access.jwks import ALGORITHMS, KeySet
 from riverbus.core.access.templates import claim_of, rights_of
 from riverbus.messages.pusher import decode_json
 from riverbus.messages.tokens import ALGORITHM, Provider
@@ -41,7 +41,7 @@ def verify(provider: Provider, keys: KeySet, token: str) -> Verified | UnknownKe
         claims = decode_json(_objects, payload)
     except (ValueError, RecursionError):
         return "a token must be a JWT, whose header and claims are JSON objects"
-    if fault := _header_fault(header):
+    if fault := _header_fault(header, provider.rules.algorithms):
         return fault
     if claims.get("iss") != provider.issuer:  # before the key, so that another provider's token causes no fetch
         return "the token's iss is not the app's tokens.issuer"
@@ -51,7 +51,10 @@ def verify(provider: Provider, keys: KeySet, token: str) -> Verified | UnknownKe
     key = next((each for each in candidates if each.has_signed(signed, signature)), None)
     if key is None:
         return "the token is not signed with the provider's key that it names" if kid in keys.kids else UnknownKey(kid)
-    if not any(each in provider.audiences for each in _audiences(claims)):
+    audiences = _audiences(claims)
+    if not audiences and not provider.rules.allows_no_audience:
+        return "the token must have the app's tokens.audience as its aud, unless tokens.allow_no_audience is set"
+    if audiences and not any(each in provider.audiences for each in audiences):
         return "the token's aud is not the app's tokens.audience"
     if claims.get("sub") is None:
         return "the token has no sub, so it could not be revoked"
@@ -61,10 +64,11 @@ def verify(provider: Provider, keys: KeySet, token: str) -> Verified | UnknownKe
         return "the token's claims are nested too deeply"
 
 
-def _header_fault(header: Mapping[str, object]) -> str | None:
+def _header_fault(header: Mapping[str, object], allowed: tuple[str, ...]) -> str | None:
     algorithm = header.get("alg")
-    if not isinstance(algorithm, str) or algorithm not in ALGORITHMS:
-        return f"the token is not signed with this app's secret by {ALGORITHM}, nor by its provider with {SUPPORTED}"
+    if not isinstance(algorithm, str) or ALGORITHMS.get(algorithm) not in allowed:
+        setting = f"one of the app's tokens.algorithms ({', '.join(allowed)})"
+        return f"the token is not signed with this app's secret by {ALGORITHM}, nor by its provider with {setting}"
     kid = header.get("kid") or ""
     if "crit" in header or not isinstance(kid, str) or len(kid) > limits.JWKS_KID_LENGTH_MAX:
         return f"a provider's token must have no crit, and a kid of at most {limits.JWKS_KID_LENGTH_MAX} characters"
@@ -75,7 +79,8 @@ def _audiences(claims: Mapping[str, object]) -> list[object]:
     """Returns whom a token is for. Cognito's access tokens have only `client_id`, and Clerk's only `azp`."""
     audience = claims.get("aud")
     if audience is None:
-        return [claims.get("client_id", claims.get("azp"))]
+        clients = [claims[name] for name in ("client_id", "azp") if claims.get(name) is not None]
+        return clients[:1]
     return audience if isinstance(audience, list) else [audience]
 
 
@@ -83,4 +88,5 @@ def _own_claims(provider: Provider, claims: Mapping[str, object]) -> bytes:
     """Returns a token's times and user, with the rights and info that the app gives it."""
     kept = {name: claims[name] for name in _KEPT_CLAIMS if name in claims}
     info = {field: claim_of(claims, name) for field, name in provider.info}
-    return msgspec.json.encode({**kept, "info": info or None, "rights": rights_of(provider.rights, claims)})
+    rights = rights_of(provider.rights, claims, provider.rules.rights_max)
+    return msgspec.json.encode({**kept, "info": info or None, "rights": rights})

@@ -1,7 +1,8 @@
 """The access that apps have taken from users: part of shard 0's replicated state. Each gateway has a copy.
 
 A row refuses the tokens that a user got up to a second. That second only rises, so copies can be merged in any order.
-A row goes once all of those tokens have expired, and never to make room.
+A row goes once all of those tokens have expired, and never to make room. That is after a day. An app whose
+provider's tokens last longer writes a second row for them (`long_term`).
 
 A *withdrawal* is a row whose scope is a channel, or everything. It also has a stamp, which rises with each withdrawal.
 By that a process knows which of its connections are older than the row, without a clock (core/pusher/holders.py).
@@ -21,7 +22,7 @@ from riverbus.core.model.shares import Shares
 from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS, Revocation, Row
 
 _Key = tuple[str, str, str]  # an app's id, a user, and a scope
-_WHOLE_TOKEN = ONLY_TOKENS, EVERYTHING
+WHOLE_TOKEN = ONLY_TOKENS, EVERYTHING
 _KEPT_S = limits.TOKEN_TTL_S_MAX + limits.TOKEN_AHEAD_S  # the clock of another node may be behind
 _NEWEST_ROWS = 16  # they stand for a copy. One is too few, because its user may have been revoked again since
 ROW_COST = 350  # the memory of a row without its names
@@ -43,7 +44,7 @@ class Revocations:
     def __len__(self) -> int:
         return len(self._seconds)
 
-    def refuses(self, app_id: str, user: str, issued_s: float, scopes: Sequence[str] = _WHOLE_TOKEN) -> bool:
+    def refuses(self, app_id: str, user: str, issued_s: float, scopes: Sequence[str] = WHOLE_TOKEN) -> bool:
         """True if a token that this user got at `issued_s` is revoked: as a whole, or else for one of `scopes`."""
         if not self.memory:
             return False
@@ -153,6 +154,14 @@ class Revocations:
 
     def _rows(self, start: int, stop: int) -> list[Row]:
         return [_row_of(key, self._seconds, self._stamps) for key in self._order.between(start, stop)]
+
+
+def long_term(app_id: str, second: int) -> tuple[str, int]:
+    """Returns the app id and the second under which a row is kept for PROVIDER_TTL_S_MAX. No app has this id.
+
+    The second is shifted, so that the table, its copies and their expiry treat the row like any other.
+    """
+    return f"{app_id}+", second + limits.PROVIDER_TTL_S_MAX - limits.TOKEN_TTL_S_MAX
 
 
 def _key_of(row: Revocation) -> _Key:

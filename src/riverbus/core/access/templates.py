@@ -31,26 +31,31 @@ _CHANNELS = _Syntax(".", re.compile(r"[^A-Za-z0-9_@-]+"))
 
 
 def claim_of(claims: Mapping[str, object], name: str) -> object:
-    """Returns the claim of this name, or else the one at this path with dots, or else None."""
+    """Returns the claim of this name, or else the one at this path with dots, or else None.
+
+    The names on a path may have dots of their own, as in `https://example.com/user.team`.
+    """
     if name in claims:
         return claims[name]
-    found: object = claims
-    for part in name.split("."):
-        found = found.get(part) if isinstance(found, Mapping) else None
-    return found
+    for dot in re.finditer(r"\.", name):
+        inner = claims.get(name[: dot.start()])
+        if isinstance(inner, Mapping):
+            return claim_of(inner, name[dot.end() :])
+    return None
 
 
-def rights_of(templates: Rights, claims: Mapping[str, object]) -> Rights:
+def rights_of(templates: Rights, claims: Mapping[str, object], most: int = limits.TOKEN_RIGHTS_MAX) -> Rights:
     """Fills a token's claims into the templates. Each list stops at one name more than a token may have."""
 
     def names(some: Sequence[str], syntax: _Syntax) -> tuple[str, ...]:
         filled = (name for template in some for name in _fill(template, claims, syntax))
-        return tuple(islice(filled, limits.TOKEN_RIGHTS_MAX + 1))
+        return tuple(islice(filled, most + 1))
 
     return Rights(
         read=names(templates.read, _STREAMS),
         write=names(templates.write, _STREAMS),
         subscribe=names(templates.subscribe, _CHANNELS),
+        stop=names(templates.stop, _STREAMS),
     )
 
 
@@ -90,7 +95,7 @@ class _Segment(NamedTuple):
 
 def check(templates: Rights) -> None:
     """Raises ValueError if a template is malformed, or could give one user the names of another."""
-    streams = (*templates.read, *templates.write)
+    streams = (*templates.read, *templates.write, *templates.stop)
     if len(streams) + len(templates.subscribe) > limits.TOKEN_RIGHTS_MAX:
         raise ValueError(f"there may be {limits.TOKEN_RIGHTS_MAX} rights in all")
     for some, syntax in ((streams, _STREAMS), (templates.subscribe, _CHANNELS)):

@@ -20,29 +20,32 @@ from typing import TypeAlias
 import msgspec
 
 from riverbus import limits
-from riverbus.core.access.jwks import NO_KEYS, SUPPORTED, KeySet
+from riverbus.core.access.jwks import NO_KEYS, KeySet
 from riverbus.core.access.provider_tokens import UnknownKey, Verified, verify
-from riverbus.core.access.revocations import Revocations
+from riverbus.core.access.revocations import WHOLE_TOKEN, Revocations, long_term
 from riverbus.messages.pusher import App, decode_json
-from riverbus.messages.tokens import ALGORITHM, Claims, Provider, signature_of
+from riverbus.messages.tokens import ALGORITHM, STRICT, Claims, Provider, signature_of
 
 # The secret also signs Pusher's strings, parts of which a client chooses. Each of those has a colon or a newline.
 _SHAPE = re.compile(r"[\w-]+\.[\w-]+\.[\w-]*", re.ASCII)
-_CLAIM = re.compile(r"`\$\.(iat|exp|nbf|sub|info|rights(?:\.read|\.write|\.subscribe)?)|required field `(iat|exp)`")
+_CLAIM = re.compile(
+    r"`\$\.(iat|exp|nbf|sub|info|rights(?:\.read|\.write|\.subscribe|\.stop)?)|required field `(iat|exp)`"
+)
 _TIME, _NAMES = "a number of seconds since 1970", "a list of strings"
 _EXPECTED = {
     **dict.fromkeys(("iat", "exp", "nbf"), _TIME),
-    **dict.fromkeys(("rights.read", "rights.write", "rights.subscribe"), _NAMES),
+    **dict.fromkeys(("rights.read", "rights.write", "rights.subscribe", "rights.stop"), _NAMES),
     "sub": "a string or an integer",
     "info": "JSON",
-    "rights": "an object with only read, write and subscribe",
+    "rights": "an object with only read, write, stop and subscribe",
 }
 _NOT_SIGNED = f"the token is not signed with this app's secret by {ALGORITHM}"
 _EXPOSED = "a token with rights.write must not be in a URL: send it as Authorization: Bearer"
+_STOP_EXPOSED = "a token with rights.stop must not be in a URL: send it as Authorization: Bearer"
 _LOGIN_EXPOSED = (
     "the app's tokens.rights.write lets this token write, so it must not be in a URL: send it as Authorization: Bearer"
 )
-_UNKNOWN_KEY = f"the token is signed with no key of the app's tokens.jwks that is usable for {SUPPORTED}"
+_UNKNOWN_KEY = "the token is signed with no key of the app's tokens.jwks that is usable for its algorithm"
 _GRANT_BYTES, _RIGHT_BYTES = 800, 64  # the memory of a cached grant, beside its text
 _claims = msgspec.json.Decoder(Claims)
 
@@ -73,8 +76,22 @@ class Grant(msgspec.Struct, frozen=True, eq=False, gc=False):
     def may_write(self, name: str) -> bool:
         return _covers(self.claims.rights.write, name)
 
+    def may_stop(self, name: str) -> bool:
+        return self.may_write(name) or _covers(self.claims.rights.stop, name)
+
     def may_subscribe(self, name: str) -> bool:
         return _covers(self.claims.rights.subscribe, name)
+
+    def is_revoked(self, table: Revocations, scopes: Sequence[str] = WHOLE_TOKEN) -> bool:
+        """True if its user's access was taken away since it was issued: as a whole, or else for one of `scopes`."""
+        if not table.memory or (user := self.user) is None:
+            return False
+        issued_s = int(self.claims.iat) + (0 if self.provider is None else self.provider.rules.backdated_s)
+        if table.refuses(self.app_id, user, issued_s, scopes):
+            return True
+        long_id, shifted_s = long_term(self.app_id, issued_s)
+        outlasts_its_row = self.claims.exp - issued_s > limits.TOKEN_TTL_S_MAX
+        return outlasts_its_row and table.refuses(long_id, user, shifted_s, scopes)
 
 
 _CacheKey: TypeAlias = tuple[str, str | tuple[Provider, KeySet], str]  # the app's id, what verifies it, and the token
@@ -100,8 +117,9 @@ class Tokens:
 
         Proxies log URLs, so a token in one may only read.
         """
-        if len(token) > limits.TOKEN_BYTES_MAX:
-            return f"a token may have {limits.TOKEN_BYTES_MAX} bytes"
+        rules = STRICT if app.provider is msgspec.UNSET else app.provider.rules
+        if len(token) > rules.bytes_max:
+            return f"a token may have {rules.bytes_max} bytes"
         if _SHAPE.fullmatch(token) is None:
             return "a token must be a JWT: three parts in base64url, with dots between them"
         secret = _signer(app, token)
@@ -113,9 +131,8 @@ class Tokens:
         for claim, time_s in (("iat", found.claims.iat), ("nbf", found.claims.nbf)):
             if time_s > now_s + limits.TOKEN_AHEAD_S:
                 return f"the token's {claim} is more than {limits.TOKEN_AHEAD_S} s ahead of this node's clock"
-        is_exposed = is_in_url and found.can_write
-        exposed = _EXPOSED if found.provider is None else _LOGIN_EXPOSED
-        return self.lapse(app, found, now_s) or (exposed if is_exposed else found)
+        exposure = _exposure(found) if is_in_url else None
+        return self.lapse(app, found, now_s) or exposure or found
 
     def lapse(self, app: App | None, grant: Grant, now_s: float) -> str | None:
         """Returns why a grant no longer holds, or None. `app` is as it is configured now, or None if it is gone."""
@@ -128,13 +145,13 @@ class Tokens:
                 return "the provider has removed the key that signed the token"
         if now_s >= grant.claims.exp:
             return "the token has expired: its exp is in the past"
-        if (user := grant.user) is not None and self._revocations().refuses(app.id, user, grant.claims.iat):
+        if grant.is_revoked(self._revocations()):
             return "the token is revoked: its iat is not after the last revocation for its sub"
         return None
 
     def is_of_provider(self, app: App, token: str) -> bool:
         """True if only the keys of the app's identity provider can verify this text."""
-        if app.provider is msgspec.UNSET or len(token) > limits.TOKEN_BYTES_MAX:
+        if app.provider is msgspec.UNSET or len(token) > app.provider.rules.bytes_max:
             return False
         return _SHAPE.fullmatch(token) is not None and _signer(app, token) is None
 
@@ -187,6 +204,13 @@ def bearer_of(authorization: bytes) -> bytes | None:
     return authorization[7:].strip() if authorization[:7].lower() == b"bearer " else None
 
 
+def _exposure(grant: Grant) -> str | None:
+    """Returns why a token must not be in a URL, or None."""
+    if grant.can_write:
+        return _EXPOSED if grant.provider is None else _LOGIN_EXPOSED
+    return _STOP_EXPOSED if grant.claims.rights.stop else None
+
+
 def _signer(app: App, token: str) -> str | None:
     """Returns the app's secret that signed the token, or None.
 
@@ -229,7 +253,8 @@ def _grant(app_id: str, secret: str, payload: bytes, provider: Provider | None =
             return "the token's claims must be a JSON object"
         claim = named[1] or named[2]
         return f"the token's {claim} must be {_EXPECTED[claim]}"
-    return claims.fault() or Grant(app_id, secret, claims, provider)
+    rules = STRICT if provider is None else provider.rules
+    return claims.fault(rules) or Grant(app_id, secret, claims, provider)
 
 
 def _covers(rights: Sequence[str], name: str) -> bool:

@@ -7,14 +7,19 @@ connection ends with 4200: pusher-js then reconnects, but it would never repeat 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
+from msgspec import UNSET
+
 from riverbus import limits
-from riverbus.commands import RevokeTokens
+from riverbus.commands import RevokeTokens, WithdrawAccess
+from riverbus.core.access.revocations import long_term
 from riverbus.core.access.tokens import Grant, is_token
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import WEB_UNSIGNED
 from riverbus.core.ports.writes import submit_one
+from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import App, Failure, Renew
 
 if TYPE_CHECKING:
@@ -98,7 +103,24 @@ def has_lapsed(session: WebSession) -> bool:
 
 def revoke(backend: Backend, app: App, user: str, sent_s: int, done: Callable[[object], None]) -> None:
     """Refuses the tokens that a user has got up to now. It has failed if `done` gets an ErrorReply or a BusError."""
-    submit_one(backend, USERS_SHARD, RevokeTokens(app.id, user, present_second(backend, sent_s)), done)
+    write_revocation(backend, app, RevokeTokens(app.id, user, present_second(backend, sent_s)), done)
+
+
+def write_revocation(
+    backend: Backend, app: App, row: RevokeTokens | WithdrawAccess, done: Callable[[object], None]
+) -> None:
+    """Writes a row of revocations, and a second one if the app's tokens can outlast it. It ends at the first failure."""
+
+    def on_first(outcome: object) -> None:
+        if isinstance(outcome, ErrorReply | BusError):
+            done(outcome)
+            return
+        app_id, until_s = long_term(row.app_id, row.until_s)
+        second = row._replace(app_id=app_id, until_s=until_s)
+        backend.schedule(backend.time(), partial(submit_one, backend, USERS_SHARD, second, done))
+
+    has_long_tokens = app.provider is not UNSET and app.provider.rules.ttl_s_max > limits.TOKEN_TTL_S_MAX
+    submit_one(backend, USERS_SHARD, row, on_first if has_long_tokens else done)
 
 
 def present_second(backend: Backend, sent_s: int) -> int:
@@ -112,6 +134,4 @@ def present_second(backend: Backend, sent_s: int) -> int:
 
 def is_removed(table: Revocations, grant: Grant | None, name: str) -> bool:
     """True if the token's user was removed from the channel since the token was issued."""
-    if grant is None or grant.user is None:
-        return False
-    return table.refuses(grant.app_id, grant.user, grant.claims.iat, (name,))
+    return grant is not None and grant.is_revoked(table, (name,))

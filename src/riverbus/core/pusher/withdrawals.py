@@ -21,13 +21,11 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.commands import WithdrawAccess
-from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.reports import NO_ANSWER, Given, NodeReport, as_given, ask_gateways, from_given
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.membership import name_of
-from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import grants, users
 from riverbus.core.sessions.everywhere import GATEWAY_WAIT_S
 from riverbus.messages import BusError, ErrorReply
@@ -86,7 +84,8 @@ class _WithdrawalCall:
 
     def write(self, until_s: int) -> None:
         backend, what = self._pusher.registry.backend, self._what
-        submit_one(backend, USERS_SHARD, WithdrawAccess(what.app_id, what.user, until_s, what.scope), self._on_row)
+        row = WithdrawAccess(what.app_id, what.user, until_s, what.scope)
+        grants.write_revocation(backend, self._app, row, self._on_row)
 
     def _on_row(self, outcome: object) -> None:
         if isinstance(outcome, ErrorReply):

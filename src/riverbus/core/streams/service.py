@@ -40,11 +40,14 @@ class StreamService:
         self._renewing: set[bytes] = set()
         pusher.registry.reports.add(search.REPORT, partial(search.report, pusher.registry.blocked))
 
-    def authorize(self, app: App, name: str, writes: bool, bearer: bytes | None, in_url: str | None) -> Grant | None:
+    def authorize(
+        self, app: App, name: str, writes: bool, bearer: bytes | None, in_url: str | None, is_stop: bool = False
+    ) -> Grant | None:
         """Checks a request's right to read or write a stream, and returns its token's grant.
 
         That is None for the app's secret, or if the app needs none. Raises BadRequest, whether or not the stream
         exists. `bearer` is from the header Authorization, and goes before the token `in_url`.
+        `is_stop`: the write only closes the stream.
         """
         if bearer is None and in_url is None:
             if app.is_local:
@@ -59,7 +62,10 @@ class StreamService:
         grant = self.pusher.tokens.check(app, given.decode("latin-1"), self._backend.wall_ms() / 1000, bearer is None)
         if isinstance(grant, str):
             raise BadRequest(401, grant if b"." in given else "this is neither the app's secret nor a token")
-        if not (grant.may_write(name) if writes else grant.may_read(name)):
+        if is_stop:
+            if not grant.may_stop(name):
+                raise MissingRight(grant, "stop and rights.write")
+        elif not (grant.may_write(name) if writes else grant.may_read(name)):
             raise MissingRight(grant, "write" if writes else "read")
         self.pusher.holders.apps_with_tokens.add(app.id)
         return grant

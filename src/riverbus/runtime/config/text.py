@@ -80,8 +80,15 @@ _TAIL = """\
 # jwks = "https://login.example.com/.well-known/jwks.json"  # its public keys; or the absolute path of a file
 # issuer = "https://login.example.com/"  # exactly as in the tokens' iss
 # audience = "bus"       # one of their aud; may be a list
-# rights = { read = ["runs/{sub}/*"], write = [], subscribe = ["private-user.{sub}"] }  # {sub} stands for that claim
+# rights = { read = ["runs/{sub}/*"], write = [], stop = [], subscribe = ["private-user.{sub}"] }  # {sub} is a claim
 # info = { name = "name" }  # the fields of a member's user_info, each with its claim; none: no user_info
+# algorithms = ["RS256", "ES256", "EdDSA"]  # there are also ES384, ES512, RS384, RS512, PS256, PS384 and PS512
+# allow_no_audience = false  # true: also take a token without aud, client_id and azp
+# allow_http = false     # true: jwks may begin with http://, as for a container beside the node
+# max_lifetime = "1d"    # from iat to exp; up to 30d
+# max_bytes = "8KiB"     # of a token; up to 14KiB
+# max_rights = 100       # that the templates give one token; up to 1000
+# backdated = "0s"       # the provider dates iat so far back: 5m for Entra ID
 # [[app.webhooks]]       # docs/use/presence-and-webhooks.md
 # url = "https://example.com/hooks"
 # events = ["*"]         # patterns, such as "member_*"

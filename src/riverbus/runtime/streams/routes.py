@@ -86,6 +86,14 @@ class StreamPort(Port, Protocol):
     def take_over(self, request: Request) -> SessionOutput: ...
 
 
+def _is_stop(request: Request) -> bool:
+    """True if a request with Stream-Closed can do nothing but close its stream. Its body need not have arrived."""
+    headers = request.headers
+    has_body = b"transfer-encoding" in headers or headers.get(b"content-length", b"0") != b"0"
+    is_of_writer = writers.ACTION in headers or b"producer-id" in headers
+    return request.method == "POST" and not has_body and not is_of_writer
+
+
 class StreamRoutes:
     def __init__(self, server: StreamPort, core: Core) -> None:
         self.server = server
@@ -148,8 +156,9 @@ class StreamRoutes:
             self.server.turn.enter()  # a token needs the time
         if app.provider is not UNSET:
             self._await_token(exchange, app, query, bearer)
+        is_stop = b"stream-closed" in headers and _is_stop(request)
         try:
-            grant = self._core.streams.authorize(app, name, writes, bearer, query.get("token"))
+            grant = self._core.streams.authorize(app, name, writes, bearer, query.get("token"), is_stop)
         except BadRequest as error:
             if isinstance(error, MissingRight):
                 exchange.subject = key, error.grant  # the debug log names its user
