@@ -128,7 +128,7 @@ class App:
         """A token with which a browser may `read` and `write` streams, and `subscribe` to channels, for `ttl` seconds.
 
         Each right is a name, or a prefix and `*`. Presence, signing in and revoking need a `user`. Other members see
-        `info`. With `stop` it may stop answers, and not write them. Raises ValueError if the token would exceed a limit.
+        `info`. `stop` lets it stop answers without writing. Raises ValueError if the token would exceed a limit.
         """
         # A lone string is one right. Its characters would be many, and its `*` would allow everything.
         rights = [(names,) if isinstance(names, str) else tuple(names) for names in (read, write, subscribe, stop)]

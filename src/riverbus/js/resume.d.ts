@@ -24,6 +24,7 @@ export function lastEventId(channel: object): string | undefined
 /**
  * Authorizes a `Pusher`'s private and presence channels, and its sign-in, by one token. Returns the same object.
  *
- * `fetchToken` asks the backend for a new one. It is called again before that expires, and after a refusal.
+ * `fetchToken` asks the backend for a new one. It is called again before that expires, and after a refusal. Then it gets
+ * `{ status, reason }`, and must not take the token from a cache.
  */
-export function withToken<P extends object>(pusher: P, fetchToken: import('./streams.js').TokenFunction): P
+export function withToken<P extends object>(pusher: P, fetchToken: (refusal?: any) => string | Promise<string>): P

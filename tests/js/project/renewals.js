@@ -1,7 +1,7 @@
-// When withToken asks for a token, in virtual time. The tokens are a provider's: they live 60 s, and have no rights.
+// When the package asks for a token, in virtual time. Most tokens are a provider's: they live 60 s, and have no rights.
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { withToken } from "riverbus";
+import { readStream, withToken } from "riverbus";
 
 const LIFE_S = 60;
 const RUN_S = 300;
@@ -44,3 +44,52 @@ for (const login of logins) {
     assert((await requestsWithoutLapse(context, login)) <= RUN_S / 10);
   });
 }
+
+const tokenOf = (claims) => `e30.${Buffer.from(JSON.stringify({ iat: 1, exp: 86401, ...claims })).toString("base64url")}.c`;
+const [CACHED, FRESH] = [tokenOf({}), tokenOf({ isFresh: true })];
+const REFUSAL = { status: 401, reason: "the token is revoked" };
+
+async function stopWith(token) {
+  const fetch = async (_, { headers }) =>
+    headers.Authorization.endsWith(FRESH)
+      ? new Response(null, { status: 204, headers: { "stream-next-offset": "0" } })
+      : new Response(`${REFUSAL.reason}\n`, REFUSAL);
+  await readStream("http://127.0.0.1/streams/key/name", { token, fetch }).stop();
+}
+
+test("the token function of a stream learns of a refusal", async () => {
+  const refusals = [];
+  await stopWith((refusal) => {
+    refusals.push(refusal);
+    return refusal ? FRESH : CACHED;
+  });
+  assert.deepEqual(refusals, [undefined, REFUSAL]);
+});
+
+test("a parameter with a default keeps it", async () => {
+  const paths = [];
+  await stopWith((path = "/token") => (paths.push(path) > 1 ? FRESH : CACHED));
+  assert.deepEqual(paths, ["/token", "/token"]);
+});
+
+test("the token function of a connection learns of a refusal, and not at the next renewal", async ({ mock }) => {
+  mock.timers.enable({ apis: ["setTimeout"] });
+  const handlers = {};
+  const refusals = [];
+  const connection = { state: "connected", bind: (name, handler) => (handlers[name] = handler) };
+  const pusher = { config: { channelAuthorizer() {} }, connection, user: {}, channel() {}, send_event() {} };
+  const pass = (ms) => {
+    mock.timers.tick(ms);
+    return new Promise(setImmediate);
+  };
+  withToken(pusher, (refusal) => {
+    refusals.push(refusal);
+    return refusal ? FRESH : CACHED;
+  });
+  pusher.config.userAuthenticator({}, () => {});
+  await pass(1);
+  handlers.message({ event: "pusher:error", data: { code: 4200, message: REFUSAL.reason } });
+  await pass(2000);
+  await pass(86400000);
+  assert.deepEqual(refusals, [undefined, REFUSAL, undefined]);
+});

@@ -14,6 +14,7 @@ So one of its newest rows shows any home where to go on (core/feeds/revocations.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from hashlib import blake2b
 from itertools import starmap
 
 from riverbus import limits
@@ -161,7 +162,8 @@ def long_term(app_id: str, second: int) -> tuple[str, int]:
 
     The second is shifted, so that the table, its copies and their expiry treat the row like any other.
     """
-    return f"{app_id}+", second + limits.PROVIDER_TTL_S_MAX - limits.TOKEN_TTL_S_MAX
+    digest = blake2b(app_id.encode(), digest_size=8).hexdigest()  # an id may leave no room for a mark
+    return f"+{digest}", second + limits.PROVIDER_TTL_S_MAX - limits.TOKEN_TTL_S_MAX
 
 
 def _key_of(row: Revocation) -> _Key:

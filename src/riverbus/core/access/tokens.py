@@ -89,9 +89,11 @@ class Grant(msgspec.Struct, frozen=True, eq=False, gc=False):
         issued_s = int(self.claims.iat) + (0 if self.provider is None else self.provider.rules.backdated_s)
         if table.refuses(self.app_id, user, issued_s, scopes):
             return True
-        long_id, shifted_s = long_term(self.app_id, issued_s)
         outlasts_its_row = self.claims.exp - issued_s > limits.TOKEN_TTL_S_MAX
-        return outlasts_its_row and table.refuses(long_id, user, shifted_s, scopes)
+        if not outlasts_its_row:
+            return False
+        long_id, shifted_s = long_term(self.app_id, issued_s)
+        return table.refuses(long_id, user, shifted_s, scopes)
 
 
 _CacheKey: TypeAlias = tuple[str, str | tuple[Provider, KeySet], str]  # the app's id, what verifies it, and the token

@@ -109,7 +109,7 @@ def revoke(backend: Backend, app: App, user: str, sent_s: int, done: Callable[[o
 def write_revocation(
     backend: Backend, app: App, row: RevokeTokens | WithdrawAccess, done: Callable[[object], None]
 ) -> None:
-    """Writes a row of revocations, and a second one if the app's tokens can outlast it. It ends at the first failure."""
+    """Writes a row of revocations, and a second one if the app's tokens can outlast it. A failure ends it."""
 
     def on_first(outcome: object) -> None:
         if isinstance(outcome, ErrorReply | BusError):
