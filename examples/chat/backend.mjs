@@ -1,0 +1,33 @@
+// The chat's backend with Vercel's AI SDK. It has no logins: whoever knows a chat's id takes part in it.
+
+import { createOpenAICompatible } from '@ai-sdk/openai-compatible'
+import { serve } from '@hono/node-server'
+import { serveStatic } from '@hono/node-server/serve-static'
+import { isStepCount, streamText, tool } from 'ai'
+import { Hono } from 'hono'
+import { Conversation } from 'riverbus/ai/server'
+import { z } from 'zod'
+
+const { env } = process
+const provider = createOpenAICompatible({ name: 'model', baseURL: env.OPENAI_BASE_URL, apiKey: env.OPENAI_API_KEY })
+const weather = tool({
+  description: 'Tells the weather in a city.',
+  inputSchema: z.object({ city: z.string() }),
+  execute: () => 'Sunny, 21 °C',
+})
+const generate = ({ messages, abortSignal }) =>
+  streamText({ model: provider(env.MODEL), tools: { weather }, stopWhen: isStepCount(5), messages, abortSignal })
+const app = new Hono()
+
+const bus = {
+  streams: env.RIVERBUS_STREAMS ?? 'http://127.0.0.1:6001/streams/app-key',
+  publicStreams: env.RIVERBUS_PUBLIC_STREAMS,
+  secret: env.RIVERBUS_APP_SECRET ?? 'app-secret',
+}
+app.all('/api/chat/:id{[\\w-]+}', ({ req }) => {
+  const conversation = new Conversation(`chat/${req.param('id')}`, bus)
+  return conversation.respond(req.raw, generate, { lease: Number(env.LEASE ?? 20) })
+})
+
+app.use(serveStatic({ root: `${import.meta.dirname}/dist` }))
+serve({ fetch: app.fetch, hostname: '127.0.0.1', port: Number(env.PORT ?? 3000) })

@@ -1,0 +1,68 @@
+/** The streams and turns of a conversation, as pages and backends see them (docs/reference/conversations.md). */
+
+import { notAStream, parseJson, readUrl } from './http.js'
+
+export const TURNS_DEFAULT = 20
+const TURN_ID = /^[\w-]{1,64}$/
+
+export function turnsUrl(conversation) {
+  return `${conversation}/turns`
+}
+
+export function answerUrl(conversation, turnId) {
+  checkTurnId(turnId)
+  return `${conversation}/answers/${turnId}`
+}
+
+export function checkTurnId(id) {
+  if (isTurnId(id)) return
+  throw new TypeError(`a turn's id must have 1 to 64 letters, digits, - or _, not ${JSON.stringify(id)?.slice(0, 80)}`)
+}
+
+export function checkCount(option, count) {
+  const isValid = Number.isSafeInteger(count) && count >= 1
+  if (!isValid) throw new RangeError(`${option} must be a whole number from 1, not ${JSON.stringify(count)}`)
+}
+
+/** Returns the turns of a log that are neither repeated nor replaced. With `hasEarlier`, it lacks its beginning. */
+export function currentTurns(log, hasEarlier) {
+  const positions = new Map()
+  const current = []
+  for (const turn of log) {
+    if (!isTurnId(turn?.id) || positions.has(turn.id)) continue
+    if (turn.replaces) {
+      const firstDropped = positions.get(turn.replaces) ?? (hasEarlier ? 0 : Infinity)
+      while (positions.get(current.at(-1)?.id) >= firstDropped) current.pop()
+    }
+    positions.set(turn.id, positions.size)
+    current.push(turn)
+  }
+  return current
+}
+
+/** Returns the end of the `log` that has so many current turns, the `offset` behind it, and `hasEarlier`. */
+export async function readTurns(endpoint, count, signal) {
+  for (let entries = count + 1; ; entries *= 2) {
+    const { log, offset } = await readLast(endpoint, entries, signal)
+    const isWhole = log.length < entries
+    const current = currentTurns(log, !isWhole)
+    if (current.length > count) return { log: log.slice(log.indexOf(current.at(-count))), offset, hasEarlier: true }
+    if (isWhole) return { log, offset, hasEarlier: false }
+  }
+}
+
+async function readLast(endpoint, entries, signal) {
+  const pages = []
+  let offset = `last:${entries}`
+  for (;;) {
+    const { text, headers } = await endpoint.send('GET', { url: readUrl(endpoint.url, { offset }), signal })
+    offset = headers.get('stream-next-offset')
+    if (!offset) throw notAStream()
+    pages.push(parseJson(text))
+    if (headers.has('stream-up-to-date')) return { log: pages.flat(), offset }
+  }
+}
+
+function isTurnId(id) {
+  return typeof id === 'string' && TURN_ID.test(id)
+}
