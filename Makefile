@@ -66,7 +66,7 @@ $(VENV)/.installed: $(VENV)/.runs requirements.lock
 CLIENTS := .venv-clients
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python queues node programs site vite go asynq mobile php ruby suites)  ## the applications of others that the full tier runs
+clients: $(addprefix $(CLIENTS)/., python queues ai node programs site vite go asynq mobile php ruby suites)  ## the applications of others that the full tier runs
 
 $(CLIENTS)/.python: tests/clients/requirements.lock
 	$(PYTHON) -m venv $(CLIENTS)
@@ -78,6 +78,11 @@ $(CLIENTS)/.python: tests/clients/requirements.lock
 $(CLIENTS)/.queues: tests/programs/requirements.lock | $(CLIENTS)/.python
 	$(PYTHON) -m venv $(CLIENTS)/queues
 	$(CLIENTS)/queues/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
+	@touch $@
+
+$(CLIENTS)/.ai: tests/ai/requirements.lock | $(VENV)/.python
+	rm -rf $(CLIENTS)/ai
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --requirement $< --target $(CLIENTS)/ai
 	@touch $@
 
 $(CLIENTS)/.node: $(wildcard tests/clients/node/package*.json)

@@ -1,6 +1,6 @@
 """Writes requirements.lock: all that pyproject.toml asks for, directly or not, at the versions pip picks now.
 
-And requirements-run.lock, the part of it that running needs; and the locks of tests/clients and tests/programs, each of
+And requirements-run.lock, the part of it that running needs; and the locks in the folders of tests/, each of
 the requirements.txt beside it. Versions only: no index and no hash, so that any mirror can serve them. Run by
 `make lock`; with names of lock files, writes only those.
 """
@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parent.parent
 INSTALLER = "pip>=25.1,<27"  # what a new venv brings may be too old for dependency groups, which maturin hands to it
 OURS = Path("requirements.lock")
 RUN = Path("requirements-run.lock")
-CLIENTS = (Path("tests/clients/requirements.lock"), Path("tests/programs/requirements.lock"))
+CLIENTS = tuple(Path(f"tests/{folder}/requirements.lock") for folder in ("ai", "clients", "programs"))
 HEADS = {
     OURS: "# Made by `make lock` from pyproject.toml. Installed by `make setup`.\n",
     RUN: "# Made by `make lock` from pyproject.toml. Installed by `make run`.\n",
@@ -36,7 +36,7 @@ def resolve(wanted: list[str]) -> dict[str, str]:
 def wanted(lock: Path) -> list[str]:
     if lock in CLIENTS:
         lines = (ROOT / lock).with_suffix(".txt").read_text().splitlines()
-        return [line for line in lines if line and not line.startswith("#")]
+        return [line.partition("  #")[0] for line in lines if line and not line.startswith("#")]
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     described = project["project"]
     server = described["optional-dependencies"]["server"]

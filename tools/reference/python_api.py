@@ -14,6 +14,7 @@ _MODULES = (
     "riverbus",
     "riverbus.sync",
     "riverbus.client.embedded_cluster",
+    "riverbus.contrib.ai",
     "riverbus.contrib.broadcaster",
     "riverbus.contrib.channels",
     "riverbus.contrib.opentelemetry",

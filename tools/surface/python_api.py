@@ -17,6 +17,7 @@ _MODULES = (
     "riverbus.sync",
     "riverbus.fuzz",
     "riverbus.client.embedded_cluster",
+    "riverbus.contrib.ai",
     "riverbus.contrib.broadcaster",
     "riverbus.contrib.channels",
     "riverbus.contrib.opentelemetry",

@@ -8,13 +8,15 @@ from typing import Any
 
 import msgspec
 
+from riverbus.client.framework_json import AGENTS_EVENTS, dump_agents_event, dump_model
+
 DATA, ERROR = b"data", b"streamError"  # the only field of a message, and of the mark of a failure
 
 
 def _dump_model(value: Any) -> Any:
     """Converts a model of pydantic, such as a chunk of OpenAI's library, or a subclass of a plain type."""
     if hasattr(value, "model_dump"):
-        return value.model_dump(mode="json")
+        return dump_model(value)
     if isinstance(value, str):
         return str.__str__(value)
     if isinstance(value, float):
@@ -27,6 +29,8 @@ _encode = msgspec.json.Encoder(enc_hook=_dump_model).encode
 
 def json_of(message: Any) -> bytes:
     """Encodes a message. NaN and the infinities become null, as in JavaScript. Raises TypeError."""
+    if type(message).__module__ == AGENTS_EVENTS:  # msgspec asks no hook about a dataclass
+        message = dump_agents_event(message)
     try:
         return _encode(message)
     except UnicodeEncodeError:  # UTF-8 has no half of a surrogate pair, but JSON can escape one

@@ -9,15 +9,17 @@ import asyncio
 import contextvars
 import inspect
 import threading
-from collections.abc import AsyncIterable, Awaitable, Callable, Generator, Iterable
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator, Iterable
 from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any, TypeAlias
 
+from riverbus.client.writing.cancelling import abort_next_response, abort_response, cancel_agent_runs, cancel_generator
+
 Model: TypeAlias = Iterable[Any] | AsyncIterable[Any]
 Append: TypeAlias = Callable[[Any], Awaitable[None]]
 
-_CLOSING_S = 0.25  # the wait for a blocking model to close. Python can't interrupt one that is silent
+_CLOSING_S = 0.25  # the wait for a blocking model to close. Python can't interrupt every wait
 _END = object()
 
 
@@ -43,6 +45,11 @@ async def _feed_async(model: AsyncIterable[Any], append: Append) -> None:
     try:
         while (message := await anext(messages, _END)) is not _END:
             await append(message)
+    except (Exception, asyncio.CancelledError):
+        cancel_agent_runs(messages)
+        if isinstance(messages, AsyncGenerator):
+            await cancel_generator(messages)
+        raise
     finally:
         await close_model(messages)
         if messages is not model:
@@ -55,6 +62,9 @@ async def _feed_blocking(model: Iterable[Any], append: Append) -> None:
     try:
         while (message := await thread.call(lambda: next(messages, _END))) is not _END:
             await append(message)
+    except asyncio.CancelledError:
+        thread.abort()
+        raise
     finally:
         closings = [thread.end_with(messages.close)]
         if hasattr(model, "close") and not inspect.isgenerator(model):  # as an HTTP response, which ends its read
@@ -74,12 +84,15 @@ class ModelThread:
 
     def __init__(self) -> None:
         self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
+        self._last_call: Future[Any] | None = None
         context = contextvars.copy_context()
-        threading.Thread(target=context.run, args=(self._run,), name="riverbus model", daemon=True).start()
+        self._thread = threading.Thread(target=context.run, args=(self._run,), name="riverbus model", daemon=True)
+        self._thread.start()
 
     def call(self, function: Callable[[], Any]) -> asyncio.Future[Any]:
         result: Future[Any] = Future()
         result.set_running_or_notify_cancel()  # so it takes the result even if the caller was cancelled
+        self._last_call = result
         self._calls.put((function, result))
         return asyncio.wrap_future(result)
 
@@ -87,6 +100,12 @@ class ModelThread:
         result = self.call(function)
         self._calls.put(None)
         return result
+
+    def abort(self) -> None:
+        """Aborts the HTTP response that the last call is reading, or else the next that it reads."""
+        if not abort_response(self._thread):  # at once: a socket that the caller has closed can't be shut down
+            watched = self._thread, self._last_call
+            threading.Thread(target=abort_next_response, args=watched, name="riverbus stop", daemon=True).start()
 
     def _run(self) -> None:
         for function, result in iter(self._calls.get, None):

@@ -9,10 +9,12 @@ from contextlib import suppress
 from math import inf
 from typing import Any, Protocol, Self
 
+from riverbus.client.framework_json import is_terminator
 from riverbus.client.stream_json import json_of
 from riverbus.client.stream_link import StreamEnd, StreamLink
 from riverbus.client.values import Refused, StreamStopped, limited
 from riverbus.client.writing.attempt import LeasedAttempt, WriterOptions
+from riverbus.client.writing.cancelling import cancel_agent_runs
 from riverbus.client.writing.leases import LeaseKeeper
 from riverbus.client.writing.piping import Model, close_model, feed
 from riverbus.client.writing.sender import BatchSender
@@ -102,6 +104,8 @@ class StreamWriter:
         of the block raises why. Raises StreamStopped as `write` does, and TypeError or TooLarge for this message.
         """
         sender = self._usable_sender()
+        if type(message) is not dict and is_terminator(message):  # most messages are spared the call
+            return
         sender.append(_body_of(message))
         if not sender.has_room():
             await sender.wait_until(sender.has_room)
@@ -129,14 +133,19 @@ class StreamWriter:
         """Append each item of an iterable or an async iterable, and close it at the end.
 
         At a Stop it cancels the model and returns. It starts none for an answer that is finished. A blocking iterator
-        runs in another thread, where a silent generator is closed only when it gives its next item.
+        runs in another thread, where a Stop aborts the HTTP/1 response that it reads. If it waits for anything else,
+        it is closed when it gives its next item.
         """
+        await self._pipe(model, None)
+
+    async def _pipe(self, model: Model, convert: Callable[[Any], Any] | None) -> None:
         if isinstance(model, str | bytes | Mapping):
             raise TypeError("pipe takes an iterable of messages: use append for one")
         try:
             if self._is_open and not self._is_over.is_set():
-                await self._feed_until_over(model)
+                await self._feed_until_over(model, convert)
             else:
+                cancel_agent_runs(model)
                 await close_model(model)
             self._usable_sender()
         except StreamStopped:
@@ -158,11 +167,12 @@ class StreamWriter:
             raise self._sender.error.with_traceback(None)
         return self._sender
 
-    async def _feed_until_over(self, model: Model) -> None:
+    async def _feed_until_over(self, model: Model, convert: Callable[[Any], Any] | None) -> None:
         """Runs the model in the caller's task, whose context and cancel scopes it may rely on."""
 
         async def interrupt() -> None:
             await self._is_over.wait()
+            cancel_agent_runs(model)  # while its generators still hold them
             scope.reschedule(0)
 
         scope = asyncio.timeout(None)
@@ -170,7 +180,7 @@ class StreamWriter:
 
         async def append(message: Any) -> None:
             try:
-                await self.append(message)
+                await self.append(message if convert is None else convert(message))
             except Exception:
                 interrupting.cancel()  # nothing may interrupt the model while it closes
                 if not scope.expired():

@@ -1,0 +1,55 @@
+"""Converts the objects of AI frameworks to the JSON that their own clients expect.
+
+A class is known by its module, so no framework is imported. A program's own models get pydantic's defaults, which are
+also those of LangChain.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from functools import lru_cache
+from typing import Any
+
+_AG_UI = "ag_ui."
+_AI_SDK = "pydantic_ai.ui.vercel_ai."
+_AI_SDK_CHUNKS = f"{_AI_SDK}response_types"
+_PROVIDERS = ("openai.", "anthropic.")
+AGENTS_EVENTS = "agents.stream_events"
+
+
+def dump_model(model: Any) -> Any:
+    """Converts a model of pydantic."""
+    return model.model_dump(mode="json", **_dump_options(model.__class__))
+
+
+@lru_cache(maxsize=1024)
+def _dump_options(kind: type) -> dict[str, bool]:
+    if kind.__module__.startswith(_PROVIDERS):  # not its bases: programs derive their own models from openai.BaseModel
+        return {"by_alias": True, "exclude_unset": True}
+    modules = [base.__module__ for base in kind.__mro__]
+    if _AI_SDK_CHUNKS in modules:
+        return {"by_alias": True, "exclude_none": True}
+    if any(module.startswith((_AG_UI, _AI_SDK)) for module in modules):
+        return {"by_alias": True}
+    return {}
+
+
+def dump_agents_event(value: Any) -> Any:
+    """Converts an event of OpenAI Agents, or a part of it. Of an agent, readers get the name but no instructions."""
+    if is_instance(value, "agents.agent", "Agent"):
+        return {"name": value.name}
+    if type(value).__module__ in (AGENTS_EVENTS, "agents.items") and dataclasses.is_dataclass(value):
+        names = [field.name for field in dataclasses.fields(value) if not field.name.startswith("_")]
+        return {name: dump_agents_event(getattr(value, name)) for name in names}
+    return value
+
+
+def is_terminator(message: object) -> bool:
+    """Tells whether this is Pydantic AI's `[DONE]`, which ends an HTTP response. The AI SDK refuses it as a chunk."""
+    kind = type(message)
+    return kind.__name__ == "DoneChunk" and kind.__module__ == _AI_SDK_CHUNKS
+
+
+def is_instance(value: object, module: str, name: str) -> bool:
+    """Does what `isinstance` does, for a class that may not be installed."""
+    return any(base.__name__ == name and base.__module__ == module for base in type(value).__mro__)

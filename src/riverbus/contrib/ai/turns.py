@@ -1,0 +1,44 @@
+"""Checks the turn that a page has posted. docs/reference/conversations.md has the format."""
+
+from __future__ import annotations
+
+import re
+import reprlib
+from collections.abc import Mapping
+from typing import Any, TypeAlias
+
+Turn: TypeAlias = Mapping[str, Any]
+
+_TURN_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
+
+
+class BadTurn(ValueError):
+    """A request has no valid turn, or names no valid conversation. Answer it with status 400."""
+
+
+def check_turn(turn: object) -> None:
+    if not isinstance(turn, Mapping) or turn.get("question") is None:
+        raise BadTurn(f"a turn must be an object with an id and a question, got {reprlib.repr(turn)}")
+    _check_id("id", turn.get("id"))
+    if "replaces" in turn:
+        _check_id("replaces", turn["replaces"])
+
+
+def check_name(name: str) -> None:
+    """Refuses a name whose URL or token would reach the streams of another conversation."""
+    is_path = name.isprintable() and {"", ".", ".."}.isdisjoint(name.split("/"))
+    if not is_path or "*" in name:
+        raise BadTurn(f"a conversation's name must be a path without *, such as chat/42, got {reprlib.repr(name)}")
+
+
+def first_message(turn: Turn) -> Mapping[str, Any]:
+    """Returns the assistant's message before the turn's first chunk: an empty one, or the one that it continues."""
+    empty = {"id": f"{turn['id']}-answer", "role": "assistant", "parts": []}
+    question = turn["question"]
+    is_continued = isinstance(question, Mapping) and question.get("role") == "assistant"
+    return {**empty, **question} if is_continued else empty
+
+
+def _check_id(field: str, value: object) -> None:
+    if not isinstance(value, str) or not _TURN_ID.fullmatch(value):
+        raise BadTurn(f"a turn's {field!r} must have 1 to 64 letters, digits, - or _, got {reprlib.repr(value)}")
