@@ -35,7 +35,7 @@ class Conversation:
     """The questions and answers of one chat, which all its pages see in one order. It keeps no state of its own."""
 
     def __init__(self, bus: Bus, app: App, name: str, *, ttl: float = TTL_S, stream_prefix: str | None = None) -> None:
-        """`name` is a path such as `chat/42`. Its streams last `ttl` seconds. Give `stream_prefix` if the app has one."""
+        """`name` is a path such as `chat/42`. Its streams last `ttl` seconds. `stream_prefix` is the app's setting."""
         check_name(name)
         self.name = name
         self._app = app
