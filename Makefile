@@ -64,9 +64,10 @@ $(VENV)/.installed: $(VENV)/.runs requirements.lock
 
 # Python's in an environment of their own; the others' where their package managers are, and find what they need.
 CLIENTS := .venv-clients
+NPM_CI := npm ci --no-audit --no-fund --ignore-scripts --loglevel=error
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python queues ai node programs site vite go asynq mobile php ruby suites)  ## the applications of others that the full tier runs
+clients: $(addprefix $(CLIENTS)/., python queues ai node programs site vite chat go asynq mobile php ruby suites)  ## the applications of others that the full tier runs
 
 $(CLIENTS)/.python: tests/clients/requirements.lock
 	$(PYTHON) -m venv $(CLIENTS)
@@ -93,9 +94,25 @@ $(CLIENTS)/.node $(CLIENTS)/.programs $(CLIENTS)/.site $(CLIENTS)/.vite: $(CLIEN
 	@mkdir -p $(CLIENTS)/$*
 	cp $^ $(CLIENTS)/$*/
 	@if command -v npm >/dev/null; \
-		then cd $(CLIENTS)/$* && npm ci --no-audit --no-fund --ignore-scripts --loglevel=error; \
+		then cd $(CLIENTS)/$* && $(NPM_CI); \
 		else echo "there is no npm: the Node.js applications are not installed" >&2; fi
 	@touch $@
+
+# AI SDK 7 needs Node.js 22. It comes from conda-forge, unless this machine has it.
+NODE_22 := $(CURDIR)/$(CLIENTS)/node22
+WITH_NODE_22 := PATH="$(NODE_22)/bin:$(CURDIR)/$(BIN):$$PATH"
+
+$(NODE_22)/bin/node:
+	@if node --eval 'process.exit(Number(parseInt(process.versions.node) < 22))' 2>/dev/null; \
+		then mkdir -p $(@D) && ln -sf "$$(node --print process.execPath)" $@; \
+		elif [ -n "$(MAMBA)" ]; \
+		then $(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(NODE_22) 'nodejs>=22,<23' >/dev/null; \
+		else echo "the example chat needs Node.js 22, or micromamba, mamba or conda to install it" >&2; fi
+
+$(CLIENTS)/.chat: $(wildcard examples/chat/package*.json) | $(NODE_22)/bin/node
+	@mkdir -p $(CLIENTS)/chat
+	cp $^ $(CLIENTS)/chat/
+	@if [ -e $| ]; then (cd $(CLIENTS)/chat && $(WITH_NODE_22) $(NPM_CI)) && touch $@; fi
 
 $(CLIENTS)/.go: $(wildcard tests/clients/go/*) | $(CLIENTS)/.python
 	@if command -v go >/dev/null; \
@@ -153,6 +170,16 @@ failover: setup clients  ## clients in seven languages while nodes die, for docs
 
 run: $(VENV)/.built  ## a cluster of three on this machine
 	@$(BIN)/riverbus dev --nodes 3
+
+examples/chat/node_modules/.package-lock.json: examples/chat/package-lock.json | $(NODE_22)/bin/node
+	@test -e $| && cd examples/chat && $(WITH_NODE_22) $(NPM_CI)
+
+CHAT_NEEDS := examples/chat/node_modules/.package-lock.json $(if $(filter python,$(BACKEND)),setup $(CLIENTS)/.ai)
+
+chat: $(VENV)/.built $(CHAT_NEEDS)  ## the example AI chat, on a cluster of its own; BACKEND=python takes Pydantic AI
+	@cp -R src/riverbus/js/. examples/chat/node_modules/riverbus
+	@$(WITH_NODE_22) npm run --silent --prefix examples/chat build
+	@$(WITH_NODE_22) PYTHONPATH=$(CLIENTS)/ai node examples/chat/start.mjs $(BACKEND)
 
 bytecode: setup  ## compiles the package
 	@$(BIN)/python -m compileall -q -j 0 src

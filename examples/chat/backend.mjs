@@ -9,14 +9,15 @@ import { Conversation } from 'riverbus/ai/server'
 import { z } from 'zod'
 
 const { env } = process
-const provider = createOpenAICompatible({ name: 'model', baseURL: env.OPENAI_BASE_URL, apiKey: env.OPENAI_API_KEY })
+const baseURL = env.OPENAI_BASE_URL ?? 'https://api.openai.com/v1'
+const provider = createOpenAICompatible({ name: 'model', baseURL, apiKey: env.OPENAI_API_KEY })
 const weather = tool({
   description: 'Tells the weather in a city.',
   inputSchema: z.object({ city: z.string() }),
-  execute: () => 'Sunny, 21 °C',
+  execute: ({ city }) => ({ city, celsius: 21, sky: 'sunny' }),
 })
 const generate = ({ messages, abortSignal }) =>
-  streamText({ model: provider(env.MODEL), tools: { weather }, stopWhen: isStepCount(5), messages, abortSignal })
+  streamText({ model: provider(env.MODEL ?? 'gpt-4o-mini'), tools: { weather }, stopWhen: isStepCount(5), messages, abortSignal })
 const app = new Hono()
 
 const bus = {
@@ -30,4 +31,4 @@ app.all('/api/chat/:id{[\\w-]+}', ({ req }) => {
 })
 
 app.use(serveStatic({ root: `${import.meta.dirname}/dist` }))
-serve({ fetch: app.fetch, hostname: '127.0.0.1', port: Number(env.PORT ?? 3000) })
+serve({ fetch: app.fetch, hostname: '127.0.0.1', port: Number(env.PORT ?? 8000) })

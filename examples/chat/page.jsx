@@ -60,13 +60,13 @@ function Message({ role, parts, end }) {
   )
 }
 
-function Part({ type, text, input, output = '…' }) {
+function Part({ type, text, input, output }) {
   if (type === 'text') return <p>{text}</p>
   if (type !== 'tool-weather') return null
   return (
     <figure>
       <figcaption>Weather in {input?.city}</figcaption>
-      {typeof output === 'string' ? output : JSON.stringify(output)}
+      {output ? `${output.celsius} °C, ${output.sky}` : '…'}
     </figure>
   )
 }

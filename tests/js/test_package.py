@@ -22,7 +22,7 @@ from tests.browser.chromium import CHROMIUM, chromium
 from tests.docs.guides import block, commands
 from tests.kit.cluster import running
 from tests.kit.deadlines import deadline, within
-from tests.kit.js import PACKAGE, ROOT
+from tests.kit.js import CHAT, PACKAGE, ROOT
 from tests.kit.launcher import die_with_parent
 from tests.kit.proxies import HTTP_SAMPLES, http_proxy
 
@@ -93,11 +93,12 @@ async def opened(project, profile, bus_url):
 def test_the_package_has_the_version_and_license_of_the_project_and_only_optional_peers():
     assert MANIFEST["version"] == tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     assert (PACKAGE / "LICENSE").read_text() == (ROOT / "LICENSE").read_text()
-    locked = json.loads((PROJECT / "package-lock.json").read_text())["packages"]
+    locks = [json.loads((each / "package-lock.json").read_text())["packages"] for each in (PROJECT, CHAT)]
     assert "dependencies" not in MANIFEST
     assert MANIFEST["peerDependenciesMeta"] == {name: {"optional": True} for name in MANIFEST["peerDependencies"]}
-    assert MANIFEST["peerDependencies"].keys() <= locked[""]["dependencies"].keys()
-    assert not any("resolved" in each for each in locked.values()), "lock with --omit-lockfile-registry-resolved"
+    assert MANIFEST["peerDependencies"].keys() <= {name for lock in locks for name in lock[""]["dependencies"]}
+    locked = [each for lock in locks for each in lock.values()]
+    assert not any("resolved" in each for each in locked), "lock with --omit-lockfile-registry-resolved"
 
 
 @needs_project

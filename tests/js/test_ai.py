@@ -1,0 +1,22 @@
+"""riverbus/ai without a browser. tests/browser/test_ai_chat.py has the hook and the example."""
+
+import asyncio
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.js.test_package import CONFIG, SECRET, run
+from tests.kit.cluster import running
+from tests.kit.js import CHAT_MODULES, NODE_22, link_modules
+
+pytestmark = pytest.mark.needs(NODE_22, CHAT_MODULES)
+
+
+async def test_conversations_at_a_node(tmp_path):
+    link_modules(tmp_path, CHAT_MODULES)
+    script = shutil.copy(Path(__file__).with_name("conversations.mjs"), tmp_path)
+    async with running(tmp_path, count=1, config=CONFIG) as cluster:
+        streams = f"http://127.0.0.1:{cluster.nodes[0].http_port}/streams/app-key/"
+        report = await asyncio.to_thread(run, tmp_path, NODE_22, "--test-reporter=tap", script, streams, SECRET)
+    assert "# fail 0\n# cancelled 0\n" in report
