@@ -363,6 +363,8 @@ LEASE_RELEASES_MAX = 64  # in one renewal, whose header names them
 LEASE_WAITS_MAX = 16_384  # renewals that wait at one HTTP port: a quarter of a gateway's requests. More don't wait
 WRITER_ID_BYTES_MAX = 64  # also of a lease's id
 WRITER_PREDECESSORS_MAX = 8  # a stream knows the delayed take of so many earlier attempts
+WRITER_STEPS_MAX = 1024  # of an answer: their marks take 24 KiB of its record
+WRITER_REPLACED_MESSAGES_MAX = COMMAND_WORK_MAX  # a repeated step deletes so many in one turn
 WRITER_TTL_MS_DEFAULT = 86_400_000
 IDLE_STREAMS_BYTES = 32 * MIB  # for the streams that a node times for `stream_idle`: some 130,000. Others wait
 STREAM_PAGE_BYTES = 1 * MIB  # of the entries of one read over HTTP, unless a single one is larger
@@ -623,7 +625,7 @@ HTTP_CHUNKS_MAX = 2048  # the chunks of a request's body: a millisecond
 HTTP_UNREAD_BYTES_MAX = 128 * MIB  # large responses that clients have not read; then the oldest lose their connections
 
 STREAM_NAME_BYTES_MAX = 512  # in a URL, where escapes may triple it
-STREAM_BODY_BYTES_MAX = 4 * MIB  # the batches of the official producer pass 1 MiB
+STREAM_BODY_BYTES_MAX = MESSAGE_BYTES_MAX  # what the Python writer may send too: an image of 6 MB in Base64
 STREAM_BYTES_DEFAULT = 64 * MIB  # of a stream that is written over HTTP, so that no single one fills the disk
 USER_SHARE_OF_FREE = 0.25  # a user's streams may hold so many times what is free: a fifth, if nobody else has any
 APP_SHARE_OF_FREE = 4  # the same for an app: 80%, from where a budget warns

@@ -302,9 +302,19 @@ class Stream:
         background.run(self._stream.create())
 
     def writer(
-        self, *, again: Again = None, lease: float = LEASE_S, retry_within: float = 0.0, name: str | None = None
+        self,
+        *,
+        again: Again = None,
+        lease: float = LEASE_S,
+        retry_within: float = 0.0,
+        name: str | None = None,
+        create: bool = True,
+        from_step: str | None = None,
     ) -> StreamWriter:
-        return StreamWriter(self._stream.writer(again=again, lease=lease, retry_within=retry_within, name=name))
+        writer = self._stream.writer(
+            again=again, lease=lease, retry_within=retry_within, name=name, create=create, from_step=from_step
+        )
+        return StreamWriter(writer)
 
     def how_ended(self) -> StreamEnd | None:
         return background.run(self._stream.how_ended)
@@ -375,6 +385,9 @@ class StreamWriter:
 
     def write(self, message: Any) -> MessageId:
         return self._run(self._writer.write, message)
+
+    def step(self, name: str) -> None:
+        self._run(self._writer.step, name)
 
     def flush(self) -> None:
         self._run(self._writer.flush)

@@ -3,9 +3,10 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
+import { PassThrough } from "node:stream";
 import { test } from "node:test";
 import { createStream, readStream, writeStream } from "riverbus";
-import { createToken } from "riverbus/server";
+import { createToken, stop as stopAnswer } from "riverbus/server";
 
 const [streams, secret] = process.argv.slice(2);
 const headers = { Authorization: `Bearer ${secret}` };
@@ -95,14 +96,14 @@ scenario("a signal cancels an answer behind its messages", async (url) => {
 });
 
 scenario("any JSON value is one message", async (url) => {
-  const messages = ["\ud83d", "\ude42", "", null, [], [[1], 2], 0, "\0\r\n", "é".repeat(2 * MIB - 1), false];
+  const messages = ["\ud83d", "\ude42", "", null, [], [[1], 2], 0, "\0\r\n", "é".repeat(4 * MIB - 1), false];
   await write(url, (answer) => void answer.pipe(messages));
   assert.deepEqual(await read(url), [...messages, "complete"]);
 });
 
 scenario("an append that fails unobserved fails the answer", async (url) => {
   const tooDeep = JSON.parse("[".repeat(300) + "]".repeat(300));
-  for (const bad of [undefined, 1n, Buffer.from("a"), "a".repeat(4 * MIB - 1), tooDeep]) {
+  for (const bad of [undefined, 1n, Buffer.from("a"), "a".repeat(8 * MIB - 1), tooDeep]) {
     const run = (answer) => answer.write("Hel").then(() => void answer.append(bad));
     await assert.rejects(write(url, run, { again: "restart" }), /a message|BigInt/);
     assert.deepEqual(await read(url), ["Hel", "throws failed"]);
@@ -128,4 +129,87 @@ scenario("a node that ignores Stream-Writer, as 0.4 does, and a wrong secret are
   const old = (address, { headers: { "Stream-Writer": _, ...headers }, ...init }) => fetch(address, { ...init, headers });
   await assert.rejects(write(url, assert.fail, { fetch: old }), { code: "unsupported" });
   await assert.rejects(write(url, assert.fail, { secret: "wrong" }), { code: "refused", status: 401 });
+});
+
+scenario("a repeated step replaces only what came from there on, also for a live reader", async (url) => {
+  await createStream(url, { secret });
+  const shown = [];
+  const messages = readStream(url, { token: secret, onRestart: () => shown.push("restart") })[Symbol.asyncIterator]();
+  const show = async () => shown.push((await messages.next()).value);
+  let halfId;
+  async function first(answer) {
+    answer.step("plan");
+    answer.append("plan");
+    await show();
+    answer.step("reply");
+    halfId = await answer.write("half");
+    await show();
+    throw BROKEN;
+  }
+  async function second(answer) {
+    assert.deepEqual(answer.earlier, ["plan"]);
+    await show();
+    await answer.step("reply");
+    await answer.append("whole");
+    await show();
+    answer.step("last");
+  }
+  await assert.rejects(write(url, first, { retryWithin: 600 }), BROKEN);
+  await write(url, second, { again: "continue", fromStep: "reply" });
+  for await (const message of messages) shown.push(message);
+  assert.deepEqual(shown, ["plan", "half", "restart", "plan", "whole"]);
+  assert.match((await read(url, { since: halfId })).join(), /^throws/);
+});
+
+scenario("a step with a bad or a used name fails the answer", async (url) => {
+  for (const name of ["", " a", 1, "used"]) {
+    const run = (answer) => void [answer.step("used"), answer.append(1), answer.step(name)];
+    await assert.rejects(write(url, run, { again: "restart" }), /step.* must/);
+    assert.deepEqual(await read(url), [1, "throws failed"]);
+  }
+});
+
+scenario("a job writes neither an absent answer nor one that was stopped before it", async (url) => {
+  const refusal = () => new Response("Stream-Writer must be take, append or renew\n", { status: 400 });
+  const old = async (address, init) => (init.headers["Stream-Writer"] === "take-existing" ? refusal() : fetch(address, init));
+  await stopAnswer(url, { secret });
+  for (const each of [fetch, old]) await assert.rejects(write(url, assert.fail, { create: false, fetch: each }), { code: "absent" });
+  await createStream(url, { secret });
+  await stopAnswer(url, { secret });
+  for (const each of [fetch, old]) assert.equal((await write(url, assert.fail, { create: false, fetch: each })).end, "stopped");
+  assert.deepEqual(await read(url), ["stopped"]);
+});
+
+scenario("a Stop ends the connections of silent models", async (url) => {
+  const ofNode = new PassThrough();
+  const ofSdk = {
+    controller: new AbortController(),
+    async *[Symbol.asyncIterator]() {
+      await aborted(this.controller);
+    },
+  };
+  await write(url, (answer) => Promise.all([answer.pipe(ofNode), answer.pipe(ofSdk), stop(url)]));
+  assert(ofNode.destroyed && ofSdk.controller.signal.aborted);
+});
+
+scenario("a pipe that fails early fails the answer, unless it is awaited", async (url) => {
+  const ignore = () => {};
+  for (const leave of [ignore, (piping) => piping.catch(ignore), (piping) => piping.finally(ignore)]) {
+    async function run(answer) {
+      leave(answer.pipe(brokenModel()));
+      await new Promise(setImmediate);
+    }
+    await assert.rejects(write(url, run, { again: "restart" }), BROKEN);
+    assert.deepEqual(await read(url), ["H", "el", "throws failed"]);
+  }
+  await write(url, (answer) => answer.pipe(brokenModel()).catch(() => answer.append("lo")), { again: "restart" });
+  assert.deepEqual(await read(url), ["H", "el", "lo", "complete"]);
+});
+
+scenario("a writer whose end was stored knows so, though its reply was an error", async (url) => {
+  async function refusing(address, init) {
+    const response = await fetch(address, init);
+    return init.headers["Writer-End"] === "complete" ? new Response("", { status: 403 }) : response;
+  }
+  assert.equal((await write(url, hello, { fetch: refusing })).end, "complete");
 });

@@ -68,17 +68,26 @@ class Stream:
         await self._link.create()
 
     def writer(
-        self, *, again: Again = None, lease: float = LEASE_S, retry_within: float = 0.0, name: str | None = None
+        self,
+        *,
+        again: Again = None,
+        lease: float = LEASE_S,
+        retry_within: float = 0.0,
+        name: str | None = None,
+        create: bool = True,
+        from_step: str | None = None,
     ) -> StreamWriter:
         """Write the stream in an `async with` block, which creates it first and closes it at the end.
 
         If an earlier attempt is open or has failed, the block raises StreamTaken. With `again`, "restart" replaces that
         attempt's messages, and "continue" goes on after them. An answer that is complete or stopped stays as it is.
+        With `from_step`, "continue" first removes what came from that `step` on, which readers see as a restart.
+        With `create=False`, the block raises StreamGone if the stream is absent, as after a deletion.
 
         Readers learn of this program's death within `lease` seconds. After any failure the stream stays open for
         `retry_within` seconds, for the next attempt. The console shows `name`: by default the host, program and pid.
         """
-        return StreamWriter(self, WriterOptions(again, lease, retry_within, name))
+        return StreamWriter(self, WriterOptions(again, lease, retry_within, name, create, from_step))
 
     async def stop(self) -> None:
         """Close the stream from any process. Its readers end, and its writer leaves its block at its next message.

@@ -13,13 +13,14 @@ from typing import Annotated, Literal, NamedTuple
 from msgspec import Meta
 
 from riverbus.commands.bounds import Count, Name, Value
-from riverbus.commands.facts import HTTP_STREAMS, STREAM_WRITERS, WRITE, Order, command
+from riverbus.commands.facts import ANSWER_STEPS, HTTP_STREAMS, STREAM_WRITERS, WRITE, Order, command
 from riverbus.limits import STREAM_HEADER_BYTES_MAX, STREAM_MESSAGES_MAX, STREAM_MESSAGES_PER_WRITE, STREAM_TTL_S_MAX
 from riverbus.messages import MessageId
 from riverbus.messages.http_streams import NO_MARK
 
 _Header = Annotated[bytes, Meta(max_length=STREAM_HEADER_BYTES_MAX)]
-WRITER_VERBS = frozenset(("write", "failed", "cancelled"))
+# Each with the level that has added it.
+WRITER_VERBS = {"write": STREAM_WRITERS, "failed": STREAM_WRITERS, "cancelled": STREAM_WRITERS, "step": ANSWER_STEPS}
 _DATA = b"data"
 _pack_lengths = Struct("<3I").pack
 _WRITTEN = Struct("<B?4Q")
@@ -39,9 +40,9 @@ class StreamProducer(NamedTuple):
     Order.WRITE,
     keys=WRITE,
     log=18,
-    level=lambda it: STREAM_WRITERS if it.verb in WRITER_VERBS else HTTP_STREAMS,
+    level=lambda it: WRITER_VERBS.get(it.verb, HTTP_STREAMS),
     is_plain=True,
-    frees_space=lambda it: not it.bodies and it.verb not in ("create", "renew"),
+    frees_space=lambda it: not it.bodies and it.verb not in ("create", "renew", "step"),
     work=lambda it: 1 + len(it.bodies) // STREAM_MESSAGES_PER_WRITE,
 )
 class StreamWrite(NamedTuple):
@@ -54,12 +55,12 @@ class StreamWrite(NamedTuple):
     """
 
     key: Name
-    verb: Literal["create", "append", "renew", "write", "failed", "cancelled"]
+    verb: Literal["create", "append", "renew", "write", "failed", "cancelled", "step"]
     bodies: Annotated[tuple[Value, ...], Meta(max_length=STREAM_MESSAGES_MAX)] = ()  # made by `stream_entry`
     content_type: _Header = b""  # compared without case and parameters, and in an append only if it has bodies
     closes: bool = False
     bytes_max: Count = 0  # of all bodies that the stream has afterwards. 0: no limit
-    seq: _Header | None = None  # Stream-Seq. This and the next are for an append
+    seq: _Header | None = None  # the Stream-Seq of an append, or the name of a step
     producer: StreamProducer | None = None
     ttl_s: Annotated[int, Meta(ge=0, le=STREAM_TTL_S_MAX)] | None = None  # the rest is for "create"
     expire_ms: Count | None = None  # Stream-Expires-At. It counts only without `ttl_s`
@@ -100,11 +101,14 @@ class StreamVerdict(IntEnum):
     TOO_MANY_PRODUCERS = 14  # 413
     LEASE_FULL = 15  # 413. This and the following are only for writers
     TAKEN = 16  # another attempt is open
-    COMPLETE = 17  # the rest say how the attempt has ended
+    COMPLETE = 17  # this and the next four say how the attempt has ended
     STOPPED = 18
     FAILED = 19
     CANCELLED = 20
     ABANDONED = 21
+    STEP_EXISTS = 22  # 409
+    TOO_MANY_STEPS = 23  # 413
+    STEP_TOO_LONG = 24  # 413
 
 
 class StreamWritten(NamedTuple):

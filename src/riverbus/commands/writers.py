@@ -12,10 +12,10 @@ from msgspec import Meta
 
 from riverbus import limits
 from riverbus.commands.bounds import Count, Name
-from riverbus.commands.facts import STREAM_WRITERS, WRITE, Order, command
+from riverbus.commands.facts import ANSWER_STEPS, STREAM_WRITERS, WRITE, Order, command
 from riverbus.commands.http_streams import StreamProducer, StreamVerdict, StreamWrite
 from riverbus.messages import MessageId
-from riverbus.messages.http_streams import LeaseRequest
+from riverbus.messages.http_streams import End, LeaseRequest
 
 Again: TypeAlias = Literal["", "restart", "continue"]
 OwnEnd: TypeAlias = Literal["", "complete", "failed", "cancelled"]
@@ -35,7 +35,18 @@ WRITER_OUTCOMES = {
     StreamVerdict.CANCELLED: "cancelled",
     StreamVerdict.ABANDONED: "abandoned",
 }
-LEASE_IS_FULL = f"a lease may hold {limits.LEASE_STREAMS_MAX} streams"
+WRITER_REFUSALS = {
+    StreamVerdict.LEASE_FULL: f"a lease may hold {limits.LEASE_STREAMS_MAX} streams",
+    StreamVerdict.STEP_EXISTS: (
+        "a step must have a name of its own, and the answer has this one already: "
+        "number the rounds of a loop, or begin the attempt from this step to repeat it"
+    ),
+    StreamVerdict.TOO_MANY_STEPS: f"an answer must have at most {limits.WRITER_STEPS_MAX} steps",
+    StreamVerdict.STEP_TOO_LONG: (
+        f"a repeated step must replace at most {limits.WRITER_REPLACED_MESSAGES_MAX} messages: restart the answer"
+    ),
+}
+WRITER_NEEDS_LEVEL = f"steps, and a take of only an existing stream, need level {ANSWER_STEPS}: see `riverbus upgrade`"
 
 
 class WriterTerms(NamedTuple):
@@ -48,7 +59,14 @@ class WriterTerms(NamedTuple):
     name: _Text = b""  # for operators
 
 
-@command("", Order.WRITE, keys=WRITE, log=26, level=STREAM_WRITERS, is_plain=True)
+@command(
+    "",
+    Order.WRITE,
+    keys=WRITE,
+    log=26,
+    level=lambda it: ANSWER_STEPS if it.is_extended else STREAM_WRITERS,
+    is_plain=True,
+)
 class StreamTake(NamedTuple):
     """Begins an attempt, and creates the stream if need be.
 
@@ -60,6 +78,14 @@ class StreamTake(NamedTuple):
     terms: WriterTerms
     again: Again = ""  # what to do if an earlier attempt is open, or has not succeeded
     hook_channel: Name = b""  # the app's prefix and the stream's name, if a webhook wants the end
+    must_exist: bool = False
+    from_step: _Text = b""  # with "continue": the messages from this step on are replaced
+    hooked_ends: tuple[End, ...] = ()  # those of OWN_ENDS that a webhook wants
+
+    @property
+    def is_extended(self) -> bool:
+        """True if it uses a field that level 12 lacks."""
+        return bool(self.must_exist or self.from_step or self.hooked_ends)
 
 
 @command("", Order.WRITE, keys=WRITE, log=27, level=STREAM_WRITERS, is_plain=True, frees_space=True)
@@ -94,6 +120,15 @@ class BusTake(NamedTuple):
     writer: bytes
     terms: WriterTerms
     again: Again = ""
+    must_exist: bool = False
+    from_step: bytes = b""
+
+
+@command("bus.step", Order.WRITE, keys=WRITE)
+class BusStep(NamedTuple):
+    key: Name
+    producer: StreamProducer
+    name: bytes
 
 
 @command(order=Order.WRITE, keys=WRITE)
@@ -122,3 +157,8 @@ def write_of_writer(
     if end == "failed" or end == "cancelled":
         return StreamWrite(key, end, producer=producer)
     return StreamWrite(key, "write", bodies, closes=end == "complete", bytes_max=bytes_max, producer=producer)
+
+
+def write_of_step(key: bytes, producer: StreamProducer, name: bytes) -> StreamWrite:
+    """Returns the logged command that marks where a step begins."""
+    return StreamWrite(key, "step", seq=name, producer=producer)

@@ -22,7 +22,7 @@ _ROW_US = 20
 
 
 class ShownWriter(msgspec.Struct):
-    """The last attempt to write a stream. That of a stream which `stream_idle` has abandoned is 0."""
+    """The last attempt to write a stream. That of a stream which has ended without a writer is 0."""
 
     name: str  # or else its id
     attempt: int

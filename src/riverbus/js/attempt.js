@@ -13,6 +13,7 @@ import { StreamError } from './retries.js'
 const INTERVAL_MS = 40
 const IDLE_MS_MAX = 3600000
 const CANCEL_MS_MAX = 5000 // then the lease ends the stream
+const STEP_NAME = /^(?! )[ -~]{0,255}[!-~]$/ // a header loses the spaces at its ends
 const FAILURES = ['failed', 'cancelled', 'abandoned']
 const LOSSES = {
   abandoned: "the writer's lease has lapsed: it could not reach the bus, or its event loop was blocked",
@@ -74,6 +75,18 @@ export class Attempt {
     return id
   }
 
+  async step(name) {
+    throwIfAborted(this.signal)
+    try {
+      checkStepName(name)
+    } catch (error) {
+      this.giveUp('failed', error)
+      throw error
+    }
+    this.#outbox.addStep(name)
+    await this.flush()
+  }
+
   async flush() {
     throwIfAborted(this.signal)
     const batch = this.#outbox.last
@@ -111,17 +124,31 @@ export class Attempt {
     return this.#sending
   }
 
-  #askToTake({ again, leaseMs, retryWithinMs, ttlMs, name }, signal) {
+  async #askToTake({ again, fromStep, create, leaseMs, retryWithinMs, ttlMs, name }, signal) {
     const headers = {
       'Producer-Id': this.id,
       'Writer-Lease-Id': this.#lease.id,
-      'Writer-Again': again,
+      'Writer-Again': fromStep ? 'step' : again,
+      'Writer-Step': fromStep,
       'Writer-Lease': leaseMs,
       'Writer-Retry': retryWithinMs,
       'Writer-TTL': ttlMs,
       'Writer-Name': name,
     }
-    return this.endpoint.ask('take', { headers, signal, timeoutMs: this.#lease.timeoutMs })
+    const request = { headers, signal, timeoutMs: this.#lease.timeoutMs }
+    return create ? this.endpoint.ask('take', request) : this.#takeExisting(request)
+  }
+
+  /** Takes the stream unless it is absent. Below level 13, a probe before the take checks that. */
+  async #takeExisting(request) {
+    try {
+      return await this.endpoint.ask('take-existing', request)
+    } catch (error) {
+      if (error?.code !== 'unsupported') throw error
+    }
+    const headers = { 'Producer-Id': this.id, 'Producer-Epoch': 1, 'Producer-Seq': 1 }
+    const reply = await this.endpoint.ask('append', { ...request, headers })
+    return reply.outcome === 'absent' ? reply : this.endpoint.ask('take', request)
   }
 
   #begin({ shard, ttl }) {
@@ -171,14 +198,15 @@ export class Attempt {
   /** Sends the first batch, the end, or both. A request with neither is a probe, which also postpones the expiry. */
   async #sendNext() {
     const batch = this.#outbox.first
-    const batchesWithEnd = this.#wantedEnd === 'complete' ? 1 : 0
+    const batchesWithEnd = this.#wantedEnd === 'complete' && !batch?.step ? 1 : 0
     const end = this.#outbox.length <= batchesWithEnd ? this.#wantedEnd : undefined
     const producer = { 'Producer-Id': this.id, 'Producer-Epoch': this.number, 'Producer-Seq': this.#seq }
-    const request = { headers: { ...producer, 'Writer-End': end }, body: batch?.seal(), signal: this.#requests.signal }
+    const headers = { ...producer, 'Writer-End': end, 'Writer-Step': batch?.step }
+    const request = { headers, body: batch?.seal(), signal: this.#requests.signal }
     this.#needsProbe = false
-    if (batch) this.#sentAt = performance.now()
+    if (request.body) this.#sentAt = performance.now()
     try {
-      const { outcome, id } = await this.endpoint.ask('append', request)
+      const { outcome, id } = await this.endpoint.ask(batch?.step ? 'step' : 'append', request)
       if (outcome === 'ok') this.#onDone(batch, id, end)
       else this.#onLoss(outcome)
     } catch (error) {
@@ -198,7 +226,7 @@ export class Attempt {
 
   #onLoss(outcome) {
     const isStopped = outcome === 'stopped'
-    if (isStopped || FAILURES.includes(outcome)) this.end = outcome
+    if (isStopped || outcome === 'complete' || FAILURES.includes(outcome)) this.end = outcome
     if (outcome === 'lost') this.end = 'failed'
     this.#isOver = true
     abort(this.#aborter, isStopped ? abortError('the answer was stopped') : lossOf(outcome))
@@ -209,8 +237,14 @@ export class Attempt {
   #onError(error, end) {
     this.giveUp('failed', error)
     this.#outbox.drop(error)
-    this.#isOver = error?.code !== 'refused' || FAILURES.includes(end)
+    this.#isOver = !['refused', 'unsupported'].includes(error?.code) || FAILURES.includes(end)
   }
+}
+
+export function checkStepName(name) {
+  if (typeof name === 'string' && STEP_NAME.test(name)) return
+  const rule = 'a string of 1 to 256 printable ASCII characters, with no space at its ends'
+  throw new TypeError(`a step's name must be ${rule}, not ${JSON.stringify(name)}`)
 }
 
 function lossOf(outcome) {
@@ -218,7 +252,7 @@ function lossOf(outcome) {
 }
 
 function refusalOf({ outcome, attempt }, again) {
-  if (again || outcome === 'superseded') return lossOf(outcome)
+  if (again || outcome === 'superseded' || outcome === 'absent') return lossOf(outcome)
   const state = outcome === 'taken' ? 'is open' : `has ended as ${outcome}`
   return new StreamError('taken', `attempt ${attempt} of this stream ${state}: pass again: "restart" or "continue"`)
 }

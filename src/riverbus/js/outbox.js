@@ -1,7 +1,7 @@
 /** Holds a writer's messages until the bus has them, in batches that each fit one request. */
 
 const MIB = 1024 * 1024
-const BODY_BYTES_MAX = 4 * MIB
+const BODY_BYTES_MAX = 8 * MIB
 const BATCH_BYTES_MAX = MIB / 2 // a message and its comma have two bytes or more, and a body may have 262,144
 const FULL_BYTES = MIB // above this, `append` waits
 const BYTES_MAX = 64 * MIB // for a program that does not await `append`
@@ -43,6 +43,11 @@ export class Outbox {
     this.#bytes += bytes
   }
 
+  /** Adds the mark of a step, which is a batch without messages. */
+  addStep(name) {
+    this.#batches.push(new Batch(name))
+  }
+
   /** Removes the first batch, which the bus has stored. */
   confirm(lastId) {
     const batch = this.#batches.shift()
@@ -63,16 +68,18 @@ class Batch {
   isAwaited = false
   #isSealed = false
 
-  constructor() {
+  constructor(step) {
+    this.step = step
     this.stored = handled(new Promise((resolve, reject) => Object.assign(this, { resolve, reject })))
   }
 
   hasRoomFor(bytes) {
-    return !this.#isSealed && this.bytes + bytes <= BATCH_BYTES_MAX
+    return !this.step && !this.#isSealed && this.bytes + bytes <= BATCH_BYTES_MAX
   }
 
   /** Returns the request's body. The batch then takes no further message. */
   seal() {
+    if (this.step) return undefined
     this.#isSealed = true
     const hasRoomForBrackets = this.bytes < BODY_BYTES_MAX
     return hasRoomForBrackets ? `[${this.texts.join(',')}]` : this.texts[0]

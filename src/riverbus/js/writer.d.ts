@@ -17,6 +17,10 @@ export interface CreateOptions {
 export interface WriteOptions extends CreateOptions {
   /** What to do if an earlier attempt has not finished the answer. By default, that is an error. */
   again?: 'restart' | 'continue'
+  /** With `again: 'continue'`: replaces what came from this step on. Readers see that as a restart. */
+  fromStep?: string
+  /** With `false`, a stream that is absent, as after a deletion, stays so, and the call throws `absent`. */
+  create?: boolean
   /** The seconds within which readers learn that this process has died. The default is 20. */
   lease?: number
   /** The seconds for which readers wait for another attempt, if this one fails. The default is 0. */
@@ -33,7 +37,9 @@ export interface Answer<Message = unknown> {
   write(message: Message): Promise<string>
   /** Waits until all messages so far are on disk. */
   flush(): Promise<void>
-  /** Appends each item. Closes the source when `signal` aborts. */
+  /** Marks where a step begins, for `fromStep`, and waits as `flush` does. Each step must have its own name. */
+  step(name: string): Promise<void>
+  /** Appends each item. Closes the source when `signal` aborts. Unless it is awaited, its error fails the answer. */
   pipe(source: Iterable<Message> | AsyncIterable<Message> | ReadableStream<Message>): Promise<void>
   /** Aborts when the answer is stopped, cancelled or lost, or has failed. Pass it to the model and its tools. */
   readonly signal: AbortSignal
@@ -64,3 +70,6 @@ export function writeStream<Message = unknown>(
 
 /** Creates an empty JSON stream, so that readers can wait for its writer. Leaves an existing stream as it is. */
 export function createStream(url: string | URL, options?: CreateOptions): Promise<void>
+
+/** Stops an answer. Does nothing if it has ended, or is absent. A `token` needs the right `stop` or `write`. */
+export function stop(url: string | URL, options?: Omit<CreateOptions, 'ttl'>): Promise<void>

@@ -1,10 +1,11 @@
 /** Runs a program's function as the writer of a stream. writer.d.ts describes the interface. */
 
-import { Attempt } from './attempt.js'
+import { Attempt, checkStepName } from './attempt.js'
 import { Endpoint } from './endpoint.js'
 import { notAStream } from './http.js'
 import { handled } from './outbox.js'
-import { ASYNC_ITERATOR, reasonOf, throwIfAborted, unlessAborted } from './platform.js'
+import { Pipes } from './pipes.js'
+import { reasonOf, throwIfAborted } from './platform.js'
 
 const DAY_S = 86400
 const TTL_S_MAX = 100 * 365 * DAY_S
@@ -23,10 +24,22 @@ export async function createStream(url, options = {}) {
   }
 }
 
+export async function stop(url, options = {}) {
+  const { signal, ...access } = options
+  const endpoint = new Endpoint(url, access)
+  try {
+    const response = await endpoint.send('POST', { headers: { 'Stream-Closed': true }, signal })
+    if (!response.headers.has('stream-next-offset')) throw notAStream()
+  } catch (error) {
+    const isAbsent = error?.status === 404 && error.message.includes('no such stream')
+    if (!isAbsent) throw error
+  }
+}
+
 export async function writeStream(url, options, write) {
   if (typeof write !== 'function') throw new TypeError('writeStream takes a URL, options, and a function that writes')
-  const { again, lease, retryWithin, ttl, name, signal, ...access } = options ?? {}
-  const terms = termsOf({ again, lease, retryWithin, ttl, name })
+  const { again, fromStep, create, lease, retryWithin, ttl, name, signal, ...access } = options ?? {}
+  const terms = termsOf({ again, fromStep, create, lease, retryWithin, ttl, name })
   const attempt = new Attempt(new Endpoint(url, access))
   const count = await attempt.take(terms, signal)
   if (!attempt.end) {
@@ -39,12 +52,19 @@ export async function writeStream(url, options, write) {
   return { attempt: attempt.number, end: attempt.end, isStopped: attempt.end === 'stopped' }
 }
 
-function termsOf({ again, lease = LEASE_S_DEFAULT, retryWithin = 0, ttl, name }) {
+function termsOf({ again, fromStep, create = true, lease = LEASE_S_DEFAULT, retryWithin = 0, ttl, name }) {
   if (![undefined, 'restart', 'continue'].includes(again)) throw new TypeError('again is "restart" or "continue"')
   const isName = typeof name === 'string' && /^[ -~]{0,256}$/.test(name)
   if (name !== undefined && !isName) throw new TypeError('name has up to 256 printable ASCII characters')
+  if (typeof create !== 'boolean') throw new TypeError(`create must be true or false, not ${create}`)
+  if (fromStep !== undefined) {
+    checkStepName(fromStep)
+    if (again !== 'continue') throw new TypeError(`with fromStep, again must be "continue", not ${again}`)
+  }
   return {
     again,
+    fromStep,
+    create,
     name,
     leaseMs: millisecondsOf('lease', lease, 1, DAY_S),
     retryWithinMs: millisecondsOf('retryWithin', retryWithin, 0, DAY_S),
@@ -86,20 +106,12 @@ function isCausedBy(signal, error) {
 
 /** Calls the program's function, and waits for it and for the pipes that it has left running. */
 async function callWithAnswer(write, attempt, earlier) {
-  const pipes = new Set()
+  const pipes = new Pipes(attempt)
   let hasReturned = false
   const whileOpen = (method) => (argument) => {
     const isTooLate = hasReturned && !attempt.signal.aborted
     if (isTooLate) throw new TypeError('the answer has ended: write to it before your function returns')
     return method(argument)
-  }
-  const startPipe = (source) => {
-    const piping = pipe(source, attempt).finally(() => {
-      pipes.delete(piping)
-      if (attempt.signal.aborted) handled(piping) // only the source's own error is the program's to catch
-    })
-    pipes.add(piping)
-    return piping
   }
   await write({
     attempt: attempt.number,
@@ -108,7 +120,8 @@ async function callWithAnswer(write, attempt, earlier) {
     append: whileOpen((message) => handled(attempt.append(message))),
     write: whileOpen((message) => handled(attempt.write(message))),
     flush: () => handled(attempt.flush()),
-    pipe: whileOpen(startPipe),
+    pipe: whileOpen((source) => pipes.start(source)),
+    step: whileOpen((name) => handled(attempt.step(name))),
     get end() {
       return attempt.end
     },
@@ -116,33 +129,6 @@ async function callWithAnswer(write, attempt, earlier) {
       return attempt.end === 'stopped'
     },
   })
-  while (pipes.size) await Promise.all(pipes)
+  await pipes.finish()
   hasReturned = true
-}
-
-/** Appends each item of a source. If the attempt ends first, closes the source, and does not wait for it. */
-async function pipe(source, attempt) {
-  const iterator = iteratorOf(source)
-  const close = async () => iterator.return?.()
-  try {
-    for (;;) {
-      throwIfAborted(attempt.signal)
-      const { done, value } = await unlessAborted(iterator.next(), attempt.signal)
-      if (done) return
-      await attempt.append(value)
-    }
-  } catch (error) {
-    handled(close())
-    throw error
-  }
-}
-
-function iteratorOf(source) {
-  if (typeof source?.getReader === 'function') {
-    const reader = source.getReader() // unlike the stream's iterator, it cancels during a read
-    return { next: () => reader.read(), return: () => reader.cancel() }
-  }
-  const iterate = source?.[ASYNC_ITERATOR] ?? source?.[Symbol.iterator]
-  if (iterate && typeof source !== 'string') return iterate.call(source)
-  throw new TypeError('pipe takes an iterable of messages, an async iterable or a ReadableStream')
 }

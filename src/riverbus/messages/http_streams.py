@@ -20,7 +20,8 @@ NO_MARK: Final = 0
 
 End: TypeAlias = Literal["", "complete", "stopped", "failed", "cancelled", "abandoned"]  # of a writer's attempt
 FAILURES: Final[tuple[End, ...]] = ("failed", "cancelled", "abandoned")
-END_HOOKS: Final = {"abandoned": "stream_abandoned", "stopped": "stream_stopped"}  # the events of webhooks
+OWN_ENDS: Final[tuple[End, ...]] = ("complete", "failed", "cancelled")  # a webhook gets these only if it names them
+END_HOOKS: Final = {end: f"stream_{end}" for end in ("abandoned", "stopped", *OWN_ENDS)}  # the events of webhooks
 
 
 class Last(Struct, frozen=True, tag="last", gc=False):

@@ -15,7 +15,7 @@ _ID = re.compile(rb"[\w-]{1,%d}" % limits.WRITER_ID_BYTES_MAX)
 _NAME = re.compile(b"[ -~]{0,%d}" % limits.STREAM_HEADER_BYTES_MAX)
 _NUMBER = re.compile(b"[0-9]{1,16}")
 NUMBER_MAX = 2**53 - 1  # of JavaScript
-_AGAIN: dict[bytes, Again] = {b"": "", b"restart": "restart", b"continue": "continue"}
+_AGAIN: dict[bytes, Again] = {b"": "", b"restart": "restart", b"continue": "continue", b"step": "continue"}
 _ENDS: dict[bytes, OwnEnd] = {b"complete": "complete", b"failed": "failed", b"cancelled": "cancelled"}
 
 
@@ -56,8 +56,22 @@ def read_terms(lease: bytes, fields: Fields, default_ttl_ms: int = limits.WRITER
 def read_again(fields: Fields) -> Again:
     again = _AGAIN.get(fields.get("again", b"").lower())
     if again is None:
-        raise ValueError("again must be restart or continue")
+        raise ValueError("again must be restart or continue, or step")
     return again
+
+
+def read_from_step(fields: Fields) -> bytes:
+    """Returns the step that a take repeats, if any. It has its own `again`, which a node without steps refuses."""
+    repeats_step = fields.get("again", b"").lower() == b"step"
+    if repeats_step != ("step" in fields):
+        raise ValueError("again must be step if a step is named, and only then")
+    return read_step(fields["step"]) if repeats_step else b""
+
+
+def read_step(name: bytes) -> bytes:
+    if not name or _NAME.fullmatch(name) is None:
+        raise ValueError(f"a step's name must have 1 to {limits.STREAM_HEADER_BYTES_MAX} printable ASCII characters")
+    return name
 
 
 def read_end(value: bytes, has_messages: bool) -> OwnEnd:

@@ -1,4 +1,4 @@
-"""The requests of one attempt to write a stream: BUS.TAKE, BUS.APPEND and BUS.END (docs/reference/stream-writers.md).
+"""The requests of one attempt to write a stream: from BUS.TAKE to BUS.END (docs/reference/stream-writers.md).
 
 An attempt that has lost its stream raises one of `LOSSES`.
 """
@@ -40,6 +40,8 @@ class WriterOptions:
     lease: float = LEASE_S
     retry_within: float = 0.0
     name: str | None = None
+    create: bool = True
+    from_step: str | None = None
 
     def __post_init__(self) -> None:
         least_s, most_s = LEASE_MS_MIN // 1000, LEASE_MS_MAX // 1000
@@ -51,12 +53,37 @@ class WriterOptions:
             raise ValueError(f"retry_within is 0 to {most_s} seconds, not {self.retry_within!r}")
         if self.name is not None and self.name != _printable(self.name):
             raise ValueError(f"name has at most {STREAM_HEADER_BYTES_MAX} printable ASCII characters")
+        if self.from_step is not None:
+            step_name(self.from_step)
+            if self.again != "continue":
+                raise ValueError(f'with from_step, again must be "continue", not {self.again!r}')
 
     def words(self) -> list[bytes]:
         """Returns the options for BUS.TAKE."""
         name = self.name or _printable(f"{socket.gethostname()} {program_name()}")
         words = [b"LEASE", milliseconds(self.lease), b"RETRY", milliseconds(self.retry_within), b"NAME", name.encode()]
+        if self.from_step is not None:
+            return [*words, b"AGAIN", b"step", b"STEP", step_name(self.from_step)]
         return words if self.again is None else [*words, b"AGAIN", self.again.encode()]
+
+
+def step_name(name: object) -> bytes:
+    """Returns the name of a step as it is sent. Raises ValueError."""
+    if isinstance(name, str) and name and name == _printable(name).strip():
+        return name.encode()
+    raise ValueError(
+        f"a step's name must be a string of 1 to {STREAM_HEADER_BYTES_MAX} printable ASCII characters, "
+        f"with no space at its ends, not {name!r}"
+    )
+
+
+def lack_of_steps() -> Refused:
+    return Refused("NOTYET", "steps need a cluster at level 13, and the rights to BUS.TAKE and BUS.STEP")
+
+
+def _is_too_new(refusal: Refused) -> bool:
+    """True for the reply to an option of level 13, below that level or from a node of 0.5."""
+    return refusal.code == "NOTYET" or refusal.reason == "syntax error"
 
 
 def _printable(name: str) -> str:
@@ -90,6 +117,10 @@ class WritingAttempt(ABC):
     def release(self) -> None:
         """Stops showing that the writer is alive. Idempotent."""
 
+    async def mark_step(self, name: bytes) -> None:
+        """Marks that a step begins behind the messages so far."""
+        raise lack_of_steps()
+
     async def read_earlier(self) -> list[Any]:
         """Returns the payloads that the attempt continues."""
         return []
@@ -116,7 +147,7 @@ class LeasedAttempt(WritingAttempt):
         tenant = self._tenant = Tenant(self._id, link.key, self.options.lease, probe)
         lease = self._keeper.enter(tenant)
         options = b"TTL", milliseconds(link.ttl), *self.options.words()
-        reply = await link.run(Retry.ONCE, b"BUS.TAKE", link.key, self._id, lease, *options)
+        reply = await self._ask_to_take(b"BUS.TAKE", link.key, self._id, lease, *options)
         self.number = reply[b"attempt"]
         outcome = reply[b"outcome"].decode()
         if outcome == "taken" or outcome in FAILURES:
@@ -151,6 +182,10 @@ class LeasedAttempt(WritingAttempt):
             self._next_request += 1
         return last_id
 
+    async def mark_step(self, name: bytes) -> None:
+        await self._request(b"BUS.STEP", name)
+        self._next_request += 1
+
     async def give_up(self, failure: StreamEnd) -> None:
         await self._request(b"BUS.END", failure.encode())
         self.end = failure
@@ -159,6 +194,19 @@ class LeasedAttempt(WritingAttempt):
         if self._tenant is not None:
             self._keeper.leave(self._tenant)
             self._tenant = None
+
+    async def _ask_to_take(self, *words: bytes) -> Any:
+        """Returns the reply to a take. Below level 13, a read before it checks that the stream exists."""
+        conditions = () if self.options.create else (b"NOMKSTREAM",)
+        try:
+            return await self.link.run(Retry.ONCE, *words, *conditions)
+        except Refused as refusal:
+            if _is_too_new(refusal) and self.options.from_step is not None:
+                raise lack_of_steps() from None
+            if not _is_too_new(refusal) or not conditions:
+                raise
+        await self.link.read(b"LAST", b"0")
+        return await self.link.run(Retry.ONCE, *words)
 
     async def _request(self, name: bytes, *words: bytes) -> MessageId:
         command = encode_command(name, self.link.key, self._id, b"%d" % self.number, b"%d" % self._next_request, *words)

@@ -25,12 +25,13 @@ _PACE_S = 0.04  # between two batches that nobody waits for
 
 @dataclass(slots=True, eq=False)
 class MessageBatch:
-    """One request. Without messages or the end, it is a probe."""
+    """One request. Without messages, a step or the end, it is a probe."""
 
     messages: list[bytes] = field(default_factory=list)
     size: int = 0  # of appended messages
     is_sealed: bool = False  # it takes no more messages, and leaves as soon as it can
     is_last: bool = False
+    step: bytes = b""  # the name of one that begins here. Then it has no messages
     was_sent: bool = False
     is_done: bool = False
     caller: asyncio.Future[MessageId] | None = None
@@ -83,6 +84,11 @@ class BatchSender:
         self._queue.append(MessageBatch([message], is_sealed=True, caller=caller))
         self._advance()
         return await caller
+
+    async def mark_step(self, name: bytes) -> None:
+        self._seal()
+        self._queue.append(MessageBatch(is_sealed=True, step=name))
+        await self.flush()
 
     async def flush(self) -> None:
         self._seal()
@@ -208,7 +214,9 @@ class BatchSender:
     async def _store(self, batch: MessageBatch) -> None:
         caller = batch.caller
         is_withdrawn = caller is not None and caller.cancelled() and not batch.was_sent
-        if not is_withdrawn:
+        if batch.step:
+            await self.attempt.mark_step(batch.step)
+        elif not is_withdrawn:
             batch.was_sent = True
             last_id = await self.attempt.send(batch.messages, batch.is_last)
             if caller is not None and not caller.done():
@@ -220,7 +228,7 @@ class BatchSender:
     def _on_error(self, batch: MessageBatch, error: BusError) -> None:
         """Drops the batch, keeps it for another try, or fails the attempt."""
         is_outage = self.is_outage(error)
-        is_probe = not batch.messages and not batch.is_last
+        is_probe = not batch.messages and not batch.step and not batch.is_last
         # A program that only uses `write` waits for its end no longer than for any other call.
         is_awaited_end = self._queue[-1].is_last and not self._has_appended
         is_overdue = self._loop.time() - batch.failing_since >= limits.WRITER_OUTAGE_S_MAX

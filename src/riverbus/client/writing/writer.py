@@ -12,7 +12,7 @@ from typing import Any, Protocol, Self
 from riverbus.client.stream_json import json_of
 from riverbus.client.stream_link import StreamEnd, StreamLink
 from riverbus.client.values import Refused, StreamStopped, limited
-from riverbus.client.writing.attempt import LeasedAttempt, WriterOptions
+from riverbus.client.writing.attempt import LeasedAttempt, WriterOptions, step_name
 from riverbus.client.writing.leases import LeaseKeeper
 from riverbus.client.writing.piping import Model, close_model, feed
 from riverbus.client.writing.sender import BatchSender
@@ -53,7 +53,12 @@ class StreamWriter:
 
     @property
     def is_stopped(self) -> bool:
-        """True once somebody else has closed the stream, and if it was complete or stopped before the block."""
+        """True once somebody else has closed the stream, also before the block. See `end` for a complete answer."""
+        return self.end == "stopped"
+
+    @property
+    def _is_finished(self) -> bool:
+        """True if the answer takes no more messages, because it is stopped or was complete before."""
         return self._sender is not None and isinstance(self._sender.error, StreamStopped)
 
     @property
@@ -93,7 +98,7 @@ class StreamWriter:
         assert self._sender is not None
         self._is_open = False
         await asyncio.shield(_start(self._finish(error)))
-        return self.is_stopped and error is self._sender.error
+        return self._is_finished and error is self._sender.error
 
     async def append(self, message: Any) -> None:
         """Add a message as JSON, without waiting for the bus unless too much is unsent. Messages travel in batches.
@@ -121,6 +126,13 @@ class StreamWriter:
         """
         return await self._usable_sender().write(_body_of(message))
 
+    async def step(self, name: str) -> None:
+        """Mark where a step begins, so that another attempt can repeat it by `from_step`. Waits and raises as `flush`.
+
+        Readers don't see the mark. Each step of an answer must have its own name, or the attempt fails.
+        """
+        await self._usable_sender().mark_step(step_name(name))
+
     async def flush(self) -> None:
         """Wait until a majority has on disk all that was appended. Raises as `append` does."""
         await self._usable_sender().flush()
@@ -140,7 +152,7 @@ class StreamWriter:
                 await close_model(model)
             self._usable_sender()
         except StreamStopped:
-            if not self.is_stopped:
+            if not self._is_finished:
                 raise
 
     async def wait_stopped(self) -> bool:

@@ -16,7 +16,7 @@ from riverbus.client.commander import Retry
 from riverbus.client.stream_json import DATA, ERROR
 from riverbus.client.stream_link import Page, StreamEnd, StreamLink
 from riverbus.client.values import Refused, StreamFailed, StreamTaken, id_from_bytes
-from riverbus.client.writing.attempt import WriterOptions, WritingAttempt
+from riverbus.client.writing.attempt import WriterOptions, WritingAttempt, lack_of_steps
 from riverbus.messages import ID_MIN, MessageId
 
 _RENEWALS_PER_TTL = 8
@@ -42,7 +42,12 @@ class XaddAttempt(WritingAttempt):
         self._is_closing = False
 
     async def take(self, probe: Callable[[], None]) -> None:
-        await self.link.create()
+        if self.options.from_step is not None:
+            raise lack_of_steps()
+        if self.options.create:
+            await self.link.create()
+        else:
+            await self.link.run(Retry.READ, *self.link.expire_command)
         try:
             page = await self._check_open()
         except StreamFailed:

@@ -18,6 +18,10 @@ const ENDS = {
   cancelled: 'Its writer was cancelled.',
   abandoned: 'Its writer has died, or could not reach the bus for as long as its lease.',
 }
+const ENDS_WITHOUT_WRITER = {
+  stopped: 'Somebody has closed it before a writer began.',
+  abandoned: 'It got no append for the app’s stream_idle.',
+}
 
 function stateOf(isClosed, writer) {
   if (!writer) return isClosed ? 'closed' : 'open'
@@ -113,7 +117,7 @@ function oneStream(page, shown) {
 
   const contents = (found) => [
     facts(found),
-    found.writer?.end && h('p', {}, found.writer.attempt ? ENDS[found.writer.end] : 'It got no append for the app’s stream_idle.'),
+    found.writer?.end && h('p', {}, (found.writer.attempt ? ENDS : ENDS_WITHOUT_WRITER)[found.writer.end]),
     found.text && h('div', { class: 'payload answer-text', tabindex: 0, role: 'region', 'aria-label': 'Its text' }, found.text),
     found.text && found.is_text_cut && h('p', { class: 'soft' }, 'This is only the beginning of its text.'),
     silences(found.silent),

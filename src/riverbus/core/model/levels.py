@@ -72,6 +72,8 @@ NARROW_LISTINGS = 13  # a listing's work leaves out the streams on disk that can
 READ_LEASES = 13  # voters promise a leader to elect nobody else for a while
 FLUSH_REPORTS = 13  # nodes report slow flushes to each other
 APP_SHARES = 13  # one app can't use up the revocations, presence, web offsets or hooks of the others
+ANSWER_STEPS = 13  # a writer marks and repeats steps, can take only a stream that exists, and has hooks for every end
+EARLY_STOPS = 13  # a stream that is closed before its first writer or message has the end "stopped"
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (
@@ -80,6 +82,7 @@ NEW_FEATURES = (
     (FLUSH_REPORTS, "timeouts that follow slow disks"),
     (APP_SHARES, "reserves for apps in shared tables"),
     (NARROW_LISTINGS, "KEYS in scripts beside any number of streams"),
+    (ANSWER_STEPS, "steps of answers, and webhooks for all their ends"),
 )
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"

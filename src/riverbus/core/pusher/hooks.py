@@ -29,7 +29,7 @@ from riverbus.core.pusher.ports import Poster, write
 from riverbus.core.pusher.redaction import redacted_url
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError
-from riverbus.messages.http_streams import END_HOOKS
+from riverbus.messages.http_streams import END_HOOKS, OWN_ENDS
 from riverbus.messages.pusher import App, Webhook
 
 EVENTS = (
@@ -42,6 +42,7 @@ EVENTS = (
     "subscription_count",
     *END_HOOKS.values(),
 )
+_ONLY_BY_NAME = frozenset(END_HOOKS[end] for end in OWN_ENDS)  # each answer has one, so no wildcard brings them
 _POLL_S = 1.0
 _SENT_S = 0.25  # the time between two entries that say which hooks have arrived
 _SENT_BACKLOG_S = 0.025  # the same if the first had no room for all
@@ -321,4 +322,6 @@ def is_event(pattern: str) -> bool:
 
 
 def _matches(patterns: Sequence[str], name: str) -> bool:
+    if name in _ONLY_BY_NAME:
+        return name in patterns
     return any(_glob(pattern).matches(name.encode()) for pattern in patterns)

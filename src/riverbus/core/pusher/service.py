@@ -16,12 +16,22 @@ from msgspec.structs import asdict
 
 from riverbus import limits
 from riverbus._native import GlobIndex
-from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost, WithdrawAccess
+from riverbus.commands import (
+    AppRemove,
+    AppSet,
+    Command,
+    Dismiss,
+    PresenceUpdate,
+    StreamTake,
+    WebClientsLost,
+    WithdrawAccess,
+)
 from riverbus.core.access.logins import host_of
 from riverbus.core.access.tokens import Tokens
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.glob import literal
+from riverbus.core.model.levels import ANSWER_STEPS
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.shares import is_within_share
 from riverbus.core.ports.interfaces import Done, Output
@@ -42,7 +52,7 @@ from riverbus.core.pusher.token_waits import TokenWaits
 from riverbus.core.pusher.users import SignedIn
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError
-from riverbus.messages.http_streams import END_HOOKS
+from riverbus.messages.http_streams import END_HOOKS, OWN_ENDS
 from riverbus.messages.pusher import (
     USER_CHANNEL,
     App,
@@ -209,6 +219,15 @@ class PusherService:
             return b""
         channel = (app.prefix + key.removeprefix(app.stream_prefix))[: limits.CHANNEL_BYTES_MAX]
         return channel if any(wants(app, event, channel) for event in END_HOOKS.values()) else b""
+
+    def with_hooks(self, take: StreamTake) -> StreamTake:
+        """Returns the take with what the app's webhooks want to know of its end."""
+        channel = self.hook_channel_of(take.key)
+        if not channel or (app := self.app_of_stream(take.key)) is None:
+            return take
+        known_ends = OWN_ENDS if self.registry.backend.view.level >= ANSWER_STEPS else ()
+        ends = tuple(end for end in known_ends if wants(app, END_HOOKS[end], channel))
+        return take._replace(hook_channel=channel, hooked_ends=ends)
 
     def _start_wanted(self, session: WebSession, before: App) -> None:
         """Starts the counts and hooks that the app has turned on since the client subscribed."""

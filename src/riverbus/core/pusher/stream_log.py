@@ -84,7 +84,7 @@ def _failure_of(op: object, outcome: object) -> str:
     if type(op) is not StreamWrite or op.verb not in WRITER_VERBS:
         return ""
     verdict = _verdict_of(outcome)
-    if op.verb == "write":
+    if op.verb in ("write", "step"):
         return "failed" if verdict is StreamVerdict.SEQUENCE_GAP else ""
     return op.verb if verdict is StreamVerdict.DONE else ""
 

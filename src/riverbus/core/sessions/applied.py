@@ -11,7 +11,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from riverbus.commands import FACTS, AclDelUser, AclSetUser, Command, DurableSave, SettingsChange, split_name
+from riverbus.commands import (
+    FACTS,
+    AclDelUser,
+    AclSetUser,
+    Command,
+    DurableSave,
+    SettingsChange,
+    StreamTake,
+    split_name,
+)
 from riverbus.core.access.rules import User
 from riverbus.core.access.users import Users
 from riverbus.core.delivery.durable.names import DurableNames
@@ -40,7 +49,7 @@ class WebClients(Protocol):
 
     def on_write(self, command: Command, outcome: object) -> None: ...
 
-    def hook_channel_of(self, key: bytes) -> bytes: ...
+    def with_hooks(self, take: StreamTake) -> StreamTake: ...
 
     def on_state_replaced(self, shard: int) -> None: ...
 

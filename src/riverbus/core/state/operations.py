@@ -151,6 +151,11 @@ def _encode_calls(command: Any) -> bytes:
     return _encode((list(map(_OLD_CALL_FIELDS, command.calls)), *command[1:6]))
 
 
+def _encode_take(command: Any) -> bytes:
+    """Encodes a `StreamTake`. Unless it is extended, it has the form that level 12 can read."""
+    return _encode(command if command.is_extended else command[:5])
+
+
 def _decode_calls(data: bytes) -> ScriptCalls:
     scripts, *context, steps = _decode_calls_parts(data)
     calls = _decode_each(steps, _IN_SEQUENCES) if steps else scripts
@@ -268,6 +273,7 @@ _IN_SEQUENCES |= {code: _decoder(kind) for kind, code in _OTHER_STEPS.items()}
 ENCODERS: dict[type, Any] = {kind: (code, _encode) for kind, code in CODES.items()}
 ENCODERS |= {Transaction: (CODES[Transaction], _encode_transaction), Rules: (None, rules_to_bytes)}
 ENCODERS[ScriptCalls] = CODES[ScriptCalls], _encode_calls
+ENCODERS[commands.StreamTake] = CODES[commands.StreamTake], _encode_take
 DECODERS: dict[int | None, Any] = {code: _IN_TRANSACTIONS.get(code) for code in TYPES.keys() - ONLY_IN_TRANSACTIONS}
 DECODERS |= {CODES[Transaction]: (decode_transaction, None), None: (rules_from_bytes, None)}
 DECODERS[CODES[LongTransaction]] = _decoder(LongTransaction)

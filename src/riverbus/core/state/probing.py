@@ -24,6 +24,7 @@ from riverbus.core.state.drafts.listing_stamps import is_listing_name
 from riverbus.core.state.execute import query
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import EXPIRE_STEPS, Keyspace
+from riverbus.core.state.streams import steps
 from riverbus.core.state.streams.deliveries import candidates, foresee, measure
 from riverbus.core.state.streams.done import read_done
 from riverbus.core.state.streams.ends import reported_failure
@@ -337,6 +338,8 @@ def _stream_take(probe: _Probe, command: commands.StreamTake, channel: Channel) 
     probe.make_stream(channel)
     if reported_failure(channel) and command.again == "continue":
         probe.scratch.delete(probe.copy(channel), [channel.last_id])
+    if channel.stream is not None:
+        steps.ids_from(channel.stream.writer, command.from_step, channel)  # their deletion reads the same rows
 
 
 @_register

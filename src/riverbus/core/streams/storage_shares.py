@@ -26,6 +26,7 @@ from riverbus.core.model.rules import MEMORY
 from riverbus.core.model.shares import is_within_share
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.sessions.registry import Registry
+from riverbus.core.state.streams.steps import MARK_BYTES
 from riverbus.core.streams.ports import StreamSource
 from riverbus.core.streams.tenants import Tenant, multiple_of, refusal_of
 from riverbus.core.streams.writing import Change, Outcome
@@ -192,6 +193,8 @@ class StorageShares:
         messages = _MESSAGE_COST * len(command.bodies) + sum(map(len, command.bodies))
         if command.verb == "create":
             return [(ledger, stream + messages, False)]
+        if command.verb == "step":
+            return [(self._memory, MARK_BYTES, is_on_disk)]
         if not messages:
             return []
         producer = command.producer

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 
 from riverbus._native import Request
-from riverbus.commands import LEASE_IS_FULL, StreamVerdict, StreamWrite, StreamWritten
+from riverbus.commands import WRITER_REFUSALS, StreamVerdict, StreamWrite, StreamWritten
 from riverbus.core.streams.writing import Change
 from riverbus.limits import STREAM_PRODUCERS_MAX
 from riverbus.messages import BusError, DiskFull, OutcomeUnknown, OutOfMemory
@@ -51,7 +51,8 @@ _REFUSED = {
     StreamVerdict.STALE_SEQ: (409, "Stream-Seq is not above the last one, compared as bytes"),
     StreamVerdict.TOO_LARGE: (413, "the stream would be larger than this app's stream_bytes"),
     StreamVerdict.TOO_MANY_PRODUCERS: (413, f"a stream may have {STREAM_PRODUCERS_MAX} producers: reuse a Producer-Id"),
-    StreamVerdict.LEASE_FULL: (413, LEASE_IS_FULL),
+    **{verdict: (413, reason) for verdict, reason in WRITER_REFUSALS.items()},
+    StreamVerdict.STEP_EXISTS: (409, WRITER_REFUSALS[StreamVerdict.STEP_EXISTS]),
 }
 _DONE = StreamVerdict.DONE  # an enum lookup takes as long as a call
 

@@ -18,9 +18,10 @@ from msgspec import UNSET
 
 from riverbus import limits
 from riverbus._native import Request
-from riverbus.commands import StreamDelete, StreamTake, StreamVerdict, StreamWrite
+from riverbus.commands import WRITER_NEEDS_LEVEL, StreamDelete, StreamTake, StreamVerdict, StreamWrite
 from riverbus.core.access.tokens import bearer_of
 from riverbus.core.model.counters import WEB_FULL, WEB_REFUSED, WEB_UNSIGNED
+from riverbus.core.model.levels import ANSWER_STEPS
 from riverbus.core.ports.interfaces import Output
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.streams.ports import EventEncoder, Shared
@@ -212,8 +213,10 @@ class StreamRoutes:
         if request.method != "POST":
             raise BadRequest(400, "a request with Stream-Writer must be a POST")
         command = writers.read_request(exchange.app, key, request.headers, request.body)
+        if self._core.registry.backend.view.level < ANSWER_STEPS and writers.is_extended(command):
+            raise BadRequest(501, WRITER_NEEDS_LEVEL)
         if isinstance(command, StreamTake):
-            return command._replace(hook_channel=self._pusher.hook_channel_of(key))
+            return self._pusher.with_hooks(command)
         return command
 
     def _on_written(self, attempts: Sequence[PendingWrite[Exchange]], outcomes: Sequence[Outcome]) -> None:

@@ -15,7 +15,9 @@ from riverbus.wire.redis.row import CommandRow, row
 Parsed = TypeVar("Parsed")
 
 _TAKE = Options(
-    Option("AGAIN restart|continue"),
+    Option("AGAIN restart|continue|step"),
+    Option("STEP <name>"),
+    Option("NOMKSTREAM"),
     Option("LEASE <ms>"),
     Option("TTL <ms>"),
     Option("RETRY <ms>"),
@@ -42,7 +44,14 @@ def parse_take(args: list[bytes]) -> commands.BusTake:
     fields = _TAKE.read(args, 4)
     writer = writer_fields.read_id(args[2], "writer")
     terms = writer_fields.read_terms(args[3], fields)
-    return commands.BusTake(writable_key(args[1]), writer, terms, writer_fields.read_again(fields))
+    again = writer_fields.read_again(fields)
+    from_step = writer_fields.read_from_step(fields)
+    return commands.BusTake(writable_key(args[1]), writer, terms, again, "nomkstream" in fields, from_step)
+
+
+@_with_error_replies
+def parse_step(args: list[bytes]) -> commands.BusStep:
+    return commands.BusStep(checked_channel(args[1]), _producer(args), writer_fields.read_step(args[5]))
 
 
 @_with_error_replies
@@ -87,6 +96,8 @@ WRITERS: list[CommandRow] = [
          "Become the writer of a stream, for a first attempt or another one.", f"<key> <writer> <lease> {_TAKE.usage}"),
     _bus(parse_append, "denyoom noscript fast", "0.5.0", "O(N) over the messages",
          "Append a writer's messages, once.", f"{_PRODUCER} [<message> ...]", name="bus.append"),
+    _bus(parse_step, "denyoom noscript fast", "0.6.0", "O(N) over the answer's steps",
+         "Mark where a step of a writer's answer begins.", f"{_PRODUCER} <name>"),
     _bus(parse_end, "noscript fast", "0.5.0", "O(N) over the messages",
          "End a writer's attempt.", f"{_PRODUCER} complete|failed|cancelled [<message> ...]", name="bus.end"),
     _bus(parse_lease, "write noscript blocking", "0.5.0", "O(N) over the lease's streams",

@@ -6,7 +6,7 @@ They extend Durable Streams. Only messages are in the body, so a server that doe
 from __future__ import annotations
 
 from riverbus import limits
-from riverbus.commands import StreamTake, StreamWrite, write_of_writer
+from riverbus.commands import StreamTake, StreamWrite, write_of_step, write_of_writer
 from riverbus.messages.http_streams import LeaseRequest
 from riverbus.messages.pusher import App, BadRequest
 from riverbus.wire import writer_fields
@@ -22,20 +22,32 @@ def read_request(app: App, key: bytes, headers: Headers, body: bytes) -> StreamT
     try:
         if action == b"append":
             return _read_append(app, key, headers, body)
-        if action not in (b"take", b"renew"):
-            raise ValueError("Stream-Writer must be take, append or renew")
+        if action not in (b"take", b"take-existing", b"step", b"renew"):
+            raise ValueError("Stream-Writer must be take, take-existing, append, step or renew")
         if body:
             raise ValueError("only Stream-Writer: append has a body")
         fields = {name[len(_FIELD) :].decode(): value for name, value in headers.items() if name.startswith(_FIELD)}
+        if action == b"step":
+            producer = writer_fields.read_producer(*[headers.get(name, b"") for name in PRODUCER_HEADERS])
+            return write_of_step(key, producer, writer_fields.read_step(fields.get("step", b"")))
         lease = fields.get("lease-id", b"")
         if action == b"renew":
             return writer_fields.read_lease_request(lease, fields)
         writer = writer_fields.read_id(headers.get(b"producer-id", b""), "writer")
         ttl_ms = 1000 * app.stream_ttl_s if app.stream_ttl_s else limits.WRITER_TTL_MS_DEFAULT
         terms = writer_fields.read_terms(lease, fields, ttl_ms)
-        return StreamTake(key, writer, terms, writer_fields.read_again(fields))
+        again = writer_fields.read_again(fields)
+        from_step = writer_fields.read_from_step(fields)
+        return StreamTake(key, writer, terms, again, must_exist=action == b"take-existing", from_step=from_step)
     except ValueError as error:
         raise BadRequest(400, str(error)) from None
+
+
+def is_extended(request: StreamTake | StreamWrite | LeaseRequest) -> bool:
+    """True for a request that level 12 lacks."""
+    if isinstance(request, StreamWrite):
+        return request.verb == "step"
+    return isinstance(request, StreamTake) and request.is_extended
 
 
 def _read_append(app: App, key: bytes, headers: Headers, body: bytes) -> StreamWrite:

@@ -273,8 +273,13 @@ class BaseKeyspace(ABC):
         before = key.writer
         self.changed(key)
         key.writer = writer
-        self.entry.digest += xxh3_64_intdigest(_encode(writer))
-        is_append = before is not None and before.terms is writer.terms and before.attempt == writer.attempt
+        self.entry.digest += xxh3_64_intdigest(_encode(writer.stored))
+        is_append = (
+            before is not None
+            and before.terms is writer.terms
+            and before.attempt == writer.attempt
+            and before.steps is writer.steps
+        )
         if is_append:
             self.leases.hold(key.name, writer, self.entry.index)
             return

@@ -82,7 +82,7 @@ class DiskKeys:
         deadline = b"" if key.expire_ms == NO_EXPIRY else _DEADLINE.pack(key.flushes, key.expire_ms)
         newer: tuple[object, ...] = ()
         if key.writer is not None:
-            newer = key.created, key.http, key.marking, key.writer
+            newer = key.created, key.http, key.marking, key.writer.stored
         elif key.marking is not None:
             newer = key.created, key.http, key.marking
         elif key.created or key.http is not None:

@@ -202,7 +202,7 @@ OF_XADD = HttpState(JSON)  # holds for a stream that has none of its own
 
 @final
 class WriterState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The last attempt to write a stream (streams/attempts.py). It is stored as it is."""
+    """The last attempt to write a stream (streams/attempts.py)."""
 
     producer: StreamProducer  # its last request. The epoch is the attempt
     terms: WriterTerms  # with a lease for as long as the stream is open
@@ -211,6 +211,15 @@ class WriterState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     messages: int = 0  # with those that it continues
     last_id: MessageId = ID_MIN
     end: End = ""  # if the stream is still open, it waits for a retry
+    hooked_ends: tuple[End, ...] = ()
+    steps: bytes = b""  # their marks (streams/steps.py)
+    replaced_below: MessageId = ID_MIN  # a missing id below this may be of a step that was repeated
+
+    @property
+    def stored(self) -> tuple[object, ...]:
+        """Its fields for a record or a hash. Those that level 12 lacks are left out unless they are used."""
+        fields = msgspec.structs.astuple(self)
+        return fields if self.hooked_ends or self.steps else fields[:7]
 
     @property
     def attempt(self) -> int:
@@ -222,7 +231,7 @@ class WriterState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def memory(self) -> int:
-        own = len(self.producer.id) + len(self.terms.name) + len(self.hook_channel)
+        own = len(self.producer.id) + len(self.terms.name) + len(self.hook_channel) + len(self.steps)
         return WRITER_COST + own + PREDECESSOR_COST * len(self.predecessors) + sum(map(len, self.predecessors))
 
     @property

@@ -301,7 +301,7 @@ def _stream_fields(key: StreamKey) -> tuple[object, ...]:
     fields = key.name, key.version, key.expire_ms, key.max_deleted, key.floor, key.node_base, idmp, *counts
     revision = key.revision if key.revision > key.version else 0
     if key.writer is not None:
-        return *fields, key.is_channel, revision, key.created, key.http, key.marking, key.writer
+        return *fields, key.is_channel, revision, key.created, key.http, key.marking, key.writer.stored
     if key.marking is not None:
         return *fields, key.is_channel, revision, key.created, key.http, key.marking
     if key.created or key.http is not None:

@@ -7,7 +7,8 @@
     is complete, or was stopped         that end     that end      that end
 
 By the protocol, a closed stream never opens again. So one that is reopened becomes another incarnation, like one that
-is replaced, and refuses the offsets that it gave before. That is why no reader can join two attempts.
+is replaced, and refuses the offsets that it gave before. That is why no reader can join two attempts. The same holds
+if "continue" names a step, and so takes back the messages from there on (steps.py).
 """
 
 from __future__ import annotations
@@ -17,44 +18,53 @@ from msgspec.structs import replace
 from riverbus import limits
 from riverbus.commands import Expire, StreamProducer, StreamTake, StreamWrite
 from riverbus.commands import StreamVerdict as Verdict
+from riverbus.core.model.levels import EARLY_STOPS
 from riverbus.core.state import replies
+from riverbus.core.state.channels.history import Id
 from riverbus.core.state.keys import succession
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.commands import expire
 from riverbus.core.state.keys.key import OF_XADD, WriterState
+from riverbus.core.state.streams import steps
 from riverbus.core.state.streams.ends import reported_failure
 from riverbus.core.state.streams.http_writes import create_admitted
 from riverbus.core.state.streams.stream import COST_MAX, Found, find, lack_of_room
 from riverbus.core.state.streams.trimming import delete
 from riverbus.core.state.streams.writers import verdict_of
 from riverbus.core.state.streams.written import verdict_alone, without_stream, written
-from riverbus.messages import ErrorReply, Reply
+from riverbus.messages import ID_MAX, ErrorReply, Reply
 from riverbus.messages.http_streams import FAILURES, End
 
 
 def stream_take(space: BaseKeyspace, command: StreamTake) -> Reply:
     found = find(space, command.key)
-    if isinstance(found, ErrorReply):
+    if isinstance(found, ErrorReply) or (found is None and command.must_exist):
         return without_stream(found)
-    if found is not None and (verdict := _judge(found, command)) is not Verdict.DONE:
+    if found is not None and (verdict := _judge(found, command, space.level)) is not Verdict.DONE:
         return _reply(found, verdict)
     if space.leases.count(command.terms.lease) >= limits.LEASE_STREAMS_MAX:
         return verdict_alone(Verdict.LEASE_FULL)
     writer = _next_writer(None if found is None else found.key.writer, command)
+    if found is not None and command.from_step:
+        verdict = steps.judge_repeat(writer, command.from_step, found.channel)
+        if verdict is not Verdict.DONE:
+            return _reply(found, verdict)
     if (refusal := _lack_of_room(space, command.key, writer)) is not None:
         return refusal
     with space.entry.admitted():
         key, channel = found = _open(space, found, command)
+    if command.from_step:
+        writer = _repeat_step(space, found, writer, command.from_step)
     space.set_writer(key, replace(writer, messages=channel.length, last_id=channel.last_id))
     expire(space, Expire(key.name, command.terms.ttl_ms, is_absolute=False))
     space.event("t", "xtake", key.name)
     return _reply(found, Verdict.DONE)
 
 
-def _judge(found: Found, command: StreamTake) -> Verdict:
+def _judge(found: Found, command: StreamTake, level: int) -> Verdict:
     """Decides whether a new attempt begins on a stream that exists."""
     writer = found.key.writer
-    end = _end_of(found)
+    end = _end_of(found, level)
     if writer is not None and command.writer == writer.producer.id:
         return verdict_of(end) if end else Verdict.DUPLICATE
     if writer is not None and command.writer in writer.predecessors:
@@ -65,13 +75,13 @@ def _judge(found: Found, command: StreamTake) -> Verdict:
     return Verdict.DONE if writer is None or command.again else Verdict.TAKEN
 
 
-def _end_of(found: Found) -> End:
-    """Returns how the last attempt has ended. Without a writer, a complete stream looks like a stopped one."""
+def _end_of(found: Found, level: int) -> End:
+    """Returns how the last attempt has ended. A stream without one is complete once it is closed, as for readers."""
     key, channel = found
     if key.writer is not None:
         return key.writer.end
     if (key.http or OF_XADD).is_closed:
-        return reported_failure(channel) or "stopped"
+        return reported_failure(channel) or ("complete" if level >= EARLY_STOPS else "stopped")
     return ""
 
 
@@ -79,7 +89,11 @@ def _next_writer(before: WriterState | None, command: StreamTake) -> WriterState
     attempt = 1 if before is None else before.attempt + 1
     predecessors = () if before is None else (*before.predecessors, before.producer.id)
     producer = StreamProducer(command.writer, attempt, 0)
-    return WriterState(producer, command.terms, command.hook_channel, predecessors[-limits.WRITER_PREDECESSORS_MAX :])
+    predecessors = predecessors[-limits.WRITER_PREDECESSORS_MAX :]
+    writer = WriterState(producer, command.terms, command.hook_channel, predecessors, hooked_ends=command.hooked_ends)
+    if before is None or command.again != "continue":
+        return writer
+    return replace(writer, steps=before.steps, replaced_below=before.replaced_below)
 
 
 def _lack_of_room(space: BaseKeyspace, name: bytes, writer: WriterState) -> ErrorReply | None:
@@ -111,12 +125,31 @@ def _reopen(space: BaseKeyspace, found: Found) -> None:
     """Turns a failed stream into an open one with the same messages. That copies nothing, however long it is."""
     key, channel = found
     if reported_failure(channel):
-        delete(space, found, [channel.last_id])
-        channel.added -= 1  # or a read from 0-0 would take the stream for trimmed
-        for group in key.groups.values():
-            group.entries_read = min(group.entries_read, channel.added)
+        _take_back(space, found, [channel.last_id])
     space.set_http(key, replace(key.http or OF_XADD, is_closed=False, producers=()))
     succession.on_reopened(space, key, channel)
+
+
+def _repeat_step(space: BaseKeyspace, found: Found, writer: WriterState, name: bytes) -> WriterState:
+    """Takes back the messages from a step on, and returns the state of the writer that begins there."""
+    key, channel = found
+    if ids := steps.ids_from(writer, name, channel):
+        space.work += len(ids)
+        _take_back(space, found, ids)
+        if channel.last_id < ID_MAX:  # a reader at the new tail must differ from one that has the old last message
+            channel.last_ms, channel.last_seq = channel.last_id.next()
+        succession.on_reopened(space, key, channel)
+        writer = replace(writer, replaced_below=channel.last_id)
+    return steps.with_mark(writer, name, channel.last_id)
+
+
+def _take_back(space: BaseKeyspace, found: Found, ids: list[Id]) -> None:
+    """Deletes a stream's last entries as if they had never been added."""
+    key, channel = found
+    delete(space, found, ids)
+    channel.added -= len(ids)  # or a read from 0-0 would take the stream for trimmed
+    for group in key.groups.values():
+        group.entries_read = min(group.entries_read, channel.added)
 
 
 def _reply(found: Found, verdict: Verdict) -> bytes:

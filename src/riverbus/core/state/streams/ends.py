@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from riverbus._native import Channel
 from riverbus.commands import Hook, StreamIdle, StreamLapse, StreamProducer, WriterTerms, media_type
 from riverbus.commands.fields import encode_fields
+from riverbus.core.model.levels import EARLY_STOPS
 from riverbus.core.state.channels.history import read_range
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import OF_XADD, StreamKey, WriterState
@@ -19,11 +20,12 @@ from riverbus.core.state.streams import http_producers
 from riverbus.core.state.streams.append import append
 from riverbus.core.state.streams.stream import Found, find
 from riverbus.messages import XADD, Reply
-from riverbus.messages.http_streams import END_HOOKS, FAILURES, JSON, End
+from riverbus.messages.http_streams import END_HOOKS, FAILURES, JSON, OWN_ENDS, End
 
 _ERROR_ENTRIES = {end: encode_fields([b"streamError", end.encode()]) for end in FAILURES}
 _FAILURE_BY_ENTRY = {entry: end for end, entry in _ERROR_ENTRIES.items()}
 _RETRY_LEASE = b"retry "  # no client's lease has a space
+_NOBODY = WriterState(StreamProducer(b"", 0, 0), WriterTerms(b""), b"")  # holds the end of a stream without a writer
 
 
 def stream_lapse(space: BaseKeyspace, command: StreamLapse) -> Reply:
@@ -49,7 +51,7 @@ def stream_idle(space: BaseKeyspace, command: StreamIdle) -> Reply:
     is_unchanged = key.created == command.incarnation and channel.last_id == command.tail
     if not is_unchanged or key.writer is not None or (key.http or OF_XADD).is_closed:
         return 0
-    nobody = WriterState(StreamProducer(b"", 0, 0), WriterTerms(b""), command.hook_channel, messages=channel.length)
+    nobody = replace(_NOBODY, hook_channel=command.hook_channel, messages=channel.length)
     end_stream(space, key, nobody, "abandoned")
     return 1
 
@@ -60,6 +62,16 @@ def close(space: BaseKeyspace, key: StreamKey, closer: StreamProducer | None) ->
         space.notify_writer(key)
         _record_end(space, key, key.writer, "stopped")
     _close(space, key, closer)
+
+
+def stop(space: BaseKeyspace, found: Found) -> None:
+    """Closes a stream by a request that does nothing else. That is a Stop too if nobody has begun to write it."""
+    key, channel = found
+    awaits_writer = key.writer is None and not channel.added
+    if awaits_writer and space.level >= EARLY_STOPS:
+        end_stream(space, key, _NOBODY, "stopped")
+    else:
+        close(space, key, None)
 
 
 def fail_attempt(space: BaseKeyspace, key: StreamKey, writer: WriterState, failure: End) -> None:
@@ -92,7 +104,8 @@ def reported_failure(channel: Channel) -> End:
 def _record_end(space: BaseKeyspace, key: StreamKey, writer: WriterState, end: End) -> None:
     """Stores how the stream has ended, frees its lease, and queues the webhook."""
     space.set_writer(key, replace(writer, terms=writer.terms._replace(lease=b""), end=end))
-    if writer.hook_channel and end in END_HOOKS:
+    is_wanted = end not in OWN_ENDS or end in writer.hooked_ends
+    if writer.hook_channel and is_wanted:
         details = b'{"attempt":%d,"messages":%d}' % (writer.attempt, writer.messages)
         space.queue_hook(Hook(END_HOOKS[end], writer.hook_channel, details))
 

@@ -87,6 +87,9 @@ def _is_own(space: BaseKeyspace, key: StreamKey, channel: Channel, offset: Messa
 
     The offset is between the stream's dropped id and its last one.
     """
+    may_be_replaced = key.writer is not None and channel.dropped_id < offset < key.writer.replaced_below
+    if may_be_replaced:
+        return bool(history.read_range(channel, -1, offset, offset, 1))
     is_recent = offset > key.floor and offset >= space.store.restore_gaps.last
     if is_recent and not _may_be_of_other_log(space, key, channel, offset):
         return True

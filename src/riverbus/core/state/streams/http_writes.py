@@ -38,8 +38,12 @@ def stream_write(space: BaseKeyspace, command: StreamWrite) -> Reply:
     state, verdict, numbers = key.http or OF_XADD, Verdict.DONE, NO_PRODUCER
     if command.verb == "append":
         verdict, numbers = _judge(key, state, channel, command)
-        if verdict is Verdict.DONE and not state.is_closed and (error := _append(space, key, state, command)):
-            return error
+        if verdict is Verdict.DONE and not state.is_closed:
+            only_closes = command.closes and not command.bodies and command.producer is None
+            if only_closes:
+                ends.stop(space, found)
+            elif error := _append(space, key, state, command):
+                return error
     elif command.verb == "create":
         verdict = Verdict.EXISTS if _is_configured_as(key, state, command) else Verdict.OTHER_CONFIGURATION
     state = key.http or OF_XADD
@@ -63,7 +67,7 @@ def bus_close(space: BaseKeyspace, command: BusClose) -> Reply:
         return found or replies.NO_SUCH_KEY
     state = found.key.http or OF_XADD
     if not state.is_closed:
-        ends.close(space, found.key, None)
+        ends.stop(space, found)
     if state.ttl_s is not None:
         renew(space, found.key, state.ttl_s)
     return int(not state.is_closed)

@@ -10,10 +10,11 @@ from msgspec.structs import replace
 
 from riverbus.commands import Expire, LeaseRenew, StreamProducer, StreamWrite
 from riverbus.commands import StreamVerdict as Verdict
+from riverbus.core.state import replies
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.commands import expire
 from riverbus.core.state.keys.key import StreamKey, WriterState
-from riverbus.core.state.streams import ends, http_producers
+from riverbus.core.state.streams import ends, http_producers, steps
 from riverbus.core.state.streams.append import append
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.written import verdict_alone, written
@@ -71,6 +72,8 @@ def _append(
     if verdict is Verdict.SEQUENCE_GAP:
         ends.fail_attempt(space, key, writer, "failed")
         return verdict
+    if command.verb == "step":
+        return _mark_step(space, found, replace(writer, producer=producer), command.seq or b"")
     if bodies := command.bodies:
         if channel.retained_bytes + sum(map(len, bodies)) > command.bytes_max > 0:
             return Verdict.TOO_LARGE
@@ -81,6 +84,16 @@ def _append(
     _keep_stream(space, key, writer)
     if command.closes:
         ends.end_stream(space, key, replace(writer, producer=producer), "complete")
+    return Verdict.DONE
+
+
+def _mark_step(space: BaseKeyspace, found: Found, writer: WriterState, name: bytes) -> Verdict | ErrorReply:
+    if (verdict := steps.judge_mark(writer, name)) is not Verdict.DONE:
+        return verdict
+    if not space.admits(steps.MARK_BYTES):
+        return replies.OUT_OF_MEMORY
+    space.set_writer(found.key, steps.with_mark(writer, name, found.channel.last_id))
+    _keep_stream(space, found.key, writer)
     return Verdict.DONE
 
 
