@@ -324,7 +324,89 @@ async def test_by_xadd_no_attempts_are_joined_and_a_stop_is_noticed(stream, wire
     assert await payloads(stream) == [1, 1]
 
 
-@pytest.mark.parametrize("option", [{"again": True}, {"lease": 0.5}, {"retry_within": float("nan")}, {"name": "\n"}])
+@virtual
+async def test_a_repeated_step_is_a_restart_for_readers(stream, wire):
+    async def follow(**options):
+        shown = []
+        async for message in stream.read(on_restart=shown.clear, **options):
+            shown.append(message.payload)
+        return shown
+
+    with suppress(ZeroDivisionError):
+        async with stream.writer(retry_within=60) as answer:
+            page = asyncio.create_task(follow())
+            await answer.append("plan")
+            wire.lost = "BUS.STEP"
+            await answer.step("reply")
+            half = await answer.write("half")
+            await asyncio.sleep(2)
+            raise ZeroDivisionError
+    assert (await answer_with(stream, ["whole"], again="continue", from_step="reply")).earlier == ["plan"]
+    assert await page == await follow(since=half) == ["plan", "whole"]
+
+
+@virtual
+async def test_a_refused_step_fails_the_answer(stream, append_command):
+    async def loop():
+        async with stream.writer() as answer:
+            for number in range(2):
+                await answer.step("model")
+                await answer.append(number)
+
+    with pytest.raises(Refused, match="level 13" if append_command == "XADD" else "a name of its own"):
+        await loop()
+    assert await stream.how_ended() == "failed"
+
+
+@virtual
+async def test_a_job_that_may_not_create_leaves_an_absent_stream_so(stream, append_command):
+    with pytest.raises(StreamGone):
+        await answer_with(stream, [1], create=False)
+    await stream.create()
+    await answer_with(stream, [2], create=False)
+    assert await payloads(stream) == [2]
+
+
+@virtual
+@pytest.mark.parametrize("awaits_retry", [False, True])
+async def test_all_agree_on_a_stop_while_nobody_writes(stream, awaits_retry):
+    await stream.create()
+    if awaits_retry:
+        with pytest.raises(TypeError):
+            await answer_with(stream, [object()], retry_within=60)
+    await stream.stop()
+    answer = await answer_with(stream, map(pytest.fail, ["the model ran"]), again="restart")
+    assert (answer.end, answer.is_stopped, await stream.how_ended()) == ("stopped", True, "stopped")
+
+
+@virtual
+@pytest.mark.parametrize("fails", [False, True])
+async def test_all_agree_on_a_stop_just_before_the_end(stream, fails):
+    with suppress(ZeroDivisionError):
+        async with stream.writer() as answer:
+            await answer.pipe([1, 2])
+            await stream.stop()
+            if fails:
+                raise ZeroDivisionError
+    assert (answer.end, answer.is_stopped, await stream.how_ended()) == ("stopped", True, "stopped")
+
+
+@virtual
+async def test_all_agree_on_an_answer_that_xadd_has_completed(stream, wire):
+    wire.refused["BUS.TAKE"] = "NOPERM no"
+    await answer_with(stream, [1])
+    wire.refused.clear()
+    assert (await answer_with(stream, [2])).end == await stream.how_ended() == "complete"
+
+
+@virtual
+async def test_all_agree_on_an_empty_answer(stream, append_command):
+    assert (await answer_with(stream, [])).end == await stream.how_ended() == "complete"
+
+
+@pytest.mark.parametrize(
+    "option", [{"again": True}, {"from_step": "a"}, {"lease": 0.5}, {"retry_within": float("nan")}, {"name": "\n"}]
+)
 def test_a_bad_option_is_named_at_once(option):
     with pytest.raises(ValueError, match=next(iter(option))):
         riverbus.connect().stream("a").writer(**option)

@@ -5,6 +5,7 @@ Once this level is released, never change them: its stored set was made of them.
 
 from __future__ import annotations
 
+from riverbus import commands as c
 from riverbus.commands import (
     Exec,
     GetString,
@@ -21,6 +22,8 @@ from riverbus.commands import (
 )
 from riverbus.messages import PUBLISH
 from riverbus.messages.peer import AskPromise, AskReadIndex, FlushTime, Promised, ReadIndexAnswer, ReleasePromise
+from tests.golden import level_12
+from tests.golden.level_9 import FLUSH
 
 _WRITES = Increase(b"sequenced", 1), Publish(b"sequenced:room", PUBLISH, [b"one", b"two"], "receivers")
 _STEPS = (
@@ -46,5 +49,27 @@ FRAMES_OF_13 = (
 )
 
 
+def _answers(place):
+    """Returns the entries of an answer whose second step is repeated, and of one that is stopped before its writer."""
+    key, early = level_12.key_of(place, b"steps"), level_12.key_of(place, b"early")
+    terms = c.WriterTerms(b"lease of steps", 20_000, 86_400_000)
+    take = c.StreamTake(key, b"w1", terms, "continue", b"1:hooked", hooked_ends=("complete", "failed"))
+    first = [c.StreamProducer(b"w1", 1, number) for number in range(5)]
+    return (
+        take._replace(must_exist=True),
+        take,
+        c.write_of_writer(key, first[1], (c.stream_entry(b"1"),), ""),
+        c.write_of_step(key, first[2], b"second"),
+        c.write_of_writer(key, first[3], (c.stream_entry(b"2"),), ""),
+        c.write_of_writer(key, first[4], (), "failed"),
+        FLUSH,
+        take._replace(writer=b"w2", must_exist=True, from_step=b"second"),
+        c.write_of_writer(key, c.StreamProducer(b"w2", 2, 1), (c.stream_entry(b"3"),), "complete"),
+        c.StreamWrite(early, "create", content_type=b"application/json"),
+        c.BusClose(early),
+    )
+
+
 def entries_of_13(first_index):
-    return LevelSet(13), SEQUENCE, [Transaction((), _WRITES, drafted_for=first_index + 2), _ANSWERS]
+    drafted = [Transaction((), _WRITES, drafted_for=first_index + 2), _ANSWERS]
+    return LevelSet(13), SEQUENCE, drafted, *_answers(b"memory"), *_answers(b"disk")

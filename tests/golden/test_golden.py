@@ -258,6 +258,16 @@ def test_stored_libraries_have_their_code_and_functions(tmp_path: Path) -> None:
         assert [each.library for each in machine.keyspace.tables.scripts.libraries.by_name.values()] == LIBRARIES
 
 
+def test_stored_answers_have_their_steps_and_early_stops(tmp_path: Path) -> None:
+    stored = Path(__file__).with_name("level-13")
+    space = snapshot_of(stored, volume_of(stored, tmp_path)).keyspace
+    assert [hook.name for _, hook in space.tables.hooks.after(0)][-4:] == ["stream_failed", "stream_complete"] * 2
+    for place in level_12.PLACES:
+        writer = space.find(level_12.key_of(place, b"steps")).writer
+        assert (writer.attempt, writer.messages, len(writer.steps)) == (2, 2, 24)
+        assert space.find(level_12.key_of(place, b"early")).writer.end == "stopped"
+
+
 def test_stored_answers_have_their_attempts_ends_leases_and_hooks(tmp_path: Path) -> None:
     stored = Path(__file__).with_name("level-12")
     with (stored / "data.backup").open("rb") as file:

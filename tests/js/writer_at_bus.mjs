@@ -194,7 +194,7 @@ scenario("a Stop ends the connections of silent models", async (url) => {
 
 scenario("a pipe that fails early fails the answer, unless it is awaited", async (url) => {
   const ignore = () => {};
-  for (const leave of [ignore, (piping) => piping.catch(ignore), (piping) => piping.finally(ignore)]) {
+  for (const leave of [ignore, (piping) => piping.catch(ignore), (piping) => piping.finally(ignore).catch(ignore)]) {
     async function run(answer) {
       leave(answer.pipe(brokenModel()));
       await new Promise(setImmediate);

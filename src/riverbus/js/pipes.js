@@ -29,14 +29,14 @@ export class Pipes {
 
 /** Makes a promise, and those that are chained to it, report when something waits for both of their outcomes. */
 function watched(promise, onAwait) {
-  const plain = handled(promise.then())
+  const plain = () => Promise.prototype.then.call(promise)
   return Object.assign(promise, {
     constructor: Object, // `await` calls `then` only if this is not Promise
     then(onValue, onError) {
       if (onValue && onError) onAwait()
-      return watched(plain.then(onValue, onError), onAwait)
+      return watched(plain().then(onValue, onError), onAwait)
     },
-    finally: (onEnd) => watched(plain.finally(onEnd), onAwait),
+    finally: (onEnd) => watched(plain().finally(onEnd), onAwait),
   })
 }
 

@@ -25,7 +25,7 @@ nginx.ingress.kubernetes.io/proxy-connect-timeout: "1"
 nginx.ingress.kubernetes.io/proxy-read-timeout: "60"
 nginx.ingress.kubernetes.io/proxy-send-timeout: "60"
 nginx.ingress.kubernetes.io/proxy-next-upstream: error timeout
-nginx.ingress.kubernetes.io/proxy-body-size: 4m
+nginx.ingress.kubernetes.io/proxy-body-size: 8m
 nginx.ingress.kubernetes.io/proxy-buffering: "off"
 nginx.ingress.kubernetes.io/enable-access-log: "false" # its lines have the query, which may hold a token
 {{- end }}

@@ -36,6 +36,7 @@ class XaddAttempt(WritingAttempt):
         self.idle_s = min(self.idle_s, _POLL_S)
         self._last_id = ID_MIN
         self._renewed_at = asyncio.get_running_loop().time()
+        self._has_written = False
         # A batch that is repeated goes on from here.
         self._stored_count = 0
         self._unanswered_id: MessageId | None = None
@@ -62,6 +63,7 @@ class XaddAttempt(WritingAttempt):
         for message in messages[self._stored_count :]:
             await self._append(DATA, message)
             self._stored_count += 1
+            self._has_written = True
         if is_last:
             await self._complete()
         elif not messages:
@@ -83,12 +85,18 @@ class XaddAttempt(WritingAttempt):
         page = await self.link.read(b"LAST", b"1")
         if page[b"entries"]:
             raise self._taken()
+        if not await self._create_claim():
+            raise self._taken()
+
+    async def _create_claim(self) -> bool:
+        """Creates the group that shows a writer. False if it exists."""
         try:
             await self.link.run(Retry.ONCE, b"XGROUP", b"CREATE", self.link.key, _CLAIM, b"$")
         except Refused as error:
             if error.code == "BUSYGROUP":
-                raise self._taken() from None
+                return False
             raise
+        return True
 
     def _taken(self) -> StreamTaken:
         return StreamTaken(
@@ -99,6 +107,8 @@ class XaddAttempt(WritingAttempt):
     async def _complete(self) -> None:
         if not self._is_closing:
             await self._check_open()  # BUS.CLOSE can't report a Stop: its own first try may have closed the stream
+            if not self._has_written:
+                await self._create_claim()  # or the close would count as a Stop before any writer
         self._is_closing = True
         await self.link.close()
         self.end = "complete"

@@ -67,7 +67,7 @@ def close(space: BaseKeyspace, key: StreamKey, closer: StreamProducer | None) ->
 def stop(space: BaseKeyspace, found: Found) -> None:
     """Closes a stream by a request that does nothing else. That is a Stop too if nobody has begun to write it."""
     key, channel = found
-    awaits_writer = key.writer is None and not channel.added
+    awaits_writer = key.writer is None and not channel.added and not key.groups  # a writer by XADD claims by a group
     if awaits_writer and space.level >= EARLY_STOPS:
         end_stream(space, key, _NOBODY, "stopped")
     else:
