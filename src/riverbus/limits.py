@@ -636,6 +636,9 @@ SHARE_SAMPLES = 2048  # sampled writes for a full budget: a user's share is know
 STREAM_JSON_DEPTH_MAX = 256  # of a message: every parser on its way has room for so many levels
 STREAM_EVENT_BYTES = 128 * KIB  # of the entries in one event: a reader that stops reading holds one or two of them
 STREAM_LONG_POLL_S = 20.0  # proxies wait 30 s or more for a response
+STREAM_BATCH_READS_MAX = 100  # the streams of one batch read, whose readers all start in one step
+STREAM_BATCH_BYTES_MAX = 256 * KIB  # of its body, which is read before any token is checked: 2.5 KiB for each read
+STREAM_BATCH_GRACE_S = 1.0  # how long its first result waits for the others: an edge's round trip, but no election
 STREAM_EVENTS_S = 60.0  # an event stream ends then, as the protocol advises, and its client may move to another node
 STREAM_RETRY_S = 0.1  # the pause before a request tries its shard again: short beside an election
 

@@ -26,6 +26,7 @@ SEEN = {
     "early": ["Hi", "complete"],
     "continued": ["AbortError", "Hel", ["Hel"], "complete"],
     "pages": ["b", "c", "d"],
+    "many": [[letter, "complete"] for letter in "abc"],
     "presence": ["Zoë 🙂", {"text": "Hi"}],
 }
 
@@ -41,3 +42,4 @@ async def test_an_app_sees_the_same_by_long_polls_as_by_events(tmp_path):
             report = json.loads(await asyncio.to_thread(run, project, *command))
             assert report["seen"] == SEEN, platform
             assert report["liveModes"] == [mode], platform
+            assert report["hasBatchReads"] == (platform != "standard"), platform

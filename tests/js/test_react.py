@@ -4,7 +4,7 @@ import asyncio
 import json
 import shutil
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -15,8 +15,9 @@ import pytest
 from riverbus import Bus
 from tests.browser.chromium import CHROMIUM, Tab, chromium
 from tests.docs.guides import block
+from tests.js.relay import counting_relay
 from tests.js.test_package import APP, CONFIG, INSTALLED, run
-from tests.kit.cluster import running
+from tests.kit.cluster import running, until
 from tests.kit.deadlines import within
 from tests.kit.identity_provider import IdentityProvider, identity_provider, needs_provider
 from tests.kit.js import link_modules
@@ -142,6 +143,45 @@ async def a_new_token_and_a_restart_overcome_errors(site):
     assert await site.tab.run("[answer.attempt, answer.error]") == [2, None]
 
 
+async def ten_live_and_twenty_finished_answers_share_two_connections(site):
+    live, finished = [f"live{n}" for n in range(10)], [f"finished{n}" for n in range(20)]
+
+    async def show(names):
+        url = f"{relay.url}/streams/app-key/ann/"
+        items = [{"name": name, "url": url + name, "token": tokens[name]} for name in names]
+        await site.tab.run(f"list({json.dumps(items)})")
+
+    async def have(names, state, text):
+        is_right = f"answers[name].state === {state!r} && answers[name].messages.join('') === name + {text!r}"
+        await site.tab.until(f"{names}.every((name) => {is_right})")
+
+    tokens = {name: APP.token(read=f"ann/{name}", stop=f"ann/{name}") for name in live + finished}
+    tokens["refused"] = APP.token(read="other")
+    for name in finished:
+        async with site.writer(name) as answer:
+            await answer.append(name)
+    async with counting_relay(site.bus_url) as relay, AsyncExitStack() as stack:
+        writers = [await stack.enter_async_context(site.writer(name)) for name in live]
+        await asyncio.gather(*(writer.write(name) for writer, name in zip(writers, live, strict=True)))
+        await show(live[:2])
+        await until(lambda: sum(b"live=sse" in line for line in relay.requests if line[:3] == b"GET") == 2, "events")
+        await show(live)
+        await have(live, "streaming", "")
+        await show([*finished, *live, "refused"])
+        await have(finished, "complete", "")
+        await site.tab.until("answers.refused.error?.status === 403")
+        await asyncio.gather(*(writer.write("!") for writer in writers))
+        await have(live, "streaming", "!")
+        assert len(relay.busy) <= 2
+        assert not [line for line in relay.requests if b"finished" in line]
+
+        assert await site.tab.run("answers.live9.stop()") is True
+        await have(live[9:], "stopped", "!")
+        assert len(relay.busy) <= 2
+        await stack.aclose()
+        await have(live[:9], "complete", "!")
+
+
 async def a_ban_and_unmounting_end_the_reading(site):
     async with site.writer("last") as answer:
         await answer.write("a")
@@ -181,5 +221,6 @@ async def test_a_page_shows_history_and_answers_with_a_providers_token(tmp_path)
                 await renders_cost_no_request_and_a_hidden_component_continues(site)
                 await another_url_begins_empty_and_many_messages_share_a_render(site)
                 await a_new_token_and_a_restart_overcome_errors(site)
+                await ten_live_and_twenty_finished_answers_share_two_connections(site)
                 await a_ban_and_unmounting_end_the_reading(site)
                 assert tab.errors == []

@@ -23,7 +23,7 @@ export function batchOfPage({ status, headers }, text) {
     cursor: headers.get('stream-cursor'),
     isAtTail: headers.has('stream-up-to-date'),
     isLast,
-    attempt: Number(headers.get('stream-attempt')),
+    attempt: Number(headers.get('stream-attempt') ?? 0),
     end: (isLast && headers.get('stream-end')) || undefined,
   }
 }

@@ -1,5 +1,6 @@
 /**
  * A reader's requests up to their first failure: plain reads to the tail, and then server-sent events or long polls.
+ * While its page has more than two readers, it takes part in their batch reads instead (pool.js).
  *
  * A plain read shows whether `fetch` streams. An event stream could not: React Native's `fetch` returns a response
  * only when its body has ended. The protocol's official client is not used, because even its long polls need
@@ -9,21 +10,29 @@
 import { EventDecoder, batchOfPage } from './batches.js'
 import { notAStream, readUrl, responseError } from './http.js'
 import { abort, throwIfAborted, unlessAborted } from './platform.js'
-import { ENDED, StreamError, isResponse } from './retries.js'
+import { poolOf } from './pool.js'
+import { ENDED, StreamError, isResponse, sleep } from './retries.js'
 
 const SILENCE_MS_MAX = 30000 // a node sends a comment every 10 s, and a request may wait 20 s for a leader or a message
 const EMPTY_POLL_MS_MIN = 1000 // a node that drains answers at once, and must not be asked again without a pause
+const POLL_PAUSE_MS_MIN = 100 // between plain reads at the tail, where batch reads don't work
+const POLL_PAUSE_MS_MAX = 2000
+export const DISPLACED = new Error('other readers need the connection') // no failure: go on at once
 
 export class Connection {
   #source
   #signal
+  #pool
   #aborter = new AbortController()
   #timer
   #isAnswered = false
   #awaitsFirstEvent = false
+  #hasReadAlone = false // so it knows whether `fetch` streams
+  #hasLiveRequest = false
+  #pollPauseMs = POLL_PAUSE_MS_MIN
   #leave = () => this.#end(ENDED)
 
-  /** `source` has `url`, `credential` and `fetch`. Its `mustPoll` tells later connections what this one has learned. */
+  /** `source` has `url`, `credential` and `fetch`. `mustPoll` and `mustAskAlone` in it are notes for later connections. */
   constructor(source, signal) {
     this.#source = source
     this.#signal = signal
@@ -35,11 +44,14 @@ export class Connection {
   async *read(offset) {
     globalThis.document?.addEventListener?.('visibilitychange', this.#leave)
     try {
+      this.#pool = poolOf(this.#source.url)
+      this.#pool.join(this.#aborter.signal, () => this.#hasLiveRequest && this.#end(DISPLACED))
       let position = { offset, isAtTail: false }
       for (;;) {
         for await (const batch of this.#batchesAfter(position)) {
           this.#isAnswered = true
           this.#awaitsFirstEvent = false
+          if (batch.messages.length) this.#pollPauseMs = POLL_PAUSE_MS_MIN
           position = batch
           yield batch
           if (batch.isLast) return
@@ -54,10 +66,11 @@ export class Connection {
     }
   }
 
-  /** Closes the stream. */
+  /** Closes the stream. It does not wait for the pool. */
   async close() {
     try {
-      const { headers } = await this.#request('POST', this.#source.url, { 'Stream-Closed': 'true' })
+      const closing = { 'Stream-Closed': 'true', ...(await this.#authorization()) }
+      const { headers } = await this.#request('POST', this.#source.url, closing)
       if (!headers.has('stream-next-offset')) throw notAStream()
     } finally {
       this.#leave()
@@ -65,13 +78,43 @@ export class Connection {
   }
 
   /** Yields the batches of one request. */
-  async *#batchesAfter({ offset, cursor, isAtTail }) {
+  async *#batchesAfter(position) {
     // A browser has only six connections to a host. A hidden tab waits until it is shown, or the silence is too long.
-    if (isAtTail && globalThis.document?.hidden) await this.#wait(new Promise(() => {}))
-    const live = isAtTail && (this.#source.mustPoll ? 'long-poll' : 'sse')
+    if (position.isAtTail && globalThis.document?.hidden) await this.#wait(new Promise(() => {}))
+    const headers = await this.#authorization()
+    if (this.#pool.isCrowded && !this.#source.mustAskAlone) {
+      const batch = await this.#readWithOthers(position)
+      if (batch) return yield batch
+      if (position.isAtTail) await this.#pauseBeforePoll()
+    }
+    yield* this.#readAlone(position, headers)
+  }
+
+  /** Returns the stream's part of a batch read, or nothing if that can't serve it. */
+  async #readWithOthers({ offset, isAtTail }) {
+    const { url, credential, fetch } = this.#source
+    const read = { url, offset, isAtTail, token: credential.text, fetch }
+    this.#source.mustAskAlone = true // unless this works: so a broken `fetch` or a huge message spoils only one request
+    const response = await this.#pool.readInBatch(read, this.#aborter.signal)
+    if (!response) return undefined
+    this.#source.mustAskAlone = false
+    if (response.status >= 400) throw responseError(response, response.body)
+    return batchOfPage(response, response.body)
+  }
+
+  async #pauseBeforePoll() {
+    await sleep(this.#pollPauseMs, this.#aborter.signal)
+    this.#pollPauseMs = Math.min(2 * this.#pollPauseMs, POLL_PAUSE_MS_MAX)
+  }
+
+  /** Yields the batches of a request for this stream alone. */
+  async *#readAlone({ offset, cursor, isAtTail }, headers) {
+    const release = await this.#pool.acquire(this.#aborter.signal)
+    this.#hasLiveRequest = isAtTail && this.#hasReadAlone && !this.#pool.isCrowded
+    const live = this.#hasLiveRequest && (this.#source.mustPoll ? 'long-poll' : 'sse')
     this.#awaitsFirstEvent = live === 'sse'
     const askedAt = performance.now()
-    const response = await this.#request('GET', readUrl(this.#source.url, { offset, live, cursor }))
+    const response = await this.#request('GET', readUrl(this.#source.url, { offset, live, cursor }), headers)
     const hasEvents = live === 'sse' && response.headers.get('content-type')?.startsWith('text/event-stream')
     if (hasEvents) {
       const decoder = new EventDecoder(response)
@@ -80,18 +123,29 @@ export class Connection {
     }
     let page = ''
     for await (const text of this.#textsOf(response)) page += text
+    release()
+    this.#hasLiveRequest = false
+    this.#hasReadAlone = true
+    this.#source.mustAskAlone = false
     const batch = batchOfPage(response, page)
     const wasCutShort = live && !batch.messages.length && performance.now() - askedAt < EMPTY_POLL_MS_MIN
     yield batch
     if (wasCutShort) throw ENDED
   }
 
+  /** Returns the headers with the reader's token, which it may have to fetch. */
+  async #authorization() {
+    throwIfAborted(this.#aborter.signal)
+    const headers = await this.#wait(this.#source.credential.headers())
+    this.#restartTimer()
+    return headers
+  }
+
   /** Returns a successful response. */
-  async #request(method, url, moreHeaders) {
-    const { credential, fetch } = this.#source
+  async #request(method, url, headers) {
+    const { fetch } = this.#source
     const { signal } = this.#aborter
     throwIfAborted(signal)
-    const headers = { ...moreHeaders, ...(await this.#wait(credential.headers())) }
     this.#restartTimer()
     const response = await this.#wait(fetch(url, { method, headers, signal }))
     if (!response.ok) throw responseError(response, await this.#wait(response.text()))

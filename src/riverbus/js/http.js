@@ -8,6 +8,8 @@
 import { StreamError } from './retries.js'
 
 const ABSOLUTE = /^https?:\/\/([^/?#]+)/i
+const APP_AND_NAME = /^(https?:\/\/[^/?]+[^?]*?(?:\/streams)+\/[^/?]+\/)([^?]+)/i // a proxy's prefix may be /streams
+const URL_TOKEN = /\?(?:.*&)?token=([^&]+)/
 const READ_PARAMETER = /^(offset|live|cursor)(=|$)/
 
 /** Returns a stream's absolute URL, without a fragment. Throws if no request to it could succeed. */
@@ -21,6 +23,12 @@ export function addressOf(url) {
   if (host.includes('@')) throw new TypeError("a stream's URL has no user or password: pass a token")
   new URL(address) // throws for a malformed host or port
   return address
+}
+
+/** Splits a stream's address. Where a proxy hides `/streams/KEY/`, the origin stands for the app, and there is no name. */
+export function partsOf(address) {
+  const [, appUrl, name] = APP_AND_NAME.exec(address) ?? []
+  return { appUrl: appUrl ?? ABSOLUTE.exec(address)[0], name, urlToken: URL_TOKEN.exec(address)?.[1] }
 }
 
 /** Returns the URL of a read. Parameters without a value are left out, and those of others, such as `token`, stay. */

@@ -119,7 +119,7 @@ export function isResponse(error) {
 }
 
 /** Returns whether the same request may get another status later. 501 and 505 say that a server lacks a feature. */
-function isTemporary(status) {
+export function isTemporary(status) {
   return status < 500 ? [408, 429].includes(status) : ![501, 505].includes(status)
 }
 

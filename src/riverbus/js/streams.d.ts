@@ -10,7 +10,7 @@ export type StreamEnd = 'complete' | 'stopped' | 'failed' | 'cancelled' | 'aband
 /** What a reader needs of `fetch`. */
 export type Fetch = (
   url: string,
-  init: { method: string; headers: Record<string, string>; signal: AbortSignal },
+  init: { method: string; headers: Record<string, string>; body?: string; signal: AbortSignal },
 ) => Promise<Pick<Response, 'ok' | 'status' | 'headers' | 'text'>>
 
 export type ReadOptions = Start & {

@@ -5,7 +5,7 @@
  * to another connection from the last batch's offset, or to an error.
  */
 
-import { Connection } from './connection.js'
+import { Connection, DISPLACED } from './connection.js'
 import { addressOf, checkedFetch } from './http.js'
 import { ASYNC_ITERATOR, throwIfAborted } from './platform.js'
 import { Credential, RETRY_MS_DEFAULT, Retries, StreamError, isResponse } from './retries.js'
@@ -132,7 +132,7 @@ class StreamReader {
         }
       } catch (error) {
         if (this.#mayRestartAfter(error)) await this.#restart(Number(error.headers['stream-attempt']))
-        else await retries.after(error)
+        else if (error !== DISPLACED) await retries.after(error)
       }
     }
   }

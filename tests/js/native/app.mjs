@@ -6,7 +6,7 @@ import { createStream, readStream, resumable, withHistory, withToken, writeStrea
 
 globalThis.AbortController ??= NativeAbortController;
 const liveModes = new Set();
-let token, port, onLive;
+let token, port, onLive, hasBatchReads;
 
 function watchedFetch(url, init) {
   const [, mode] = /live=([\w-]+)/.exec(url) ?? [];
@@ -89,6 +89,17 @@ const scenarios = {
     return seen;
   },
 
+  async many(url) {
+    const urls = [..."abc"].map((letter) => url + letter);
+    for (const each of urls) await createStream(each, { token });
+    const methods = new Set();
+    const noting = (to, init) => methods.add(init.method) && (globalThis.streamingFetch ?? fetch)(to, init);
+    const reading = urls.map((each) => read(each, { fetch: noting }));
+    for (const each of urls) await write(each, (answer) => answer.append(each.slice(-1)));
+    hasBatchReads = methods.has("POST");
+    return Promise.all(reading);
+  },
+
   async presence() {
     const Pusher = pusherModule.Pusher ?? pusherModule;
     const pusher = new Pusher("app-key", { cluster: "-", wsHost: "127.0.0.1", wsPort: port, forceTLS: false, enabledTransports: ["ws"] });
@@ -106,5 +117,5 @@ export async function run(given) {
   for (const [name, scenario] of Object.entries(scenarios)) {
     seen[name] = await scenario(`http://127.0.0.1:${port}/streams/app-key/${given.platform}/${name}`);
   }
-  return { seen, liveModes: [...liveModes] };
+  return { seen, hasBatchReads, liveModes: [...liveModes] };
 }

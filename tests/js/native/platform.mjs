@@ -38,7 +38,7 @@ function streamingFetch(url, { signal, ...init }) {
 }
 
 const common = { setTimeout, clearTimeout, setInterval, clearInterval, performance, console, atob, Blob, TextEncoder, WebSocket };
-const native = { ...common, URL: PartialUrl, XMLHttpRequest: TextRequest };
+const native = { ...common, navigator: { product: "ReactNative" }, URL: PartialUrl, XMLHttpRequest: TextRequest };
 const globals = {
   standard: { ...common, URL, fetch, TextDecoder, AbortController, DOMException, crypto },
   "react-native": native,

@@ -38,4 +38,15 @@ function probe({ mode = "visible", ...props }) {
   flushSync(() => root.render(<StrictMode><Activity mode={mode}><Probe {...props} /></Activity></StrictMode>));
 }
 
-Object.assign(window, { hydrate, probe, renders, requests, unmount: () => root.unmount() });
+const answers = {}; // the hook's latest result, by name
+
+function Listed({ name, url, token }) {
+  answers[name] = useAnswer(url, { token });
+}
+
+/** Renders a component for each answer. */
+function list(items) {
+  flushSync(() => root.render(<StrictMode>{items.map((item) => <Listed key={item.name} {...item} />)}</StrictMode>));
+}
+
+Object.assign(window, { answers, list, hydrate, probe, renders, requests, unmount: () => root.unmount() });

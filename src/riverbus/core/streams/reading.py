@@ -50,6 +50,7 @@ class StreamRead(msgspec.Struct):
     origin: str = ""  # of a browser
     mark: int = NO_MARK  # of the offset `after`
     tenant: Tenant | None = None  # the user whose share a live reader counts for
+    page_bytes: int = 0  # if less than its kind of reader takes
 
     @property
     def user(self) -> str:
@@ -78,7 +79,7 @@ class PageReader:
         self.service, self.read, self.renews = service, read, renews
         self.client: ReadClient | None = client  # until it has its response
         self.backend = service.pusher.registry.backend
-        self.query = ReadStream(read.key, read.after, None, self.page_bytes)
+        self.query = ReadStream(read.key, read.after, None, read.page_bytes or self.page_bytes)
 
     def fetch(self) -> None:
         self._asked_at = self.backend.time()

@@ -2,8 +2,8 @@
 
 https://github.com/durable-streams/durable-streams/blob/main/PROTOCOL.md
 
-A request is authorized before its body is read, and whether or not its stream exists. The query may hold a token, so it
-appears in no response and no log. The writes of one poll are one batch. core/streams/ decides everything else.
+A request for a stream is authorized before its body is read, and whether or not the stream exists. The query may hold a
+token, so it appears in no response and no log. The writes of one poll are one batch. core/streams/ decides the rest.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from riverbus.core.streams.ports import EventEncoder, Shared
 from riverbus.core.streams.reading import LiveReader, StreamRead
 from riverbus.core.streams.service import MissingRight
 from riverbus.core.streams.storage_shares import StorageShares
-from riverbus.core.streams.tenants import Tenant, may_wait, refusal_of, tenants_of
+from riverbus.core.streams.tenants import may_wait, refusal_of, tenants_of
 from riverbus.core.streams.writing import Change, Outcome, PendingWrite, Writes
 from riverbus.messages import BusError
 from riverbus.messages.http_streams import NOW, LeaseRequest, StreamPage
@@ -49,6 +49,7 @@ from riverbus.runtime.pusher.dispatch import (
 )
 from riverbus.runtime.pusher.responses import EVENT_STREAM, Response
 from riverbus.runtime.streams import responses
+from riverbus.runtime.streams.batch_reads import BatchReads
 from riverbus.runtime.streams.writers import Renewals, response_of
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
@@ -60,6 +61,7 @@ from riverbus.wire.streams.requests import ENDED
 FOLDER = "/streams/"
 NO_APP = responses.text(404, "there is no app with this key: streams are at /streams/KEY/NAME")
 _PATH = "/streams/{key}/{name}"
+_APP_PATH = "/streams/{key}/"
 _WRONG_METHOD = responses.text(405, "a stream does not allow this method", f"allow: {', '.join(responses.METHODS)}")
 _DESTINATIONS = (b"empty", b"document")  # of `fetch` and `EventSource`; and of a link, which only downloads
 # How long an `EventSource` waits before it comes back, each for its own time. The first may interrupt an answer.
@@ -108,6 +110,9 @@ class StreamRoutes:
         body_max = limits.STREAM_BODY_BYTES_MAX
         writes = Route(_PATH, (), self._write, body_max, self._authorize, None, True, responses.failure, waits=2)
         self._routes = {method: reads if method in GET else writes for method in responses.METHODS}
+        self._batches = BatchReads(core, self._admit, server.weigh)
+        begin, batch_max = one_by_one(self._batches.begin), limits.STREAM_BATCH_BYTES_MAX
+        self._batch_route = Route(_APP_PATH, (), begin, batch_max, self._authorize, failure=responses.failure, waits=2)
         self._wrong_method = Route(_PATH, (), one_by_one(lambda _: _WRONG_METHOD))
 
     def find(self, request: Request) -> Target | None:
@@ -119,6 +124,8 @@ class StreamRoutes:
         while (at := path.find(FOLDER, at + 1)) >= 0 and (not at or is_prefix(path[:at])):
             key, _, name = path[at + len(FOLDER) :].partition("/")
             if key in self._pusher.apps:
+                if not name and request.method == "POST":
+                    return Target(self._batch_route, params={"key": key})
                 return Target(self._routes.get(request.method, self._wrong_method), params={"key": key, "name": name})
         return None
 
@@ -129,6 +136,7 @@ class StreamRoutes:
         """
         self.server.turn.enter()
         self._renewals.end_all()
+        self._batches.hurry_all()
         for client in list(self.waiting):
             if client.reader is not None:
                 client.reader.hurry()
@@ -149,6 +157,8 @@ class StreamRoutes:
             raise BadRequest(403, refusal.message)
         if headers.get(b"sec-fetch-dest", b"empty") not in _DESTINATIONS:
             raise BadRequest(403, "a stream is no script, style, image or frame: read it by fetch or EventSource")
+        if exchange.target.route is self._batch_route:
+            return  # its names and tokens are in its body
         (name, key), writes = requests.read_name(app, params["name"]), request.method not in GET
         query = requests.read_query(request.query) if request.query else {}
         bearer = bearer_of(headers.get(b"authorization", b""))
@@ -270,10 +280,8 @@ class StreamRoutes:
             return None
         address = str(self.server.address_of(exchange))
         read = StreamRead(exchange.app, key, after, grant, cursor, address, request.header(b"origin"), mark)
-        if read.user and read.app.stream_shares is not False:  # a token without a user may be that of a whole audience
-            read.tenant = read.app.id, read.user
         try:
-            self._admit(exchange, address, read.tenant, is_new=live == "sse")
+            self._admit(exchange, read, is_new=live == "sse")
             client.hold(streams.follow(read, client, as_events=live == "sse"))
         except (BadRequest, BusError) as error:
             client.fail(error)
@@ -281,18 +289,20 @@ class StreamRoutes:
             client.reader.hurry()
         return None
 
-    def _admit(self, exchange: Exchange, address: str, tenant: Tenant | None, is_new: bool) -> None:
-        """Raises BadRequest if there is no room for another live reader. Each counts as a connection of its app."""
+    def _admit(self, exchange: Exchange, read: StreamRead, is_new: bool = False) -> None:
+        """Sets a live reader's tenant, or raises BadRequest if there is no room. It counts as a connection."""
+        if read.user and read.app.stream_shares is not False:  # a token without a user may be that of a whole audience
+            read.tenant = read.app.id, read.user
         if are_short():
             self._count_refusal(WEB_FULL, exchange)
             exchange.request.keep_alive = False
             raise BadRequest(503, "this node is at its connection limit")
-        if refusal := self._pusher.crowd(exchange.app, address, self.server.web_clients_max, is_new):
+        if refusal := self._pusher.crowd(read.app, read.address, self.server.web_clients_max, is_new):
             raise BadRequest(429, refusal.message)
         free = self.server.web_clients_max - self._pusher.connection_count
-        if tenant and not may_wait(self._core.streams.live_readers, tenant, free):
+        if read.tenant and not may_wait(self._core.streams.live_readers, read.tenant, free):
             self._count_refusal(WEB_FULL, exchange)
-            raise BadRequest(429, refusal_of(tenant, "this node's connections"))
+            raise BadRequest(429, refusal_of(read.tenant, "this node's connections"))
 
 
 class _Get:
