@@ -16,7 +16,7 @@ from riverbus.client.commander import Retry
 from riverbus.client.stream_json import DATA, ERROR
 from riverbus.client.stream_link import Page, StreamEnd, StreamLink
 from riverbus.client.values import Refused, StreamFailed, StreamTaken, id_from_bytes
-from riverbus.client.writing.attempt import WriterOptions, WritingAttempt
+from riverbus.client.writing.attempt import WriterOptions, WritingAttempt, lack_of_steps
 from riverbus.messages import ID_MIN, MessageId
 
 _RENEWALS_PER_TTL = 8
@@ -36,13 +36,19 @@ class XaddAttempt(WritingAttempt):
         self.idle_s = min(self.idle_s, _POLL_S)
         self._last_id = ID_MIN
         self._renewed_at = asyncio.get_running_loop().time()
+        self._has_written = False
         # A batch that is repeated goes on from here.
         self._stored_count = 0
         self._unanswered_id: MessageId | None = None
         self._is_closing = False
 
     async def take(self, probe: Callable[[], None]) -> None:
-        await self.link.create()
+        if self.options.from_step is not None:
+            raise lack_of_steps()
+        if self.options.create:
+            await self.link.create()
+        else:
+            await self.link.run(Retry.READ, *self.link.expire_command)
         try:
             page = await self._check_open()
         except StreamFailed:
@@ -57,6 +63,7 @@ class XaddAttempt(WritingAttempt):
         for message in messages[self._stored_count :]:
             await self._append(DATA, message)
             self._stored_count += 1
+            self._has_written = True
         if is_last:
             await self._complete()
         elif not messages:
@@ -78,12 +85,18 @@ class XaddAttempt(WritingAttempt):
         page = await self.link.read(b"LAST", b"1")
         if page[b"entries"]:
             raise self._taken()
+        if not await self._create_claim():
+            raise self._taken()
+
+    async def _create_claim(self) -> bool:
+        """Creates the group that shows a writer. False if it exists."""
         try:
             await self.link.run(Retry.ONCE, b"XGROUP", b"CREATE", self.link.key, _CLAIM, b"$")
         except Refused as error:
             if error.code == "BUSYGROUP":
-                raise self._taken() from None
+                return False
             raise
+        return True
 
     def _taken(self) -> StreamTaken:
         return StreamTaken(
@@ -94,6 +107,8 @@ class XaddAttempt(WritingAttempt):
     async def _complete(self) -> None:
         if not self._is_closing:
             await self._check_open()  # BUS.CLOSE can't report a Stop: its own first try may have closed the stream
+            if not self._has_written:
+                await self._create_claim()  # or the close would count as a Stop before any writer
         self._is_closing = True
         await self.link.close()
         self.end = "complete"
