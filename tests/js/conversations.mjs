@@ -166,7 +166,7 @@ describe('conversations', { concurrency: true }, () => {
     assert.equal(textOf((await conversation.answer(bodyOf('a'), echo)).message), 're a')
     assert.equal(textOf((await conversation.answer(bodyOf('a'), assert.fail)).message), 're a')
     await atBus('DELETE', 'answers/a')
-    await conversation.answer(bodyOf('a'), assert.fail)
+    assert.deepEqual(await conversation.answer(bodyOf('a'), assert.fail), { end: 'absent', message: undefined })
     assert.equal((await atBus('HEAD', 'answers/a')).status, 404)
   })
 

@@ -59,7 +59,7 @@ export class Conversation {
     body: TurnRequest,
     generate: Generate,
     options?: Pick<WriteOptions, 'lease' | 'name' | 'retryWithin' | 'signal'>,
-  ): Promise<{ end: Written['end']; message: UIMessage }>
+  ): Promise<{ end: Written['end']; message: UIMessage } | { end: 'absent' | 'superseded'; message: undefined }>
   stop(turnId: string): Promise<void>
   /** Returns the messages of the last turns as they are now, by default of 20. */
   messages(options?: { last?: number }): Promise<UIMessage[]>

@@ -72,8 +72,8 @@ export class Conversation {
 
   async answer(body, generate, options = {}) {
     checkGenerate(generate)
-    const { end } = await this.#write(body, generate, { again: 'restart', retryWithin: QUEUE_RETRY_S_DEFAULT, ...options })
-    return { end, message: await this.#messageOf(body.turn) }
+    const end = await this.#write(body, generate, { again: 'restart', retryWithin: QUEUE_RETRY_S_DEFAULT, ...options })
+    return { end, message: LOST_TO_OTHERS.includes(end) ? undefined : await this.#messageOf(body.turn) }
   }
 
   async stop(turnId) {
@@ -114,29 +114,37 @@ export class Conversation {
         const pauseMs = attempt < attempts ? Math.min(RETRY_PAUSE_MS * 2 ** (attempt - 1), RETRY_PAUSE_MS_MAX) : 0
         const terms = { again: hasBegun ? 'restart' : undefined, retryWithin: pauseMs && pauseMs / 1000 + RETAKE_S }
         try {
-          end = (await this.#write(body, generate, { ...options, ...terms }, onBegin)).end
+          end = await this.#write(body, generate, { ...options, ...terms }, onBegin)
         } catch (error) {
-          if (error instanceof StreamError && LOST_TO_OTHERS.includes(error.code)) return
           if (!hasBegun) return reject(error)
           onError(error)
           await sleep(pauseMs)
         }
       }
-      if (hasBegun && end !== 'absent') await onEnd?.({ end, turn: body.turn, message: await this.#messageOf(body.turn) })
+      const isOurs = hasBegun && !LOST_TO_OTHERS.includes(end)
+      if (isOurs) await onEnd?.({ end, turn: body.turn, message: await this.#messageOf(body.turn) })
     }
     const working = work().catch(onError).finally(resolve)
     waitUntil?.(working)
     await begun
   }
 
-  #write(body, generate, options, onBegin) {
+  /** Makes one attempt, and returns its end. An answer that is gone or another's is no failure, since no retry helps. */
+  async #write(body, generate, options, onBegin) {
     const terms = { ...this.#access, ttl: this.#ttl, create: false, ...options }
-    return writeStream(answerUrl(this.#url, body.turn.id), terms, async (answer) => {
+    const write = async (answer) => {
       onBegin?.()
       const messages = await convertToModelMessages(body.messages, { ignoreIncompleteToolCalls: true }) // as after a Stop
       const result = await generate({ messages, abortSignal: answer.signal, attempt: answer.attempt, body })
       await answer.pipe(chunksOf(result, body.turn))
-    })
+    }
+    try {
+      const { end } = await writeStream(answerUrl(this.#url, body.turn.id), terms, write)
+      return end
+    } catch (error) {
+      if (error instanceof StreamError && LOST_TO_OTHERS.includes(error.code)) return error.code
+      throw error
+    }
   }
 
   /** Returns the message as the bus has it. After a Stop, the model may have said more. */
