@@ -13,7 +13,7 @@ import pytest
 import riverbus
 from riverbus import StreamFailed, StreamTaken
 from tests.client.test_streams import payloads
-from tests.client.test_writer import answer_with, shown
+from tests.client.test_writer import answer_with, fail_after, shown
 from tests.kit.cluster import running, until
 from tests.kit.deadlines import deadline, within
 from tests.kit.edges import with_edges
@@ -120,6 +120,22 @@ async def test_dead_writers_are_abandoned_and_repeated_while_a_blocked_one_keeps
             assert await answer.wait_stopped()
         await until(lambda: len(events) >= 2, "the webhook has both ends")
         assert events == {"ended": ("stream_abandoned", 1, 1), "stopped": ("stream_stopped", 1, 0)}
+
+
+async def test_only_a_webhook_that_names_them_gets_the_writers_own_ends(tmp_path):
+    named, of_all = {}, {}
+    async with within(60), webhook(named) as first, webhook(of_all) as second:
+        events = f'["stream_complete", "stream_failed"] }}, {{ url = "{second}"'
+        config = (CONFIG % first).replace('["stream_*"]', events)
+        async with front_of("worker", tmp_path, config) as url, riverbus.connect(url, wait=True) as bus:
+            with pytest.raises(TypeError):
+                await answer_with(bus.stream("{a}retried"), [object()], retry_within=600)
+            await answer_with(bus.stream("{a}whole"), [1, 2])
+            await fail_after(bus.stream("{a}broken"), [1])
+            await bus.stream("{a}retried").stop()
+            await until(lambda: len(named) >= 2 and "{a}retried" in of_all, "both webhooks have their events")
+    assert named == {"{a}whole": ("stream_complete", 1, 2), "{a}broken": ("stream_failed", 1, 1)}
+    assert of_all == {"{a}retried": ("stream_stopped", 1, 0)}
 
 
 async def test_a_forked_child_renews_its_own_lease_and_not_its_parents(tmp_path):

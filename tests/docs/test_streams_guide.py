@@ -26,8 +26,20 @@ BROWSER = """
 const output = { append: console.log }, plainFetch = fetch;
 globalThis.fetch = (url, options) => (url === "/token" ? new Response("TOKEN") : plainFetch(url, options));
 """
-# The route and the transport, joined without a web server. `streamText` has a model of the SDK's own test kit.
+# The transport of Durable Streams, which the guide of 0.5 showed, and its route. They are joined without a web server.
 CHAT = """
+import { toDurableStreamResponse } from "@durable-streams/aisdk-transport";
+
+export function respond(result, name, token) {
+  const url = `http://127.0.0.1:6001/streams/app-key/${name}`;
+  return toDurableStreamResponse({
+    source: result.toUIMessageStream(),
+    stream: { writeUrl: url, readUrl: `${url}?token=${token}`, headers: { Authorization: "Bearer app-secret" } },
+  });
+}
+import { createDurableChatTransport } from "@durable-streams/aisdk-transport";
+
+export const transport = createDurableChatTransport({ api: "/api/chat" });
 import { readUIMessageStream, streamText } from "ai";
 import { MockLanguageModelV3, convertArrayToReadableStream } from "ai/test";
 
@@ -71,5 +83,4 @@ async def test_the_readers_of_the_guide_get_an_answer(tmp_path: Path) -> None:
             await answer.pipe({"text": text} for text in pieces)
         assert await run_js(BROWSER.replace("TOKEN", token) + block("browser-streams", "readStream")) == pieces
         assert await run(block("browser-streams", 'payload["text"]'), reader.python, "-c") == pieces
-        chat = block("browser-streams", "function respond") + block("browser-streams", "const transport") + CHAT
-        assert await run_js(chat.replace("TOKEN", json.dumps(token))) == ["Hello!"]
+        assert await run_js(CHAT.replace("TOKEN", json.dumps(token))) == ["Hello!"]

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+import riverbus
+from tests.client.test_writer import answer_with
 from tests.kit.cluster import operate, supervised
 from tests.kit.deadlines import within
 from tests.upgrade.old_directories import ask
@@ -66,6 +68,18 @@ async def exchange_answers(node, step):
     return dict(zip(reply[::2], reply[1::2], strict=True)).get("attempt", 0)
 
 
+async def write_without_steps(node):
+    """Checks that `create=False` works below level 13, and that steps are refused at once."""
+    async with riverbus.connect(f"redis://127.0.0.1:{node.resp_port}") as bus:
+        stream = bus.stream(f"at-{node.resp_port}")
+        with pytest.raises(riverbus.StreamGone):
+            await answer_with(stream, [1], create=False)
+        with pytest.raises(riverbus.Refused, match="level 13"):
+            await answer_with(stream, [1], again="continue", from_step="a")
+        await stream.create()
+        assert (await answer_with(stream, [1], create=False)).end == "complete"
+
+
 @pytest.mark.timeout(300)
 async def test_each_release_reads_the_answers_of_the_other_before_and_after_finalize(tmp_path):
     async with supervised(cluster_before(tmp_path)) as cluster:
@@ -73,6 +87,8 @@ async def test_each_release_reads_the_answers_of_the_other_before_and_after_fina
         await install(THIS, one)
         assert await exchange_answers(two, "at-old") == 1
         assert await exchange_answers(one, "at-new") == 1
+        await write_without_steps(one)
+        await write_without_steps(two)
         await install(THIS, two)
         await install(THIS, three)
         await operate(one, "upgrade", "finalize")
