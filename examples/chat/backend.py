@@ -14,7 +14,7 @@ from os import environ
 from pathlib import Path
 
 import uvicorn
-from fastapi import BackgroundTasks, FastAPI
+from fastapi import FastAPI
 from fastapi.responses import PlainTextResponse
 from fastapi.staticfiles import StaticFiles
 from pydantic_ai import Agent
@@ -49,10 +49,9 @@ async def open_chat(chat_id: str) -> dict:
 
 
 @api.post("/api/chat/{chat_id}", status_code=202)
-async def ask(chat_id: str, body: dict, jobs: BackgroundTasks) -> None:
+async def ask(chat_id: str, body: dict) -> None:
     chat = Conversation(bus, app, f"chat/{chat_id}")
-    model = pydantic_ai_model(agent, body)
-    jobs.add_task(chat.answer, await chat.ask(body.get("turn")), model, lease=LEASE)
+    await chat.start(body.get("turn"), pydantic_ai_model(agent, body), lease=LEASE)
 
 
 if __name__ == "__main__":

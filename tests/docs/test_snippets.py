@@ -3,7 +3,8 @@
 Only addresses are changed. They run at a node whose channel `chat` has lost the beginning of its history, as every
 channel has after a while. A program that ends has to end well; one that goes on for ever has to say something first.
 A guide's programs have only the packages that `make run` and that guide install.
-The tutorial's programs are only type-checked here: test_tutorial.py runs them.
+The tutorial's programs are only type-checked here: test_tutorial.py runs them. So are those of ai-python.md, which
+tests/ai/with_frameworks.py runs.
 """
 
 from __future__ import annotations
@@ -171,6 +172,7 @@ async def test_programs_in_the_docs_run_also_after_a_gap(tmp_path: Path) -> None
         programs = {
             program: any(each in program.read_text() for each in ENDLESS)
             for program in write_programs(tmp_path, cluster.nodes[0].resp_port)
+            if not program.stem.startswith("ai_python")
         }
         async with within(60):
             await asyncio.gather(*(run(program, is_endless) for program, is_endless in programs.items()))

@@ -7,6 +7,7 @@ also those of LangChain.
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
@@ -14,7 +15,7 @@ _AG_UI = "ag_ui."
 _AI_SDK = "pydantic_ai.ui.vercel_ai."
 _AI_SDK_CHUNKS = f"{_AI_SDK}response_types"
 _PROVIDERS = ("openai.", "anthropic.")
-AGENTS_EVENTS = "agents.stream_events"
+_AGENTS_EVENTS = "agents.stream_events"
 
 
 def dump_model(model: Any) -> Any:
@@ -34,14 +35,36 @@ def _dump_options(kind: type) -> dict[str, bool]:
     return {}
 
 
-def dump_agents_event(value: Any) -> Any:
+def _dump_agents_event(value: Any) -> Any:
     """Converts an event of OpenAI Agents, or a part of it. Of an agent, readers get the name but no instructions."""
     if is_instance(value, "agents.agent", "Agent"):
         return {"name": value.name}
-    if type(value).__module__ in (AGENTS_EVENTS, "agents.items") and dataclasses.is_dataclass(value):
+    if type(value).__module__ in (_AGENTS_EVENTS, "agents.items") and dataclasses.is_dataclass(value):
         names = [field.name for field in dataclasses.fields(value) if not field.name.startswith("_")]
-        return {name: dump_agents_event(getattr(value, name)) for name in names}
+        return {name: _dump_agents_event(getattr(value, name)) for name in names}
     return value
+
+
+def _dump_pydantic_ai(value: Any) -> Any:
+    """Converts an event or a message of Pydantic AI. Of a run's result, readers get the output but no prompts."""
+    if is_instance(value, "pydantic_ai.run", "AgentRunResultEvent"):
+        return {"event_kind": value.event_kind, "result": {"output": value.result.output}}
+    return _adapter_of(value.__class__).dump_python(value, mode="json")
+
+
+@lru_cache(maxsize=256)
+def _adapter_of(kind: type) -> Any:
+    from pydantic import TypeAdapter  # Pydantic AI has loaded it
+
+    return TypeAdapter(kind)
+
+
+# By module. msgspec would encode all fields of these dataclasses, private ones too, without asking a hook.
+DATACLASS_DUMPERS: dict[str, Callable[[Any], Any]] = {
+    _AGENTS_EVENTS: _dump_agents_event,
+    "pydantic_ai.messages": _dump_pydantic_ai,
+    "pydantic_ai.run": _dump_pydantic_ai,
+}
 
 
 def is_terminator(message: object) -> bool:

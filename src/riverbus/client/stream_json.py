@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from riverbus.client.framework_json import AGENTS_EVENTS, dump_agents_event, dump_model
+from riverbus.client.framework_json import DATACLASS_DUMPERS, dump_model
 
 DATA, ERROR = b"data", b"streamError"  # the only field of a message, and of the mark of a failure
 
@@ -29,8 +29,8 @@ _encode = msgspec.json.Encoder(enc_hook=_dump_model).encode
 
 def json_of(message: Any) -> bytes:
     """Encodes a message. NaN and the infinities become null, as in JavaScript. Raises TypeError."""
-    if type(message).__module__ == AGENTS_EVENTS:  # msgspec asks no hook about a dataclass
-        message = dump_agents_event(message)
+    if (module := type(message).__module__) in DATACLASS_DUMPERS:
+        message = DATACLASS_DUMPERS[module](message)
     try:
         return _encode(message)
     except UnicodeEncodeError:  # UTF-8 has no half of a surrogate pair, but JSON can escape one

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from typing import Any, Literal
@@ -29,6 +30,7 @@ TTL_S = 30 * 86400.0
 _PAUSE_S = 1.0  # between two attempts
 _RETRY_WITHIN_S = 5.0  # readers wait so long for the next attempt: the pause, and an election
 _log = logging.getLogger("riverbus")
+_jobs: set[asyncio.Task[Any]] = set()  # the event loop alone would not keep them alive
 
 
 class Conversation:
@@ -51,6 +53,25 @@ class Conversation:
         token = self._app.token(user, read=f"{self.name}/*", stop=f"{self.name}/answers/*")
         await self._turns.create()
         return {"url": f"{streams_url.rstrip('/')}/{quote(self.name)}", "token": token}
+
+    async def start(self, turn: Any, model: Callable[[], Model], *, attempts: int = 3, lease: float = LEASE_S) -> None:
+        """Do `ask`, and run `answer` in the background. A failure of its last attempt is logged.
+
+        It returns once the answer has a writer, so pages learn of it if this process dies afterwards.
+        """
+
+        def begin() -> Model:
+            if not begun.done():
+                begun.set_result(None)
+            return model()
+
+        begun: Future[None] = Future()  # a sync program's model is called in another thread
+        job = asyncio.create_task(self.answer(await self.ask(turn), begin, attempts=attempts, lease=lease))
+        _jobs.add(job)
+        job.add_done_callback(self._on_job_done)
+        await asyncio.wait([job, asyncio.wrap_future(begun)], return_when=asyncio.FIRST_COMPLETED)
+        if not begun.done():
+            await job
 
     async def ask(self, turn: Any) -> Turn:
         """Record the `turn` of a page's request, so that all pages show it, and return it.
@@ -99,7 +120,7 @@ class Conversation:
             try:
                 async with writer:
                     if writer.end is None:
-                        await writer._pipe(await self._start(model), convert)
+                        await writer._pipe(await self._call(model), convert)
                 break
             except (StreamTaken, StreamGone):
                 return None
@@ -134,5 +155,10 @@ class Conversation:
         check_turn(turn)
         return self._stream(f"answers/{turn['id']}")
 
-    async def _start(self, model: Callable[[], Model]) -> Model:
+    def _on_job_done(self, job: asyncio.Task[Any]) -> None:
+        _jobs.discard(job)
+        if not job.cancelled() and job.exception() is not None:
+            _log.error("an answer in %s has failed", self.name, exc_info=job.exception())
+
+    async def _call(self, model: Callable[[], Model]) -> Model:
         return model()

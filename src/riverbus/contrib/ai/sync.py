@@ -15,7 +15,7 @@ from riverbus.contrib.pusher import App
 
 
 class _BackgroundConversation(Conversation):
-    async def _start(self, model: Callable[[], Model]) -> Model:
+    async def _call(self, model: Callable[[], Model]) -> Model:
         """Calls the function in a thread, since it may block, and all buses of the process share this loop."""
         chunks: Model = await ModelThread().end_with(model)
         return chunks
@@ -32,6 +32,9 @@ class SyncConversation:
 
     def open(self, streams_url: str, *, user: str | int | None = None) -> dict[str, str]:
         return background.run(self._conversation.open(streams_url, user=user))
+
+    def start(self, turn: Any, model: Callable[[], Model], *, attempts: int = 3, lease: float = LEASE_S) -> None:
+        background.run(self._conversation.start(turn, model, attempts=attempts, lease=lease))
 
     def ask(self, turn: Any) -> Turn:
         return background.run(self._conversation.ask(turn))

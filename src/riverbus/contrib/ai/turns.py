@@ -17,9 +17,11 @@ class BadTurn(ValueError):
 
 
 def check_turn(turn: object) -> None:
-    if not isinstance(turn, Mapping) or turn.get("question") is None:
+    if not isinstance(turn, Mapping):
         raise BadTurn(f"a turn must be an object with an id and a question, got {reprlib.repr(turn)}")
     _check_id("id", turn.get("id"))
+    if not _is_message(question := turn.get("question")):
+        raise BadTurn(f"a question must be a UIMessage of the user or the assistant, got {reprlib.repr(question)}")
     if "replaces" in turn:
         _check_id("replaces", turn["replaces"])
 
@@ -34,9 +36,15 @@ def check_name(name: str) -> None:
 def first_message(turn: Turn) -> Mapping[str, Any]:
     """Returns the assistant's message before the turn's first chunk: an empty one, or the one that it continues."""
     empty = {"id": f"{turn['id']}-answer", "role": "assistant", "parts": []}
-    question = turn["question"]
-    is_continued = isinstance(question, Mapping) and question.get("role") == "assistant"
-    return {**empty, **question} if is_continued else empty
+    question: Mapping[str, Any] = turn["question"]
+    return question if question["role"] == "assistant" else empty
+
+
+def _is_message(value: object) -> bool:
+    match value:
+        case {"id": str(), "role": "user" | "assistant", "parts": list(parts)}:
+            return all(isinstance(part, Mapping) and isinstance(part.get("type"), str) for part in parts)
+    return False
 
 
 def _check_id(field: str, value: object) -> None:
