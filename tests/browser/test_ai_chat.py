@@ -24,7 +24,10 @@ from tests.kit.proxies import is_listening
 pytestmark = [pytest.mark.needs(CHROMIUM, NODE_22, CHAT_MODULES), pytest.mark.timeout(300)]
 
 FRAMEWORKS = ROOT / ".venv-clients/ai"
-BACKENDS = {"javascript": (NODE_22, "backend.mjs"), "python": (f"PYTHONPATH={FRAMEWORKS}", sys.executable, "backend.py")}
+BACKENDS = {
+    "javascript": (NODE_22, "backend.mjs"),
+    "python": (f"PYTHONPATH={FRAMEWORKS}", sys.executable, "backend.py"),
+}
 NUMBERS = "".join(f" {number}" for number in range(30))
 SHOWN = "[...document.querySelectorAll('article')].map((each) => each.textContent).join('|')"
 BUTTON = "[...document.querySelectorAll('button')].find((each) => each.textContent === %r)"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.js.test_package import CONFIG, SECRET, run
+from tests.js.test_package import CONFIG, INSTALLED, PROJECT, SECRET, run
 from tests.kit.cluster import running
 from tests.kit.js import CHAT_MODULES, NODE_22, link_modules
 
@@ -20,3 +20,11 @@ async def test_conversations_at_a_node(tmp_path):
         streams = f"http://127.0.0.1:{cluster.nodes[0].http_port}/streams/app-key/"
         report = await asyncio.to_thread(run, tmp_path, NODE_22, "--test-reporter=tap", script, streams, SECRET)
     assert "# fail 0\n# cancelled 0\n" in report
+
+
+@pytest.mark.needs(INSTALLED / ".bin/tsc")
+def test_the_types_fit_those_of_the_sdk(tmp_path):
+    link_modules(tmp_path, CHAT_MODULES)
+    shutil.copy(Path(__file__).with_name("conversation_types.ts"), tmp_path)
+    shutil.copy(PROJECT / "tsconfig.json", tmp_path)
+    assert run(tmp_path, NODE_22, INSTALLED / ".bin/tsc", "--skipLibCheck") == ""
