@@ -26,7 +26,6 @@ from riverbus.core.model.rules import MEMORY
 from riverbus.core.model.shares import is_within_share
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.streams.steps import MARK_BYTES
 from riverbus.core.streams.ports import StreamSource
 from riverbus.core.streams.tenants import Tenant, multiple_of, refusal_of
 from riverbus.core.streams.writing import Change, Outcome
@@ -46,6 +45,7 @@ _MEMORY_STREAM_COST = 1050
 _WRITER_COST = 600
 _DISK_STREAM_COST = 128
 _PRODUCER_COST = 100
+_STEP_COST = 24
 _MESSAGE_COST = 24
 
 
@@ -194,7 +194,7 @@ class StorageShares:
         if command.verb == "create":
             return [(ledger, stream + messages, False)]
         if command.verb == "step":
-            return [(self._memory, MARK_BYTES, is_on_disk)]
+            return [(self._memory, _STEP_COST, is_on_disk)]
         if not messages:
             return []
         producer = command.producer
