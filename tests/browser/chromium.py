@@ -85,7 +85,24 @@ class Chromium:
     async def tab(self, url: str, width: int = 900, height: int = 500) -> AsyncIterator[Tab]:
         async with httpx.AsyncClient() as client:
             made = (await client.put(f"http://127.0.0.1:{self._port}/json/new?about:blank")).json()
-        async with connect(made["webSocketDebuggerUrl"], max_size=None) as connection:
+        async with self._opened(made["id"], url, width, height) as tab:
+            yield tab
+
+    @asynccontextmanager
+    async def device(self, url: str, width: int, height: int) -> AsyncIterator[Tab]:
+        """Yields a tab in a context of its own, which shares no storage and no connection with others."""
+        async with httpx.AsyncClient() as client:
+            version = (await client.get(f"http://127.0.0.1:{self._port}/json/version")).json()
+        async with connect(version["webSocketDebuggerUrl"]) as connection:
+            browser = Tab(connection)
+            context = await browser.do("Target.createBrowserContext")
+            made = await browser.do("Target.createTarget", url="about:blank", **context)
+        async with self._opened(made["targetId"], url, width, height) as tab:
+            yield tab
+
+    @asynccontextmanager
+    async def _opened(self, target: str, url: str, width: int, height: int) -> AsyncIterator[Tab]:
+        async with connect(f"ws://127.0.0.1:{self._port}/devtools/page/{target}", max_size=None) as connection:
             tab = Tab(connection)
             await tab.do("Runtime.enable")
             await tab.do(

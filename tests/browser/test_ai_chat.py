@@ -185,10 +185,6 @@ async def test_two_devices_end_with_the_same_text(project, tmp_path):
         await until(lambda: is_listening(port), "the backend listens", 90)
         return process
 
-    async def open_device(name, *size):
-        browser = await enter(chromium(tmp_path / name))
-        return await enter(browser.tab(f"http://127.0.0.1:{port}/?chat=42", *size))
-
     port, model_port = free_ports(2)
     async with running(tmp_path, config=CONFIG) as cluster, AsyncExitStack() as stack:
         enter = stack.enter_async_context
@@ -207,7 +203,9 @@ async def test_two_devices_end_with_the_same_text(project, tmp_path):
         }
         await enter(started(project, NODE_22, "held_model.mjs", model_port))
         backend = await start_backend()
-        both = Devices(await open_device("laptop", 900, 640), await open_device("phone", 390, 720), project)
+        browser = await enter(chromium(tmp_path / "profile"))
+        url = f"http://127.0.0.1:{port}/?chat=42"
+        both = Devices(await enter(browser.device(url, 900, 640)), await enter(browser.device(url, 390, 720)), project)
         await both.phone.do("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark"}])
         await both.until("!!document.querySelector('.live')")
         await both.shoot("empty")

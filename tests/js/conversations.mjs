@@ -196,6 +196,27 @@ describe('conversations', { concurrency: true }, () => {
     await shows([page], 'old', 'a', 'kept', 'b', 're b')
   })
 
+  test('an answer that was refused is read again after a new login', async (t) => {
+    const { open, post } = site(t)
+    await post(bodyOf('a'))
+    let isRefused = true
+    const page = open({ intercept: (url, init, send) => (isRefused && url.includes('answers') ? new Response('', { status: 403 }) : send()) })
+    await until(() => page.transport.state.error?.status === 403 && !page.transport.state.isLoading)
+    isRefused = false
+    await page.chat.resumeStream()
+    await shows([page], 'a', 're a')
+  })
+
+  test('questions before the history has loaded each give the model what came before them', async (t) => {
+    const { open, conversation, ended } = site(t, ({ body }) => ReadableStream.from(say(body.messages.map(textOf).join('/'))))
+    await conversation.ask(bodyOf('a'))
+    await conversation.answer(bodyOf('a'), echo)
+    const { chat } = open()
+    await Promise.all(['b', 'c'].map((text) => chat.sendMessage({ text })))
+    await until(() => ended.length === 2)
+    assert.deepEqual(ended.map(([, text]) => text).sort(), ['a/re a/b', 'a/re a/b/c'])
+  })
+
   test('bad input is refused, and a page may not write', async (t) => {
     const { post, conversation } = site(t, assert.fail)
     const { question } = turnOf('a')

@@ -19,6 +19,7 @@ export class Exchange {
   message // the answer so far
   end
   error
+  isCutOff = false // the reading has failed, and not the answer
   draft = new Draft()
   #onChange
   #aborter = new AbortController()
@@ -83,6 +84,7 @@ export class Exchange {
     if (this.#aborter.signal.aborted) return undefined
     if (error.status === 404) return 'expired'
     const isFailure = Object.hasOwn(FAILURES, error.code)
+    this.isCutOff = !isFailure
     this.error = isFailure ? new StreamError(error.code, FAILURES[error.code], error) : error
     return isFailure ? error.code : undefined
   }

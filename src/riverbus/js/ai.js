@@ -94,7 +94,9 @@ export class ConversationTransport {
   }
 
   #recover() {
-    if (this.#follower.error) this.#follower.load(Math.max(this.#last - this.#follower.turns.length, 0))
+    const { error, exchanges, turns } = this.#follower
+    const hasFailed = error || exchanges.some((each) => each.isCutOff)
+    if (hasFailed) this.#follower.load(Math.max(this.#last - turns.length, 0))
   }
 
   #ask({ chatId, messages, trigger, messageId, headers, body }) {
@@ -105,7 +107,8 @@ export class ConversationTransport {
     this.#recover()
     const asking = this.#follower.ask(turn, () => {
       const history = this.#chat ? this.#updateMessages() : messages // it may have loaded since the question
-      const said = history.filter(({ parts }) => parts.length)
+      const count = question.role === 'user' ? history.findIndex(({ id }) => id === question.id) + 1 : history.length
+      const said = history.slice(0, count).filter(({ parts }) => parts.length)
       return this.#backend.send({ ...body, id: chatId, messages: said, trigger, messageId, turn }, headers)
     })
     this.#update()

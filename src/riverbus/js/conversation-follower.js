@@ -103,6 +103,7 @@ export class Follower {
       throwIfAborted(signal)
       this.#log = log
       this.hasEarlier = hasEarlier
+      this.exchanges = this.exchanges.filter((each) => !each.isCutOff)
       await this.#arrange()
       this.#follow(url, offset, signal)
     } catch (error) {
