@@ -6,6 +6,7 @@
  * there is at most one of those in each interval.
  */
 
+import { askForToken } from './retries.js'
 import { readStream } from './streams.js'
 
 const SNAPSHOT_INTERVAL_MS = 40 // a writer sends its messages as often
@@ -79,7 +80,7 @@ export class AnswerStore {
   #readOptions() {
     const { token, fetch, signal, ...others } = this.#getOptions()
     if (signal) throw new TypeError('useAnswer has no option signal: pass null as the URL to stop reading')
-    const latestToken = () => this.#getOptions().token()
+    const latestToken = (refusal) => askForToken(this.#getOptions().token, refusal)
     const latestFetch = (url, init) => (this.#getOptions().fetch ?? globalThis.fetch)(url, init)
     return {
       ...others,
