@@ -81,6 +81,7 @@ PHRASES = tuple(
         "BUS.TAKE k w1 l1", "BUS.TAKE k w2 l1 AGAIN restart RETRY n", "BUS.TAKE k w2 l1 AGAIN continue TTL n",
         "BUS.APPEND k w1 1 1 v v", "BUS.END k w1 1 n complete v", "BUS.END k w1 1 n failed", "BUS.CLOSE k",
         "BUS.LEASE k l1 AFTER n WAIT n", "BUS.LEASE k l1 RELEASE w1,w2",
+        "BUS.STEP k w1 1 n v", "BUS.TAKE k w2 l1 AGAIN step STEP v NOMKSTREAM",
         "XNACK k g FAIL IDS 2 i i RETRYCOUNT n FORCE", "XREADGROUP GROUP g c CLAIM n STREAMS k >",
         "XREAD STREAMS k +", "XREAD BLOCK n STREAMS k +", "RENAME k k", "SET k v GET PX n", "GETEX k PXAT n",
         "XCLAIM k g c 0 i LASTID i", "XPENDING k g (i (i n", "XSETID k i", "EXEC v", "MONITOR", "WAIT n n", "GETDEL k",

@@ -42,7 +42,7 @@ const CASES = {
   },
   async batchesAfterARefusedOne(handle) {
     const write = producerOf(handle);
-    await write([text(5 * MIB)]).catch(() => {});
+    await write([text(9 * MIB)]).catch(() => {});
     for (let at = 0; at < 20; at++) await write(["1"]).catch(() => {});
     await write(["1"]);
   },

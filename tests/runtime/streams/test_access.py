@@ -107,7 +107,7 @@ async def test_streams_may_also_be_the_prefix_of_a_proxy():
 
 @pytest.mark.full
 async def test_each_limit_of_a_write_holds_and_stores_nothing():
-    async with streaming(stream_bytes_max=10 * limits.MIB) as front:
+    async with streaming(stream_bytes_max=14 * limits.MIB) as front:
         largest = "x" * (limits.STREAM_BODY_BYTES_MAX - len('[""]'))
         for messages, cause in (
             ([largest + "x"], "body has at most"),

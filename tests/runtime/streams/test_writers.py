@@ -121,7 +121,7 @@ async def test_the_id_of_the_last_event_is_an_offset_that_gives_the_end(live):
 @pytest.mark.parametrize(
     ("action", "fields", "words"),
     [
-        ("steal", {}, "take, append or renew"),
+        ("steal", {}, "append, step or renew"),
         ("take", {"body": b"[1]"}, "has a body"),
         ("take", {"writer": "a b"}, "id of a writer"),
         ("take", {"writer_lease": 20}, "lease, in milliseconds"),

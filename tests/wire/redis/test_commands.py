@@ -86,6 +86,11 @@ def reply(line: str) -> object:
             "BUS.TAKE s w l AGAIN restart LEASE 1000 TTL 2 RETRY 3 NAME n",
             commands.BusTake(b"s", b"w", commands.WriterTerms(b"l", 1000, 2, 3, b"n"), "restart"),
         ),
+        (
+            "BUS.TAKE s w l AGAIN step STEP a NOMKSTREAM",
+            commands.BusTake(b"s", b"w", commands.WriterTerms(b"l"), "continue", True, b"a"),
+        ),
+        ("BUS.STEP s w 1 2 a", commands.BusStep(b"s", (b"w", 1, 2), b"a")),
         ("BUS.APPEND s w 1 2 m", commands.BusAppend(b"s", (b"w", 1, 2), (commands.stream_entry(b"m"),))),
         ("BUS.END s w 1 2 failed", commands.BusAppend(b"s", (b"w", 1, 2), (), "failed", "bus.end")),
         ("BUS.LEASE s l AFTER 1 WAIT 2 RELEASE a,b", commands.BusLease(b"s", (b"l", 1, 2, (b"a", b"b")))),

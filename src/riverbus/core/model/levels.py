@@ -83,6 +83,7 @@ NEW_FEATURES = (
     (APP_SHARES, "reserves for apps in shared tables"),
     (NARROW_LISTINGS, "KEYS in scripts beside any number of streams"),
     (ANSWER_STEPS, "steps of answers, and webhooks for all their ends"),
+    (EARLY_STOPS, "a Stop before any writer"),
 )
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
