@@ -28,7 +28,7 @@ _OTHER_WRITES = """
     INCRBYFLOAT n 2; APPEND n 2; GETDEL n; GETEX n EX 9; SETRANGE n 0 2; SETBIT n 0 1; BITFIELD n SET u8 0 1;
     BITOP NOT n own; PFADD n e; PFMERGE n own; SUNIONSTORE n own; SINTERSTORE n own; SDIFFSTORE n own;
     ZUNIONSTORE n 1 own; ZINTERSTORE n 1 own; ZDIFFSTORE n 1 own; ZRANGESTORE n own 0 1;
-    BUS.STEP s w 1 1 a
+    BUS.STEP s w 1 1 a;
     BUS.TAKE s w l; BUS.APPEND s w 1 1 m; BUS.END s w 1 1 failed; BUS.LEASE s l; COPY own n REPLACE
 """
 WRITES = [*PUBLISHES, *map(str.strip, _OTHER_WRITES.split(";"))]
