@@ -32,6 +32,7 @@ def samples() -> dict[str, object]:
         **dict.fromkeys([*_SIMPLE_ERRORS.split(), "fuzz.Unusable"], lambda kind: kind("why")),
         **dict.fromkeys(["Refused", "TooLarge"], lambda kind: kind("NOPERM", "why")),
         **dict.fromkeys(["StreamFailed", "StreamGone", "StreamStopped", "StreamTaken"], lambda kind: kind("why")),
+        **dict.fromkeys(["contrib.ai.BadTurn", "contrib.ai.ModelFailed"], lambda kind: kind("why")),
         "MessageId": lambda _: first,
         "Message": lambda _: message,
         "Gap": lambda _: gap,

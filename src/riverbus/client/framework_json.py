@@ -68,7 +68,7 @@ DATACLASS_DUMPERS: dict[str, Callable[[Any], Any]] = {
 
 
 def is_terminator(message: object) -> bool:
-    """Tells whether this is Pydantic AI's `[DONE]`, which ends an HTTP response. The AI SDK refuses it as a chunk."""
+    """Returns whether this is Pydantic AI's `[DONE]`, which ends an HTTP response. The AI SDK refuses it as a chunk."""
     kind = type(message)
     return kind.__name__ == "DoneChunk" and kind.__module__ == _AI_SDK_CHUNKS
 

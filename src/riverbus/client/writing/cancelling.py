@@ -1,7 +1,7 @@
 """Ends the work of a model that closing its iterator would leave running.
 
-Programs wrap a library's stream in generators of their own, which pass nothing on to it. So these functions look
-through the generators for what must end. They never resume one, since its next statement may call a tool.
+Programs wrap a library's stream in generators of their own, which pass nothing on to it. So these functions search
+the generators for what must end. They never resume one, since its next statement may call a tool.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def cancel_agent_runs(model: object) -> None:
 def abort_response(thread: threading.Thread) -> bool:
     """Shuts down the connection of the HTTP response that a thread is reading. Returns False if there is none.
 
-    `close` would neither wake the thread nor tell the server, as long as the read blocks.
+    `close` would neither wake the thread nor notify the server, as long as the read blocks.
     """
     innermost = sys._current_frames().get(thread.ident or 0)
     if innermost is None or not thread.is_alive():  # another thread may have its number by now

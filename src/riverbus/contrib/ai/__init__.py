@@ -1,4 +1,4 @@
-"""The backend of a chat whose pages use `riverbus/ai`. See docs/use/ai-python.md."""
+"""The backend of a chat whose clients use `riverbus/ai`. See docs/use/ai-python.md."""
 
 from riverbus.contrib.ai.chunks import ModelFailed
 from riverbus.contrib.ai.conversation import Conversation

@@ -1,6 +1,6 @@
 """A conversation: the stream NAME/turns, and a stream NAME/answers/TURN for each turn.
 
-An answer is created before its turn is appended, so a page that sees a turn finds its answer. A request may be
+An answer is created before its turn is appended, so a client that sees a turn finds its answer. A request may be
 repeated at any point: the answer's writer decides which job starts the model.
 """
 
@@ -34,7 +34,7 @@ _jobs: set[asyncio.Task[Any]] = set()  # the event loop alone would not keep the
 
 
 class Conversation:
-    """The questions and answers of one chat, which all its pages see in one order. It keeps no state of its own."""
+    """The questions and answers of one chat, which all its clients see in one order. It keeps no state of its own."""
 
     def __init__(self, bus: Bus, app: App, name: str, *, ttl: float = TTL_S, stream_prefix: str | None = None) -> None:
         """`name` is a path such as `chat/42`. Its streams last `ttl` seconds. `stream_prefix` is the app's setting."""
@@ -46,7 +46,7 @@ class Conversation:
         self._turns = self._stream("turns")
 
     async def open(self, streams_url: str, *, user: str | int | None = None) -> dict[str, str]:
-        """Create the conversation if need be, and return the `url` and `token` with which a page reads and stops it.
+        """Create the conversation if need be. Return the `url` and `token` with which a client reads and stops it.
 
         `streams_url` is where browsers reach the app's streams, such as `https://bus.example.com/streams/KEY`.
         """
@@ -57,7 +57,7 @@ class Conversation:
     async def start(self, turn: Any, model: Callable[[], Model], *, attempts: int = 3, lease: float = LEASE_S) -> None:
         """Do `ask`, and run `answer` in the background. A failure of its last attempt is logged.
 
-        It returns once the answer has a writer, so pages learn of it if this process dies afterwards.
+        It returns once the answer has a writer, so clients learn of it if this process dies afterwards.
         """
 
         def begin() -> Model:
@@ -69,12 +69,13 @@ class Conversation:
         job = asyncio.create_task(self.answer(await self.ask(turn), begin, attempts=attempts, lease=lease))
         _jobs.add(job)
         job.add_done_callback(self._on_job_done)
-        await asyncio.wait([job, asyncio.wrap_future(begun)], return_when=asyncio.FIRST_COMPLETED)
+        outcomes: list[asyncio.Future[Any]] = [job, asyncio.wrap_future(begun)]
+        await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
         if not begun.done():
             await job
 
     async def ask(self, turn: Any) -> Turn:
-        """Record the `turn` of a page's request, so that all pages show it, and return it.
+        """Record the `turn` of a client's request, so that all clients show it, and return it.
 
         It is safe to repeat. Raises BadTurn.
         """
@@ -134,7 +135,7 @@ class Conversation:
         return await self.message(turn)
 
     async def message(self, turn: Turn) -> dict[str, Any] | None:
-        """Wait for the end of a turn's answer, and return the UIMessage that pages show, or None if it is gone.
+        """Wait for the end of a turn's answer, and return the UIMessage that clients show, or None if it is gone.
 
         After a Stop or a failure it has what was stored until then. Any process may call this.
         """

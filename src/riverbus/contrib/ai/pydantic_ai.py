@@ -12,7 +12,7 @@ _SDK_VERSION = 7
 
 
 def pydantic_ai_model(agent: Any, body: Mapping[str, Any], **options: Any) -> Callable[[], AsyncIterator[Any]]:
-    """Return a model for `Conversation.answer` that runs a Pydantic AI agent on the `messages` of a page's request.
+    """Return a model for `Conversation.answer` that runs a Pydantic AI agent on the `messages` of a client's request.
 
     `options`, such as `deps`, go to `VercelAIAdapter.run_stream`. Raises BadTurn if the body is not the AI SDK's.
     """

@@ -1,4 +1,4 @@
-"""Checks the turn that a page has posted. docs/reference/conversations.md has the format."""
+"""Checks the turn that a client has posted. docs/reference/conversations.md has the format."""
 
 from __future__ import annotations
 
