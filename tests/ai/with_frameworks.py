@@ -123,12 +123,21 @@ async def test_events_of_ag_ui_are_those_of_its_encoder(bus):
     assert await piped(bus, events) == [json.loads(EventEncoder().encode(it).removeprefix("data:")) for it in events]
 
 
+def without_nulls(value):
+    def stated(pairs):
+        return {name: each for name, each in pairs if each is not None}
+
+    return json.loads(json.dumps(value), object_pairs_hook=stated)
+
+
 async def test_events_of_providers_are_what_they_sent(bus, provider):
     provider.scripts += [[text("a"), CALL]]
     start = {"type": "content_block_start", "index": 0, "content_block": {"type": "text", "text": ""}}
     with openai.OpenAI() as client:
         chunks = list(client.chat.completions.create(model="m", messages=[], stream=True))
-    assert await piped(bus, [*chunks, RawContentBlockStartEvent.construct(**start)]) == [text("a"), CALL, start]
+    arrived = await piped(bus, [*chunks, RawContentBlockStartEvent.construct(**start)])
+    assert without_nulls(arrived) == without_nulls([text("a"), CALL, start])
+    assert arrived[1]["choices"][0]["delta"]["content"] is None, "as programs of 0.5 expect"
 
 
 @pytest.mark.parametrize("base", [pydantic.BaseModel, openai.BaseModel])

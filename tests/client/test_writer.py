@@ -132,7 +132,7 @@ async def test_an_attempt_that_failed_before_its_first_token_is_continued(stream
 async def test_a_finished_answer_starts_no_model(stream):
     await answer_with(stream, [1])
     answer = await answer_with(stream, map(pytest.fail, ["the model ran"]), again="restart")
-    assert (answer.end, answer.is_stopped, await payloads(stream)) == ("complete", False, [1])
+    assert (answer.end, answer.is_stopped, await payloads(stream)) == ("complete", True, [1])
 
 
 @virtual

@@ -26,7 +26,7 @@ def dump_model(model: Any) -> Any:
 @lru_cache(maxsize=1024)
 def _dump_options(kind: type) -> dict[str, bool]:
     if kind.__module__.startswith(_PROVIDERS):  # not its bases: programs derive their own models from openai.BaseModel
-        return {"by_alias": True, "exclude_unset": True}
+        return {"by_alias": True}  # with null for a field that was not sent, which programs read by its name
     modules = [base.__module__ for base in kind.__mro__]
     if _AI_SDK_CHUNKS in modules:
         return {"by_alias": True, "exclude_none": True}

@@ -55,12 +55,7 @@ class StreamWriter:
 
     @property
     def is_stopped(self) -> bool:
-        """True once somebody else has closed the stream, also before the block. See `end` for a complete answer."""
-        return self.end == "stopped"
-
-    @property
-    def _is_finished(self) -> bool:
-        """True if the answer takes no more messages, because it is stopped or was complete before."""
+        """True once somebody else has closed the stream, and if it was finished before the block. `end` says how."""
         return self._sender is not None and isinstance(self._sender.error, StreamStopped)
 
     @property
@@ -100,7 +95,7 @@ class StreamWriter:
         assert self._sender is not None
         self._is_open = False
         await asyncio.shield(_start(self._finish(error)))
-        return self._is_finished and error is self._sender.error
+        return self.is_stopped and error is self._sender.error
 
     async def append(self, message: Any) -> None:
         """Add a message as JSON, without waiting for the bus unless too much is unsent. Messages travel in batches.
@@ -161,7 +156,7 @@ class StreamWriter:
                 await close_model(model)
             self._usable_sender()
         except StreamStopped:
-            if not self._is_finished:
+            if not self.is_stopped:
                 raise
 
     async def wait_stopped(self) -> bool:
