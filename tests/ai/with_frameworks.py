@@ -14,6 +14,7 @@ import pytest
 from ag_ui import core as ag_ui
 from ag_ui.encoder import EventEncoder
 from anthropic.types import RawContentBlockStartEvent
+from anyio._backends import _asyncio as anyio_backend
 from langchain_core.language_models import GenericFakeChatModel
 from langchain_core.messages import AIMessageChunk
 from langgraph.graph import MessagesState, StateGraph
@@ -31,6 +32,13 @@ from tests.docs.guides import block
 from tests.kit.deadlines import deadline
 
 BODY = {"id": "7", "trigger": "submit-message", "messages": [TURN["question"]], "turn": TURN}
+
+
+@pytest.fixture(autouse=True, scope="module")
+def end_idle_threads():
+    """Ends the threads of AnyIO's pool, which it keeps for longer than the check for leaks waits."""
+    yield
+    anyio_backend._threadpool.shutdown()
 
 
 @pytest.fixture(autouse=True)

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import sys
 import sysconfig
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -15,7 +16,8 @@ from tests.kit.js import PACKAGE
 from tests.kit.launcher import die_with_parent
 from tests.programs.scenario import NODE, QUEUES_PYTHON
 
-AI_PYTHON = ROOT / ".venv-clients/ai/bin/python"
+FRAMEWORKS = ROOT / ".venv-clients/ai"
+WITH_FRAMEWORKS = f"import sys; sys.path.insert(0, {str(FRAMEWORKS)!r})\n"
 WITH_RIVERBUS = f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n"
 
 # In both queues, the second delivery of "twice" comes while the model of the first runs.
@@ -128,7 +130,7 @@ async def test_bullmq_repeats_only_what_has_failed(tmp_path):
     assert lines == ["completed 1 2", "completed 1 0", "failed 3 3", "complete", "failed"]
 
 
-@pytest.mark.needs(AI_PYTHON)
+@pytest.mark.needs(FRAMEWORKS)
 async def test_langgraph_repeats_the_step_behind_its_checkpoint(tmp_path):
-    text = WITH_RIVERBUS + block("browser-streams", "langgraph_step") + LANGGRAPH
-    assert await output_of(tmp_path, text, AI_PYTHON, "-c") == ["call2 call5 call6 complete"]
+    text = WITH_FRAMEWORKS + block("browser-streams", "langgraph_step") + LANGGRAPH
+    assert await output_of(tmp_path, text, sys.executable, "-c") == ["call2 call5 call6 complete"]
