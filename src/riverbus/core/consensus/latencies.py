@@ -36,7 +36,9 @@ class Latencies:
         self.flush_s = 0.0  # 0 if it is below a tick, or so long that these disks count as hanging
         self.trip_s = 0.0
         self.are_disks_slow = False  # the majority's flush has taken DISK_HANGS_S within _SLOW_DISKS_S
+        self.are_most_disks_slow = False  # beside a node that is out of reach, one disk alone can slow the majority
         self._slow_until = -inf
+        self._most_slow_until = -inf
         self._flushes_s: dict[int, float] = {}  # by node with a slow disk
         self._trips_s: dict[int, deque[float]] = {}  # by peer
 
@@ -54,7 +56,10 @@ class Latencies:
         self.flush_s = flush_s if flush_s < limits.SLOW_FLUSH_S_MAX else 0.0
         if flush_s >= limits.DISK_HANGS_S:
             self._slow_until = now + _SLOW_DISKS_S
+            if self._count_slow_voters() > len(self._members.voters) // 2:
+                self._most_slow_until = self._slow_until
         self.are_disks_slow = now < self._slow_until
+        self.are_most_disks_slow = now < self._most_slow_until
 
     def on_flush_time(self, node: int, report: FlushTime) -> None:
         if report.ms:
@@ -77,6 +82,9 @@ class Latencies:
         if members.membership.level >= FLUSH_REPORTS:
             for peer in filter(self._links.is_up, members.peers):
                 self._links.send(peer, report)
+
+    def _count_slow_voters(self) -> int:
+        return sum(self._flushes_s.get(voter, 0.0) >= limits.DISK_HANGS_S for voter in self._members.voters)
 
     def _of_majority(self, seconds: Mapping[int, float]) -> float:
         """Returns the time by which a majority is done. `seconds` has each node's, which is 0 by default."""

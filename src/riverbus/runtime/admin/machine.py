@@ -116,7 +116,7 @@ class MachineWatch:
             why_disk_full=status.why_disk_full,
             disk_full_s=full_in_s(self._free, config.limits.disk_reserve),
             flush_waits_s=self._flush_waits_s(engine),
-            are_disks_slow=engine.latencies.are_disks_slow,
+            are_disks_slow=engine.latencies.are_most_disks_slow,
             held=[
                 Held(round(now - stall.at, 1), round(stall.seconds * 1000), stall.location)
                 for stall in self._stalls.recent
