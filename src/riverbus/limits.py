@@ -304,6 +304,14 @@ CLIENT_BACKOFF_MAX_S = 0.5  # below an election's time, so that a client is back
 BRIDGE_HELD_BYTES_MAX = 256 * MIB  # held messages from Redis that Riverbus does not take; Redis would keep 32 MiB
 BRIDGE_HELD_HIGH_BYTES = 64 * MIB  # held messages that Redis does not take; then Riverbus keeps the others
 BRIDGE_HELD_LOW_BYTES = 16 * MIB  # below this the bridge reads messages again
+COPY_BATCH_KEYS = 500  # keys that `riverbus copy` asks about in one round trip
+COPY_PIECE_BYTES = 1 * MIB  # what it aims to read at once: far below the smallest node's request
+COPY_PIECE_ELEMENTS = 1000  # of one read or write, so that it stalls neither server
+COPY_LARGE_AT_ONCE = 16  # streams and large keys under way, each with a piece in memory: they share their commits
+COPY_TOLERANCE_MS = 1000  # times that differ by less are equal: they are read and set over a network
+COPY_RETRY_S = 60.0  # for a side that does not answer: several elections, or a restart
+COPY_ATTEMPTS_MAX = 5  # for a large key, which begins anew after each lost connection
+COPY_NAMED_MAX = 1000  # keys that its report names for each reason; the others are counted
 
 # --- what operators see -----------------------------------------------------------------------------------------------
 PULSE_SECONDS = 300  # a node remembers so many seconds for charts: 30 KiB

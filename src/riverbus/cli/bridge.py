@@ -19,7 +19,17 @@ import typer
 
 from riverbus.bridge.lock import Lock
 from riverbus.cli import output
-from riverbus.cli.options import URL_VARIABLE, Json, Login, Target, plain_target, run, source_of, with_login
+from riverbus.cli.options import (
+    URL_VARIABLE,
+    Json,
+    Login,
+    Target,
+    parse_redis,
+    plain_target,
+    run,
+    source_of,
+    with_login,
+)
 from riverbus.client.address import Address, parse_url
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import AnyNodeDialer
@@ -29,7 +39,6 @@ from riverbus.runtime.config.units import format_duration, parse_duration
 if TYPE_CHECKING:
     from riverbus.bridge.mirror import Mirror, Plan
 
-REDIS_PORT = 6379
 REDIS_VARIABLE = "REDIS_URL"
 OPEN = "the bridge is open: clients can move, one by one, in any order"
 NOT_MOVED = "the bridge does not move hashes, sets, sorted sets, lists or strings"
@@ -83,28 +92,16 @@ def bridge(
     ours = login.at(target, "the URL TO")
     theirs = plain_target(source, source_of(source, "the URL FROM", REDIS_VARIABLE))
     with output.usage_errors():
-        redis, database = _parse_redis(source)
+        redis, database = parse_redis(source)
         patterns, keys = (tuple(map(os.fsencode, dict.fromkeys(globs))) for globs in (channels or ["*"], streams or []))
         every_s, quiet_s = (parse_duration(each) / 1000 for each in (every, quiet))
-        plan = Plan(redis, parse_url(ours.url), name, patterns, keys, database, quiet_s)
+        plan = Plan(redis, parse_url(ours.url), name, patterns, keys, database or 0, quiet_s)
         movers = [parse_mover(each) for each in prepare or []]
         if not re.fullmatch(r"[\w.-]{1,64}", name, re.ASCII):
             raise ValueError("a bridge's name has 1 to 64 letters, digits and _.-")
         if not every_s:
             raise ValueError("the time between two reports is above 0")
     run(ours, _prepare(plan, movers) if movers else _mirror(plan, ours, theirs, every_s, json))
-
-
-def _parse_redis(url: str) -> tuple[Address, int]:
-    """The address and the number of the database. Raises ValueError, which never shows the password."""
-    base, question, options = url.partition("?")
-    scheme, separator, rest = base.partition("://")
-    location, _, database = rest.partition("/")
-    if scheme not in ("redis", "rediss") or not separator:
-        raise ValueError("the address of a Redis starts with redis:// or rediss://")
-    if database and not (database.isascii() and database.isdigit()):
-        raise ValueError("behind the host's / stands the number of a database; a / in a password is written %2F")
-    return parse_url(f"{scheme}://{location}{question}{options}", port=REDIS_PORT), int(database or 0)
 
 
 async def _prepare(plan: Plan, movers: list[Mover]) -> None:

@@ -42,6 +42,7 @@ _PANELS = {
     },
     "Change a cluster": dict.fromkeys(("member", "drain", "transfer", "upgrade"), "riverbus.cli.changes"),
     "Move, measure and test": {
+        "copy": "riverbus.cli.copy",
         "bridge": "riverbus.cli.bridge",
         "bench": "riverbus.cli.bench",
         "conformance": "riverbus.cli.checks",

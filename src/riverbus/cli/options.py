@@ -22,6 +22,7 @@ import uvloop
 from riverbus.certificates import client_context
 from riverbus.cli import output
 from riverbus.cli.dev_record import DATA_DEFAULT, running_dev
+from riverbus.client.address import Address, parse_url
 from riverbus.client.values import Refused, StreamFailed, StreamGone
 from riverbus.messages import NotAccepted
 from riverbus.messages.credentials import trim_password, trim_secret
@@ -43,6 +44,7 @@ URL_VARIABLE = "RIVERBUS_URL"
 USER_VARIABLE = LOGIN_USER
 PASSWORD_VARIABLE = LOGIN_PASSWORD
 URL_DEFAULT = "redis://127.0.0.1:6380"
+REDIS_PORT = 6379
 DEADLINE_S = 10.0  # how long a command looks for a node that accepts it
 _IN_URL = "redis://[USER]:PASSWORD@HOST:PORT"
 
@@ -284,6 +286,18 @@ with_target = with_options(with_login(_target))
 def plain_target(url: str, source: str) -> Target:
     """A second server of a command, to which no option or variable for the login applies."""
     return Login().at(url, source, is_ours=False)._replace(url=url, ways=f"{_IN_URL} in {source}")
+
+
+def parse_redis(url: str) -> tuple[Address, int | None]:
+    """Returns a URL's address, and its database if it names one. Raises ValueError, which never shows the password."""
+    base, question, options = url.partition("?")
+    scheme, separator, rest = base.partition("://")
+    location, _, database = rest.partition("/")
+    if scheme not in ("redis", "rediss") or not separator:
+        raise ValueError("the address of a Redis starts with redis:// or rediss://")
+    if database and not (database.isascii() and database.isdigit()):
+        raise ValueError("behind the host's / stands the number of a database; a / in a password is written %2F")
+    return parse_url(f"{scheme}://{location}{question}{options}", port=REDIS_PORT), int(database) if database else None
 
 
 def _first(values: dict[str, str]) -> tuple[str, str]:

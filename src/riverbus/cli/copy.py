@@ -1,0 +1,177 @@
+"""`riverbus copy SOURCE TARGET` copies keys and functions between Redis, Valkey and Riverbus, in any direction."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections.abc import Iterator
+from typing import Annotated
+
+import msgspec
+import typer
+
+from riverbus.cli import output
+from riverbus.cli.options import Json, Target, parse_redis, plain_target, run, source_of
+from riverbus.client.address import Address
+from riverbus.copying.copier import NO_DATABASE, SOURCE, Copier
+from riverbus.copying.keys import CHANGED
+from riverbus.copying.report import CONFLICTS, EXTRA, MISSING, Findings, Plan, Report
+from riverbus.copying.server import Stopped
+from riverbus.limits import KIB, MIB
+
+SOURCE_VARIABLE = "COPY_SOURCE_URL"
+TARGET_VARIABLE = "COPY_TARGET_URL"
+PROGRESS_S = 2.0
+ITEMS_SHOWN = 10
+PAUSE = "Writers and workers must pause before the last copy, until they use the target."
+_REMEDIES = {
+    **dict.fromkeys(CONFLICTS, "--replace overwrites it"),
+    EXTRA: "--delete removes it",
+    CHANGED: "pause its writers",
+    NO_DATABASE: "--database FROM:TO gives it another number",
+}
+
+
+def copy(
+    source: Annotated[
+        str,
+        typer.Argument(
+            metavar="SOURCE",
+            envvar=SOURCE_VARIABLE,
+            help="The server to read: redis://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...], or rediss:// for TLS.",
+        ),
+    ],
+    target: Annotated[str, typer.Argument(metavar="TARGET", envvar=TARGET_VARIABLE, help="The server to write.")],
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Write nothing. Say whether the data fits, and what can't be copied.")
+    ] = False,
+    replace: Annotated[bool, typer.Option("--replace", help="Overwrite what differs at the target.")] = False,
+    delete: Annotated[bool, typer.Option("--delete", help="Delete what only the target has.")] = False,
+    database: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="FROM[:TO]", help="Only this database, perhaps to another. May be repeated.", show_default="all"
+        ),
+    ] = None,
+    match: Annotated[str, typer.Option(metavar="GLOB", help="Only the keys that match, as in SCAN.")] = "*",
+    json: Json = False,
+) -> None:
+    """Copy keys and functions from Redis or Valkey to Riverbus, or back, and compare both sides.
+
+    It can be run again at any time. Pause all writers before the last run, and give that --replace and --delete.
+
+    The exit code is 0 if both sides are equal, or if a dry run finds no obstacle, and 1 if not.
+    """
+    with output.usage_errors():
+        addresses = _address(source), _address(target)
+        databases = _parse_databases(database) if database else None
+    plan = Plan(*addresses, databases, os.fsencode(match), replaces=replace, deletes=delete, is_dry=dry_run)
+    reading = plain_target(source, source_of(source, "the URL SOURCE", SOURCE_VARIABLE))
+    writing = plain_target(target, source_of(target, "the URL TARGET", TARGET_VARIABLE))
+    run(writing, _copy(plan, reading, writing, json))
+
+
+def _address(url: str) -> Address:
+    address, database = parse_redis(url)
+    if database is not None:
+        raise ValueError(
+            f"a URL must name no database, and has /{database}: leave it out, or use --database {database}"
+        )
+    return address
+
+
+def _parse_databases(texts: list[str]) -> dict[int, int]:
+    """Returns the target's database for each of the source's. Raises ValueError."""
+    databases: dict[int, int] = {}
+    for text in texts:
+        numbers = re.fullmatch(r"([0-9]{1,9})(?::([0-9]{1,9}))?", text)
+        if numbers is None:
+            raise ValueError(f"--database must be a number, or two as in 20:3, not {text!r}")
+        number, new_number = int(numbers[1]), int(numbers[2] or numbers[1])
+        if number in databases or new_number in databases.values():
+            raise ValueError(f"--database must name each side's database once, and {text} repeats one")
+        databases[number] = new_number
+    return databases
+
+
+async def _copy(plan: Plan, source: Target, target: Target, json: bool) -> None:
+    copier = Copier(plan)
+    showing = asyncio.create_task(_show_progress(copier))
+    try:
+        report = await copier.run()
+    except Stopped as error:
+        problem = str(error)
+        output.fail((source if problem.startswith(SOURCE) else target).explained(problem))
+    except asyncio.CancelledError:
+        output.complain("interrupted: run the same command again to finish")
+        raise
+    finally:
+        showing.cancel()
+    is_ok = report.is_equal and report.fits and not report.missing_commands
+    if json:
+        output.print_json(msgspec.to_builtins(report) | {"is_dry_run": plan.is_dry, "fits": report.fits})
+    else:
+        output.say(*(_forecast(report, is_ok) if plan.is_dry else _result(report)))
+    if not is_ok:
+        raise typer.Exit(output.FAILED)
+
+
+async def _show_progress(copier: Copier) -> None:
+    while True:
+        await asyncio.sleep(PROGRESS_S)
+        progress = copier.progress
+        output.errors.print(f"{progress.step}: {progress.done:,} of {max(progress.done, progress.total):,} keys")
+
+
+def _result(report: Report) -> Iterator[str]:
+    yield (
+        f"keys: {report.copied:,} copied, {report.replaced:,} replaced, {report.deleted:,} deleted, "
+        f"{report.unchanged:,} unchanged; libraries of functions: {report.libraries:,} changed"
+    )
+    yield from _remarks(report)
+    if report.is_equal:
+        yield f"Both sides are equal: {report.compared:,} keys compared. Later writes at the source are not copied."
+        return
+    yield "The sides differ." if report.differences else "The sides may differ."
+    if report.source_writes or report.differences.keys() & {MISSING, CHANGED, EXTRA, *CONFLICTS}:
+        yield f"{PAUSE} With --replace --delete, it makes the target equal to the source."
+
+
+def _forecast(report: Report, is_ok: bool) -> Iterator[str]:
+    yield (
+        f"keys: {report.copied:,} to copy, {report.replaced:,} to replace, {report.deleted:,} to delete, "
+        f"{report.unchanged:,} unchanged; libraries of functions: {report.libraries:,} to change"
+    )
+    need = f"needs about {_size(max(0, report.memory_needed))} of memory"
+    if report.memory_free is None:
+        yield f"the data {need}, and the target states no limit"
+    else:
+        yield f"the data {'fits' if report.fits else 'does not fit'}: it {need}, and {_size(report.memory_free)} are free"
+    if report.disk_needed:
+        yield f"streams need about {_size(report.disk_needed)} of limits.stored"
+    if report.missing_commands:
+        yield f"the source's clients have used commands that the target lacks: {', '.join(report.missing_commands)}"
+    yield from _remarks(report)
+    yield f"Nothing was written. {'Everything can move.' if is_ok else 'Not everything can move: see above.'}"
+    yield PAUSE
+
+
+def _remarks(report: Report) -> Iterator[str]:
+    yield from _findings(report.failures)
+    yield from _findings(report.differences)
+    yield from report.warnings
+    if report.source_writes:
+        yield f"the source is still being written: {', '.join(report.source_writes)}"
+
+
+def _findings(findings: Findings) -> Iterator[str]:
+    for reason, finding in findings.items():
+        remedy = f" ({_REMEDIES[reason]})" if reason in _REMEDIES else ""
+        yield from (f"{item} {reason}{remedy}" for item in finding.items[:ITEMS_SHOWN])
+        if finding.count > ITEMS_SHOWN:
+            yield f"... and {finding.count - ITEMS_SHOWN:,} more like these: see --json"
+
+
+def _size(size: int) -> str:
+    return f"{size / MIB:,.1f} MiB" if size >= MIB else f"{size / KIB:,.1f} KiB"

@@ -1,0 +1,88 @@
+"""What a copy is to do, and what it has found. cli/copy.py makes sentences or JSON of it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from riverbus.client.address import Address
+from riverbus.limits import COPY_NAMED_MAX
+
+# How an item differs. Any other reason says why it can't be copied.
+MISSING = "is missing at the target"
+DIFFERENT = "has another value at the target"
+OTHER_DEADLINE = "has another deadline at the target"
+CHANNEL = "is a channel with messages at the target"
+EXTRA = "is only at the target"
+CONFLICTS = (DIFFERENT, OTHER_DEADLINE, CHANNEL)
+_OTHER_REASONS = "can't be copied, for further reasons"
+
+
+class Plan(NamedTuple):
+    source: Address
+    target: Address
+    databases: dict[int, int] | None = None  # the target's by the source's; None: all, each to its own number
+    pattern: bytes = b"*"
+    replaces: bool = False
+    deletes: bool = False
+    is_dry: bool = False
+
+    @property
+    def is_whole(self) -> bool:
+        return self.databases is None and self.pattern == b"*"
+
+    def mends(self, reason: str) -> bool:
+        """True if the copy may write an item that differs in this way."""
+        return reason == MISSING or (self.replaces and reason in CONFLICTS)
+
+
+@dataclass
+class Finding:
+    count: int = 0
+    items: list[str] = field(default_factory=list)  # the first ones
+
+
+class Findings(dict[str, Finding]):
+    """Keys, databases and libraries by what is wrong with them. All are counted, and the first ones named."""
+
+    def add(self, reason: str, item: str) -> None:
+        if reason not in self and len(self) >= COPY_NAMED_MAX:  # a server's error may quote the key
+            reason = _OTHER_REASONS
+        finding = self.setdefault(reason, Finding())
+        if item not in finding.items:
+            finding.count += 1
+            if len(finding.items) < COPY_NAMED_MAX:
+                finding.items.append(item)
+
+
+@dataclass
+class Report:
+    """The result of a copy. That of a dry run says what a copy would do, and which differences it would leave."""
+
+    copied: int = 0
+    replaced: int = 0
+    deleted: int = 0
+    unchanged: int = 0
+    libraries: int = 0  # loaded or deleted
+    compared: int = 0
+    failures: Findings = field(default_factory=Findings)  # of writes
+    differences: Findings = field(default_factory=Findings)
+    source_writes: list[str] = field(default_factory=list)  # commands that ran there during the comparison
+    warnings: list[str] = field(default_factory=list)
+    is_equal: bool = False
+    # Only of a dry run:
+    memory_needed: int = 0
+    memory_free: int | None = None  # None: the target states no limit
+    disk_needed: int = 0
+    missing_commands: list[str] = field(default_factory=list)
+
+    @property
+    def fits(self) -> bool:
+        return self.memory_free is None or self.memory_needed <= self.memory_free
+
+
+@dataclass
+class Progress:
+    step: str = "connecting"
+    done: int = 0
+    total: int = 0  # keys at the start

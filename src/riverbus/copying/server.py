@@ -1,0 +1,236 @@
+"""One side of a copy: pipelined commands that outlast a failover, and the server's clock and databases.
+
+No two clocks need to agree. Times are read as durations, kept by this process' monotonic clock, and written by the
+target's own clock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import secrets
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from time import monotonic
+from typing import Any, NamedTuple
+
+from riverbus.client.address import Address
+from riverbus.client.commander import Backoff
+from riverbus.client.connection import Connection, encode_command, reply_error
+from riverbus.client.dialer import AnyNodeDialer
+from riverbus.client.values import ConnectionLost, Refused
+from riverbus.limits import COPY_BATCH_KEYS, COPY_RETRY_S, COPY_TOLERANCE_MS, DATABASES, FAILOVER_WAIT_S
+from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, OutOfMemory, Overloaded
+
+Command = tuple[bytes, ...]
+_TEMPORARY = (ConnectionError, ConnectionLost, NotAccepted, OutcomeUnknown, Overloaded)
+_TIMINGS_MAX = 4  # tries to read times quickly enough
+
+
+class Stopped(Exception):
+    """The copy can't go on. The text names the side and the reason."""
+
+
+class Interrupted(Exception):
+    """A connection or a leader was lost, so any of the commands may have been executed."""
+
+
+def now_ms() -> int:
+    return int(monotonic() * 1000)
+
+
+class Moment(NamedTuple):
+    """A time of `now_ms`, as exact as a round trip allows."""
+
+    earliest: int
+    latest: int
+
+    def plus(self, ms: int) -> Moment:
+        return Moment(self.earliest + ms, self.latest + ms)
+
+    def is_near(self, other: Moment) -> bool:
+        return max(self.earliest - other.latest, other.earliest - self.latest) <= COPY_TOLERANCE_MS
+
+
+class Server:
+    """A connection that several tasks may share, as long as they work in one database."""
+
+    def __init__(self, title: str, address: Address) -> None:
+        self.title = title
+        self.client_name = f"riverbus-copy:{secrets.token_hex(4)}"
+        self.database = 0
+        self.facts: dict[str, str] = {}  # INFO, at the start
+        self.has_field_deadlines = False
+        silence_s = max(address.reply_timeout, 2 * FAILOVER_WAIT_S)
+        self._dialer = AnyNodeDialer(replace(address, client_name=self.client_name, reply_timeout=silence_s))
+        self._connection: Connection | None = None
+        self._dialing = asyncio.Lock()
+
+    def __str__(self) -> str:
+        return f"{self.title} ({self._dialer})"
+
+    @property
+    def is_riverbus(self) -> bool:
+        return "riverbus_version" in self.facts
+
+    @property
+    def version(self) -> tuple[int, ...]:
+        return tuple(map(int, re.findall(r"\d+", self.facts.get("redis_version", "6.0"))))
+
+    async def open(self) -> None:
+        """Connects, and finds out what the server is. Raises Stopped."""
+        try:
+            await self._connected()
+        except _TEMPORARY as error:
+            raise Stopped(f"{self} is out of reach: {error}") from None
+        [probe] = await self.ask([(b"HPTTL", self.client_name.encode(), b"FIELDS", b"1", b"field")])
+        self.has_field_deadlines = "unknown command" not in str(probe) and self.version >= (7, 2)
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close("the copy has ended")
+
+    async def _connected(self) -> Connection:
+        async with self._dialing:
+            if self._connection is None or not self._connection.is_usable:
+                try:
+                    self._connection = await self._dial()
+                except Refused as error:
+                    raise Stopped(f"{self} refuses the copy: {error}") from None
+            return self._connection
+
+    async def _dial(self) -> Connection:
+        """Connects to the present database.
+
+        Another Redis process may have lost keys, and gives SCAN's cursors another meaning, so it stops the copy.
+        """
+        connection = await self._dialer.dial()
+        try:
+            facts = _fields(await connection.call(encode_command(b"INFO")))
+            self.facts = self.facts or facts
+            if not self.is_riverbus and facts.get("run_id") != self.facts.get("run_id"):
+                raise Stopped(f"{self} has restarted or failed over: check its data, and run the copy again")
+            if self.database:
+                await connection.call(encode_command(b"SELECT", b"%d" % self.database))
+        except BaseException:
+            connection.close("the connection could not be set up")
+            raise
+        return connection
+
+    async def ask_once(self, commands: Sequence[Command]) -> list[Any]:
+        """Returns each command's reply or its `Refused`. Raises Interrupted, and Stopped if the server is full."""
+        try:
+            connection = await self._connected()
+        except _TEMPORARY as error:
+            raise Interrupted(str(error)) from None
+        answers = [connection.call(encode_command(*command)) for command in commands]
+        try:
+            if answers:
+                await asyncio.wait(answers[-1:])  # replies come in order, and `gather` costs a callback for each
+        except asyncio.CancelledError:
+            for answer in answers:
+                answer.cancel()
+            raise
+        replies = [answer.exception() or answer.result() for answer in answers]
+        for error in [reply for reply in replies if isinstance(reply, Exception)]:
+            if _is_full(error):
+                raise Stopped(f"{self} is full: make room, and run the copy again ({error})")
+            if isinstance(error, _TEMPORARY):
+                connection.retire("another node may answer")
+                raise Interrupted(str(error))
+        return replies
+
+    async def ask(self, commands: Sequence[Command]) -> list[Any]:
+        """Repeats `ask_once` until it is not interrupted. The commands must be idempotent."""
+        backoff = Backoff()
+        gives_up_at = monotonic() + COPY_RETRY_S
+        while True:
+            try:
+                return await self.ask_once(commands)
+            except Interrupted as error:
+                if monotonic() > gives_up_at:
+                    raise Stopped(f"{self} has not answered for {COPY_RETRY_S:.0f} s: {error}") from None
+            await backoff.wait()
+
+    async def call(self, *command: bytes) -> Any:
+        """Returns the reply to one idempotent command. Raises Refused."""
+        return checked(await self.ask([command]))[0]
+
+    async def require(self, *command: bytes) -> Any:
+        """Calls a command without which there is no copy. Raises Stopped."""
+        try:
+            return await self.call(*command)
+        except Refused as error:
+            raise Stopped(f"{self} must allow {command[0].decode()}, and answers: {error}") from None
+
+    async def timed(self, commands: Sequence[Command]) -> tuple[list[Any], Moment]:
+        """Returns the replies to reads, and when they were executed. Slow ones, as in a failover, are repeated."""
+        for _ in range(_TIMINGS_MAX):
+            sent_ms = now_ms()
+            replies = await self.ask(commands)
+            if now_ms() - sent_ms < COPY_TOLERANCE_MS / 4:
+                break
+        return replies, Moment(sent_ms, now_ms())
+
+    async def clock_offset(self) -> int:
+        """Returns what to add to a time of `now_ms` to get the server's time."""
+        [reply], read_at = await self.timed([(b"TIME",)])
+        if isinstance(reply, Refused):
+            raise Stopped(f"{self} must allow TIME, and answers: {reply}")
+        seconds, microseconds = map(int, reply)
+        return seconds * 1000 + microseconds // 1000 - read_at.earliest
+
+    async def info(self, section: bytes) -> dict[str, str]:
+        """Returns the fields of a section of INFO, or none if it is refused."""
+        with suppress(Refused):
+            return _fields(await self.call(b"INFO", section))
+        return {}
+
+    async def select(self, database: int) -> bool:
+        """Changes the database. Returns False if the server has none of this number, or refuses it."""
+        if database != self.database:
+            try:
+                await self.call(b"SELECT", b"%d" % database)
+            except Refused:
+                return False
+            self.database = database
+        return True
+
+    async def sizes(self) -> dict[int, int]:
+        """Counts the keys of each database that has any."""
+        listed = await self.info(b"keyspace")
+        counts = {name: re.match(r"keys=(\d+)", text) for name, text in listed.items()}
+        sizes = {int(name.removeprefix("db")): int(count[1]) for name, count in counts.items() if count}
+        for database in range(DATABASES):  # INFO may be stale, or a proxy's
+            if await self.select(database):
+                sizes[database] = await self.require(b"DBSIZE")
+        return {database: size for database, size in sizes.items() if size}
+
+    async def scan(self, pattern: bytes) -> AsyncIterator[list[bytes]]:
+        """Yields the names of the database in batches. A name may come again in a later batch."""
+        cursor = b"0"
+        while True:
+            cursor, found = await self.require(b"SCAN", cursor, b"MATCH", pattern, b"COUNT", b"%d" % COPY_BATCH_KEYS)
+            if found:
+                yield list(dict.fromkeys(found))
+            if cursor == b"0":
+                return
+
+
+def checked(replies: list[Any]) -> list[Any]:
+    """Returns the replies, or raises the first error among them."""
+    for reply in replies:
+        if isinstance(reply, Exception):
+            raise reply_error(reply)
+    return replies
+
+
+def _is_full(error: Exception) -> bool:
+    is_aborted = isinstance(error, BusError) and error.code == "EXECABORT"
+    return isinstance(error, OutOfMemory | DiskFull) or (is_aborted and "OOM " in str(error))
+
+
+def _fields(info: bytes) -> dict[str, str]:
+    lines = info.decode(errors="replace").splitlines()
+    return dict(line.partition(":")[::2] for line in lines if ":" in line)
