@@ -6,8 +6,9 @@ from contextlib import AsyncExitStack
 import pytest
 import redis.asyncio as redis
 
-from riverbus.bridge.redis_clients import CollectionUse, Survey, cluster_nodes
+from riverbus.bridge.redis_clients import KeyUse, Survey, cluster_nodes
 from riverbus.bridge.verdict import Results
+from riverbus.cli.bridge import _remarks
 from riverbus.client.address import parse_url
 from tests.kit.cluster import running, until
 from tests.kit.ports import free_ports
@@ -178,21 +179,24 @@ async def test_redis_stays_while_scripts_or_blocked_clients_of_any_database_use_
         await check_named("BLPOP")
         await client.rpush("jobs", "x")
         await blocked
+        await client.delete("h")
         await until(lambda: bridge.report()["redis_can_go"], "Redis can go")
 
 
 @needs_redis
-async def test_the_commands_on_collections_are_those_that_redis_says(there):
+async def test_the_commands_on_keys_are_those_that_redis_says(there):
     names = [name.decode() for name in await there.old.command_list()]
-    kinds = ("hash", "set", "sortedset", "list", "geo")
+    kinds = ("hash", "set", "sortedset", "list", "geo", "string", "bitmap")
     expected = {name.upper() for kind in kinds for name in await there.old.acl_cat(kind)}
-    assert set(CollectionUse(1).take(Survey(calls={"a": dict.fromkeys(names, 1)}), 0)) == expected
+    expected |= {"PFADD", "PFCOUNT", "PFMERGE", "DEL", "UNLINK", "EXISTS", "TOUCH", "COPY", "MOVE", "RESTORE"}
+    expected |= {"EXPIRE", "EXPIREAT", "PEXPIRE", "PEXPIREAT", "PERSIST", "RENAME", "RENAMENX"}
+    assert set(KeyUse(1).take(Survey(calls={"a": dict.fromkeys(names, 1)}), 0)) == expected
 
 
 def test_each_server_has_its_own_counts_and_a_reset_hides_no_use():
-    use = CollectionUse(5)
+    use = KeyUse(5)
     assert use.take(Survey(calls={"a": {"sadd": 1}, "b": {"sadd": 2}}), 0) == ["SADD"]
-    assert use.take(Survey(calls={"a": {"sadd": 1, "get": 7}, "b": {"sadd": 2}}), 10) == []
+    assert use.take(Survey(calls={"a": {"sadd": 1, "ping": 7}, "b": {"sadd": 2}}), 10) == []
     assert use.take(Survey(calls={"a": {"sadd": 1}, "b": {}}), 20) == ["SADD"]
 
 
@@ -211,7 +215,11 @@ async def test_a_name_with_xadd_and_publish_is_reported_until_it_has_the_rule(th
 async def test_without_the_right_to_info_the_last_commands_decide(there):
     rules = "&* ~riverbus:* +ping +hello +quit +psubscribe +publish +get +client|setname +client|list"
     await there.old.execute_command(f"ACL SETUSER bridge on >pw {rules}")
-    async with there.bridge(redis=parse_url(f"redis://bridge:pw@127.0.0.1:{there.redis_port}"), quiet_s=0.1) as bridge:
+    address = parse_url(f"redis://bridge:pw@127.0.0.1:{there.redis_port}")
+    async with there.bridge(redis=address, quiet_s=0.1) as bridge:
+        report = await next_report(bridge)
+        assert (report["at_redis"]["keys"], report["redis_can_go"]) == (None, False)
+    async with there.bridge(redis=address, quiet_s=0.1, leaves_keys=True) as bridge:
         for line in ("HSET h f 1", "EVAL return 0"):
 
             async def is_named(line=line):
@@ -222,3 +230,37 @@ async def test_without_the_right_to_info_the_last_commands_decide(there):
             await until(is_named, f"{line} is named")
         await until(lambda: bridge.report()["redis_can_go"], "Redis can go")
         assert not bridge.report()["at_redis"]["has_call_counts"]
+
+
+@needs_redis
+async def test_redis_stays_while_it_holds_keys_that_are_not_mirrored(there):
+    await there.old.xadd("orders", {"a": 1})
+    await there.old.zadd("schedule", {"job": 1})
+    await there.old.move("schedule", 3)
+    await there.old.config_resetstat()
+    async with bridge_to(there, there.redis_port, streams=(b"orders",)) as bridge:
+        await until(lambda: bridge.report()["streams"]["to_riverbus"], "the stream is mirrored")
+        report = await next_report(bridge)
+        assert not report["redis_can_go"]
+        assert "Redis holds 1 key: run `riverbus copy`" in str(_remarks(report))
+        await there.old.eval("redis.call('SELECT', 3) redis.call('DEL', 'schedule')", 0)
+        await until(lambda: bridge.report()["redis_can_go"], "Redis can go")
+
+
+@needs_redis
+async def test_redis_stays_while_a_session_is_written_even_if_its_keys_may_be_left(there):
+    async def is_named():
+        await there.old.set("session", "x", ex=600)
+        report = bridge.report()
+        return report["at_redis"]["key_commands"] == ["SET"] and not report["redis_can_go"]
+
+    async with bridge_to(there, there.redis_port, leaves_keys=True) as bridge:
+        await until(is_named, "SET is named")
+        await until(lambda: bridge.report()["redis_can_go"], "Redis can go")
+
+
+def test_the_bridges_own_read_is_no_use_whenever_it_is_counted():
+    use = KeyUse(5)
+    use.on_own_call("a", "get")
+    counts = ({}, {"get": 1}, {"get": 2})
+    assert [use.take(Survey(calls={"a": calls}), 0) for calls in counts] == [[], [], ["GET"]]

@@ -79,7 +79,7 @@ def cluster(started, monkeypatch):
 
 def test_every_command_that_connects_is_tried():
     untried = {name for name in COMMANDS if not any(f"{line} ".startswith(f"{name} ") for line, _, _ in LINES)}
-    assert untried - OFFLINE == {"console", "bridge", "conformance"}  # the last two have servers as their arguments
+    assert untried - OFFLINE == {"console", "bridge", "conformance", "copy"}  # the last three take servers
 
 
 @pytest.mark.full

@@ -25,6 +25,7 @@ CLIENTS = {
     "erase": "erase chat --all",
     "bench": "bench --msgs 1",
     "bridge": "bridge",
+    "copy": "copy",
     "conformance": "conformance --only ping",
 }
 ARGUMENTS = {"explain": "chat", "member": "list", "drain": "1", "transfer": "0 auto", "upgrade": "status"}
@@ -78,14 +79,15 @@ def commands_with(flag):
 def test_a_refused_login_names_its_source(name, guarded, tmp_path):
     url, file = guarded[0], tmp_path / "password"
     file.write_text(SECRET)
-    before = {"bridge": [url.replace("//", "//ann:hers@")], "conformance": []}.get(name, ["--url"])
+    other = [url.replace("//", "//ann:hers@")]
+    before = {"bridge": other, "copy": other, "conformance": []}.get(name, ["--url"])
     words, code = [*CLIENTS[name].split(), *before], 2 if name == "conformance" else 1
     said = refusal(*words, url, "--user", "app", "--password-file", file, code=code)
     assert "WRONGPASS" in said
     assert f"The user came from --user, and the password from --password-file {file}." in said
-    source = {"bridge": "the URL TO", "conformance": "the URL"}.get(name, "--url")
+    source = {"bridge": "the URL TO", "copy": "the URL TARGET", "conformance": "the URL"}.get(name, "--url")
     assert f"the password came from {source}." in refusal(*words, url.replace("//", f"//app:{SECRET}@"), code=code)
-    if name != "conformance":
+    if name not in ("conformance", "copy"):  # these may talk to a Redis, which must not get our password
         assert "unset RIVERBUS_USER and RIVERBUS_PASSWORD" in refusal(*words, url, **APPLICATION)
 
 

@@ -185,6 +185,9 @@ class Tour:
             with started("bridge", url, f"redis://{alive_and_lost}", "--streams", "disk.*") as process:
                 assert (said := read_line(process)).startswith(b"the bridge is open"), said
                 assert stop(process, signal.SIGINT) == 0, process.stdout.read()
+            self.lines.append("copy")
+            copied = processes.riverbus("copy", f"redis://{alive_and_lost}", url, "--database", "3:9")
+            assert b"Both sides are equal" in copied.stdout
 
 
 async def together(*steps):

@@ -10,6 +10,7 @@ from riverbus.copying.keys import CHANGED, FIELD_DEADLINES
 from riverbus.copying.report import CHANNEL, DIFFERENT, EXTRA, MISSING, OTHER_DEADLINE
 from riverbus.copying.server import Interrupted, Stopped
 from tests.copying.sides import Side, after, copy, named, rewrite, stock
+from tests.kit.cluster import running
 from tests.kit.ports import free_ports
 
 pytestmark = pytest.mark.needs("redis-server")
@@ -18,7 +19,7 @@ LIBRARY = "#!lua name={0}\nredis.register_function('{0}', function() return {1} 
 
 async def test_every_kind_moves_in_and_back_by_ordinary_commands(old, start_bus, start_redis, monkeypatch):
     monkeypatch.setattr(streams, "COPY_PIECE_ELEMENTS", 1)  # pending entries take several windows
-    new, back = await start_bus(cluster={"shards": 4}, history={"count": 2}), await start_redis()
+    new, back = await start_bus(node={"shards": 4}, history={"count": 2}), await start_redis()
     await stock(old)
     await old("FUNCTION LOAD", LIBRARY.format("one", 1))
     expected = await old.contents()
@@ -224,3 +225,48 @@ async def test_sides_that_cannot_work_are_refused(old, start_bus, start_redis):
     for pair in ((old, cluster), (cluster, old)):
         with pytest.raises(Stopped, match="not a Redis Cluster"):
             await copy(*pair)
+
+
+async def test_a_redis_that_has_restarted_empty_stops_the_copy_before_it_deletes(old, new, monkeypatch):
+    async def restart(_):
+        await old("FLUSHALL")
+        source.facts["run_id"] = "of the process before"
+        source.close()
+
+    async def note(server):
+        nonlocal source
+        source = server
+
+    source = None
+    await asyncio.gather(old("SET a 1"), new("SET a 1"))
+    after(monkeypatch, b"DBSIZE", note)
+    after(monkeypatch, b"SCAN", restart)
+    with pytest.raises(Stopped, match="has restarted"):
+        await copy(old, new, deletes=True)
+    assert await new("EXISTS a")
+
+
+async def test_deadlines_follow_the_targets_clock(old, new, monkeypatch):
+    await old("SET session x EX 100")
+    rewrite(monkeypatch, lambda _, command, reply: [int(reply[0]) + 3600, reply[1]] if command == (b"TIME",) else reply)
+    await copy(old, new)
+    assert abs(await new("EXPIRETIME session") - await old("EXPIRETIME session") - 3600) < 10
+
+
+async def test_streams_must_fit_the_disk(old, tmp_path):
+    async with running(tmp_path, count=1, config='[limits]\nstored = "16MiB"') as cluster:
+        for fits in (True, False):
+            await asyncio.gather(*(old("XADD log * a", b"x" * 1_000_000) for _ in range(10)))
+            assert (await copy(old, Side(cluster.url), is_dry=True)).fits == fits
+
+
+async def test_a_redis_6_0_gets_only_commands_that_it_has(old, start_redis, monkeypatch):
+    def as_redis_6(server, command, reply):
+        server.facts["redis_version"] = "6.0.16"
+        assert {b"PXAT", b"SMISMEMBER", b"CREATECONSUMER", b"ENTRIESADDED", b"ENTRIESREAD"}.isdisjoint(command)
+        return reply
+
+    await stock(old)
+    rewrite(monkeypatch, as_redis_6)
+    report = await copy(old, await start_redis())
+    assert (report.is_equal, report.copied) == (True, len(await old.contents()))

@@ -63,6 +63,7 @@ class Plan(NamedTuple):
     streams: tuple[bytes, ...]  # patterns, perhaps none
     database: int  # Redis' database; only the streams belong to one
     quiet_s: float  # Redis can go when nothing came from it for so long
+    leaves_keys: bool = False  # Redis can go although it holds keys
 
 
 class Mirror:
@@ -73,7 +74,7 @@ class Mirror:
         redis = replace(plan.redis, client_name=own_name, reply_timeout=silence_s)
         riverbus = replace(plan.riverbus, client_name=own_name)
         self._plan = plan
-        self.results = results = Results(monotonic(), plan.quiet_s)
+        self.results = results = Results(monotonic(), plan.quiet_s, plan.leaves_keys)
         self._bus = Bus(SocketDialer(riverbus), ONCE_S_MAX)
         self.redis = RedisSide(
             SocketDialer(redis), patterns, results.to_redis, self._on_redis_message, self._on_redis_connection
@@ -267,7 +268,9 @@ class Mirror:
     async def _check_circles(self, connection: Connection) -> None:
         """Raises ValueError if messages would go in circles. Without the rights to ask, nothing is known."""
         with suppress(*Unavailable):
-            if self.lock.id.encode() in (await connection.call(encode_command(b"GET", self.lock.key)) or b""):
+            record = await connection.call(encode_command(b"GET", self.lock.key))
+            self._clients.key_use.on_own_call(connection.node, "get")
+            if self.lock.id.encode() in (record or b""):
                 raise ValueError("both addresses lead to the same server")
         with suppress(*Unavailable):
             for name in sorted(await bridges(connection) - {self._plan.name}):
@@ -320,6 +323,8 @@ class Mirror:
                 found, cost_s = self._clients.take(survey, monotonic()), survey.cost_s
                 if not survey.clients:
                     found = found._replace(listened=await count_listened(connection, self._plan.channels))
+                if found.keys and self._streams is not None:
+                    found = found._replace(keys=max(0, found.keys - self._streams.count_at_redis))
                 self.results.still_at_redis = found
                 may_have_streams = not found.has_call_counts or any("xadd" in calls for calls in survey.calls.values())
                 if self._streams is not None or may_have_streams:

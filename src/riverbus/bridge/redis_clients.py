@@ -1,4 +1,4 @@
-"""Finds the clients that still publish or subscribe at any of Redis' servers.
+"""Finds the clients that still publish, subscribe or use keys at any of Redis' servers, and counts its keys.
 
 CLIENT LIST shows each client's last command only. So a publisher is remembered from poll to poll, until its connection
 ends or it has published nothing for the whole quiet time.
@@ -23,6 +23,7 @@ ASKED_AT_ONCE = 16
 BRIDGES = "riverbus-bridge:"  # the names of all bridges' connections begin with this
 _REPLICA = re.compile(r"^slave\d+:ip=([^,]*),port=(\d+)", re.MULTILINE)
 _CALLS = re.compile(r"^cmdstat_([^:]+):calls=(\d+)", re.MULTILINE)
+_KEYS = re.compile(r"^db\d+:keys=(\d+)", re.MULTILINE)
 _WRONG_ADDRESS = "a replica is not at the address that it announces: set replica-announce-ip and replica-announce-port"
 
 Host = tuple[str, int]
@@ -35,6 +36,11 @@ _ON_COLLECTIONS = re.compile(
     r"h(?!ello|ost:|otkeys)[a-z]+|b?z[a-z]+|geo\w+|sort(_ro)?"
     r"|s(add|card|diff\w*|inter\w*|m?ismember|members|move|pop|randmember|rem|scan|union\w*)"
     r"|b?[lr](m?pop|pushx?|poplpush|move\w*)|l(index|insert|len|pos|range|rem|set|trim)"
+)
+# Strings, bitmaps, HyperLogLogs, changes to keys of any type, and modules. Monitors send TYPE, SCAN and TTL too.
+_ON_OTHER_KEYS = re.compile(
+    r"[mp]?[gs]et\w*|(in|de)cr\w*|append|strlen|substr|lcs|bit\w+|pf(add|count|merge)"
+    r"|del\w*|unlink|exists|touch|p?expire(at)?|persist|rename(nx)?|copy|move|restore|(?!bus\.)\w+\.\w+"
 )
 _OPAQUE = ("eval", "fcall", "exec")
 
@@ -55,6 +61,7 @@ class Survey:
 
     clients: dict[str, list[Fields]] = field(default_factory=dict)  # by server
     calls: dict[str, dict[str, int]] = field(default_factory=dict)  # by server that allows INFO, and command
+    keys: int | None = None  # of all databases; None if INFO is refused
     problems: list[str] = field(default_factory=list)
     cost_s: float = 0.0  # of the slowest CLIENT LIST
 
@@ -126,13 +133,14 @@ class RedisServers:
                 connection.close("its clients are listed")
 
     async def _ask(self, connection: Connection, found: Survey) -> set[Host]:
-        """Adds a server's clients and calls to `found`. Returns its replicas, unless CLUSTER NODES lists them."""
+        """Adds a server's clients, calls and keys to `found`. Returns its replicas, unless CLUSTER NODES lists them."""
         begun_at = monotonic()
         clients = found.clients[connection.node] = await client_list(connection)
         found.cost_s = max(found.cost_s, monotonic() - begun_at)
         with suppress(NotKnown):
             counts = _CALLS.findall(await _text(connection, "INFO commandstats"))
             found.calls[connection.node] = {name: int(count) for name, count in counts}
+            _count_keys(await _text(connection, "INFO"), found)
         links = sum("S" in client.get("flags", "") for client in clients)
         if self._is_cluster or not links:
             return set()
@@ -140,6 +148,13 @@ class RedisServers:
         if len(replicas) < links:
             raise NotKnown(_WRONG_ADDRESS)
         return replicas
+
+
+def _count_keys(info: str, found: Survey) -> None:
+    """Adds a server's keys. Only the masters of a Redis Cluster have others than the first server."""
+    lines = info.splitlines()
+    if found.keys is None or ("cluster_enabled:1" in lines and "role:master" in lines):
+        found.keys = (found.keys or 0) + sum(map(int, _KEYS.findall(info)))
 
 
 async def client_list(connection: Connection) -> list[Fields]:
@@ -208,17 +223,19 @@ class StillAtRedis(NamedTuple):
     listened: int = 0  # if the clients are not known: at least so many channels and patterns have subscribers
     collection_commands: tuple[str, ...] = ()  # in use on hashes, sets, sorted sets or lists
     has_call_counts: bool = True  # False: a server refuses INFO, so some use may be missed
+    key_commands: tuple[str, ...] = ()  # in use on any keys but streams
+    keys: int | None = None  # that are not mirrored; None if they can't be counted
 
     @property
     def is_nobody(self) -> bool:
-        return not (self.subscribers or self.publishers or self.problem or self.collection_commands)
+        return not (self.subscribers or self.publishers or self.problem or self.key_commands)
 
 
 class RedisClients:
     def __init__(self, quiet_s: float) -> None:
         self._quiet_s = quiet_s
         self._published_at: dict[tuple[str, str], float] = {}  # by server and client id
-        self._collections = CollectionUse(quiet_s)
+        self.key_use = KeyUse(quiet_s)
 
     def take(self, survey: Survey, now: float) -> StillAtRedis:
         subscribers, publishers = [], []
@@ -244,9 +261,17 @@ class RedisClients:
                 others += 1
         self._published_at = published_at
         problem = "; ".join(sorted(survey.problems)[:PROBLEMS_SHOWN_MAX])
-        in_use = tuple(self._collections.take(survey, now))
-        found = StillAtRedis(subscribers, publishers, others, problem, collection_commands=in_use)
-        return found._replace(has_call_counts=survey.calls.keys() >= survey.clients.keys())
+        in_use = tuple(self.key_use.take(survey, now))
+        return StillAtRedis(
+            subscribers,
+            publishers,
+            others,
+            problem,
+            collection_commands=tuple(name for name in in_use if _may_use_collections(name.lower())),
+            has_call_counts=survey.calls.keys() >= survey.clients.keys(),
+            key_commands=in_use,
+            keys=survey.keys,
+        )
 
 
 async def bridges(connection: Connection) -> set[str]:
@@ -272,8 +297,16 @@ async def count_listened(connection: Connection, patterns: tuple[bytes, ...]) ->
     return len(channels) + max(0, int(count) - len(patterns))
 
 
-class CollectionUse:
-    """Finds out whether hashes, sets, sorted sets or lists are in use at Redis. The bridge does not move them.
+def _may_use_collections(command: str) -> bool:
+    return bool(_ON_COLLECTIONS.fullmatch(command)) or command.startswith(_OPAQUE)
+
+
+def _uses_keys(command: str) -> bool:
+    return bool(_ON_COLLECTIONS.fullmatch(command) or _ON_OTHER_KEYS.fullmatch(command))
+
+
+class KeyUse:
+    """Finds out whether keys other than streams are in use at Redis. The bridge does not move them.
 
     INFO commandstats counts the calls of all databases, also those of scripts and of connections that have ended. A
     client that is blocked makes no calls, but CLIENT LIST shows it. Calls before the first poll may be recent, so they
@@ -286,16 +319,30 @@ class CollectionUse:
         self._quiet_s = quiet_s
         self._calls: dict[str, dict[str, int]] = {}  # by server and command
         self._used_at: dict[str, float] = {}
+        self._own_calls: list[tuple[str, str]] = []  # server and command
+
+    def on_own_call(self, server: str, command: str) -> None:
+        """Notes a call of the bridge itself, which is no use."""
+        self._own_calls.append((server, command))
+
+    def _discount_own_calls(self, survey: Survey) -> None:
+        """Takes each own call as known once a survey has counted it. One that was under way may not have."""
+        for server, command in list(self._own_calls):
+            known = self._calls.setdefault(server, {})
+            if survey.calls.get(server, {}).get(command, 0) > known.get(command, 0):
+                known[command] = known.get(command, 0) + 1
+                self._own_calls.remove((server, command))
 
     def take(self, survey: Survey, now: float) -> list[str]:
-        """The commands on these types that were used within the quiet time."""
+        """The commands on such keys that were used within the quiet time."""
+        self._discount_own_calls(survey)
         used: set[str] = set()
         for server, calls in survey.calls.items():
             used.update(name for name, _ in calls.items() ^ self._calls.get(server, {}).items())
         self._calls |= survey.calls
         for clients in survey.clients.values():
             used.update(client.get("cmd", "") for client in clients if "b" in client.get("flags", ""))
-        self._used_at |= dict.fromkeys(filter(_ON_COLLECTIONS.fullmatch, used), now)
+        self._used_at |= dict.fromkeys(filter(_uses_keys, used), now)
         for server in survey.clients.keys() - survey.calls.keys():
             self._take_last_commands(survey.clients[server], now)
         return sorted(name.upper() for name, at in self._used_at.items() if now - at <= self._quiet_s)
@@ -303,6 +350,6 @@ class CollectionUse:
     def _take_last_commands(self, clients: list[Fields], now: float) -> None:
         for client in clients:
             name = client.get("cmd", "")
-            if (_ON_COLLECTIONS.fullmatch(name) or name.startswith(_OPAQUE)) and not is_of_servers(client):
+            if (_uses_keys(name) or name.startswith(_OPAQUE)) and not is_of_servers(client):
                 at = now - int(client["idle"])
                 self._used_at[name] = max(at, self._used_at.get(name, at))

@@ -140,6 +140,7 @@ class Streams:
     def __post_init__(self) -> None:
         self.mirrored = [0, 0]  # entries written to Redis and to Riverbus
         self.renumbered = 0
+        self.count_at_redis = 0  # of the mirrored streams, at the last search
         self.refused: dict[bytes, str] = {}  # streams that are not mirrored, or not to their end, and why
         self.pending: dict[tuple[bytes, bytes], int] = {}  # by stream and group: not acknowledged at Redis
         self.problem = "not connected yet"
@@ -227,17 +228,20 @@ class Streams:
             await asyncio.sleep(max(POLL_S, (monotonic() - begun_at) * SCAN_COST))
 
     async def _find(self) -> None:
+        found: tuple[set[bytes], set[bytes]] = (set(), set())
         for side in SIDES:
             for glob in self._globs:
                 cursor = b"0"
                 while True:
                     scan = (b"SCAN", cursor, b"MATCH", glob, b"COUNT", b"%d" % SCAN_COUNT, b"TYPE", b"stream")
                     cursor, keys = await self._call(side, *scan)
+                    found[side].update(keys)
                     for key in keys:
                         if key not in self._streams and key not in self.refused:
                             await self._begin(key)
                     if cursor == b"0":
                         break
+        self.count_at_redis = len(found[REDIS] & self._streams.keys())
 
     async def _give_up_unreadable(self) -> None:
         """Stops mirroring the streams that a side refuses to read.

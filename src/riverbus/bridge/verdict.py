@@ -68,13 +68,14 @@ class Direction:
 
 
 class Results:
-    def __init__(self, now: float, quiet_s: float) -> None:
+    def __init__(self, now: float, quiet_s: float, leaves_keys: bool = False) -> None:
         self.to_redis = Direction()
         self.to_riverbus = Direction()
         self.blind: list[tuple[datetime, datetime]] = []
         self.still_at_redis: StillAtRedis | None = None
         self.news_at = now  # when a client of Redis published last, or may have
         self._quiet_s = quiet_s
+        self._leaves_keys = leaves_keys
 
     def on_blind(self, begun: float, ended: float, now: float) -> None:
         """Records that Redis was not heard between these two times of the loop."""
@@ -99,6 +100,7 @@ class Results:
         quiet_s = now - self.news_at
         is_nobody_left = self.still_at_redis is not None and self.still_at_redis.is_nobody
         found = self.still_at_redis or StillAtRedis([], [], problem="not asked yet")
+        is_kept_by_keys = found.keys != 0 and not self._leaves_keys
         return {
             "at": _text(_wall(now, now)),
             "problems": problems,
@@ -112,6 +114,9 @@ class Results:
                 "publisher_count": len(found.publishers),
                 "other_count": found.others,
                 "collection_commands": list(found.collection_commands),
+                "key_commands": list(found.key_commands),
+                "keys": found.keys,
+                "is_kept_by_keys": is_kept_by_keys,
                 "has_call_counts": found.has_call_counts,
                 "listened_to": found.listened,
                 "problem": found.problem,
@@ -119,7 +124,7 @@ class Results:
                 "quiet_wanted_s": self._quiet_s,
             },
             "is_clean": self.is_clean,
-            "redis_can_go": quiet_s >= self._quiet_s and is_nobody_left and not problems,
+            "redis_can_go": quiet_s >= self._quiet_s and is_nobody_left and not is_kept_by_keys and not problems,
         }
 
 

@@ -77,8 +77,11 @@ def bridge(
     ] = "redis",
     every: Annotated[str, typer.Option(metavar="TIME", help="Time between two reports.")] = "10s",
     quiet: Annotated[
-        str, typer.Option(metavar="TIME", help="Redis can go when nothing was published there for so long.")
+        str, typer.Option(metavar="TIME", help="Redis can go when it saw no publish and no use of keys for so long.")
     ] = "10m",
+    leave_keys: Annotated[
+        bool, typer.Option("--leave-keys", help="Redis can go although it holds keys: they are copied, or not needed.")
+    ] = False,
     json: Json = False,
 ) -> None:
     """Mirror a Redis and Riverbus both ways, while clients move from one to the other. Ctrl-C ends it.
@@ -95,7 +98,7 @@ def bridge(
         redis, database = parse_redis(source)
         patterns, keys = (tuple(map(os.fsencode, dict.fromkeys(globs))) for globs in (channels or ["*"], streams or []))
         every_s, quiet_s = (parse_duration(each) / 1000 for each in (every, quiet))
-        plan = Plan(redis, parse_url(ours.url), name, patterns, keys, database or 0, quiet_s)
+        plan = Plan(redis, parse_url(ours.url), name, patterns, keys, database or 0, quiet_s, leave_keys)
         movers = [parse_mover(each) for each in prepare or []]
         if not re.fullmatch(r"[\w.-]{1,64}", name, re.ASCII):
             raise ValueError("a bridge's name has 1 to 64 letters, digits and _.-")
@@ -217,10 +220,14 @@ def _remaining(report: dict[str, Any]) -> list[str]:
         if count := there[f"{kind}_count"]:
             more = f" and {count - len(clients):,} more" if count > len(clients) else ""
             found.append(f"{count:,} {kind}{'s' * (count > 1)} still at Redis: {', '.join(clients)}{more}")
-    if commands := there["collection_commands"]:
-        found.append(f"hashes, sets, sorted sets or lists may still be in use at Redis: {', '.join(commands)}")
+    if commands := there["key_commands"]:
+        found.append(f"keys may still be in use at Redis: {', '.join(commands)}")
     if not there["has_call_counts"]:
-        found.append("Redis refuses INFO, so use of hashes, sets, sorted sets or lists may be missed: allow +info")
+        found.append("Redis refuses INFO, so its keys are not counted, and their use may be missed: allow +info")
+    if there["is_kept_by_keys"]:
+        count = there["keys"]
+        holds = "may hold keys" if count is None else f"holds {count:,} key{'s' * (count > 1)}"
+        found.append(f"Redis {holds}: run `riverbus copy`, and then the bridge with --leave-keys")
     if report["redis_can_go"]:
         quiet = format_duration(round(there["quiet_wanted_s"] * 1000))
         others = there["other_count"]

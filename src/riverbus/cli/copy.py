@@ -12,7 +12,7 @@ import msgspec
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.options import Json, Target, parse_redis, plain_target, run, source_of
+from riverbus.cli.options import Json, Login, Target, parse_redis, plain_target, run, source_of, with_login
 from riverbus.client.address import Address
 from riverbus.copying.copier import NO_DATABASE, SOURCE, Copier
 from riverbus.copying.keys import CHANGED
@@ -33,7 +33,9 @@ _REMEDIES = {
 }
 
 
+@with_login
 def copy(
+    login: Login,
     source: Annotated[
         str,
         typer.Argument(
@@ -61,14 +63,16 @@ def copy(
 
     It can be run again at any time. Pause all writers before the last run, and give that --replace and --delete.
 
+    The options for the user, the password and TLS are for the target. Those of the source go into its URL.
+
     The exit code is 0 if both sides are equal, or if a dry run finds no obstacle, and 1 if not.
     """
+    reading = plain_target(source, source_of(source, "the URL SOURCE", SOURCE_VARIABLE))
+    writing = login.at(target, source_of(target, "the URL TARGET", TARGET_VARIABLE), is_ours=False)
     with output.usage_errors():
-        addresses = _address(source), _address(target)
+        addresses = _address(source), _address(writing.url)
         databases = _parse_databases(database) if database else None
     plan = Plan(*addresses, databases, os.fsencode(match), replaces=replace, deletes=delete, is_dry=dry_run)
-    reading = plain_target(source, source_of(source, "the URL SOURCE", SOURCE_VARIABLE))
-    writing = plain_target(target, source_of(target, "the URL TARGET", TARGET_VARIABLE))
     run(writing, _copy(plan, reading, writing, json))
 
 
@@ -143,18 +147,22 @@ def _forecast(report: Report, is_ok: bool) -> Iterator[str]:
         f"keys: {report.copied:,} to copy, {report.replaced:,} to replace, {report.deleted:,} to delete, "
         f"{report.unchanged:,} unchanged; libraries of functions: {report.libraries:,} to change"
     )
-    need = f"needs about {_size(max(0, report.memory_needed))} of memory"
-    if report.memory_free is None:
-        yield f"the data {need}, and the target states no limit"
-    else:
-        yield f"the data {'fits' if report.fits else 'does not fit'}: it {need}, and {_size(report.memory_free)} are free"
-    if report.disk_needed:
-        yield f"streams need about {_size(report.disk_needed)} of limits.stored"
+    yield _budget("memory", report.memory_needed, report.memory_free)
+    if report.disk_needed > 0:
+        yield _budget("disk, for streams", report.disk_needed, report.disk_free)
     if report.missing_commands:
         yield f"the source's clients have used commands that the target lacks: {', '.join(report.missing_commands)}"
     yield from _remarks(report)
     yield f"Nothing was written. {'Everything can move.' if is_ok else 'Not everything can move: see above.'}"
     yield PAUSE
+
+
+def _budget(title: str, needed: int, free: int | None) -> str:
+    need = f"needs about {_size(max(0, needed))}"
+    if free is None:
+        return f"{title}: the data {need}, and the target states no limit"
+    verdict = "fits" if needed <= free else "does not fit"
+    return f"{title}: the data {verdict}: it {need}, and {_size(free)} are free"
 
 
 def _remarks(report: Report) -> Iterator[str]:

@@ -9,7 +9,7 @@ from typing import Any
 from riverbus.client.values import Refused
 from riverbus.copying.server import Server, Stopped
 
-_OWN_PROBE = "hpttl"
+_NOT_USE = {"hpttl", "function", "unknown"}  # what the copy itself asks, and Riverbus' count of commands that it lacks
 _FLAGS = 2  # their index in a row of COMMAND INFO
 
 
@@ -50,7 +50,7 @@ async def writes_since(server: Server, before: dict[str, int]) -> list[str]:
 
 async def missing_commands(source: Server, target: Server) -> list[str] | None:
     """Returns the commands that the source has run and the target lacks, except an operator's. None: not known."""
-    used = {name.partition("|")[0] for name in await count_calls(source)} - {_OWN_PROBE}
+    used = {name.partition("|")[0] for name in await count_calls(source)} - _NOT_USE
     at_target = await _command_rows(target, used)
     if not at_target:
         return None

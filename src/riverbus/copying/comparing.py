@@ -25,13 +25,15 @@ class Compared(NamedTuple):
 
 async def compare(source: Server, target: Server, names: Sequence[bytes]) -> AsyncIterator[list[Compared]]:
     """Yields the source's keys in groups. Small ones have their values until the next group is asked for."""
-    keys = [key for key in await describe(source, names) if key.exists]
+    keys, at_target = await together([describe(source, names), describe(target, names)])
     if target.is_riverbus:
         for key in keys:
             key.problem = key.problem or excess(key)
     yield [Compared(key, Key(key.name), key.problem) for key in keys if key.problem]
-    keys = [key for key in keys if not key.problem]
-    pairs = list(zip(keys, await describe(target, [key.name for key in keys]), strict=True))
+    pairs = [(key, twin) for key, twin in zip(keys, at_target, strict=True) if key.exists and not key.problem]
+    for key, twin in pairs:
+        if _are_alike(key, twin):  # then both are read
+            key.size = max(key.size, twin.size)
     large = [(key, twin) for key, twin in pairs if not key.is_small]
     for group in grouped([(key, twin) for key, twin in pairs if key.is_small]):
         twins = [twin for key, twin in group if _are_alike(key, twin)]

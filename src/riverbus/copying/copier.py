@@ -155,7 +155,8 @@ class Copier:
         if missing is None:
             self._warn("the used commands are not checked: INFO commandstats or COMMAND INFO is refused")
         report.missing_commands = missing or []
-        report.memory_free = sizing.free_memory(self._target)
+        report.memory_free = sizing.free_bytes(self._target, "used_memory", "maxmemory")
+        report.disk_free = sizing.free_bytes(self._target, "stored_bytes", "stored_bytes_max")
         if (policy := self._target.facts.get("maxmemory_policy", "noeviction")) != "noeviction":
             self._warn(f"the target evicts keys when it is full ({policy}), also those that it had before")
         async for group in self._compared("examining"):
@@ -188,11 +189,12 @@ class Copier:
         await self._count_freed(twin)
 
     async def _count_freed(self, twin: Key) -> None:
-        """Subtracts a key that the target would lose from the memory that the copy needs."""
+        """Subtracts a key that the target would lose from what the copy needs."""
         if twin.type in VERBS:
             with suppress(NotCopied, Refused):
                 freed = await sizing.measure(self._target, twin, self._target)
                 self.report.memory_needed -= freed.memory
+                self.report.disk_needed -= freed.disk
 
     def _warn(self, warning: str) -> None:
         if warning not in self.report.warnings:

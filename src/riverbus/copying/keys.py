@@ -105,7 +105,7 @@ def grouped(pairs: Sequence[Pair]) -> Iterator[list[Pair]]:
     group: list[Pair] = []
     total = 0
     for pair in pairs:
-        size = max(pair[0].size, pair[1].size)
+        size = pair[0].size
         if group and total + size > COPY_PIECE_BYTES:
             yield group
             group, total = [], 0

@@ -74,11 +74,13 @@ class Report:
     memory_needed: int = 0
     memory_free: int | None = None  # None: the target states no limit
     disk_needed: int = 0
+    disk_free: int | None = None
     missing_commands: list[str] = field(default_factory=list)
 
     @property
     def fits(self) -> bool:
-        return self.memory_free is None or self.memory_needed <= self.memory_free
+        budgets = (self.memory_needed, self.memory_free), (self.disk_needed, self.disk_free)
+        return all(free is None or needed <= free for needed, free in budgets)
 
 
 @dataclass

@@ -106,6 +106,7 @@ class Server:
         Another Redis process may have lost keys, and gives SCAN's cursors another meaning, so it stops the copy.
         """
         connection = await self._dialer.dial()
+        connection.mention(b"CLIENT", b"NO-TOUCH", b"ON")  # a cache keeps its order of use
         try:
             facts = _fields(await connection.call(encode_command(b"INFO")))
             self.facts = self.facts or facts

@@ -5,8 +5,8 @@ The estimate follows from the values, since the source's own figure may be refus
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import AsyncIterator, Iterable
+from typing import Any, NamedTuple
 
 from riverbus.copying import pieces, streams
 from riverbus.copying.keys import HASH, LIST, SET, STREAM, STRING, ZSET, Key, NotCopied, arguments
@@ -25,29 +25,31 @@ class Cost(NamedTuple):
     """The bytes that a server needs beside names and values."""
 
     key: int
-    packed_element: int
-    element: int
+    element: int = 0
+    tree: int = 0  # of a collection that is not packed
+    packed_length_max: int = 0
+    packed_element: int = 0
 
 
-# A test holds both tables to what the servers report.
+# These are the charges of core/state and of the crate. A test holds them to MEMORY USAGE.
 _AT_RIVERBUS = {
-    STRING: Cost(200, 0, 0),
-    HASH: Cost(340, 136, 136),
-    SET: Cost(340, 136, 136),
-    ZSET: Cost(340, 136, 136),
-    LIST: Cost(340, 48, 48),
-    STREAM: Cost(2000, 30, 30),
+    STRING: Cost(200),
+    HASH: Cost(340, 88, tree=512, packed_length_max=512, packed_element=2),
+    SET: Cost(340, 88, tree=512, packed_length_max=128, packed_element=2),
+    ZSET: Cost(340, 144, tree=1024, packed_length_max=128, packed_element=10),
+    LIST: Cost(340, 48, tree=1024, packed_length_max=3, packed_element=48),
+    STREAM: Cost(1600, 40),
 }
+# These are rough, since they depend on the version and the allocator.
 _AT_REDIS = {
-    STRING: Cost(90, 0, 0),
-    HASH: Cost(100, 5, 60),
-    SET: Cost(200, 50, 50),
-    ZSET: Cost(100, 10, 110),
-    LIST: Cost(200, 3, 3),
-    STREAM: Cost(700, 15, 15),
+    STRING: Cost(90),
+    HASH: Cost(100, 60, tree=100, packed_length_max=512, packed_element=5),
+    SET: Cost(200, 50),
+    ZSET: Cost(100, 110, tree=800, packed_length_max=128, packed_element=10),
+    LIST: Cost(200, 3),
+    STREAM: Cost(700, 15),
 }
-_PACKED_ELEMENTS_MAX = 128
-_PACKED_ELEMENT_BYTES_MAX = 64
+_PACKED_STRING_BYTES_MAX = 64
 _GROUP_COST, _CONSUMER_COST, _PENDING_COST = 500, 250, 40
 _TOO_LARGE = f"has a value above Riverbus' limit of {format_bytes(VALUE_BYTES_MAX)}"
 
@@ -73,13 +75,21 @@ async def measure(holder: Server, key: Key, target: Server) -> Need:
     cost = (_AT_RIVERBUS if target.is_riverbus else _AT_REDIS)[key.type]
     if key.type == STREAM:
         return await _measure_stream(holder, key, target, cost)
-    size = key.length if key.type == STRING else pieces.size_of(key.value)
-    if key.type != STRING and key.value is None:
-        async for piece in pieces.read(holder, key):
-            _check_values(arguments(key.type, piece), target)
-            size += pieces.size_of(piece)
-    is_packed = key.length <= _PACKED_ELEMENTS_MAX and size <= key.length * _PACKED_ELEMENT_BYTES_MAX
-    return Need(cost.key + len(key.name) + size + key.length * (cost.packed_element if is_packed else cost.element))
+    memory = cost.key + len(key.name)
+    if key.type == STRING:
+        return Need(memory + key.length)
+    longest = 0
+    async for piece in pieces.read(holder, key) if key.value is None else _whole(key):
+        longest = max(longest, _longest(arguments(key.type, piece), target))
+        memory += pieces.size_of(piece)
+    has_short_strings = longest <= _PACKED_STRING_BYTES_MAX or key.type == LIST
+    if has_short_strings and key.length <= cost.packed_length_max:
+        return Need(memory + key.length * cost.packed_element)
+    return Need(memory + cost.tree + key.length * cost.element)
+
+
+async def _whole(key: Key) -> AsyncIterator[Any]:
+    yield key.value
 
 
 async def _measure_stream(holder: Server, key: Key, target: Server, cost: Cost) -> Need:
@@ -94,17 +104,21 @@ async def _measure_stream(holder: Server, key: Key, target: Server, cost: Cost) 
     size = key.length * cost.element
     async for window in streams.windows(holder, key.name, outline):
         for fields in window.entries.values():
-            _check_values(fields, target)
+            _longest(fields, target)
             size += pieces.size_of(fields)
-    return Need(memory, size) if target.is_riverbus else Need(memory + size)
+    has_disk = target.is_riverbus and target.facts.get("stored_bytes_max") != "0"
+    return Need(memory, size) if has_disk else Need(memory + size)
 
 
-def _check_values(values: Iterable[bytes], target: Server) -> None:
-    if target.is_riverbus and max(map(len, values)) > VALUE_BYTES_MAX:
+def _longest(values: Iterable[bytes], target: Server) -> int:
+    """Returns the length of the longest value. Raises NotCopied if the target can't take it."""
+    longest = max(map(len, values))
+    if target.is_riverbus and longest > VALUE_BYTES_MAX:
         raise NotCopied(_TOO_LARGE)
+    return longest
 
 
-def free_memory(target: Server) -> int | None:
-    """Returns the bytes that keys could still take at the start, or None if the server states no limit."""
-    limit = int(target.facts.get("maxmemory", 0))
-    return max(0, limit - int(target.facts.get("used_memory", 0))) if limit else None
+def free_bytes(target: Server, used_field: str, limit_field: str) -> int | None:
+    """Returns what was left of a budget of INFO at the start, or None if the server states no limit."""
+    limit = int(target.facts.get(limit_field, 0))
+    return max(0, limit - int(target.facts.get(used_field, 0))) if limit else None

@@ -93,6 +93,8 @@ def _memory(registry: Registry, status: Status) -> Fields:
         "used_memory_dataset": used,
         "total_system_memory": of_system,
         "total_system_memory_human": _human(of_system),
+        "stored_bytes": status.history.stored_bytes,
+        "stored_bytes_max": status.history.stored_bytes_max,
         "mem_fragmentation_bytes": resident - used,
         "mem_fragmentation_ratio": f"{resident / max(used, 1):.2f}",
         "maxmemory": maximum,
