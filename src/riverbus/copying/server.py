@@ -134,12 +134,12 @@ class Server:
                 answer.cancel()
             raise
         replies = [answer.exception() or answer.result() for answer in answers]
-        for error in [reply for reply in replies if isinstance(reply, Exception)]:
-            if _is_full(error):
-                raise Stopped(f"{self} is full: make room, and run the copy again ({error})")
-            if isinstance(error, _TEMPORARY):
+        for failure in [reply for reply in replies if isinstance(reply, Exception)]:
+            if _is_full(failure):
+                raise Stopped(f"{self} is full: make room, and run the copy again ({failure})")
+            if isinstance(failure, _TEMPORARY):
                 connection.retire("another node may answer")
-                raise Interrupted(str(error))
+                raise Interrupted(str(failure))
         return replies
 
     async def ask(self, commands: Sequence[Command]) -> list[Any]:
