@@ -21,7 +21,15 @@ from riverbus.commands import (
     Transaction,
 )
 from riverbus.messages import PUBLISH
-from riverbus.messages.peer import AskPromise, AskReadIndex, FlushTime, Promised, ReadIndexAnswer, ReleasePromise
+from riverbus.messages.peer import (
+    AskPromise,
+    AskReadIndex,
+    FlushTime,
+    KeysRead,
+    Promised,
+    ReadIndexAnswer,
+    ReleasePromise,
+)
 from tests.golden import level_12
 from tests.golden.level_9 import FLUSH
 
@@ -46,6 +54,7 @@ FRAMES_OF_13 = (
     AskReadIndex(1, bytes(range(8))),
     ReadIndexAnswer(1, 5, bytes(range(8)), 100),
     FlushTime(3000),
+    KeysRead(b"\x92\x91\xc4\x04read\x91\xc4\x06missed"),
 )
 
 

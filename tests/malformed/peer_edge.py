@@ -28,6 +28,7 @@ from riverbus.messages.peer import (
     Forward,
     Health,
     Held,
+    KeysRead,
     PeerMessage,
     Promised,
     Proposed,
@@ -276,6 +277,7 @@ MESSAGES: tuple[Frame, ...] = (
     Received(1, 7, 90), Held(1, 7, 80), Recall(3), Recalled(1, 7, 95),
     AskPromise(1, 7, 500), Promised(1, 7, 500), ReleasePromise(1, 7, 500),
     AskReadIndex(1, bytes(8)), ReadIndexAnswer(1, 7, bytes(8), 90), FlushTime(200),
+    KeysRead(b"\x92\x91\xc4\x01a\x91\xc4\x01b"),
     ScriptRequest(1, 7, 12, 3, 2, b"request"), ScriptOutcome(1, 12, 3, b"\x90"),
     WatchCounts(2), SubscriberCounts(1, 5, 0, b"\x90"),
 )  # fmt: skip

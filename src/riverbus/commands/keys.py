@@ -9,6 +9,7 @@ from msgspec import Meta
 from riverbus.commands.bounds import I64, Condition, Count, Name, ObjectFact, Pattern, Value, Word
 from riverbus.commands.facts import (
     DATABASES_AND_SCRIPTS,
+    EVICTION,
     EXISTS,
     ISOLATED_LISTINGS,
     KEY_COPIES,
@@ -111,6 +112,14 @@ class HoldExpiry(NamedTuple):
 
     since_ms: Count = 0
     ends: bool = False
+
+
+@command("", log=249, level=EVICTION, frees_space=True)
+class Evict(NamedTuple):
+    """Deletes the keys that a leader chose to evict when it had applied the entry `chosen_at`. Reply: their number."""
+
+    names: tuple[Name, ...]
+    chosen_at: Count
 
 
 _FLUSH_WORK = 32  # it visits every partition, even of an empty shard

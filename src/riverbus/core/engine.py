@@ -34,10 +34,12 @@ from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.membership_keeper import MembershipKeeper
 from riverbus.core.cluster.relay import Relayer
 from riverbus.core.cluster.successors import Successors
+from riverbus.core.cluster.use_reports import UseReports
 from riverbus.core.consensus.barriers import last_of
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
+from riverbus.core.consensus.evictor import Evictor
 from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.latencies import Latencies
@@ -54,6 +56,7 @@ from riverbus.core.handlers.short_transactions import ShortTransactions
 from riverbus.core.handlers.table import BATCHED, HANDLERS
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState
+from riverbus.core.model.eviction import Eviction
 from riverbus.core.model.rules import Capacity, Rules
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
@@ -64,6 +67,7 @@ from riverbus.core.ports.writes import Write
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.everywhere import OtherNodes
 from riverbus.core.sessions.registry import Registry
+from riverbus.core.state.keys.uses import KeyUses
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.streams import storage_shares
 from riverbus.core.streams.local import LocalSource
@@ -132,6 +136,7 @@ class Engine(CoreBase):
             short_transactions=ShortTransactions,
             others=OtherNodes(self.peer_nodes, self.questions.ask),
         )
+        self.local.uses = KeyUses(self.timers, registry.counters, settings.origin)
         self.fanout: Fanout = registry.fanout
         client_list.add_jobs(registry)
         registry.reports.add("groups", Groups(self, self.local).report)
@@ -153,11 +158,14 @@ class Engine(CoreBase):
         self.drafters = [
             Drafter(shard, run_scripts, self.registry.queue, timers, self.latencies) for shard in self.shards
         ]
+        self.evictors = [Evictor(shard) for shard in self.shards]
+        self.registry.settings.on_changed = self._configure_evictors
         self._successors = Successors(self.members, timers, self.clocks)
         self._full_leader = FullLeader(self.shards, self.disk, self._successors, timers)
         self.turns = ShardTurns(
             self.shards,
             self.drafters,
+            self.evictors,
             self.replicas,
             self.members,
             self.links,
@@ -186,6 +194,7 @@ class Engine(CoreBase):
         """Makes the parts that deal with other nodes and gateways, and those that work in the background."""
         self.inbox = PeerInbox(self, self._touch)
         self.relayer = Relayer(self.links, self.members, self.registry)
+        self.use_reports = UseReports(self.links, self.members, self.local, self.registry)
         self.count_sender = CountSender(self.links, self.fanout)
         self.count_watcher = CountWatcher(self.links, self.members, self.registry)
         self.held_scripts = HeldScripts(self.registry, self._ask)
@@ -247,6 +256,10 @@ class Engine(CoreBase):
         self.host.on_tick()
         self.registry.poll()
         self.count_watcher.poll()
+        self.use_reports.on_tick(now)
+        for evictor in self.evictors:
+            if evictor.is_on:
+                evictor.on_tick()
         self.feeds.on_tick()
         self._touch()
 
@@ -278,6 +291,15 @@ class Engine(CoreBase):
         """Takes the setting `node.lease_reads`. Promises that this node has made stay in force."""
         for shard in self.shards:
             shard.read_indexes.wants_leases = is_on
+
+    def set_eviction(self, eviction: Eviction) -> None:
+        """Takes the section `eviction` of the configuration."""
+        self.registry.settings.configured_eviction = eviction
+        self._configure_evictors()
+
+    def _configure_evictors(self) -> None:
+        for evictor in self.evictors:
+            evictor.configure(self.registry.settings.eviction)
 
     # --- the turn's end ---------------------------------------------------------------------------------------------
 

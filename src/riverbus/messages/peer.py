@@ -135,6 +135,12 @@ class FlushTime(NamedTuple):
     ms: int
 
 
+class KeysRead(NamedTuple):
+    """The keys that the sender's clients have lately read, and those that they missed: two lists, in msgpack."""
+
+    names: bytes
+
+
 class Relay(NamedTuple):
     """The messages that the sender's clients published in one turn to channels of durability none."""
 
@@ -254,6 +260,7 @@ PeerMessage: TypeAlias = (
     | StateCopy
     | Health
     | FlushTime
+    | KeysRead
     | Relay
     | Received
     | Held

@@ -27,7 +27,7 @@ from riverbus.core.sessions.lua import Codec, LuaInterpreter
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
-from riverbus.runtime.config.channel_rules import rules_of, stated_of
+from riverbus.runtime.config.channel_rules import eviction_of, rules_of, stated_of
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import cache_of, capacity_of, client_memory_of, request_bytes_of
 from riverbus.runtime.config.restored import completed
@@ -167,6 +167,7 @@ class Driver(Turning):
         registry.fanout.remote.budget_bytes = registry.client_memory.budget_bytes // limits.REMOTE_COUNTS_PART
         engine.deadline.wait_s = config.limits.failover_wait / 1000
         engine.set_lease_reads(config.node.lease_reads)
+        engine.set_eviction(eviction_of(config))
         engine.count_watcher.is_on = config.resp.publish_count == "cluster"
         registry.users.failures.failures_max = config.limits.failed_logins
         registry.durable.keep_ms = config.durable.keep

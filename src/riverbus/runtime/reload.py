@@ -12,7 +12,7 @@ from typing import NamedTuple
 from riverbus.runtime.config.config import Config, ConfigError, edge_problems, node_problems
 from riverbus.runtime.config.users import Section
 
-_SECTIONS = ("history", "channel", "user", "acl", "app", "durable", "log")
+_SECTIONS = ("history", "channel", "user", "acl", "app", "durable", "eviction", "log")
 _FIXED_LIMITS = frozenset(("memory", "cache", "snapshot_log", "snapshot_age"))  # they need a restart
 
 

@@ -29,6 +29,7 @@ from riverbus.sim.swarm import (
     Weather,
     Window,
     draw,
+    with_cache,
     with_gateways,
     with_http_streams,
     with_scripts,
@@ -121,6 +122,7 @@ class SimCluster:
         has_apps = own.random() < 0.25 if options.has_added_apps is None else options.has_added_apps
         self.swarm = replace(self.swarm, has_added_apps=has_apps, has_withdrawals=has_apps)
         self.swarm = replace(self.swarm, lease_share=Random(f"leases of {options.seed}").choice(LEASE_SHARES))
+        self.swarm = with_cache(self.swarm, Random(f"cache of {options.seed}"))
         is_slow = options.is_slow if has_faults else bool(options.is_slow)
         self.swarm = with_slowness(self.swarm, Random(f"slowness of {options.seed}"), is_slow)
         if options.crowd:

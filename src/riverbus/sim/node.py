@@ -24,7 +24,8 @@ from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.model.levels import FLUSH_REPORTS, LEVEL, OURS, READ_LEASES
+from riverbus.core.model.eviction import Eviction
+from riverbus.core.model.levels import EVICTION, FLUSH_REPORTS, LEVEL, OURS, READ_LEASES
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.interfaces import Snapshots
@@ -38,6 +39,7 @@ from riverbus.messages.peer import (
     AskPromise,
     AskReadIndex,
     FlushTime,
+    KeysRead,
     PeerMessage,
     Promised,
     ReadIndexAnswer,
@@ -53,7 +55,7 @@ from riverbus.sim.observer import LogState, Observer
 from riverbus.sim.ports import OpenAccess, SimSnapshots, SimStorage
 from riverbus.sim.process import SimProcess
 from riverbus.sim.scripts import Paced
-from riverbus.sim.swarm import Swarm
+from riverbus.sim.swarm import CACHE_DATABASE, CACHE_PREFIX, Swarm
 from riverbus.wire.redis.encoders import ENCODERS
 from riverbus.wire.redis.protocol import parse_forwarded
 from riverbus.wire.redis.table import SCRIPT_PARSERS, command_to_check
@@ -177,6 +179,7 @@ class SimNode(SimProcess):
         registry.scripting.encoders = ENCODERS
         engine.deadline.wait_s = swarm.wait_s
         engine.set_lease_reads(self._leases.random() < swarm.lease_share)
+        engine.set_eviction(Eviction(swarm.eviction, (CACHE_DATABASE,), (CACHE_PREFIX + b"*",)))
         if swarm.gateways:
             engine.feeds.start(parse_forwarded, (RESP2, RESP3), CLUSTER_ID, limits.FEED_KEEP_S)
         engine.pusher.added.read = _read_app
@@ -344,6 +347,8 @@ class SimNode(SimProcess):
             self._observer.on_newer(self.id, "a message about a lease")
         if self.runs.high < FLUSH_REPORTS and FlushTime in map(type, messages):
             self._observer.on_newer(self.id, "a flush time")
+        if self.runs.high < EVICTION and KeysRead in map(type, messages):
+            self._observer.on_newer(self.id, "a report of reads")
         self.while_running(lambda: self.input().inbox.on_messages(peer, messages))
 
     def on_peer_up(self, peer: int) -> None:

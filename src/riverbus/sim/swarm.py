@@ -13,6 +13,7 @@ from random import Random
 from msgspec import UNSET, UnsetType
 
 from riverbus import limits
+from riverbus.core.model.eviction import NO_EVICTION, POLICIES, Policy
 from riverbus.core.model.rules import APART, DISK, MEMORY, QUORUM, UNLIMITED, ChannelRule, Rules
 
 FAULT_KINDS = (
@@ -43,6 +44,9 @@ LASTING = ("bit_rot", "wipe", "rotten_tree")
 HISTORY_KINDS = ("failing_trees", "rotten_tree")
 FEED_KINDS = ("crash_gateway", "pause_gateway", "cut_feed", "cut_off_gateway", "slow_feed", "reset_feed")
 HOME_KINDS = ("kill_home", "pause_home", "isolate_home", "strand_home", "drain_home")
+
+
+CACHE_DATABASE, CACHE_PREFIX = 8, b"page:"  # only these keys may be evicted
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +149,7 @@ class Swarm:
     stream_readers: int = 0  # of streams over HTTP, which then have their writers too
     crowd: int = 0  # each gateway has one more subscriber, which counts so many times
     lease_share: float = 0.0  # the chance that a node starts with node.lease_reads
+    eviction: Policy = NO_EVICTION  # for the keys of cache_workload.py
     slow_flush_s: float = 0.0  # the flushes of all disks take up to so long (slow_world.py); 0: they are fast
     slow_link_s: float = 0.0  # likewise for one way between any two nodes
     is_steady: bool = False  # the delays of the log's syncs and between nodes do not vary; only where it is asked for
@@ -291,6 +296,11 @@ def with_scripts(swarm: Swarm, random: Random, has_faults: bool) -> Swarm:
         delayed_scripts=random.choice((0.05, 0.3)) if has_faults else 0.0,
         has_slow_scripts=random.random() < 0.5 and has_faults,
     )
+
+
+def with_cache(swarm: Swarm, random: Random) -> Swarm:
+    """Draws an eviction policy for a world whose memory is short."""
+    return replace(swarm, eviction=random.choice(POLICIES)) if swarm.window.is_memory_short else swarm
 
 
 def with_slowness(swarm: Swarm, random: Random, is_wanted: bool | None) -> Swarm:

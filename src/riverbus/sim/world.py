@@ -16,11 +16,13 @@ from itertools import combinations
 from random import Random
 
 from riverbus import limits
+from riverbus.core.model.eviction import NO_EVICTION
 from riverbus.sim.answer_workload import AnswerJobs
 from riverbus.sim.apps import AppOperators
 from riverbus.sim.backups import Saved, first_states, inherited, restore, reused
 from riverbus.sim.bounds import lowered_limits
 from riverbus.sim.browsers import WebClients
+from riverbus.sim.cache_workload import CacheClient
 from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.cluster import Options as Options
@@ -279,6 +281,8 @@ class World(SimCluster):
             self.clients.append(Transactor(self, f"t{number}"))
         if swarm.transactors:
             self.clients.append(ListingClient(self, "lister", Random(f"listings of {self.options.seed}")))
+        if swarm.eviction != NO_EVICTION:
+            self.clients.append(CacheClient(self, "cache", Random(f"pages of {self.options.seed}")))
         self.clients += collection_clients(self, Random(self.options.seed * 7 + 1))
         if swarm.stored_bytes and swarm.has_history_client:
             self.clients.append(HistoryClient(self, Random(self.options.seed * 11 + 1)))

@@ -63,10 +63,15 @@ class Drafter:
         self._base: tuple[StateMachine, int] | None = None  # the state on which the task runs, and its index
         self._proposal: Proposal | None = None
 
-    def advance(self, time_ms: int) -> Proposal | None:
+    @property
+    def has_begun(self) -> bool:
+        """True if scripts have run for the next entry, so that no other entry may come first."""
+        return self._task is not None
+
+    def advance(self, time_ms: int, count_max: int) -> Proposal | None:
         """Goes on running the submitted scripts for the next entry. Returns what to propose, or None until then.
 
-        Call `reset` when that is proposed.
+        The entry takes at most `count_max` batches. Call `reset` when that is proposed.
         """
         if not self.is_busy:
             self.is_busy = True
@@ -78,7 +83,7 @@ class Drafter:
         if self._base != (machine, last_index):  # Raft itself adds an entry when the members change
             self._drop_task()
         if self._task is None:
-            count, positions = self._next_entry()
+            count, positions = self._next_entry(count_max)
             is_applied = last_index == machine.applied_index
             has_waited_enough = not is_applied and self._timers.now >= self._waits_until + self._latencies.answer_s
             if not positions or has_waited_enough:
@@ -106,9 +111,9 @@ class Drafter:
             self._task.close()
         self._task = self._base = None
 
-    def _next_entry(self) -> tuple[int, list[int]]:
+    def _next_entry(self, count_max: int) -> tuple[int, list[int]]:
         """Returns how many batches fit into one entry, and the positions of those with scripts."""
-        submitted = self._replica.submitted
+        submitted = self._replica.submitted[:count_max]
         count = count_for_entry(submitted) if len(submitted) > 1 else len(submitted)
         return count, [at for at in range(count) if submitted[at][2].startswith(SCRIPTS_OP, BATCH.size)]
 

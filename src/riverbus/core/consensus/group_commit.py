@@ -27,6 +27,7 @@ from riverbus.core.consensus.batch_numbers import (
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
+from riverbus.core.consensus.evictor import Evictor
 from riverbus.core.consensus.large_writes import RaftClock, count_to_propose
 from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.members import Members
@@ -166,6 +167,7 @@ class ShardTurns:
 
     _shards: Sequence[Shard]
     _drafters: Sequence[Drafter]
+    _evictors: Sequence[Evictor]
     _replicas: Replicas
     _members: Members
     _links: Links
@@ -309,9 +311,15 @@ class ShardTurns:
             count = count_to_propose(replica, shard.route.request_budget.size // 2)
             may_propose = may_propose and count > 0  # otherwise `on_large_entry` asks for the turn
         time_ms = self._clocks.stamp(shard.number) if may_propose else None
+        evictor = self._evictors[shard.number]
+        if evictor.is_on and time_ms is not None and count and not self._drafters[shard.number].has_begun:
+            count = evictor.admit(count, time_ms)
+            if not count:
+                self.dirty.add(shard.number)
+                time_ms = None
         if time_ms is not None:
             if replica.has_scripts:
-                self._propose_scripts(shard, time_ms)
+                self._propose_scripts(shard, time_ms, count)
             else:
                 self._propose(shard, time_ms, count)
         is_writing_snapshot = shard.keeper.writer is not None and shard.keeper.is_busy
@@ -320,10 +328,10 @@ class ShardTurns:
             shard.install.on_turn()
             self.mark(shard.number)
 
-    def _propose_scripts(self, shard: Shard, time_ms: int) -> None:
+    def _propose_scripts(self, shard: Shard, time_ms: int, count_max: int) -> None:
         """Advances the draft of a shard's submitted scripts, and proposes their entry once it is ready."""
         drafter = self._drafters[shard.number]
-        proposal = drafter.advance(time_ms)
+        proposal = drafter.advance(time_ms, count_max)
         if proposal is not None and self._propose(shard, *proposal, is_one_entry=True):
             drafter.reset()
         else:
@@ -345,6 +353,8 @@ class ShardTurns:
         if replica.may_have_large:
             self.raft_clock.on_large_write()
         replica.propose(time_ms, count, is_one_entry)
+        if self._evictors[shard.number].is_on:
+            self._evictors[shard.number].on_proposed()
         if replica.submitted:
             self.mark(shard.number)
         return True

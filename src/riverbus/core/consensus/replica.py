@@ -292,6 +292,11 @@ class Replica:
         if not self.submitted:
             self.may_have_large = False
 
+    def propose_ahead(self, time_ms: int, batch: bytes) -> None:
+        """Makes an entry of a batch of the leader's own, in front of all that are submitted."""
+        self._host.replicas.groups.touch(self.shard)
+        self._propose_entry(time_ms, [(None, 0, batch)])
+
     def _propose_entry(self, time_ms: int, submitted: list[tuple[int | None, int, bytes]]) -> None:
         """Proposes batches as one entry, and notifies their senders of its index, or of a refusal."""
         try:

@@ -10,6 +10,7 @@ from riverbus.core.handlers.users import log_in
 from riverbus.core.local.state import next_time_us
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model import refusals
+from riverbus.core.model.eviction import NO_TOUCH
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.limits import HELLO_SUBSCRIPTIONS_MAX
@@ -148,15 +149,16 @@ def client_reply(session: Session, command: commands.ClientReply) -> Reply:
 def client_flag(
     session: Session, command: commands.ClientNoEvict | commands.ClientNoTouch | commands.ReadOnly
 ) -> Reply:
-    """Sets or clears a flag of the connection, whose only effect is that CLIENT LIST shows it.
+    """Sets or clears a flag of the connection, which CLIENT LIST shows.
 
-    No client is evicted, no access times are kept, and every node takes writes.
+    Only NO-TOUCH changes what commands do: no client is evicted, and every node takes writes.
     """
-    flag = {commands.ClientNoEvict: "e", commands.ClientNoTouch: "T", commands.ReadOnly: "r"}[type(command)]
+    flag = {commands.ClientNoEvict: "e", commands.ClientNoTouch: NO_TOUCH, commands.ReadOnly: "r"}[type(command)]
     if command.on:
         session.flags.add(flag)
     else:
         session.flags.discard(flag)
+    session.pipeline.update_direct()
     return OK
 
 

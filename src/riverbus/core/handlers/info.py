@@ -13,6 +13,8 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import asdict
 
 from riverbus import limits
+from riverbus.commands import split_name
+from riverbus.core.local.state import machines_of, read_time_ms
 from riverbus.core.model.counters import CLIENTS_MEMORY, Counters
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.status import Status
@@ -20,6 +22,7 @@ from riverbus.core.sessions.registry import Registry
 from riverbus.messages import Reply
 
 REDIS_VERSION = "7.2.5"  # the bus behaves like this version; clients read it to know what they may send
+_TTL_SAMPLE_KEYS = 256
 _OF_STATUS = (
     "node nodes log_stalled bad_messages last_bad_message disk_full ready clock_ahead_ms time_ahead_ms erased_on_disk"
 )
@@ -97,7 +100,7 @@ def _memory(registry: Registry, status: Status) -> Fields:
         "mem_fragmentation_ratio": f"{resident / max(used, 1):.2f}",
         "maxmemory": maximum,
         "maxmemory_human": _human(maximum),
-        "maxmemory_policy": "noeviction",
+        "maxmemory_policy": status.cache.policy,
         "mem_clients_normal": status.sessions.memory_bytes,
     }
 
@@ -153,8 +156,10 @@ def _stats(registry: Registry, status: Status) -> Fields:
         "total_net_output_bytes": counters.bytes_written,
         "rejected_connections": status.sessions.rejected,
         "expired_keys": counters.expired_keys,
-        "evicted_keys": 0,
+        "evicted_keys": counters.evicted_keys,
         "evicted_clients": status.sessions.dropped[CLIENTS_MEMORY],
+        "keyspace_hits": counters.keyspace_hits,
+        "keyspace_misses": counters.keyspace_misses,
         "pubsub_channels": sizes["channel"],
         "pubsub_patterns": sizes["pattern"],
         "pubsubshard_channels": sizes["shard"],
@@ -168,8 +173,20 @@ def _cpu(registry: Registry, status: Status) -> Fields:
     return {f"used_cpu_{part}": f"{float(config.get(f'process-cpu-{part}', 0)) + s:.6f}" for part, s in workers.items()}
 
 
-def _keyspace(_: Registry, status: Status) -> Fields:
-    return {f"db{db}": f"keys={keys},expires={expiring},avg_ttl=0" for db, (keys, expiring) in status.data.keys.items()}
+def _keyspace(registry: Registry, status: Status) -> Fields:
+    """Returns INFO's section Keyspace. As in Redis, `avg_ttl` is of a sample."""
+    ttls_ms: dict[int, list[int]] = {}
+    machines = machines_of(registry)
+    for shard, machine in enumerate(machines):
+        now_ms = read_time_ms(registry, shard)
+        for key in machine.keyspace.sample_expiring(1 + _TTL_SAMPLE_KEYS // len(machines)):
+            database, _ = split_name(key.name)
+            ttls_ms.setdefault(database, []).append(max(0, key.expire_ms - now_ms))
+    means = {database: sum(each) // len(each) for database, each in ttls_ms.items()}
+    return {
+        f"db{database}": f"keys={keys},expires={expiring},avg_ttl={means.get(database, 0)}"
+        for database, (keys, expiring) in status.data.keys.items()
+    }
 
 
 def _riverbus(_: Registry, status: Status) -> Fields:
@@ -289,7 +306,6 @@ _REDIS_CONFIG = {
     "cluster-enabled": "no",
     "databases": str(limits.DATABASES),
     "maxclients": str(limits.SESSIONS_MAX),
-    "maxmemory-policy": "noeviction",
     "proto-max-bulk-len": str(limits.VALUE_BYTES_MAX),
     "save": "",
     "timeout": "0",

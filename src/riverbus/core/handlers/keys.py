@@ -248,7 +248,7 @@ def exists(session: Session, command: commands.Exists) -> Reply:
         session.registry.queue.spend(len(command.keys))
         return joined([session.backend.query(shard, part) for shard, part in parts.items()])
 
-    return read_shards(session, sorted(parts), produce)
+    return read_shards(session, sorted(parts), produce, touches=command.command == "touch")
 
 
 def flush_all(session: Session, command: commands.FlushAll) -> Reply:

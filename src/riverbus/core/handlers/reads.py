@@ -7,16 +7,22 @@ It must be safe to repeat, because it begins again when it has missed the cache 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
 from functools import partial
+from types import GeneratorType
+from typing import cast
 
 from riverbus._native import NotYet
 from riverbus.commands import Command, Order
 from riverbus.core.delivery.replies import PendingReply
+from riverbus.core.local.state import keyspace_of
 from riverbus.core.loop.cold_reads import Gate, fetching, waiting_for, without_blocking
 from riverbus.core.loop.steps import NOTHING, Made, Steps, Task
+from riverbus.core.model.eviction import NO_TOUCH
 from riverbus.core.ports.queries import KeyHasChanged, KeyVersion
 from riverbus.core.sessions.long_replies import lookups
 from riverbus.core.sessions.session import Session
+from riverbus.core.state.keys.uses import KeyUses
 from riverbus.messages import Reply, Several, Status
 
 Produce = Callable[[], Reply]
@@ -79,14 +85,43 @@ def read_keys(session: Session, keys: Sequence[bytes], produce: Produce) -> Repl
 
 
 def read_shards(
-    session: Session, shards: Iterable[int], produce: Produce, reserved: PendingReply | None = None
+    session: Session,
+    shards: Iterable[int],
+    produce: Produce,
+    reserved: PendingReply | None = None,
+    *,
+    touches: bool = False,
 ) -> Reply:
-    """Answers with `produce()` once the local replicas of these shards are fresh. `reserved` is from `expect`."""
+    """Answers with `produce()` once the local replicas of these shards are fresh. `reserved` is from `expect`.
+
+    With `touches`, the keys count as used in spite of CLIENT NO-TOUCH.
+    """
     pipeline, pending = session.pipeline, reserved
     if pending is None:
         pipeline.expect(pending := PendingReply(pipeline.owner, _READ))
+    if NO_TOUCH in session.flags and not touches and session.registry.replicas is not None:
+        produce = partial(_without_touching, keyspace_of(session.registry, 0).uses, produce)
     session.backend.await_read_index(shards, partial(pipeline.answer_with, pending, produce))
     return NOTHING
+
+
+def _without_touching(uses: KeyUses, produce: Produce) -> Reply:
+    """Returns `produce()`, whose reads don't count as uses of their keys."""
+    uses.is_touching = False
+    try:
+        reply = produce()
+    finally:
+        uses.is_touching = True
+    return _steps_without_touching(uses, reply) if type(reply) is GeneratorType else reply
+
+
+def _steps_without_touching(uses: KeyUses, steps: Steps) -> Steps:
+    with closing(steps):
+        try:
+            while True:
+                yield cast("int", _without_touching(uses, steps.__next__))
+        except StopIteration as end:
+            return end.value
 
 
 def query(session: Session, key: bytes, command: Command) -> Reply:

@@ -13,11 +13,12 @@ from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.reads import after_reports, answer_later, read_keys
 from riverbus.core.loop.steps import NOTHING
+from riverbus.core.model.levels import EVICTION, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.refusals import MONITOR_IN_EXEC
 from riverbus.core.ports.interfaces import Cancellable
 from riverbus.core.ports.queries import AppliedIndex, KeyBytes
 from riverbus.core.sessions.session import Session
-from riverbus.core.sessions.settings import ALIASES, SETTINGS_SHARD, BadSetting
+from riverbus.core.sessions.settings import ALIASES, POLICY, SETTINGS_SHARD, BadSetting
 from riverbus.core.sessions.writing import write_to
 from riverbus.messages import OK, ErrorReply, Reply
 
@@ -58,10 +59,14 @@ def config_set(session: Session, command: commands.ConfigSet) -> Reply:
             return _failed(name, "duplicate parameter")
         seen.add(name)
         text = value.decode("utf-8", "replace")
-        if name in registry.settings.shown:
+        if name == POLICY and text.lower() == registry.settings.configured_eviction.policy:
+            changes.append((name, ""))  # so a later change of the configuration holds
+        elif name == POLICY and session.backend.view.level < EVICTION:
+            return _failed(name, UPGRADE_IS_UNDER_WAY)
+        elif name in registry.settings.shown:
             changes.append((name, text))
-        elif text.lower() != known[name]:  # applications set what they rely on, such as `noeviction`
-            hint = " (Riverbus does not support eviction)" if name == "maxmemory-policy" else ""
+        elif text.lower() != known[name]:  # applications set what they rely on, such as `appendonly yes`
+            hint = " (set limits.retained instead)" if name == "maxmemory" else ""
             return _failed(name, f"can't set immutable config{hint}")
     if not changes:
         return OK

@@ -62,7 +62,7 @@ def history_of(state: LocalState, name: bytes) -> View | ErrorReply | None:
     None if the stream is absent or has expired. It reads no message.
     """
     machine = state.machines[shard := state.shard_of(name)]
-    channel = log_to_read(machine.keyspace, name, state.time_ms(shard))
+    channel = log_to_read(machine.keyspace, name, state.time_ms(shard), is_use=True)
     if not isinstance(channel, Channel):
         return channel
     return View(channel, machine.store.cut_ms(channel, machine.time_ms))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
+from math import inf
 from types import GeneratorType
 from typing import Any
 from zlib import crc32
@@ -24,6 +25,7 @@ from riverbus.core.state.channels.history import dropped_until, pieces_from
 from riverbus.core.state.history_pages import read_history_page
 from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.keys.uses import KeyUses
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.scanning import Page
 from riverbus.core.state.streams.http_reads import read_page
@@ -46,6 +48,7 @@ class LocalState:
         self.next_time_us = next_time_us
         self.machines: list[StateMachine] = []
         self.shard_of = shard_of
+        self.uses = KeyUses()
         self.view = ClusterView(shards, shard_of)
 
     def attach(self, machines: list[StateMachine]) -> None:
@@ -54,7 +57,9 @@ class LocalState:
         Call it at the start, and when one is replaced.
         """
         self.machines = machines
+        self.uses.known_since = inf  # until the next tick
         for shard in self.view.shards:
+            machines[shard].keyspace.uses = self.uses
             self.push_view(shard)
 
     def push_view(self, shard: int) -> None:

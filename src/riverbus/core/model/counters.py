@@ -143,7 +143,8 @@ class Latency(msgspec.Struct, eq=False):
 PUBLISHES = ("publish", "spublish", "bus.publish", "bus.publishrun", "xadd")
 
 Totals = dict[str, dict[str, int]]  # by table and key
-# Not `expired_keys`: every process that follows the log sees the same ones.
+# Gateways report none of these: they see the same log as their node, which also answers their reads of keys.
+_OF_KEYS = ("expired_keys", "evicted_keys", "keyspace_hits", "keyspace_misses")
 _NUMBERS = (
     "published_messages",
     "delivered_messages",
@@ -176,11 +177,16 @@ class Counters(msgspec.Struct, eq=False):
     lease_reads: int = 0  # read indexes that this node has taken from its lease
     connections_opened: int = 0
     expired_keys: int = 0
+    evicted_keys: int = 0
+    keyspace_hits: int = 0
+    keyspace_misses: int = 0
     deliveries: Latency = field(default_factory=Latency)  # a sample each turn: the first message that subscribers got
     other_publishes: Latency = field(default_factory=Latency)  # see `count_publishes`
     other_publish_failures: int = 0
     # Connections, keys, errors and commands.
-    before_reset: tuple[int, int, dict[str, int], dict[str, int]] = field(default_factory=lambda: (0, 0, {}, {}))
+    before_reset: tuple[int, dict[str, int], dict[str, int], dict[str, int]] = field(
+        default_factory=lambda: (0, {}, {}, {})
+    )
     _publishes_before_reset: Latency = field(default_factory=Latency)
 
     # Since the reset:
@@ -222,7 +228,8 @@ class Counters(msgspec.Struct, eq=False):
 
     def reset(self) -> None:
         """Resets the counts that INFO shows, for CONFIG RESETSTAT. Totals that monitoring reads never go back."""
-        self.before_reset = (self.connections_opened, self.expired_keys, dict(self.errors), dict(self.commands))
+        of_keys = {name: getattr(self, name) for name in _OF_KEYS}
+        self.before_reset = (self.connections_opened, of_keys, dict(self.errors), dict(self.commands))
         for name in self.latencies.keys() & PUBLISHES:
             self._publishes_before_reset.add(self.latencies[name])
         self.bytes_read = self.bytes_written = 0
@@ -260,12 +267,13 @@ class Counters(msgspec.Struct, eq=False):
         """Returns a copy for INFO, in which all counts begin at the last reset. Those of `other` are added."""
         total = Counters()
         for each in (self,) if other is None else (self, other):
-            opened, expired, errors, commands = each.before_reset
+            opened, of_keys, errors, commands = each.before_reset
             before = {"numbers": {"connections_opened": opened}, "errors": errors, "commands": commands}
             total.add(growth(each._counts(), before))
             for name, latency in each.latencies.items():
                 total.latencies[name].add(latency)
-            total.expired_keys += each.expired_keys - expired
+            for name in _OF_KEYS:
+                setattr(total, name, getattr(total, name) + getattr(each, name) - of_keys.get(name, 0))
             each.measure_rate(now)
             total.commands_per_second += each.commands_per_second
         return total

@@ -74,11 +74,13 @@ FLUSH_REPORTS = 13  # nodes report slow flushes to each other
 APP_SHARES = 13  # one app can't use up the revocations, presence, web offsets or hooks of the others
 ANSWER_STEPS = 13  # a writer marks and repeats steps, can take only a stream that exists, and has hooks for every end
 EARLY_STOPS = 13  # a stream that is closed before its first writer or message has the end "stopped"
+EVICTION = 13  # a leader evicts keys, and nodes report reads to each other
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (
     (PIPELINES, "mixed pipelines in one commit"),
     (READ_LEASES, "lease reads"),
+    (EVICTION, "eviction"),
     (FLUSH_REPORTS, "timeouts that follow slow disks"),
     (APP_SHARES, "reserves for apps in shared tables"),
     (NARROW_LISTINGS, "KEYS in scripts beside any number of streams"),

@@ -50,6 +50,15 @@ class DataStatus(Struct):
     keys: dict[int, tuple[int, int]] = {}  # by database that has any: all keys, and those that expire
 
 
+class CacheStatus(Struct):
+    """The eviction policy, and counts since this node's start. Hits and misses are of the reads that it has served."""
+
+    policy: str = "noeviction"
+    evicted: int = 0
+    hits: int = 0
+    misses: int = 0
+
+
 class HistoryStatus(Struct):
     """The history on disk of all shards together. The first four are replicated."""
 
@@ -246,6 +255,7 @@ class Status(BasicStatus):
     home: int = 0  # of a gateway: the node that feeds it, 0 if none
     budgets: dict[str, Fill] = {}  # by name (budgets.py). Of a node and its workers, the fullest counts
     loop_work_s: dict[str, float] = {}  # by part: the loop's time for work that grows with the load
+    cache: CacheStatus = field(default_factory=CacheStatus)
 
     @property
     def has_home(self) -> bool:

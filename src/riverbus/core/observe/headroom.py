@@ -18,12 +18,12 @@ def cluster_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
 
 
 def storage_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
-    """Returns the fill of memory and disk, without the history of channels, which is evicted to make room."""
+    """Returns the fill of memory and disk, without what makes room by itself: channels' history, and a cache."""
     stores = [machine.store for machine in machines]
     retained_max = sum(machine.rules.shard_bytes_max for machine in machines)
     stream_bytes = sum(store.stored_bytes - store.cuttable_bytes for store in stores)
     return {
-        "retained": Fill(sum(store.explicit_bytes for store in stores), retained_max),
+        "retained": Fill(sum(machine.keyspace.unevictable_bytes for machine in machines), retained_max),
         "stored": Fill(stream_bytes, max(store.stored_budget for store in stores)),
     }
 

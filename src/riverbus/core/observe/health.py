@@ -22,7 +22,15 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import PUBLISHES, Counters, Totals
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.rules import Rules
-from riverbus.core.model.status import DataStatus, GatewaysStatus, SessionsStatus, ShardStatus, Status, summed
+from riverbus.core.model.status import (
+    CacheStatus,
+    DataStatus,
+    GatewaysStatus,
+    SessionsStatus,
+    ShardStatus,
+    Status,
+    summed,
+)
 from riverbus.core.ports.interfaces import Clock, Links
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
@@ -78,6 +86,7 @@ def node_status(engine: Reporting) -> Status:
         peers_up=[peer for peer in peers if engine.links.is_up(peer)],
         shards=[_shard_status(shard) for shard in engine.shards],
         data=data_status([shard.replica.machine for shard in engine.shards]),
+        cache=_cache_status(engine.registry),
         history=engine.maintenance.history.status(),
         sessions=sessions_status(engine.registry),
         gateways=gateways_status(engine.registry),
@@ -180,6 +189,12 @@ def _counted(counters: Counters) -> SessionsStatus:
         slow_path_scripts=dict(counters.slow_path_scripts),
         lease_reads=counters.lease_reads,
     )
+
+
+def _cache_status(registry: Registry) -> CacheStatus:
+    counters = registry.counters
+    policy = registry.settings.eviction.policy
+    return CacheStatus(policy, counters.evicted_keys, counters.keyspace_hits, counters.keyspace_misses)
 
 
 def data_status(machines: Sequence[StateMachine]) -> DataStatus:

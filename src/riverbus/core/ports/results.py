@@ -37,3 +37,4 @@ class AppliedEntry(msgspec.Struct):
     has_new_rules: bool = False  # other channel rules hold from now on
     has_new_view: bool = False  # rules, level or settings have changed
     size_bytes: int = 0  # of the entry
+    evicted_keys: int = 0

@@ -107,6 +107,11 @@ class Applied:
         if applied.expired_keys:
             self._delivery.counters.expired_keys += applied.expired_keys
             self._notify(applied.events)
+        self._delivery.counters.evicted_keys += applied.evicted_keys
+
+    def on_missed(self, names: Sequence[bytes]) -> None:
+        """Announces that clients have read keys which do not exist."""
+        self._notify([("m", "keymiss", name) for name in names])
 
     def _follow(self, command: Command, outcome: object) -> None:
         """Updates the durable cursors, users, settings or web clients that an applied command concerns."""

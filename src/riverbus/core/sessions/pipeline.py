@@ -62,6 +62,7 @@ from riverbus.core.delivery.claims import DeferredRead
 from riverbus.core.delivery.replies import Owner, PendingReply, error_reply
 from riverbus.core.loop.cold_reads import STUCK_REPLY, DiskStuck
 from riverbus.core.loop.steps import NOTHING, Task
+from riverbus.core.model.eviction import NO_TOUCH
 from riverbus.core.model.levels import PIPELINES
 from riverbus.core.model.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.model.rules import QUORUM
@@ -200,9 +201,8 @@ class Pipeline:
     def update_direct(self) -> None:
         """Works out again whether the connection's commands may start without this pipeline."""
         session = self._session
-        session.is_direct = (
-            self._is_ordinary and not self.backlog and session.tracking is None and session.may_be_direct
-        )
+        has_plain_reads = session.tracking is None and NO_TOUCH not in session.flags
+        session.is_direct = self._is_ordinary and not self.backlog and has_plain_reads and session.may_be_direct
 
     # --- commands in ------------------------------------------------------------------------------------------------
 
@@ -374,7 +374,8 @@ class Pipeline:
         view = self._backend.view
         has_one_leader = len(view.shards) == 1 and view.level >= PIPELINES
         is_watching = bool(session.watched) or session.is_watch_refused
-        return has_one_leader and not is_watching and bool(session.registry.scripting.encoders)
+        touches_keys = NO_TOUCH not in session.flags  # as all reads of a sequence do
+        return has_one_leader and touches_keys and not is_watching and bool(session.registry.scripting.encoders)
 
     def opens_sequence(self, asked: Command, behind: Sequence[Command], at: int) -> bool:
         """True if a command is to travel with those from `behind[at]` on. A script's handler sees to that itself."""

@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
+from riverbus.core.model.eviction import POLICIES, Eviction, Policy
 from riverbus.limits import SLOWLOG_ENTRIES_MAX, STREAM_NODE_ENTRIES_MAX
 
 SETTINGS_SHARD = 0  # the shard whose state has the settings
+POLICY = "maxmemory-policy"
 EVENT_CLASSES = "g$lshzxetd"  # the classes that `A` stands for, in the order in which Redis shows them
 _FLAGS = EVENT_CLASSES + "nKEm"  # all flags, in that order
 # Redis' thresholds for packing collections, with their defaults. Tools set them, so they are kept, but have no effect.
@@ -41,11 +43,20 @@ class NodeSettings:
         self.slow_usec = 100_000  # SLOWLOG has the commands that take so long; below 0: none
         self.slowlog_entries = 128
         self.packing = dict(_PACKING)
+        self.configured_eviction = Eviction()
+        self.policy: Policy | None = None  # it overrides the configured one
+        self.on_changed: Callable[[], None] = lambda: None
+
+    @property
+    def eviction(self) -> Eviction:
+        configured = self.configured_eviction
+        return configured if self.policy is None else configured._replace(policy=self.policy)
 
     @property
     def shown(self) -> dict[str, str]:
         return {
             **{name: str(self.packing[ALIASES.get(name, name)]) for name in (*_PACKING, *ALIASES)},
+            POLICY: self.eviction.policy,
             "notify-keyspace-events": show_flags(self.event_flags),
             "sentinel-masters": " ".join(self.masters),
             "slowlog-log-slower-than": str(self.slow_usec),
@@ -65,12 +76,20 @@ class NodeSettings:
                 self.packing[name] = int(value)
             else:
                 setattr(self, attribute, read(value))
+        self.on_changed()
 
     def follow(self, replicated: Mapping[bytes, bytes]) -> None:
         """Takes over the cluster's replicated settings. It skips those that only a newer node knows."""
         for name, value in replicated.items():
             with suppress(BadSetting, KeyError, UnicodeDecodeError):
                 self.change([(name.decode(), value.decode())])
+
+
+def _read_policy(text: str) -> str | None:
+    """Parses maxmemory-policy. An empty text stands for the configured policy."""
+    if text and text.lower() not in POLICIES:
+        raise BadSetting(f"argument(s) must be one of the following: {', '.join(POLICIES)}")
+    return text.lower() or None
 
 
 def _read_names(text: str) -> tuple[str, ...]:
@@ -109,6 +128,7 @@ def show_flags(flags: frozenset[str]) -> str:
 
 _SETTINGS: Mapping[str, tuple[str, Callable[[str], object]]] = {
     **{name: ("packing", _integer(-(2**31) if usual < 0 else 0, 2**63 - 1)) for name, usual in _PACKING.items()},
+    POLICY: ("policy", _read_policy),
     "notify-keyspace-events": ("event_flags", read_flags),
     "sentinel-masters": ("masters", _read_names),
     "slowlog-log-slower-than": ("slow_usec", _integer(-1, 2**63 - 1)),

@@ -185,6 +185,7 @@ def rehearse(
     `reply_sizes` gets the bytes of its replies and of the earlier ones.
     """
     draft = Draft(space)
+    draft.counts_reads = False
     draft.entry.lag_ms = lag_of(space, transaction.time_ms)
     draft.work_max = UNLIMITED if work_max is None else work_max
     draft.pause_at = min(space.pause_at - space.work, limits.STEP_WORK)

@@ -20,7 +20,7 @@ from riverbus.core.loop.steps import Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import apps, cluster, legacy, pubsub, revocations, scanning, scripts, sweeping
 from riverbus.core.state.collections import algebra, common, hashes, lists, pops, sets, sorted_sets
-from riverbus.core.state.keys import bitmaps, holds, hyperloglogs
+from riverbus.core.state.keys import bitmaps, eviction, holds, hyperloglogs
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -46,7 +46,7 @@ _STREAMS = (append, attempts, deliveries, done, ends, groups, http_writes, inspe
 _COLLECTIONS = (algebra, common, hashes, lists, pops, sets, sorted_sets)
 _STRINGS = (bitmaps, hyperloglogs)
 _SHARD_0 = (apps, cluster, revocations, scripts)
-_ALL_KEYS = (holds, scanning, sweeping)
+_ALL_KEYS = (eviction, holds, scanning, sweeping)
 _MODULES = (*_STREAMS, *_COLLECTIONS, *_STRINGS, *_SHARD_0, *_ALL_KEYS, key_commands, legacy, pubsub)
 
 # A function that takes a `Keyspace` must never get a draft. A test checks that for all commands of transactions.

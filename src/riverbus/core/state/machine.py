@@ -142,6 +142,9 @@ class StateMachine:
         results: list[BatchResult] = []
         try:
             for batch in entry.batches:
+                keyspace.counts_reads = (
+                    batch.origin == keyspace.uses.origin and batch.seq > 0
+                )  # a client's of this node
                 ops = batch.ops.copy()
                 outcomes: list[Any] = []
                 marks = [keyspace.work]
@@ -196,6 +199,7 @@ class StateMachine:
         self.lookups = NO_LOOKUPS
         scratch.reply_strings = None
         scratch.reply_bytes = 0
+        keyspace.counts_reads = True
         for result in results:  # small operations cause no pause, because the entry's size bounds them
             keyspace.work += max(len(result.outcomes), len(result.appended))
         store.expire_due(time_ms)  # replicas must free the same: never change the order of these steps
@@ -221,6 +225,7 @@ class StateMachine:
             store.generation != view[0],
             (store.generation, store.level, keyspace.tables.settings) != view,
             len(data),
+            scratch.evicted,
         )
 
     @property

@@ -19,7 +19,7 @@ _PUBLISHES = (Run, commands.Publish, commands.PublishOnce, commands.PublishRun, 
 _ON_KEYS = ON_STREAMS | ON_VALUES | {commands.Transaction, commands.LongTransaction}
 
 BEHIND_GATE: frozenset[type] = _ON_KEYS | {*_PUBLISHES, commands.ScriptCalls, commands.ScriptAnswers}
-BEHIND_GATE |= {commands.HoldExpiry}
+BEHIND_GATE |= {commands.HoldExpiry, commands.Evict}
 MAY_BE_HEAVY: frozenset[type] = frozenset(kind for kind in _ON_KEYS if FACTS[kind].is_plain is not True)
 
 # How many rows of the large tables an operation changes. Routes and leaders bound their sum.

@@ -29,6 +29,7 @@ class EntryScratch(Struct):
     events: dict[int, list[Event]] = field(default_factory=dict)  # of the present batch, by the index of the operation
     changes: list[Event] = field(default_factory=list)
     expired: int = 0  # the number of expired keys that it has freed
+    evicted: int = 0
     digest: int = 0  # for the running hash: a sum over the collections and `HttpState`s that it has changed
     has_flush: bool = False  # it has deleted keys without naming them in `changes`
     has_effects: bool = False  # the scripts that were drafted for it have taken effect (drafts/effects.py)

@@ -13,6 +13,7 @@ from riverbus.core.cluster.held_scripts import HeldScripts
 from riverbus.core.cluster.interest import CountSender, CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.relay import Relayer
+from riverbus.core.cluster.use_reports import UseReports
 from riverbus.core.consensus.batch_numbers import feed_of
 from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
@@ -43,6 +44,7 @@ class Receiving(Protocol):
     registry: Registry
     questions: Questions
     relayer: Relayer
+    use_reports: UseReports
     count_sender: CountSender
     count_watcher: CountWatcher
     turns: ShardTurns
@@ -157,6 +159,8 @@ class PeerInbox:
                 engine.count_watcher.on_counts(peer, message)
             case kinds.Health():
                 engine.maintenance.on_health(peer, message)
+            case kinds.KeysRead():
+                engine.use_reports.on_report(message)
             case kinds.FlushTime():
                 engine.latencies.on_flush_time(peer, message)
             case kinds.RaftMessage(number, data):

@@ -101,6 +101,11 @@ SESSIONS = (
     Row("lease_reads", "riverbus_lease_reads_total", "batches of reads that this node's lease has spared a round trip"),
     Row("error_replies", "riverbus_clients_error_replies_total", "errors answered"),
 )
+CACHE = (
+    Row("evicted", "riverbus_keys_evicted_total", "keys that were evicted; every node counts all of them"),
+    Row("hits", "riverbus_keys_hits_total", "reads at this node that found their key"),
+    Row("misses", "riverbus_keys_misses_total", "reads at this node that did not find their key"),
+)
 GATEWAYS = (
     Row("workers", "riverbus_workers_linked", "workers of this node that run"),
     Row("workers_ended", "riverbus_workers_restarts_total", "workers that have ended, and were started again"),
@@ -290,6 +295,7 @@ def _of_node(status: BasicStatus) -> Iterable[Metric]:
     if isinstance(status, Status):
         yield from _families(SHARDS, {str(shard.shard): shard for shard in status.shards}, "shard")
         yield from _families(GATEWAYS, {"": status.gateways})
+        yield from _families(CACHE, {"": status.cache})
         yield from _families(HISTORY, {"": status.history})
         yield from _families(LOG, {"": status.log})
 

@@ -6,6 +6,7 @@ import hmac
 
 from msgspec import UNSET
 
+from riverbus.core.model.eviction import Eviction
 from riverbus.core.model.glob import literal
 from riverbus.core.model.rules import APART, ChannelRule, Rules, cache_rule
 from riverbus.limits import NODE_RETAINED_BYTES_DEFAULT
@@ -45,17 +46,24 @@ def rules_of(config: Config, shards: int) -> Rules:
     return Rules(channels=channels + cached, default=rest, shard_bytes_max=max(1, _budget_of(config) // shards))
 
 
+def eviction_of(config: Config) -> Eviction:
+    section = config.eviction
+    return Eviction(section.policy, section.databases, tuple(pattern.encode() for pattern in section.patterns))
+
+
 def stated_of(config: Config, secret: bytes) -> dict[str, str]:
     """Settings that should be equal on all nodes, by name. `secret` is the cluster's."""
     secret = forms_of(secret)[0]
     stated = {**texts_of("history", config.history), **texts_of("durable", config.durable)}
-    # An older release does not state these three, and has the same configuration as long as they are not set.
+    # An older release does not state the following, and has the same configuration as long as they are not set.
     if config.history.streams != APART:
         del stated["history.streams"]
     if config.history.storage is None:
         del stated["history.storage"]
     if config.limits.stored:
         stated["limits.stored"] = format_bytes(config.limits.stored)
+    if eviction_of(config) != Eviction():
+        stated |= texts_of("eviction", config.eviction)
     stated["limits.retained"] = format_bytes(_budget_of(config))
     for number, channel in enumerate(config.channel, 1):
         rest = channel.model_dump_json(exclude={"match", "app"}, exclude_defaults=True)

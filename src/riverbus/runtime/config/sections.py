@@ -14,6 +14,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, IPvAnyNetwork, Secr
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from riverbus import limits
+from riverbus.core.model.eviction import NO_EVICTION, POLICIES, Policy
 from riverbus.core.model.glob import literal
 from riverbus.core.model.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
 from riverbus.messages.credentials import trim_secret
@@ -386,6 +387,24 @@ class Limits(Section):
     )
 
 
+def _numbers(text: str) -> tuple[int | str, ...]:
+    return tuple(int(part) if part.isdecimal() else part for part in _parts(text))
+
+
+class EvictionSection(Section):
+    """Which keys make room when limits.retained is used up (docs/use/cache.md)."""
+
+    policy: Annotated[Policy, BeforeValidator(parse_choice)] = Field(
+        default=NO_EVICTION, description=f"Redis' maxmemory-policy: {', '.join(POLICIES)}"
+    )
+    databases: Annotated[tuple[Annotated[int, Field(ge=0, lt=limits.DATABASES)], ...], _if_text(_numbers)] = Field(
+        default=(), description="evict only keys of these databases: 1,2. Empty: of all"
+    )
+    patterns: Annotated[
+        tuple[Annotated[str, Field(min_length=1, max_length=limits.SHORT_NAME_BYTES_MAX)], ...], _if_text(_parts)
+    ] = Field(default=(), description="evict only keys that match one of these globs: cache:*,page:*. Empty: all keys")
+
+
 class Durable(Section):
     """Subscribers whose client name begins with `durable:` (docs/use/durable-subscriptions.md)."""
 
@@ -446,6 +465,7 @@ class Config(BaseSettings):
     gateway: Gateway = Gateway()
     history: History = History()
     limits: Limits = Limits()
+    eviction: EvictionSection = EvictionSection()
     tls: ClientTls = ClientTls()
     durable: Durable = Durable()
     journal: Journal = Journal()

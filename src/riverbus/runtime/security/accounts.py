@@ -115,7 +115,6 @@ def _config_shown(config: Config) -> dict[str, str]:
         "dir": str(config.node.data),
         "maxclients": str(config.limits.sessions),
         "maxmemory-clients": str(client_memory_of(config)),
-        "maxmemory-policy": "noeviction",
         "notify-keyspace-events": "",
         "port": str(config.resp.listen.port),
         "process-id": str(os.getpid()),

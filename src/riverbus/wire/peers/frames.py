@@ -245,6 +245,7 @@ _LAYOUTS = (
     _Layout(55, messages.AskReadIndex, "H8s"),
     _Layout(56, messages.ReadIndexAnswer, "HQ8sQ"),
     _Layout(57, messages.FlushTime, "Q"),
+    _Layout(58, messages.KeysRead, "*"),
     _Layout(64, control.BulkRequest, "HQ"),
     _Layout(65, control.BulkOffer, "Q16s"),
     _Layout(66, control.BulkMissing, "*", lambda tail: control.BulkMissing(_text(tail)), _pack_reason),

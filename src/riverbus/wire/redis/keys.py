@@ -179,7 +179,7 @@ KEYS: list[CommandRow] = [
     _key(commands.Exists, "fast", "1.0.0", "O(N) over the keys", "How many of the keys there are.", key_flags="RO",
          tips=_SUM),
     _key(commands.Exists, "fast", "3.2.1", "O(N) over the keys",
-         "How many of the keys there are; no access times are kept.", name="touch", key_flags="RO", tips=_SUM),
+         "Mark keys as used, and count them.", name="touch", key_flags="RO", tips=_SUM),
     _key(commands.Type, "fast", "1.0.0", "O(1)", "A key's type.", key_flags="RO"),
     _key(Arguments(commands.Keys, checked_pattern), "", "1.0.0", "O(N) over all keys", "Keys that match.", "<pattern>",
          categories="keyspace dangerous", tips="request_policy:all_shards nondeterministic_output_order"),
@@ -209,7 +209,7 @@ KEYS: list[CommandRow] = [
         for fact, since, summary in (
             ("encoding", "2.2.3", "How a value is kept."),
             ("freq", "4.0.0", "Not kept."),
-            ("idletime", "2.2.3", "Not kept."),
+            ("idletime", "2.2.3", "Seconds since the last use."),
             ("refcount", "2.2.3", "Always 1."),
         )
     ]),

@@ -179,7 +179,7 @@ def combine(space: BaseKeyspace, command: Combine, now_ms: int) -> Reply:
 
     SINTER and SDIFF send their members as they find them. The others need the whole result first.
     """
-    if isinstance(sources := _sources_of(command, [space.see(name, now_ms) for name in command.keys]), ErrorReply):
+    if isinstance(sources := _sources_of(command, [space.use(name, now_ms) for name in command.keys]), ErrorReply):
         return sources
     if not command.is_sorted and command.operation != "union":
         chunks = _members(command.operation, sources)
@@ -197,7 +197,7 @@ def combine(space: BaseKeyspace, command: Combine, now_ms: int) -> Reply:
 
 def combine_count(space: BaseKeyspace, command: CombineCount, now_ms: int) -> Reply:
     """Answers SINTERCARD and ZINTERCARD."""
-    if isinstance(sources := _sources_of(command, [space.see(name, now_ms) for name in command.keys]), ErrorReply):
+    if isinstance(sources := _sources_of(command, [space.use(name, now_ms) for name in command.keys]), ErrorReply):
         return sources
 
     def task() -> Steps:

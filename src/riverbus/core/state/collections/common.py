@@ -55,14 +55,20 @@ _KINDS: dict[type, type[CollectionKey]] = {
 
 def for_reading(space: BaseKeyspace, name: bytes, kind: type[KeyT], now_ms: int) -> KeyT | ErrorReply | None:
     """Returns a collection's key for a read, None if it is missing, or WRONGTYPE."""
-    key = space.see(name, now_ms)
+    key = space.use(name, now_ms)
     return key if key is None or isinstance(key, kind) else replies.WRONG_TYPE
 
 
 def table_of(space: BaseKeyspace, name: bytes, kind: type[CollectionKey], now_ms: int) -> Table[Any] | ErrorReply:
     """Returns the items of a hash, set or sorted set, for reading. A missing key has none."""
-    key = space.see(name, now_ms)
+    key = space.use(name, now_ms)
     return key.items if type(key) is kind else EMPTY[kind] if key is None else replies.WRONG_TYPE
+
+
+def fields_before_write(space: BaseKeyspace, name: bytes) -> Table[bytes] | ErrorReply:
+    """Returns the fields of a hash for a write that depends on them. That is neither a hit nor a miss."""
+    key = space.see(name, space.entry.time_ms - space.entry.lag_ms)
+    return key.items if type(key) is HashKey else EMPTY[HashKey] if key is None else replies.WRONG_TYPE
 
 
 def for_changing(space: BaseKeyspace, name: bytes, kind: type[KeyT]) -> KeyT | ErrorReply | None:

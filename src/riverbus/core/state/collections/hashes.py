@@ -43,7 +43,7 @@ def _set(space: BaseKeyspace, name: bytes, field: bytes, value: bytes, event: st
 
 
 def hsetnx(space: BaseKeyspace, command: commands.HSetNx) -> Reply:
-    fields = common.table_of(space, command.key, HashKey, space.entry.time_ms - space.entry.lag_ms)
+    fields = common.fields_before_write(space, command.key)
     if isinstance(fields, ErrorReply):
         return fields
     return 0 if command.field in fields else _set(space, *command, "hset") or 1
@@ -54,7 +54,7 @@ def _number(space: BaseKeyspace, name: bytes, field: bytes) -> bytes | ErrorRepl
 
     A value that is too long for a number is not copied, and comes back empty.
     """
-    fields = common.table_of(space, name, HashKey, space.entry.time_ms - space.entry.lag_ms)
+    fields = common.fields_before_write(space, name)
     if isinstance(fields, ErrorReply):
         return fields
     text = fields.get(field) if fields.value_size(field) <= FLOAT_BYTES_MAX else b""

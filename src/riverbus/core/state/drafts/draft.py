@@ -60,6 +60,7 @@ class Draft(BaseKeyspace):
     __slots__ = (
         "_keys",
         "_leases",
+        "_lenders",
         "_partial",
         "_real",
         "_source_of",
@@ -85,7 +86,10 @@ class Draft(BaseKeyspace):
 
     def __init__(self, real: Keyspace, source_of: Callable[[bytes, Parts], Keyspace] | None = None) -> None:
         self._keys: dict[bytes, Key] = {}
-        super().__init__(DraftStore(real.store), [self._keys] * PARTITIONS, EntryScratch(1, real.entry.time_ms))
+        super().__init__(
+            DraftStore(real.store), [self._keys] * PARTITIONS, EntryScratch(1, real.entry.time_ms), real.uses
+        )
+        self._lenders: dict[Store, Keyspace] = {}  # the shards that names were borrowed from
         self._real = real
         self._source_of = source_of
         self._partial: dict[bytes, tuple[Parts, list[AnyCommand]]] = {}  # logs with their parts, and their writes
@@ -310,6 +314,7 @@ class Draft(BaseKeyspace):
             store.may_have_apart = True
             store.sources[APART_PREFIX + name] = real.store
         store.sources[name] = real.store
+        self._lenders[real.store] = real
         if isinstance(key, StreamKey) and not parts >= WHOLE:
             key = replace(key, groups={group: key.groups[group].frozen() for group in key.groups.keys() & parts})
         elif key is not None:
@@ -320,7 +325,7 @@ class Draft(BaseKeyspace):
         if key is not None:
             key.epoch = COPY_EPOCH
             self.originals[name] = key.expire_ms
-            self.add(key)
+            self.add(key, is_new=False)
         return key
 
     def _borrow_channel(self, channel: Channel, real: Store, stream: StreamKey | None, parts: Parts) -> None:
@@ -373,8 +378,24 @@ class Draft(BaseKeyspace):
         key = self._keys.get(name)
         return None if key is None or NO_EXPIRY < key.expire_ms <= now_ms else key
 
+    def use(self, name: bytes, now_ms: int) -> Key | None:
+        """Returns a name's copy for a client that reads its value. The use counts for the shard's key too."""
+        key = self._keys.get(name)
+        uses = self.uses
+        if key is None or NO_EXPIRY < key.expire_ms <= now_ms:
+            return self.inspect(name, now_ms)
+        uses.counters.keyspace_hits += self.counts_reads
+        if key.used_at < uses.clock.now and name in self.originals:
+            original = self._lenders[self.store.sources[name]].find_in_memory(name) or key
+            if original.used_at < uses.period_start:
+                uses.read.append(name)
+            original.used_at = key.used_at = uses.clock.now
+        return key
+
     def take(self, name: bytes) -> Key | None:
         key = self._keys.get(name)
+        if key is not None:
+            key.used_at = self.uses.clock.now
         has_expired = key is not None and NO_EXPIRY < key.expire_ms <= self.entry.time_ms - self.entry.lag_ms
         return super().take(name) if has_expired or self.flushed else key
 
@@ -388,6 +409,8 @@ class Draft(BaseKeyspace):
             self._keys[key.name] = key
             self.store.charge_keys(key.memory)
         self.count += 1
+        if is_new:
+            key.used_at = self.uses.clock.now
         if key.name.startswith(OTHERS):
             self.count_in_database(key.name, 1, 0)
 

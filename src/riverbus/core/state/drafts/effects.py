@@ -101,3 +101,4 @@ def _update(space: Keyspace, key: Key, copy: Any) -> None:
     if key.expire_ms != copy.expire_ms:
         space.set_expiry(key, copy.expire_ms)
     key.version = copy.version
+    key.used_at = max(key.used_at, copy.used_at)

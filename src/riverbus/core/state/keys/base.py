@@ -34,6 +34,7 @@ from riverbus.core.state.keys.key import (
 )
 from riverbus.core.state.keys.leases import LeaseIndex
 from riverbus.core.state.keys.lifetime import make_implicit
+from riverbus.core.state.keys.uses import KeyUses
 from riverbus.core.state.scratch import EntryScratch
 from riverbus.core.state.tables import PublishTables
 from riverbus.messages import MessageId
@@ -52,6 +53,7 @@ class BaseKeyspace(ABC):
         "_expiries",
         "cataloged",
         "count",
+        "counts_reads",
         "entry",
         "erased",
         "flushed",
@@ -59,12 +61,17 @@ class BaseKeyspace(ABC):
         "partitions",
         "pause_at",
         "store",
+        "uses",
         "work",
     )
 
-    def __init__(self, store: BaseStore, partitions: list[dict[bytes, Key]], entry: EntryScratch) -> None:
+    def __init__(
+        self, store: BaseStore, partitions: list[dict[bytes, Key]], entry: EntryScratch, uses: KeyUses
+    ) -> None:
         self.store = store
         self.entry = entry
+        self.uses = uses
+        self.counts_reads = True  # as hits and misses. False for a rehearsal, and for another node's transaction
         self.partitions = partitions
         self.count = 0  # like `others`, it includes the keys that FLUSHDB has deleted and that are not freed yet
         self.cataloged = 0  # the part of `count` that is in no partition
@@ -140,7 +147,11 @@ class BaseKeyspace(ABC):
 
     @abstractmethod
     def see(self, name: bytes, now_ms: int) -> Key | None:
-        """Returns a name's key for a read, or None if it is missing or has expired. It changes nothing."""
+        """Returns a name's key, or None if it is missing or has expired. It changes nothing."""
+
+    @abstractmethod
+    def use(self, name: bytes, now_ms: int) -> Key | None:
+        """Returns a name's key for a client that reads its value. That is a hit or a miss, and a use of the key."""
 
     @abstractmethod
     def partition(self, number: int) -> Collection[Key]:
@@ -180,6 +191,13 @@ class BaseKeyspace(ABC):
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
+    def inspect(self, name: bytes, now_ms: int) -> Key | None:
+        """Returns a name's key for a client that asks about it. As in Redis, that is a hit or a miss, but no use."""
+        key = self.see(name, now_ms)
+        if self.counts_reads:
+            self.uses.count(name, key)
+        return key
+
     def take(self, name: bytes) -> Key | None:
         """Returns the key for a command that may change it.
 
@@ -189,12 +207,13 @@ class BaseKeyspace(ABC):
         if self.flushed or store.hidden:
             self._unhide(name)
         key = store.find_key(name, self.partitions, self.cataloged)
-        if key is not None and (
-            NO_EXPIRY < key.expire_ms <= self.entry.time_ms - self.entry.lag_ms
-            or (store.database_flushes and store.flush_of(key))
-        ):
+        if key is None:
+            return None
+        has_expired = NO_EXPIRY < key.expire_ms <= self.entry.time_ms - self.entry.lag_ms
+        if has_expired or (store.database_flushes and store.flush_of(key)):
             self._free(key)
             return None
+        key.used_at = self.uses.clock.now
         return key
 
     def length_of(self, channel: Channel) -> int:

@@ -159,14 +159,14 @@ def _fitted(access: BitAccess, old: int) -> int | None:
 
 
 def get_bits(space: BaseKeyspace, command: GetBits, now_ms: int) -> Reply:
-    if not isinstance(key := space.see(command.key, now_ms) or _NO_STRING, StringKey):
+    if not isinstance(key := space.use(command.key, now_ms) or _NO_STRING, StringKey):
         return replies.WRONG_TYPE
     found: list[Reply] = [_field(key, access) for access in command.accesses]
     return found[0] if found and command.command == "getbit" else found
 
 
 def bitcount(space: BaseKeyspace, command: BitCount, now_ms: int) -> Reply:
-    if not isinstance(key := space.see(command.key, now_ms) or _NO_STRING, StringKey):
+    if not isinstance(key := space.use(command.key, now_ms) or _NO_STRING, StringKey):
         return replies.WRONG_TYPE
     if command.end < command.start < 0:
         return 0
@@ -184,7 +184,7 @@ def bitcount(space: BaseKeyspace, command: BitCount, now_ms: int) -> Reply:
 
 
 def bitpos(space: BaseKeyspace, command: BitPos, now_ms: int) -> Reply:
-    if not isinstance(key := space.see(command.key, now_ms), StringKey):
+    if not isinstance(key := space.use(command.key, now_ms), StringKey):
         return -command.bit if key is None else replies.WRONG_TYPE
     frozen = key.frozen()
     bits = _bits_of(command, key.size)

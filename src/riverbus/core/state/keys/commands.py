@@ -39,11 +39,12 @@ _FLOAT_MAX = Decimal("1e308")
 
 
 def exists(space: BaseKeyspace, command: commands.Exists, now_ms: int) -> Reply:
-    return sum(space.see(name, now_ms) is not None for name in command.keys)
+    look_up = space.use if command.command == "touch" else space.inspect
+    return sum(look_up(name, now_ms) is not None for name in command.keys)
 
 
 def type_(space: BaseKeyspace, command: commands.Type, now_ms: int) -> Reply:
-    key = space.see(command.key, now_ms)
+    key = space.inspect(command.key, now_ms)
     return Status("none" if key is None else key.type_name)
 
 
@@ -52,13 +53,13 @@ def dbsize(space: BaseKeyspace, command: commands.DbSize, now_ms: int) -> Reply:
 
 
 def object_(space: BaseKeyspace, command: commands.Object, now_ms: int) -> Reply:
-    key = space.see(command.key, now_ms)
+    key = space.inspect(command.key, now_ms)
     if key is None:
         return None
     if command.subcommand == "refcount":
         return 1
     if command.subcommand == "idletime":
-        return 0  # reads are not replicated, so the time of the last read is not known
+        return _idle_s(space, key, now_ms)
     if command.subcommand == "freq":
         return replies.NO_FREQUENCY
     if isinstance(key, StreamKey):
@@ -70,8 +71,17 @@ def object_(space: BaseKeyspace, command: commands.Object, now_ms: int) -> Reply
     return b"embstr" if parse_integer(key.value) is None else b"int"
 
 
+def _idle_s(space: BaseKeyspace, key: Key, now_ms: int) -> int:
+    """Returns for how long a key has not been used. The crate appends to a stream without a look at its key."""
+    idle_s = int(space.uses.idle_s(key))
+    channel = space.store.get(key.log_name) if isinstance(key, StreamKey) else None
+    if channel is None or channel.last_ms > now_ms:
+        return idle_s
+    return min(idle_s, (now_ms - channel.last_ms) // 1000)
+
+
 def ttl(space: BaseKeyspace, command: commands.Ttl, now_ms: int) -> Reply:
-    key = space.see(command.key, now_ms)
+    key = space.inspect(command.key, now_ms)
     if key is None:
         return -2
     if key.expire_ms == NO_EXPIRY:
@@ -81,21 +91,21 @@ def ttl(space: BaseKeyspace, command: commands.Ttl, now_ms: int) -> Reply:
 
 
 def get(space: BaseKeyspace, command: commands.GetString, now_ms: int) -> Reply:
-    key = space.see(command.key, now_ms)
+    key = space.use(command.key, now_ms)
     if type(key) is not StringKey:
         return None if key is None else replies.WRONG_TYPE
     return key.value if key.appended else key.first
 
 
 def strlen(space: BaseKeyspace, command: commands.StrLen, now_ms: int) -> Reply:
-    key = space.see(command.key, now_ms)
+    key = space.use(command.key, now_ms)
     if key is None:
         return 0
     return key.size if isinstance(key, StringKey) else replies.WRONG_TYPE
 
 
 def getrange(space: BaseKeyspace, command: commands.GetRange, now_ms: int) -> Reply:
-    key = space.see(command.key, now_ms)
+    key = space.use(command.key, now_ms)
     if not isinstance(key, StringKey):
         return b"" if key is None else replies.WRONG_TYPE
     start, end = (max(0, at + key.size) if at < 0 else at for at in (command.start, command.end))
@@ -319,6 +329,8 @@ def set_(space: BaseKeyspace, command: commands.SetString) -> Reply:
             return replies.invalid_expire(verb)
     key = space.take(name)
     old = None
+    if wants_old and space.counts_reads:
+        space.uses.count(name, key)
     if wants_old and key is not None:
         if not isinstance(key, StringKey):
             return replies.WRONG_TYPE
@@ -339,6 +351,8 @@ def set_(space: BaseKeyspace, command: commands.SetString) -> Reply:
 
 def getdel(space: BaseKeyspace, command: commands.GetDel) -> Reply:
     key = space.take(command.key)
+    if space.counts_reads:
+        space.uses.count(command.key, key)
     if not isinstance(key, StringKey):
         return None if key is None else replies.WRONG_TYPE
     _delete(space, key)
@@ -351,6 +365,8 @@ def getex(space: BaseKeyspace, command: commands.GetEx) -> Reply:
     if ms is not None and (ms <= 0 or from_ms + ms > I64_MAX):
         return replies.invalid_expire("getex")
     key = space.take(command.key)
+    if space.counts_reads:
+        space.uses.count(command.key, key)
     if not isinstance(key, StringKey):
         return None if key is None else replies.WRONG_TYPE
     if ms is not None:
@@ -364,7 +380,7 @@ def getex(space: BaseKeyspace, command: commands.GetEx) -> Reply:
 
 
 def mget(space: BaseKeyspace, command: commands.MGet, now_ms: int) -> Reply:
-    keys = [space.see(name, now_ms) for name in command.keys]
+    keys = [space.use(name, now_ms) for name in command.keys]
     values: list[Reply] = [key.value if isinstance(key, StringKey) else None for key in keys]
     return commands.Pairs(tuple(zip(command.keys, values, strict=True))) if command.is_part else values
 

@@ -63,6 +63,11 @@ class Expiries:
         key.queued_in = self._number
         heappush(self.heap, (key.expire_ms, key.name))
 
+    def sample(self, count: int) -> set[bytes]:
+        """Returns the names of about so many items, from all over the queue. Some may be stale."""
+        stride = 1 + (len(self.heap) + len(self.old)) // count
+        return {name for _, name in self.heap[::stride] + self.old[::stride]}
+
     # --- what is due --------------------------------------------------------------------------------------------------
 
     def pop_due(self, now_ms: int, find: Find) -> Key | None:

@@ -57,7 +57,7 @@ def pfmerge(space: BaseKeyspace, command: PfMerge) -> Reply:
 
 
 def pfcount(space: BaseKeyspace, command: PfCount, now_ms: int) -> Reply:
-    if isinstance(values := _values_of([space.see(name, now_ms) for name in command.keys]), ErrorReply):
+    if isinstance(values := _values_of([space.use(name, now_ms) for name in command.keys]), ErrorReply):
         return values
     if len(command.keys) > 1 and values:
         return _count_union(values)

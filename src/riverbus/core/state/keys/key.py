@@ -62,6 +62,7 @@ class StringKey(msgspec.Struct, gc=False):
     queued_ms: int = NO_EXPIRY  # its time in a heap of expiries.py, at or below `expire_ms`
     queued_in: int = 0  # the number of that heap
     appended: tuple[bytes, ...] = ()  # a tuple, since copies of the key share it
+    used_at: float = 0.0  # not replicated (uses.py); 0: unknown
 
     @property
     def value(self) -> bytes:
@@ -276,6 +277,7 @@ class StreamKey(msgspec.Struct, gc=False):
     producer_table: Table[bytes] | None = None  # if it has many producers over HTTP (streams/http_producers.py)
     marking: Marking | None = None  # see keys/succession.py
     writer: WriterState | None = None
+    used_at: float = 0.0
 
     def frozen(self) -> StreamKey:
         copied = copy(self)
@@ -335,6 +337,7 @@ class CollectionKey(msgspec.Struct, gc=False):
     expire_ms: int = NO_EXPIRY
     queued_ms: int = NO_EXPIRY
     queued_in: int = 0
+    used_at: float = 0.0
 
     @classmethod
     def new_items(cls, encoding: str | None = None) -> Any:

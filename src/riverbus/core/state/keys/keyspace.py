@@ -32,6 +32,7 @@ from riverbus.core.state.keys.key import (
     StringKey,
 )
 from riverbus.core.state.keys.leases import LeaseIndex
+from riverbus.core.state.keys.uses import KeyUses
 from riverbus.core.state.scratch import EntryScratch
 from riverbus.core.state.tables import ShardTables
 from riverbus.limits import DATABASES
@@ -48,19 +49,30 @@ GARBAGE_MIN, GARBAGE_MAX = 32, 2048
 class Keyspace(BaseKeyspace):
     """The keys of a shard."""
 
-    __slots__ = ("deletions", "disk_keys", "expiry_holds", "garbage", "guard", "install_draft", "leases", "tables")
+    __slots__ = (
+        "deletions",
+        "disk_keys",
+        "evictable_share",
+        "expiry_holds",
+        "garbage",
+        "guard",
+        "install_draft",
+        "leases",
+        "tables",
+    )
     store: Store
     tables: ShardTables
     leases: LeaseIndex
 
     def __init__(self, store: Store) -> None:
-        super().__init__(store, [{} for _ in range(PARTITIONS)], EntryScratch())
+        super().__init__(store, [{} for _ in range(PARTITIONS)], EntryScratch(), KeyUses())
         self.tables = ShardTables(store)
         self.deletions = Deletions()
         self.leases = LeaseIndex()
         self.guard: Callable[[bytes], None] | None = None  # raises for a name that may not be read (quarantine.py)
         self.install_draft: Callable[[Keyspace], None] | None = None  # at a leader; see drafts/effects.py
         self.expiry_holds: dict[int, int] = {}  # when each hold began, and when it ends (holds.py)
+        self.evictable_share = 0.0  # of the memory of its keys: an estimate, which is not replicated (victims.py)
         self.garbage: list[Key] = []  # deleted, but not freed yet
         self.disk_keys = store.catalog.keys = DiskKeys(store, self._expiries, self._find_resident)
 
@@ -73,6 +85,11 @@ class Keyspace(BaseKeyspace):
     def expiring_count(self) -> int:
         return self._expiries.count + (self.disk_keys.absent_expiring if self.cataloged else 0)
 
+    @property
+    def unevictable_bytes(self) -> int:
+        """An estimate of the memory that only clients can free."""
+        return self.store.explicit_bytes - int(self.evictable_share * self.store.key_bytes)
+
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def find(self, name: bytes) -> Key | None:
@@ -80,6 +97,10 @@ class Keyspace(BaseKeyspace):
             self.guard(name)
         key = self.store.find_key(name, self.partitions, self.cataloged)
         return None if key is not None and self.store.database_flushes and self.store.flush_of(key) else key
+
+    def find_in_memory(self, name: bytes) -> Key | None:
+        """Returns a name's key unless it is in the catalog, even if it is expired or flushed. It never waits."""
+        return self.partitions[crc32(name) % PARTITIONS].get(name)
 
     def _find_resident(self, name: bytes) -> Key | None:
         key = self.partitions[crc32(name) % PARTITIONS].get(name)
@@ -92,6 +113,24 @@ class Keyspace(BaseKeyspace):
         if key is None or NO_EXPIRY < key.expire_ms <= now_ms:
             return None
         return None if self.store.database_flushes and self.store.flush_of(key) else key
+
+    def use(self, name: bytes, now_ms: int) -> Key | None:
+        """Returns a name's key for a client that reads its value. Every GET comes here, so a hit makes no call."""
+        if self.guard is not None:
+            self.guard(name)
+        key = self.store.find_key(name, self.partitions, self.cataloged)
+        uses = self.uses
+        is_flushed = key is not None and self.store.database_flushes and self.store.flush_of(key)
+        if key is None or is_flushed or NO_EXPIRY < key.expire_ms <= now_ms:
+            if self.counts_reads:
+                uses.count(name, None)
+            return None
+        uses.counters.keyspace_hits += self.counts_reads
+        if uses.is_touching:
+            if key.used_at < uses.period_start:
+                uses.read.append(name)
+            key.used_at = uses.clock.now
+        return key
 
     def version(self, name: bytes, now_ms: int, index: int) -> int:
         """Returns the version of a name that WATCH notes when the log is applied up to `index`.
@@ -166,6 +205,7 @@ class Keyspace(BaseKeyspace):
             partition[key.name] = key
             self.store.charge_keys(key.memory)
         self.count += 1
+        key.used_at = self.uses.clock.now
         if self.store.database_flushes and (flush := self.store.flush_of(key)):
             flush.spared[key.name] = None
         if key.name.startswith(OTHERS):
@@ -198,6 +238,15 @@ class Keyspace(BaseKeyspace):
             self.count_in_database(key.name, -1, -(key.expire_ms != NO_EXPIRY))
         if key.expire_ms != NO_EXPIRY:
             self._expiries.leave(key, self._find_resident)
+
+    def evict(self, key: Key) -> None:
+        """Deletes a key to make room. One that is expired or flushed does not count as evicted."""
+        if NO_EXPIRY < key.expire_ms <= self.entry.time_ms or self.store.flush_of(key):
+            self._free(key)
+            return
+        self.leave(key)
+        self.entry.evicted += 1
+        self.event("e", "evicted", key.name)
 
     # --- all of them --------------------------------------------------------------------------------------------------
 
@@ -247,6 +296,11 @@ class Keyspace(BaseKeyspace):
         if self.others:
             self.count_in_database(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
         self._expiries.change(key, expire_ms, self._find_resident)
+
+    def sample_expiring(self, count: int) -> list[Key]:
+        """Returns up to about so many of the keys in memory that have a deadline."""
+        keys = [key for key in map(self._find_resident, self._expiries.sample(count)) if key is not None]
+        return [key for key in keys if key.expire_ms != NO_EXPIRY and not self.store.flush_of(key)]
 
     def free_due(self) -> None:
         """Ends an entry: frees keys that have expired, and then those that were flushed, within bounds."""

@@ -58,9 +58,10 @@ class _Room:
             raise _TooLarge
 
 
-def log_to_read(space: BaseKeyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | None:
+def log_to_read(space: BaseKeyspace, name: bytes, now_ms: int, is_use: bool = False) -> Channel | ErrorReply | None:
     """Returns the channel that has the messages of this name; an error if the key has another type."""
-    if (key := space.see(name, now_ms)) is not None:
+    key = space.use(name, now_ms) if is_use else space.see(name, now_ms)
+    if key is not None:
         return space.store.get(key.log_name) if type(key) is StreamKey else replies.WRONG_TYPE
     channel = space.store.log_of(name)
     return None if channel is None or channel.is_explicit else channel
@@ -121,7 +122,7 @@ def _read_ranges(
 
 
 def xrange(space: BaseKeyspace, command: XRange, now_ms: int) -> Reply:
-    channel = log_to_read(space, command.channel, now_ms)
+    channel = log_to_read(space, command.channel, now_ms, is_use=True)
     if not isinstance(channel, Channel):
         return channel or []
     if command.limit == 0:
@@ -130,7 +131,7 @@ def xrange(space: BaseKeyspace, command: XRange, now_ms: int) -> Reply:
 
 
 def xlen(space: BaseKeyspace, command: XLen, now_ms: int) -> Reply:
-    channel = log_to_read(space, command.channel, now_ms)
+    channel = log_to_read(space, command.channel, now_ms, is_use=True)
     if not isinstance(channel, Channel):
         return channel or 0
     return space.length_of(channel)

@@ -1,0 +1,27 @@
+"""What an operator lets a full shard evict. consensus/evictor.py does it."""
+
+from __future__ import annotations
+
+from typing import Literal, NamedTuple, get_args
+
+Policy = Literal["noeviction", "allkeys-lru", "volatile-lru", "volatile-ttl", "allkeys-random", "volatile-random"]
+POLICIES: tuple[Policy, ...] = get_args(Policy)
+NO_EVICTION: Policy = "noeviction"
+NO_TOUCH = "T"  # the flag of a connection whose reads don't count as uses
+
+
+class Eviction(NamedTuple):
+    """Redis' `maxmemory-policy`, and the keys to which it is confined. An empty tuple allows all."""
+
+    policy: Policy = NO_EVICTION
+    databases: tuple[int, ...] = ()
+    patterns: tuple[bytes, ...] = ()
+
+    @property
+    def is_lru(self) -> bool:
+        return self.policy.endswith("-lru")
+
+    @property
+    def is_volatile(self) -> bool:
+        """True if only keys with a deadline may be evicted."""
+        return self.policy.startswith("volatile-")
