@@ -70,6 +70,11 @@ class Keyspace(BaseKeyspace):
         return self.store.key_bytes + self.tables.memory
 
     @property
+    def room(self) -> int:
+        """The bytes that keys other than streams may still take. It is negative in a shard that is overdrawn."""
+        return self.store.room
+
+    @property
     def expiring_count(self) -> int:
         return self._expiries.count + (self.disk_keys.absent_expiring if self.cataloged else 0)
 
