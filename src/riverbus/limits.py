@@ -86,6 +86,7 @@ SCRIPT_WORK_MAX = TRANSACTION_WORK_MAX  # of a script alone, with its reads: its
 SCRIPT_COMMANDS_BYTES_MAX = TRANSACTION_BYTES_MAX  # the commands of one script, counted in the same way
 SCRIPT_OVERDRAFT_BYTES = 64 * KIB  # when memory is full, a script may add this much beyond twice what it has freed
 OVERDRAFT_SHARE = 12  # such scripts together exceed a shard's memory by at most this part of it
+RESERVE_PART = 16  # history, and streams with their writers, each get this part of `limits.retained` if keys fill it
 SEQUENCE_COMMANDS_MAX = 1024  # of a connection, that travel to the leader together: it runs them in some 10 ms
 SEQUENCE_COMMANDS_MIN = 32  # ... and so many while it keeps sending some back, since the rest is sent again each time
 SEQUENCE_GAIN_MIN = 4  # a sequence that is cut short after fewer commands has saved no round trip

@@ -451,3 +451,20 @@ async def test_a_silent_writer_keeps_its_stream_whichever_node_is_cut_off():
                     await asyncio.sleep(10)
             await answer.write("lo")
         assert answer.end == "complete"
+
+
+@virtual
+@pytest.mark.parametrize(("storage", "shards"), [("disk", 1), ("memory", 1), ("disk", 4)])
+async def test_an_answer_is_written_while_keys_fill_the_memory(storage, shards):
+    settings = {"limits": {"retained": "1MiB"}, "history": {"storage": storage}, "node": {"shards": shards}}
+    async with EmbeddedCluster(1, settings) as cluster:
+        bus = cluster.connect()
+        await asyncio.sleep(2)  # the leaders set the budgets
+        for bits in range(19, 0, -1):
+            await asyncio.gather(bus.execute("APPEND", "cache", bytes(1 << bits)), return_exceptions=True)
+        with pytest.raises(riverbus.BusError, match="limits.retained"):
+            await bus.execute("APPEND", "cache", "more")
+        for stream in map(bus.stream, "abcd"):
+            await answer_with(stream, [1, 2])
+            assert (await payloads(stream), await stream.how_ended()) == ([1, 2], "complete")
+            await asyncio.sleep(1)

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.scripting import Scripting
 from tests.core.fakes import FakeClient, FakeNode
@@ -50,3 +51,9 @@ def own_ways(monkeypatch):
 def each_path(request):
     if request.param == "slow_path":
         request.getfixturevalue("slow_path")
+
+
+@pytest.fixture
+def no_reserves(monkeypatch):
+    """Makes a shard that is full for keys full for streams and history too."""
+    monkeypatch.setattr("riverbus.limits.RESERVE_PART", UNLIMITED + 1)

@@ -120,3 +120,17 @@ def test_writes_are_refused_only_when_keys_fill_the_memory_and_that_is_said() ->
 )
 def test_all_shards_above_one_level_give_way(shards: list[tuple[int, int]], room: int, level: int) -> None:
     assert fair_level(shards, room) == level
+
+
+def test_keys_in_one_shard_leave_history_to_all_and_the_logs_come_to_rest() -> None:
+    story = cluster_short_of_memory()
+    replies = [story.carry_out("ann: APPEND {b}cache x*2000")[0] for _ in range(BUDGET // 2000)]
+    assert "OOM" in replies[-1]
+    for channel in 10 * list(CHANNELS.values()):
+        story.carry_out(f"ann: PUBLISH {channel} x")
+    story.carry_out("wait 1")
+    assert [length(story, channel) for channel in CHANNELS.values()] == [10] * SHARDS
+    machines = engines(story)[0].machines
+    indexes = [machine.applied_index for machine in machines]
+    story.carry_out("wait 1")
+    assert [machine.applied_index for machine in machines] == indexes

@@ -140,7 +140,7 @@ class Engine(CoreBase):
         )
         self.pusher.add_reports()
         self.streams = StreamService(self.pusher, LocalSource(registry))
-        registry.reports.add(storage_shares.REPORT, lambda _: headroom.storage_budgets(self.machines))
+        registry.reports.add(storage_shares.REPORT, lambda _: headroom.stream_budgets(self.machines))
 
     def _open_shards(self, snapshots: Snapshots) -> None:
         """Restores the shards, and makes the parts that take writes to their logs."""

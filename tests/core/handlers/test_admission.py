@@ -81,6 +81,7 @@ def assert_refused_whole(client, run, line, why, first="DEL a"):
         "INCRBYFLOAT counter 1.5",
     ],
 )
+@pytest.mark.usefixtures("no_reserves")
 def test_a_write_without_memory_refuses_all(run, shards, line):
     client = connect("SET a 1", "XGROUP CREATE d g 0 MKSTREAM", shards=shards)
     fill(client)

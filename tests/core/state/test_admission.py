@@ -33,6 +33,7 @@ def some_transaction(dice, machine):
 
 @pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(4))
+@pytest.mark.usefixtures("no_reserves")
 def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
     dice, shard, refused = random.Random(seed), Shard(RULES), 0
     for _ in range(60):

@@ -131,6 +131,7 @@ def test_producers_count_as_memory_until_their_stream_ends(shard, end):
 
 
 @pytest.mark.parametrize("count", [IN_RECORD, 100])
+@pytest.mark.usefixtures("no_reserves")
 def test_without_memory_a_stream_on_disk_serves_only_the_producers_that_it_has(count):
     shard = HttpShard(on_disk=True)
     shard.send(put(b"s"))

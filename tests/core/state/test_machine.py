@@ -272,6 +272,7 @@ def test_new_rules_reach_idle_channels_bit_by_bit_and_never_bring_back_what_was_
 
 
 @pytest.mark.parametrize("entries", [[(RuleSet(b"a", 5), MemoryShare(1))], [(RuleSet(b"a", 5),), (MemoryShare(1),)]])
+@pytest.mark.usefixtures("no_reserves")
 def test_new_rules_and_less_memory_may_come_together(entries: list[tuple[AnyCommand, ...]]) -> None:
     """Then no channel is left that has to move to the new rules."""
     shard = Shard(Rules())

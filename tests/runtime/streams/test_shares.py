@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.commands import BusClose, Del, FlushAll
+from riverbus.commands import BusClose, Del, FlushAll, SetString
 from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.observe.headroom import storage_budgets
 from riverbus.messages.tokens import Rights, issue
@@ -116,6 +116,24 @@ async def test_a_user_gets_a_fifth_of_a_budget(write, storage, budget, user):
         assert 507 in [(await write(with_new_token, count + more)).status_code for more in range(10)]
         for other in (Caller(front.client, user="bob"), Caller(front.client)):
             assert [(await write(other, number)).is_success for number in range(2)] == [True, True]
+
+
+@in_virtual_time
+@pytest.mark.parametrize("storage", ["disk", "memory"])
+async def test_a_user_gets_a_share_of_the_reserve_when_keys_fill_the_memory(storage):
+    async with small_node(APP, storage=storage) as front:
+        await submit(front, SetString(b"cache", bytes(BUDGET - 1000)))
+        assert used(front, "retained") > 0.99
+        ann = Caller(front.client, user="ann")
+        assert (await ann.take(0)).is_success
+        await asyncio.sleep(3)
+        append = TAKE | {"stream-writer": "append", "producer-epoch": "1"}
+        assert (await ann.post(0, append | {"producer-seq": "1"}, b"1")).json()["outcome"] == "ok"
+        assert (await ann.take(1)).is_success
+        assert (await ann.post(0, append | {"producer-seq": "2", "writer-end": "complete"})).json()["outcome"] == "ok"
+        _, refusal = await ann.fill(lambda caller, number: caller.take(2 + number))
+        assert "this user has its share" in refusal
+        assert (await Caller(front.client, user="bob").take(0)).is_success
 
 
 @in_virtual_time

@@ -74,6 +74,7 @@ FLUSH_REPORTS = 13  # nodes report slow flushes to each other
 APP_SHARES = 13  # one app can't use up the revocations, presence, web offsets or hooks of the others
 ANSWER_STEPS = 13  # a writer marks and repeats steps, can take only a stream that exists, and has hooks for every end
 EARLY_STOPS = 13  # a stream that is closed before its first writer or message has the end "stopped"
+RESERVES = 13  # keys can't take all memory from history and streams, and a write that adds none is never refused
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (
@@ -84,6 +85,7 @@ NEW_FEATURES = (
     (NARROW_LISTINGS, "KEYS in scripts beside any number of streams"),
     (ANSWER_STEPS, "steps of answers, and webhooks for all their ends"),
     (EARLY_STOPS, "a Stop before any writer"),
+    (RESERVES, "memory for history and writers when keys fill the budget"),
 )
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from riverbus import limits
 from riverbus.core.access import apps, revocations
 from riverbus.core.model.budgets import Fill, fullest
+from riverbus.core.model.reserves import stream_ceiling
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.web_offsets import OFFSET_COST
@@ -26,6 +27,19 @@ def storage_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
         "retained": Fill(sum(store.explicit_bytes for store in stores), retained_max),
         "stored": Fill(stream_bytes, max(store.stored_budget for store in stores)),
     }
+
+
+def stream_budgets(machines: Sequence[StateMachine]) -> dict[str, Fill]:
+    """Returns the fill of memory and disk as the writers of streams meet it: with their reserve."""
+    budgets = storage_budgets(machines)
+    retained = budgets["retained"]
+    ceiling = stream_ceiling(
+        retained.limit,
+        reserve=sum(machine.store.reserve for machine in machines),
+        value_bytes=sum(machine.keyspace.value_bytes for machine in machines),
+        table_bytes=sum(machine.keyspace.tables.memory for machine in machines),
+    )
+    return budgets | {"retained": Fill(retained.used, ceiling)}
 
 
 def _of_shard(space: Keyspace) -> dict[str, Fill]:

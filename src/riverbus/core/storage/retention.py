@@ -6,7 +6,7 @@ change. Each leader sees from its own replicas what all shards hold, and moves t
 - While the budget has room, a shard may grow into all of it.
 - Once the budget is passed, the largest shards shrink to one common level. So a shard always keeps an equal part.
 
-New messages may pass the budget until the next tick. Keys and streams are never dropped: history makes room for them.
+New messages may pass the budget until the next tick. History makes room for keys and streams, down to its reserve.
 Until every node has stated its configuration, each shard has its equal part of the memory.
 """
 
@@ -215,7 +215,7 @@ class Retention:
         machines = [shard.replica.machine for shard in self._shards]
         budget = led[0].replica.machine.rules.shard_bytes_max * len(machines)
         shares = [
-            Share(machine.store.memory_bytes, machine.store.explicit_bytes, machine.store.memory_max)
+            Share(machine.store.budgeted_bytes, machine.store.explicit_bytes, machine.store.memory_max)
             for machine in machines
         ]
         for number, limit in new_limits(shares, [it.number for it in led], budget, budget // _MARGIN_PARTS).items():

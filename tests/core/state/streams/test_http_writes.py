@@ -199,6 +199,7 @@ def test_every_change_but_an_append_is_reported_without_keyspace_events():
         assert [event for _, event, _ in machine.apply(index, entry_of(6000 * index, command)).changes] == changes
 
 
+@pytest.mark.usefixtures("no_reserves")
 def test_a_full_shard_refuses_a_write_as_a_whole_and_still_closes(shard):
     shard.send(put(b"s", b"1"))
     on_disk = shard.machine.store.stored_max > 0

@@ -122,6 +122,7 @@ def test_only_an_unchanged_stream_without_a_writer_is_idle(shard):
 
 
 @pytest.mark.parametrize("end", ENDS)
+@pytest.mark.usefixtures("no_reserves")
 def test_a_full_shard_takes_renewals_and_ends(shard, end):
     begin(shard)
     shard.do(c.MemoryShare(1))

@@ -23,6 +23,7 @@ from riverbus.commands import APART_PREFIX, Sweep
 from riverbus.core.loop.cold_reads import Gate, Midway
 from riverbus.core.model.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.model.long_names import weight_of
+from riverbus.core.model.reserves import reserve_of
 from riverbus.core.model.rules import APART, MEMORY, UNLIMITED, Rules
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.base import BaseStore
@@ -60,7 +61,7 @@ class Snapshot(Protocol):
 class Store(BaseStore):
     """Holds the channels of a shard, and applies their rules and the limit of memory.
 
-    Counters are exact after each entry. `memory_bytes` is what `memory_max` bounds.
+    Counters are exact after each entry. `memory_max` bounds `memory_bytes`, except for the reserves (model/reserves.py).
     """
 
     def __init__(self, rules: Rules, volume: Volume | None = None) -> None:
@@ -292,6 +293,22 @@ class Store(BaseStore):
 
     # --- making room --------------------------------------------------------------------------------------------------
 
+    @property
+    def reserve(self) -> int:
+        """The size of each reserve. It follows the shard's equal part, since other shards may leave it no share."""
+        return reserve_of(self.rules.shard_bytes_max, self.level)
+
+    @property
+    def history_ceiling(self) -> int:
+        """The `memory_bytes` above which channels lose messages."""
+        return max(self.memory_max, self.explicit_bytes + self.reserve)
+
+    @property
+    def budgeted_bytes(self) -> int:
+        """`memory_bytes` without the history that only its reserve keeps."""
+        in_reserve = min(self.memory_bytes, self.history_ceiling) - max(self.memory_max, self.explicit_bytes)
+        return self.memory_bytes - max(0, in_reserve)
+
     def expire_due(self, time_ms: int) -> None:
         """Frees a bounded part of what is too old, or what new rules exclude."""
         if self.retired:
@@ -401,10 +418,11 @@ class Store(BaseStore):
         Steps count only once the entry has freed what it added, so no flood outruns them.
         """
         cut, before = self.cut, self.dropped
-        while steps and self.memory_bytes > self.memory_max and (channel := self.ranking.first()) is not None:
+        ceiling = self.history_ceiling
+        while steps and self.memory_bytes > ceiling and (channel := self.ranking.first()) is not None:
             self.preserve(channel)
             rank = rank_of(channel)
-            while steps and self.memory_bytes > self.memory_max and rank_of(channel) == rank:
+            while steps and self.memory_bytes > ceiling and rank_of(channel) == rank:
                 if self.memory_bytes <= memory_before:
                     steps -= 1
                 if channel.length:
@@ -440,7 +458,7 @@ class Store(BaseStore):
 
     def next_due_ms(self, time_ms: int) -> int | None:
         """Returns the time from which an empty entry would free something: `time_ms` for now, None for never."""
-        over = self.memory_bytes > max(self.memory_max, self.explicit_bytes)
+        over = self.memory_bytes > self.memory_max and self.memory_bytes > self.history_ceiling
         if self.retired or self.garbage or over:
             return time_ms
         return self.due_ms if self.due_ms < UNLIMITED else None

@@ -366,6 +366,10 @@ class Draft(BaseKeyspace):
             self._leases = LeaseIndex()
         return self._leases
 
+    @property
+    def stream_ceiling(self) -> int:
+        return self._real.stream_ceiling
+
     def find(self, name: bytes) -> Key | None:
         return self._keys.get(name)
 
@@ -439,10 +443,11 @@ class Draft(BaseKeyspace):
 
     @property
     def overdraft_ceiling(self) -> int:
-        """The most memory that any overdraft lets the shard use."""
+        """The most memory that any overdraft lets the shard use. What streams have in their reserve takes none of it."""
         memory_max = self.store.memory_max
         equal_part = self._real.store.rules.shard_bytes_max  # other shards may have left this one much less
-        return memory_max + max(memory_max, equal_part) // limits.OVERDRAFT_SHARE
+        reserved = min(self._real.stream_bytes, self._real.store.reserve)
+        return memory_max + reserved + max(memory_max, equal_part) // limits.OVERDRAFT_SHARE
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
         """Adds a cataloged disk stream's key to the draft's keys, or removes it. A draft has no catalog."""

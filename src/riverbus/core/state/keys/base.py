@@ -15,7 +15,7 @@ from xxhash import xxh3_64_intdigest
 
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, Hook, split_name
-from riverbus.core.model.levels import ALL_OR_NOTHING, HTTP_STREAMS, STAMPS
+from riverbus.core.model.levels import ALL_OR_NOTHING, HTTP_STREAMS, RESERVES, STAMPS
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import LEASE_NEWS
 from riverbus.core.state.channels.base import BaseStore
@@ -134,6 +134,11 @@ class BaseKeyspace(ABC):
     def is_small(self) -> bool:
         """True if FLUSHDB may go through all keys at once."""
 
+    @property
+    @abstractmethod
+    def stream_ceiling(self) -> int:
+        """The store's `explicit_bytes` up to which streams may grow (model/reserves.py)."""
+
     @abstractmethod
     def find(self, name: bytes) -> Key | None:
         """Returns the key, even if it has expired."""
@@ -238,11 +243,23 @@ class BaseKeyspace(ABC):
 
         Frequent commands skip this call if it fits into `store.room`.
         """
-        return self.entry.is_admitted or self._reclaim(memory) or self.store.cut.refuse()
+        if self.entry.is_admitted or self._reclaim(memory):
+            return True
+        is_free = memory <= 0 and self.level >= RESERVES  # even if streams have overdrawn the shard
+        return is_free or self.store.cut.refuse()
 
-    def is_shrunk_by(self, key: Key | None, value: bytes) -> bool:
-        """True if the value is shorter than the string that it replaces. Then a full shard takes it, too."""
-        return isinstance(key, StringKey) and len(value) < key.size and self.level >= ALL_OR_NOTHING
+    def admits_stream(self, memory: int) -> bool:
+        """True if a stream may take so much more memory, for messages, groups, producers or its writer."""
+        if self.entry.is_admitted or self._reclaim(memory):
+            return True
+        fits_reserve = self.level >= RESERVES and self.store.explicit_bytes + memory <= self.stream_ceiling
+        return fits_reserve or self.store.cut.refuse()
+
+    def fits_in_place(self, key: Key | None, value: bytes) -> bool:
+        """True if the value needs no more room than the string that it replaces. Then a full shard takes it, too."""
+        if not isinstance(key, StringKey) or self.level < ALL_OR_NOTHING:
+            return False
+        return len(value) <= key.size if self.level >= RESERVES else len(value) < key.size
 
     def charge_stream(self, key: StreamKey, memory: int) -> None:
         """Adds to the memory of a stream's key, which may move it into the catalog or out of it."""
@@ -251,6 +268,7 @@ class BaseKeyspace(ABC):
             return
         key.memory += memory
         self.store.charge_keys(memory)
+        self.store.stream_key_bytes += memory
 
     def set_http(self, key: StreamKey, state: HttpState) -> None:
         """Replaces the `HttpState` of a stream, and accounts for its memory."""
@@ -307,11 +325,13 @@ class BaseKeyspace(ABC):
         if not (key.is_on_disk and self._leaves_catalog(key)):
             del partition[key.name]
             self.store.charge_keys(-key.memory)
+            self.store.stream_key_bytes -= key.memory
         key.is_on_disk, key.log_name = True, log_name or key.log_name
         key.memory += memory
         if not self._enters_catalog(key):
             partition[key.name] = key
             self.store.charge_keys(key.memory)
+            self.store.stream_key_bytes += key.memory
 
     def _enters_catalog(self, key: StreamKey) -> bool:
         """Assigns a disk stream's key to the catalog on disk and returns True, if a record can hold all of it.
@@ -349,7 +369,7 @@ class BaseKeyspace(ABC):
         else:
             growth = KEY_COST + len(name) + len(value)
         memory = memory or growth
-        if memory > store.room and not (self.is_shrunk_by(key, value) or self.admits(memory)):
+        if memory > store.room and not (self.fits_in_place(key, value) or self.admits(memory)):
             return None
         if type(key) is StringKey:
             if key.epoch != store.epoch:
@@ -403,6 +423,7 @@ class BaseKeyspace(ABC):
         self.count = 0
         self.others = {}
         self.store.charge_keys(-self.store.key_bytes)
+        self.store.stream_key_bytes = 0
         self._expiries.clear()
         self.leases.clear()
 

@@ -374,8 +374,8 @@ def mset(space: BaseKeyspace, command: commands.MSet) -> Reply:
         return 0
     memory = sum(map(len, (*command.keys, *command.values))) + KEY_COST * len(command.keys)
     replaced = map(space.see, command.keys, repeat(space.entry.time_ms - space.entry.lag_ms))
-    only_frees = all(map(space.is_shrunk_by, replaced, command.values))
-    if not (only_frees and len(set(command.keys)) == len(command.keys)) and not space.admits(memory):
+    adds_nothing = all(map(space.fits_in_place, replaced, command.values))
+    if not (adds_nothing and len(set(command.keys)) == len(command.keys)) and not space.admits(memory):
         return replies.OUT_OF_MEMORY
     space.work += len(command.keys)
     for name, value in zip(command.keys, command.values, strict=False):

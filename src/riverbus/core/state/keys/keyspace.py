@@ -19,6 +19,7 @@ from zlib import crc32
 
 from riverbus.commands import APART_PREFIX, OTHERS, Hook, split_name
 from riverbus.core.model.levels import NAMED_DELETIONS
+from riverbus.core.model.reserves import stream_ceiling
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.keys.base import BaseKeyspace
@@ -73,6 +74,20 @@ class Keyspace(BaseKeyspace):
     def room(self) -> int:
         """The bytes that keys other than streams may still take. It is negative in a shard that is overdrawn."""
         return self.store.room
+
+    @property
+    def value_bytes(self) -> int:
+        """The memory of strings and collections."""
+        return self.store.key_bytes - self.store.stream_key_bytes
+
+    @property
+    def stream_bytes(self) -> int:
+        """The memory of streams: their keys, groups and writers, and their messages unless those are on disk."""
+        return self.store.explicit_bytes - self.value_bytes - self.tables.memory
+
+    @property
+    def stream_ceiling(self) -> int:
+        return stream_ceiling(self.store.memory_max, self.store.reserve, self.value_bytes, self.tables.memory)
 
     @property
     def expiring_count(self) -> int:
@@ -170,6 +185,8 @@ class Keyspace(BaseKeyspace):
             assert key.name not in partition
             partition[key.name] = key
             self.store.charge_keys(key.memory)
+            if type(key) is StreamKey:
+                self.store.stream_key_bytes += key.memory
         self.count += 1
         if self.store.database_flushes and (flush := self.store.flush_of(key)):
             flush.spared[key.name] = None
@@ -184,6 +201,8 @@ class Keyspace(BaseKeyspace):
         if not (type(key) is StreamKey and key.is_on_disk and self._leaves_catalog(key)):
             del self.partitions[crc32(key.name) % PARTITIONS][key.name]
             self.store.charge_keys(-key.memory)
+            if type(key) is StreamKey:
+                self.store.stream_key_bytes -= key.memory
         self.count -= 1
         if type(key) is StreamKey and key.writer is not None:
             self.notify_writer(key)
@@ -296,6 +315,7 @@ class Keyspace(BaseKeyspace):
             assert isinstance(key, StreamKey) == (channel is not None and channel.stream is key)
         assert len(keys) == self.count == len(in_memory) + self.cataloged
         assert sum(key.memory for key in in_memory) == self.store.key_bytes
+        assert sum(key.memory for key in in_memory if type(key) is not StreamKey) == self.value_bytes
         for database in range(DATABASES):
             expire = [key.expire_ms != NO_EXPIRY for key in self.of(database, keys) if not self.store.flush_of(key)]
             assert self.sizes(database) == (len(expire), sum(expire))

@@ -210,7 +210,7 @@ def _duplicate_or_refusal(space: BaseKeyspace, key: StreamKey | None, producer: 
             return first.to_bytes()
         if not key.producers.has_room_for(producer, now_ms):
             return replies.TOO_MANY_PRODUCERS
-    if not space.admits(COST_MAX):  # producers are in memory, also those of a disk stream
+    if not space.admits_stream(COST_MAX):  # producers are in memory, also those of a disk stream
         return replies.OUT_OF_MEMORY
     return None
 

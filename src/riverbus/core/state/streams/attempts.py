@@ -101,7 +101,7 @@ def _lack_of_room(space: BaseKeyspace, name: bytes, writer: WriterState) -> Erro
     log = space.store.log_of(name)
     converted = 0 if log is None or log.is_explicit else log.memory()
     memory = COST_MAX + 2 * len(name) + OF_XADD.memory + writer.memory + writer.lease_memory
-    if not space.admits(memory):
+    if not space.admits_stream(memory):
         return replies.OUT_OF_MEMORY
     return lack_of_room(space, name, log, memory + converted)
 

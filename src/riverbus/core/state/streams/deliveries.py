@@ -167,6 +167,7 @@ def _hand_out(space: BaseKeyspace, target: FoundGroup, consumer: Consumer, no_ac
         consumer.pending += (count := len(new))
         target.key.memory += PENDING_COST * count  # a key with groups stays in its partition
         space.store.charge_keys(PENDING_COST * count)
+        space.store.stream_key_bytes += PENDING_COST * count
     else:  # after XGROUP SETID some of them may be pending already
         for id_ in new.ids():
             _give(space, target, consumer, PendingEntry(id_, space.entry.time_ms, 1, consumer.number))

@@ -57,7 +57,7 @@ def lack_of_room(space: BaseKeyspace, name: bytes, channel: Channel | None, memo
     if not on_disk and (channel is None or not channel.is_explicit):
         on_disk = store.keeps_on_disk(name, True)
     if not on_disk:
-        return None if space.admits(memory) else replies.OUT_OF_MEMORY
+        return None if space.admits_stream(memory) else replies.OUT_OF_MEMORY
     if store.stored_bytes < store.stored_max or space.entry.is_admitted:
         return None
     store.disk_refusals += 1

@@ -90,7 +90,7 @@ def _append(
 def _mark_step(space: BaseKeyspace, found: Found, writer: WriterState, name: bytes) -> Verdict | ErrorReply:
     if (verdict := steps.judge_mark(writer, name)) is not Verdict.DONE:
         return verdict
-    if not space.admits(steps.MARK_BYTES):
+    if not space.admits_stream(steps.MARK_BYTES):
         return replies.OUT_OF_MEMORY
     space.set_writer(found.key, steps.with_mark(writer, name, found.channel.last_id))
     _keep_stream(space, found.key, writer)
