@@ -149,10 +149,12 @@ class Story:
     def _cluster(self, words: list[str]) -> list[str]:
         wanted = dict(word.split("=", 1) for word in words)
         window = wanted.get("window")
+        is_short = wanted.get("memory") == "short"
         changes: dict[str, object] = {
             "nodes": int(wanted.get("nodes", 3)),
             "shards": int(wanted.get("shards", 1)),
-            "window": Window(count=None if window is None else int(window)),
+            "window": Window(count=None if window is None else int(window), is_memory_short=is_short),
+            "eviction": wanted.get("eviction", "noeviction"),
             "snapshot_log_bytes": int(wanted.get("snapshot_bytes", 10**9)),
             "snapshot_log_s": float(wanted.get("snapshot_s", 600)),
             "weather": Weather(),

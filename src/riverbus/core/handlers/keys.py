@@ -175,10 +175,12 @@ class KeyRead(Read):
         now = backend.time()
         is_for_slowlog = 0 <= registry.settings.slow_usec <= (now - reads[0].began) * 1e6
         is_usual = error is None and not is_for_slowlog
-        latencies = registry.counters.latencies
+        counters = registry.counters
+        latencies = counters.latencies
         for read in reads:
             command = read.command
             size = 0  # of the reply, once it is written
+            hits_before = counters.keyspace_hits
             if is_usual and queue.left > 0:
                 volume.may_block = False
                 try:
@@ -191,6 +193,7 @@ class KeyRead(Read):
                     volume.may_block = True
                 queue.left -= size // BYTES_PER_US
             if not size and not read.session.is_closed:
+                counters.keyspace_hits = hits_before  # it is read again
                 produce = partial(backend.query, shard, LongRead(command))
                 read.session.pipeline.answer_with(read.session.pipeline.adopt(read), produce, error)
 
