@@ -217,7 +217,7 @@ CONNECTION: list[CommandRow] = [
         _connection(Arguments(commands.ClientNoEvict, _on_or_off), ADMIN, "7.0.0", "O(1)",
                     "Accepted; nothing is evicted by connection.", "(ON|OFF)"),
         _connection(Arguments(commands.ClientNoTouch, _on_or_off), ANY_TIME, "7.2.0", "O(1)",
-                    "Accepted; no access times are kept.", "(ON|OFF)"),
+                    "This connection's reads don't count as uses of keys.", "(ON|OFF)"),
         _connection(parse_client_pause, ADMIN, "3.0.0", "O(1)", "Let this node's clients wait for a while.",
                     "<timeout> [WRITE|ALL]"),
         _connection(Arguments(commands.ClientReply, one_of("on", "off", "skip")), ANY_TIME, "3.2.0", "O(1)",
