@@ -198,6 +198,7 @@ async def test_laravel_s_queue_and_cache_work_at_the_same_bus(tmp_path: Path, bu
             "tags": ["5", True, None],
             "lock": [True, False, True],
             "flush": [True, None],
+            "lock across a flush": [True, True, False],
         }
 
 

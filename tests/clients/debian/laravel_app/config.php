@@ -34,8 +34,11 @@ return [
             'pusher' => $keys('PUSHER') + config('broadcasting'), // the guide's options
         ],
     ],
-    'cache' => ['default' => env('CACHE_STORE'), 'stores' => ['redis' => ['driver' => 'redis', 'connection' => 'cache']]],
-    'database.redis' => ['client' => 'phpredis', 'default' => $redis, 'cache' => $redis + ['database' => 1]],
+    'cache' => [
+        'default' => env('CACHE_STORE'),
+        'stores' => ['redis' => ['driver' => 'redis', 'connection' => 'cache', 'lock_connection' => 'default']],
+    ],
+    'database.redis' => ['client' => 'phpredis', 'default' => $redis, 'cache' => $redis + ['database' => env('REDIS_CACHE_DB')]],
     'logging' => ['default' => 'errors', 'channels' => ['errors' => ['driver' => 'errorlog']]],
     'queue' => [
         'default' => env('QUEUE_CONNECTION'),

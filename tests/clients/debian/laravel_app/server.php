@@ -80,6 +80,7 @@ class Project extends ServiceProvider
             'tags' => [Cache::tags('shop')->get('price'), Cache::tags('shop')->flush(), Cache::tags('shop')->get('price')],
             'lock' => [$lock->get(), Cache::lock('checkout', 60)->get(), $lock->release()],
             'flush' => [Cache::flush(), Cache::get('order')],
+            'lock across a flush' => [$lock->get(), Cache::flush(), Cache::lock('checkout', 60)->get()],
         ];
     }
 }
