@@ -62,8 +62,8 @@ class Shop:
         names = []
         for kind in kinds:
             names.append(f"{kind}-{len(self.orders)}")
-            await self.ask("/order", name=names[-1], kind=kind)
             self.orders.append(names[-1])
+            await self.ask("/order", name=names[-1], kind=kind)
         return names
 
     async def wait_idle(self, waiting):
