@@ -541,3 +541,33 @@ async def test_the_console_shows_keys_and_the_workers_and_edges_of_a_node(tmp_pa
             await disconnect_at_gateways(tab, home, edge)
             await lose_gateways(tab, home, edge)
             assert tab.errors == []
+
+
+# --- a cache ----------------------------------------------------------------------------------------------------------
+
+EVICTING = '[limits]\nretained = "8MiB"\n[eviction]\npolicy = "allkeys-lru"\n'
+
+
+async def test_the_console_adds_up_the_reads_of_a_cache_and_counts_each_eviction_once(tmp_path: Path) -> None:
+    cluster = make_cluster(tmp_path, config=OPERATED + EVICTING)
+    async with supervised(cluster), chromium(tmp_path / "profile") as browser:
+        first = cluster.nodes[0]
+        async with Redis(port=first.resp_port) as client:
+            for number in range(120):
+                await client.set(f"page:{number}", "x" * 100_000)
+            evicted = 120 - await client.dbsize()
+        for each, name in zip(cluster.nodes, ("page:119", "page:118", "missing"), strict=True):
+            async with Redis(port=each.resp_port) as client:
+                await client.get(name)
+        async with browser.tab(f"http://127.0.0.1:{first.admin_port}/#token=token-for-operators", 1280, 900) as tab:
+            await tab.until(shows("Headroom"))
+            await keep(tab, "cache-cluster")
+            await tab.run(click("Keys", "nav"))
+            for text in ("allkeys-lru", "66.7% of 3 reads", f"\n{evicted} keys"):
+                await tab.until(shows(text, ".cache"))
+            await tab.until(shows("page:119", ".keys"))
+            await look(tab, "cache")
+            await tab.run(click("page:119", ".keys"))
+            await tab.until(shows("Idle for"))
+            await look(tab, "cache-key")
+            assert tab.errors == []

@@ -59,6 +59,23 @@ def stock(client: FakeClient) -> None:
         ask(client, line)
 
 
+def test_a_look_shows_the_idle_time_and_is_no_use_hit_or_miss(node: FakeNode) -> None:
+    node.advance(1)
+    stock(client := node.connect())
+    node.advance(3)
+    ask(client, "HGET hash a")
+    node.advance(1)
+    counters = node.registry.counters
+    counted = counters.keyspace_hits, counters.keyspace_misses
+    idle = dict.fromkeys(["list", "set", "stream", "string", "zset"], 4) | {"hash": 1}
+    for _ in range(2):
+        assert {key["name"]: key["idle_s"] for key in told(node, "keys")["keys"]} == idle
+        assert {name: told(node, "key", key=name)["idle_s"] for name in idle} == idle
+        assert told(node, "key", key="missing")["type"] == "none"
+    assert (counters.keyspace_hits, counters.keyspace_misses) == counted
+    assert {name: ask(client, f"OBJECT IDLETIME {name}") for name in idle} == idle
+
+
 # --- the search -------------------------------------------------------------------------------------------------------
 
 

@@ -23,6 +23,7 @@ from riverbus.core.model.glob import literal
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.observe.health import data_status
 from riverbus.core.ports.queries import KeyCount
+from riverbus.core.state.keys.commands import idle_seconds
 from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey, Key, StreamKey
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.scanning import Selection, position_after
@@ -45,6 +46,7 @@ class Summary(msgspec.Struct):
     length: int  # of a string in bytes; otherwise its elements or entries
     bytes: int  # as MEMORY USAGE
     ttl_ms: int | None
+    idle_s: int  # as OBJECT IDLETIME
 
 
 class _Cursor(NamedTuple):
@@ -141,7 +143,8 @@ def summary_of(machine: StateMachine, key: Key, name: bytes, now_ms: int) -> Sum
     else:
         length = len(key.items) if isinstance(key, CollectionKey) else key.size
     ttl_ms = None if key.expire_ms == NO_EXPIRY else key.expire_ms - now_ms
-    return Summary(text_of(name), key.type_name, length, machine.key_bytes(key.name, now_ms) or 0, ttl_ms)
+    size = machine.key_bytes(key.name, now_ms) or 0
+    return Summary(text_of(name), key.type_name, length, size, ttl_ms, idle_seconds(machine.keyspace, key, now_ms))
 
 
 # --- what is asked. Each raises ValueError ----------------------------------------------------------------------------

@@ -4,7 +4,7 @@ import { ask } from './api.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, sentence, time, timeOf } from './figures.js'
 import { link } from './page.js'
-import { TYPES, answerOf, inline, large, length, name, small } from './stored.js'
+import { TYPES, answerOf, fact, inline, large, length, name, small } from './stored.js'
 
 const PAGE = 100
 const TIMES = [Date.UTC(2000), Date.UTC(2200)] // other ids were chosen by a client, and are no times
@@ -51,7 +51,7 @@ export function key(page) {
         h('button', { type: 'button', class: 'plain', onclick: read }, 'Refresh')),
       h('h1', { class: 'name of-key' }, name(wanted)),
       found?.refusal && h('p', { class: 'bad' }, sentence(found.refusal), ' ', cursor && h('a', { href: to() }, 'First page')),
-      found?.type === 'none' && h('p', {}, 'There is no such key. Perhaps it has expired, or was deleted.'),
+      found?.type === 'none' && h('p', {}, 'There is no such key. Perhaps it has expired, or was deleted or evicted.'),
       found?.type in TYPES && [facts(found, database), contents()])
   }
 
@@ -62,12 +62,12 @@ export function key(page) {
 
 function facts(found, database) {
   const { http, groups = [], group_count: groupCount } = found
-  const fact = (label, ...value) => h('div', {}, h('dt', {}, label), h('dd', {}, value))
   return h('dl', { class: 'facts' },
     fact('Type', TYPES[found.type], found.is_on_disk && ', on disk'),
     fact('Length', length(found)),
     fact('Takes', bytes(found.bytes)),
     fact('Expires', found.ttl_ms === null ? 'never' : `in ${duration(found.ttl_ms)}`),
+    'idle_s' in found && fact('Idle for', found.idle_s ? duration(1000 * found.idle_s) : 'under 1 s'),
     http && fact('Content type', name(http.content_type)),
     found.last_id && fact(http?.is_closed ? 'Closed at' : 'Last id', h('code', {}, found.last_id)),
     found.has_history && fact('History', h('a', { href: link('channel', { channel: found.name }) }, 'Search and follow')),

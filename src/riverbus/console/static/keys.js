@@ -1,5 +1,6 @@
 // Pages through the keys of a database. One request searches only so far, so a rare pattern takes several.
 
+import { cache } from './cache.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, sentence } from './figures.js'
 import { link } from './page.js'
@@ -10,6 +11,7 @@ const TYPING_MS = 250
 export function keys(page) {
   const asked = { database: '0', match: '', type: '', cursor: '', ...page.given }
   const given = (more) => Object.fromEntries(Object.entries({ ...asked, ...more }).filter(([, value]) => value))
+  const cacheFacts = cache(page, draw)
   let found = null
   let databases = {}
   let searches = 0 // only the last one goes on
@@ -41,6 +43,7 @@ export function keys(page) {
     const numbers = [...new Set(['0', ...Object.keys(databases), asked.database])].sort((a, b) => a - b)
     page.draw(
       h('div', { class: 'pager' }, h('h1', {}, 'Keys'), h('button', { type: 'button', class: 'plain', onclick: search }, 'Refresh')),
+      cacheFacts(),
       h('div', { class: 'search of-keys' },
         h('input', { id: 'search', type: 'search', value: asked.match, placeholder: 'A part of the name, or user:*', 'aria-label': 'Search keys',
           autocomplete: 'off', spellcheck: false, oninput: change('match', TYPING_MS) }),

@@ -16,6 +16,8 @@ const ESCAPES = new RegExp(String.raw`((?:\\\\|\\x[0-9a-f]{2}|${HIDDEN})+)`, 'u'
 
 export const length = ({ type, length: size }) => (type === 'string' ? bytes(size) : many(size, ...UNITS[type]))
 
+export const fact = (label, ...value) => h('div', {}, h('dt', {}, label), h('dd', {}, value))
+
 const hex = (byte) => byte.toString(16).padStart(2, '0')
 const bytesOf = (digits) => (digits.match(/../g) ?? []).map((pair) => parseInt(pair, 16))
 const isAscii = (byte) => byte >= 32 && byte < 127

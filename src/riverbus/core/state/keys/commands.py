@@ -59,7 +59,7 @@ def object_(space: BaseKeyspace, command: commands.Object, now_ms: int) -> Reply
     if command.subcommand == "refcount":
         return 1
     if command.subcommand == "idletime":
-        return _idle_s(space, key, now_ms)
+        return idle_seconds(space, key, now_ms)
     if command.subcommand == "freq":
         return replies.NO_FREQUENCY
     if isinstance(key, StreamKey):
@@ -71,7 +71,7 @@ def object_(space: BaseKeyspace, command: commands.Object, now_ms: int) -> Reply
     return b"embstr" if parse_integer(key.value) is None else b"int"
 
 
-def _idle_s(space: BaseKeyspace, key: Key, now_ms: int) -> int:
+def idle_seconds(space: BaseKeyspace, key: Key, now_ms: int) -> int:
     """Returns for how long a key has not been used. The crate appends to a stream without a look at its key."""
     idle_s = int(space.uses.idle_s(key))
     channel = space.store.get(key.log_name) if isinstance(key, StreamKey) else None

@@ -1,0 +1,31 @@
+// How the keys do as a cache. Each node counts the reads that it serves, and every eviction, since its own start.
+
+import { ask } from './api.js'
+import { h } from './dom.js'
+import { many } from './figures.js'
+import { unheard } from './page.js'
+import { fact } from './stored.js'
+
+/** Asks now and then. The function that it returns shows the last answer. */
+export function cache(page, draw) {
+  let status = { nodes: {}, silent: {} }
+  page.every(3000, async () => {
+    status = await ask('api/status', {}, page.signal)
+    draw()
+  })
+  return () => {
+    const caches = Object.values(status.nodes).flatMap((node) => node.cache ?? []) // earlier releases report none
+    return caches.length > 0 && h('section', { class: 'cache' }, facts(caches), unheard(status.silent))
+  }
+}
+
+function facts(caches) {
+  const all = (field) => caches.map((each) => each[field])
+  const total = (field) => all(field).reduce((sum, each) => sum + each)
+  const reads = total('hits') + total('misses')
+  return h('dl', { class: 'facts' },
+    fact('Eviction policy', [...new Set(all('policy'))].join(', ')),
+    fact('Hit rate', reads ? `${(100 * total('hits') / reads).toFixed(1)}% of ${many(reads, 'read')}` : 'no reads yet'),
+    fact('Evicted', many(Math.max(...all('evicted')), 'key')),
+    fact('Counted', "in all databases, since each node's start"))
+}
