@@ -560,8 +560,9 @@ async def test_the_console_adds_up_the_reads_of_a_cache_and_counts_each_eviction
             async with Redis(port=each.resp_port) as client:
                 await client.get(name)
         async with browser.tab(f"http://127.0.0.1:{first.admin_port}/#token=token-for-operators", 1280, 900) as tab:
-            await tab.until(shows("Headroom"))
-            await keep(tab, "cache-cluster")
+            await tab.until(shows("Show every budget"))
+            await tab.run(click("Show every budget"))
+            await tab.until(shows("of 8.0 MiB, without what can be evicted", ".headroom"))
             await tab.run(click("Keys", "nav"))
             for text in ("allkeys-lru", "66.7% of 3 reads", f"\n{evicted} keys"):
                 await tab.until(shows(text, ".cache"))

@@ -6,6 +6,11 @@ import { many } from './figures.js'
 import { unheard } from './page.js'
 import { fact } from './stored.js'
 
+/** What the nodes' statuses say of the cache. Earlier releases say nothing. */
+const cachesOf = (status) => Object.values(status.nodes).flatMap((node) => node.cache ?? [])
+
+export const evicts = (status) => cachesOf(status).some((each) => each.policy !== 'noeviction')
+
 /** Asks now and then. The function that it returns shows the last answer. */
 export function cache(page, draw) {
   let status = { nodes: {}, silent: {} }
@@ -14,7 +19,7 @@ export function cache(page, draw) {
     draw()
   })
   return () => {
-    const caches = Object.values(status.nodes).flatMap((node) => node.cache ?? []) // earlier releases report none
+    const caches = cachesOf(status)
     return caches.length > 0 && h('section', { class: 'cache' }, facts(caches), unheard(status.silent))
   }
 }

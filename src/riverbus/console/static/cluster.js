@@ -1,6 +1,7 @@
 // The cluster: how it is, what flows through it, and who leads what. In `riverbus dev` nodes can be taken away here.
 
 import { ask, post } from './api.js'
+import { evicts } from './cache.js'
 import { River, shown, spark, tone } from './charts.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, rate } from './figures.js'
@@ -37,7 +38,7 @@ export function cluster(page) {
       h('section', {}, h('h2', {}, 'Nodes'), h('ul', { class: 'nodes' }, [...nodes.values()].map((node) => row(node, seen, change, gatewaysOf))),
         Object.values(seen.status.nodes).some((node) => node.shards?.length > 1) && h('p', { class: 'legend' }, h('i', { class: 'shard leader' }), ' leads the shard', h('i', { class: 'shard follower' }), ' has a copy of it',
           h('i', { class: 'shard behind' }), ' is behind')),
-      !isBlind() && gauges())
+      !isBlind() && gauges(evicts(seen.status)))
   }
 
   page.every(1000, async () => {

@@ -21,19 +21,19 @@ export function headroom(page, draw) {
     showsAll = !showsAll
     draw()
   }
-  return () => gauges.length > 0 && h('section', { class: 'headroom' },
+  return (isEvicting) => gauges.length > 0 && h('section', { class: 'headroom' },
     h('h2', {}, 'Headroom'),
-    h('ul', {}, gauges.filter((gauge, at) => showsAll || at < ROWS_AT_FIRST || gauge.is_nearly_full).map(row)),
+    h('ul', {}, gauges.filter((gauge, at) => showsAll || at < ROWS_AT_FIRST || gauge.is_nearly_full).map((gauge) => row(gauge, isEvicting))),
     gauges.length > ROWS_AT_FIRST && h('button', { type: 'button', class: 'quiet', onclick: toggle }, showsAll ? 'Show the fullest' : 'Show every budget'))
 }
 
-function row({ name, title, where, share, amount, is_nearly_full: isNearlyFull, remedy }) {
+function row({ name, title, where, share, amount, is_nearly_full: isNearlyFull, remedy }, isEvicting) {
   const percent = Math.round(share * 100)
   return h('li', { key: name, class: isNearlyFull ? 'nearly-full' : null },
     h('b', {}, title),
     h('span', { class: 'fill', 'aria-hidden': 'true' }, h('i', { style: { width: `${Math.min(100, percent)}%` } })),
     h('span', { class: 'percent' }, `${percent}% used`),
-    h('span', { class: 'soft' }, amount),
+    h('span', { class: 'soft' }, amount, isEvicting && name === 'retained' && ', without what can be evicted'),
     h('span', { class: 'soft where' }, where),
     isNearlyFull && h('p', {}, sentence(remedy)))
 }
