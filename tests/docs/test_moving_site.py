@@ -57,7 +57,7 @@ class Move:
 
     @asynccontextmanager
     async def stage(self, port):
-        """Runs the site at this server, checks what came with it, and leaves jobs in the queue."""
+        """Runs the site at this server, and checks the jobs, sessions and cache that came with it."""
         shop = self.shop
         async with shop.serving(port):
             assert await shop.ask("/waiting") == self.times
@@ -72,7 +72,7 @@ class Move:
                 assert await shop.ask("/user", cookie=cookie) == user
             await shop.ask("/page", **HOME_PAGE)
             self.times = await shop.ask("/waiting")
-            if self.waiting:
+            if not has_moved:  # Riverbus empties this queue, so the way back must delete it at Redis.
                 await shop.order(*["immediate"] * 3)
 
     async def log_in(self):

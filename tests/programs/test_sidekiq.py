@@ -2,12 +2,14 @@
 
 import asyncio
 
+import pytest
+
 from tests.kit.cluster import running
 from tests.programs.shop import Shop, needs_shop
 
 KINDS = "immediate", "soon", "scheduled", "retried"
 
-pytestmark = needs_shop
+pytestmark = [needs_shop, pytest.mark.variation]  # the full tier does this with a cache: docs/test_moving_site.py
 
 
 async def test_sidekiq_runs_immediate_scheduled_and_retried_jobs_once_across_a_killed_leader(tmp_path):
