@@ -462,7 +462,7 @@ async def test_an_answer_is_written_while_keys_fill_the_memory(storage, shards):
         await asyncio.sleep(2)  # the leaders set the budgets
         for bits in range(19, 0, -1):
             await asyncio.gather(bus.execute("APPEND", "cache", bytes(1 << bits)), return_exceptions=True)
-        with pytest.raises(riverbus.BusError, match="limits.retained"):
+        with pytest.raises(riverbus.BusError, match="OOM"):
             await bus.execute("APPEND", "cache", "more")
         for stream in map(bus.stream, "abcd"):
             await answer_with(stream, [1, 2])

@@ -66,7 +66,7 @@ def test_keys_leave_room_for_history_presence_and_a_writer(way):
     until_refused(client, WAYS[way])
     take_snapshot(node)
     assert kept_of(client, 10) == 10
-    member = c.PresenceUpdate(1, (c.PresenceMember(b"room", b"ann", b"{}"),))
+    member = c.PresenceUpdate(2, (c.PresenceMember(b"room", b"ann", b"{}"),))
     for command in (member, take(1), write(1, 1, b"Hel"), write(1, 2, b"lo", end="complete")):
         submit_one(node.engine, 0, command)
         node.settle()

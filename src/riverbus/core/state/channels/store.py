@@ -61,7 +61,7 @@ class Snapshot(Protocol):
 class Store(BaseStore):
     """Holds the channels of a shard, and applies their rules and the limit of memory.
 
-    Counters are exact after each entry. `memory_max` bounds `memory_bytes`, except for the reserves (model/reserves.py).
+    Counters are exact after each entry. `memory_max` bounds `memory_bytes`, but for the reserves (model/reserves.py).
     """
 
     def __init__(self, rules: Rules, volume: Volume | None = None) -> None:

@@ -443,7 +443,7 @@ class Draft(BaseKeyspace):
 
     @property
     def overdraft_ceiling(self) -> int:
-        """The most memory that any overdraft lets the shard use. What streams have in their reserve takes none of it."""
+        """The most memory that any overdraft lets the shard use. Streams within their reserve take none of it."""
         memory_max = self.store.memory_max
         equal_part = self._real.store.rules.shard_bytes_max  # other shards may have left this one much less
         reserved = min(self._real.stream_bytes, self._real.store.reserve)
