@@ -6,17 +6,15 @@ A token's delay counts from when it was due, so a writer that holds up its model
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import secrets
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, closing, suppress
-from pathlib import Path
 
 import riverbus
 from benchmarks.application_loads import STREAM_PATH
-from benchmarks.harness import BenchmarkError
+from benchmarks.harness import BenchmarkError, process_seconds
 from benchmarks.peers import Cluster
 
 TOKENS_PER_S = 100
@@ -118,14 +116,9 @@ async def waiting_cores(nodes: list[Cluster], count: int, seconds: float) -> flo
 
 
 async def _cores(nodes: list[Cluster], seconds: float) -> list[float]:
-    before = [_cpu_seconds(node.pid) for node in nodes]
+    before = [process_seconds(node.pid) for node in nodes]
     await asyncio.sleep(seconds)
-    return [(_cpu_seconds(node.pid) - spent) / seconds for node, spent in zip(nodes, before, strict=True)]
-
-
-def _cpu_seconds(pid: int) -> float:
-    user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
-    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+    return [(process_seconds(node.pid) - spent) / seconds for node, spent in zip(nodes, before, strict=True)]
 
 
 async def distant_seconds(node: Cluster, rate: int, seconds: float, round_trip_s: float) -> float:

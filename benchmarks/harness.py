@@ -190,6 +190,12 @@ def processor_time() -> tuple[int, int]:
     return ticks[7], sum(ticks)
 
 
+def process_seconds(pid: int) -> float:
+    """Returns the processor time that a process has used, in all its threads."""
+    user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
 def busy_seconds() -> float:
     """The time that all cores have worked: for processes, for the kernel and for interrupts. Use differences of it.
 

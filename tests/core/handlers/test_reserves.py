@@ -76,11 +76,20 @@ def test_keys_leave_room_for_history_presence_and_a_writer(way):
     assert ask(client, "XLEN news") == 10
 
 
-def test_streams_that_hold_more_than_a_reserve_can_still_grow_by_one():
+@pytest.mark.parametrize(
+    "way",
+    [
+        append,
+        lambda client, name: multi(client, f"XADD log * {name} {PAGE}"),
+        lambda client, name: client.do(lua(f"return redis.call('xadd', 'log', '*', '{name}', '{PAGE}')")),
+    ],
+    ids=["XADD", "MULTI", "script"],
+)
+def test_streams_that_hold_more_than_a_reserve_can_still_grow_by_one(way):
     client = application(room=3 * RESERVE)
     assert isinstance(ask(client, f"XADD old * f {'x' * 2 * RESERVE}"), bytes)
     until_refused(client, WAYS["SET"])
-    until_refused(client, lambda *_: multi(client, f"XADD log * f {PAGE}"))
+    until_refused(client, way)
     assert RESERVE / 2 < -client.node.machines[0].keyspace.room <= RESERVE
 
 

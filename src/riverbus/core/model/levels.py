@@ -75,6 +75,7 @@ APP_SHARES = 13  # one app can't use up the revocations, presence, web offsets o
 ANSWER_STEPS = 13  # a writer marks and repeats steps, can take only a stream that exists, and has hooks for every end
 EARLY_STOPS = 13  # a stream that is closed before its first writer or message has the end "stopped"
 RESERVES = 13  # keys can't take all memory from history and streams, and a write that adds none is never refused
+LONE_DELETIONS = 13  # a long transaction is admitted without a rehearsal of the DELs that concern no other command
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (
@@ -86,6 +87,7 @@ NEW_FEATURES = (
     (ANSWER_STEPS, "steps of answers, and webhooks for all their ends"),
     (EARLY_STOPS, "a Stop before any writer"),
     (RESERVES, "memory for history and writers when keys fill the budget"),
+    (LONE_DELETIONS, "faster deletion of many keys in a script or MULTI"),
 )
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"

@@ -40,9 +40,9 @@ from riverbus.core.state import execute, replies
 from riverbus.core.state.drafts.draft import Draft
 from riverbus.core.state.drafts.listing import DraftLister
 from riverbus.core.state.drafts.listing_stamps import is_listing_current, is_listing_name
-from riverbus.core.state.drafts.stamps import stamp_of
+from riverbus.core.state.drafts.stamps import stamp_with
 from riverbus.core.state.keys.flushing import memory_by_partition
-from riverbus.core.state.keys.key import Key, StreamKey
+from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.pubsub import refuses_producer
@@ -94,12 +94,14 @@ def is_stale(space: Keyspace, stamps: Sequence[tuple[bytes, bytes]], ran_at_ms: 
     """
     now_ms = ran_at_ms if ran_at_ms in space.expiry_holds else space.entry.time_ms
     writes_at_ms = space.entry.time_ms - lag_of(space, ran_at_ms)
+    earlier_ms, later_ms = sorted((writes_at_ms, now_ms))
     for name, stamp in stamps:
         if is_listing_name(name) and space.level >= ISOLATED_LISTINGS:
             is_current = yield from with_pauses(space, is_listing_current(space, name, stamp, now_ms))
         else:
-            has_expired = (space.see(name, writes_at_ms) is None) != (space.see(name, now_ms) is None)
-            is_current = not has_expired and stamp_of(space, name, now_ms).startswith(stamp)
+            key = space.see(name, earlier_ms)
+            has_expired = key is not None and NO_EXPIRY < key.expire_ms <= later_ms
+            is_current = not has_expired and stamp_with(space.store, name, key).startswith(stamp)
         if not is_current:
             return True
     return False
@@ -314,6 +316,7 @@ def _set_memory_limits(draft: Draft, space: Keyspace, transaction: Transaction, 
     """Gives a draft the room that the transaction would have in the shard. Its keys must be borrowed already."""
     if not transaction.ignores_memory:
         draft.limit_memory()
+        draft.stream_ceiling = space.stream_ceiling
     if transaction.allows_oom:
         draft.store.memory_max = draft.overdraft_ceiling
     elif is_script and space.level >= OVERDRAFTS:

@@ -2,7 +2,7 @@
 
 The first part has all fields but the stamps and the commands. The others have some of those each, about STEP_WORK.
 A replica decodes the parts, compares the stamps, rehearses the commands, and then carries them out. The rehearsal is
-never left out, because the bound that spares it (write_bounds.py) takes one long step.
+never left out, because the bound that spares it (write_bounds.py) takes one long step. But see lone_deletions.py.
 
 The log has the parts, and pauses change nothing. So a replica that takes all steps at once gets the same state.
 Between two steps the store refuses lookups (`StateMachine.step`), so nobody sees a part of the writes.
@@ -16,15 +16,16 @@ from __future__ import annotations
 from riverbus import limits
 from riverbus.commands import Del, LongTransaction, Transaction
 from riverbus.core.loop.steps import whole
-from riverbus.core.model.levels import MEASURED_WORK
+from riverbus.core.model.levels import LONE_DELETIONS, MEASURED_WORK
 from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.state import lone_deletions
 from riverbus.core.state.admission import delayed, is_stale, lag_of, owes_replies, rehearse
 from riverbus.core.state.execute import execute_each, has_conflict
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand, DamagedEntry, UnknownEntry, decode_transaction
 from riverbus.core.state.replies import Outcome, together
 from riverbus.core.state.work import NO_LOOKUPS, Lookups, pause
-from riverbus.messages import NULL_ARRAY, ErrorReply
+from riverbus.messages import NULL_ARRAY, ErrorReply, Reply
 
 MALFORMED = ErrorReply("ERR a part of the transaction cannot be read")
 
@@ -76,15 +77,22 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
         steps.append(delayed(first, space.entry.time_ms - head.time_ms) if is_script else first)
         rests.update(range(len(steps), len(steps) + len(others)))
         steps += others
-    work_max = None
-    if owes_replies(head, is_script):
-        work_max = limits.TRANSACTION_WORK_MAX if space.level >= MEASURED_WORK else UNLIMITED
-    if (refusal := (yield from rehearse(space, head, steps, work_max, is_script))) is not None:
+    if (refusal := (yield from _refusal_of(space, head, steps, is_script))) is not None:
         return refusal
     space.entry.lag_ms = lag_of(space, head.time_ms)
     outcomes = yield from _carry_out(space, steps, rests)
     space.entry.lag_ms = 0
     return together(outcomes)
+
+
+def _refusal_of(space: Keyspace, head: Transaction, steps: list[Transaction], is_script: bool) -> Lookups[Reply]:
+    """Rehearses the steps, and returns the transaction's refusal, or None if it is admitted."""
+    work_max = None
+    if owes_replies(head, is_script):
+        work_max = limits.TRANSACTION_WORK_MAX if space.level >= MEASURED_WORK else UNLIMITED
+    if space.level >= LONE_DELETIONS and (yield from lone_deletions.is_admitted_without(space, head, steps, work_max)):
+        return None
+    return (yield from rehearse(space, head, steps, work_max, is_script))
 
 
 def _pieces(part: Transaction) -> list[Transaction]:

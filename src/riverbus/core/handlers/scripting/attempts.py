@@ -22,7 +22,7 @@ from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.handlers.atomic import prepared_for_log
 from riverbus.core.handlers.listings import isolates_listings
 from riverbus.core.handlers.reads import has_changed
-from riverbus.core.handlers.scripting.calls import ScriptCaller
+from riverbus.core.handlers.scripting.calls import MAY_BLOCK, ON_DRAFTS, ScriptCaller
 from riverbus.core.handlers.scripting.jobs import Answer, Job
 from riverbus.core.handlers.scripting.libraries import LibrariesDraft
 from riverbus.core.handlers.scripting.sources import call_of, fetch, load_script, script_of
@@ -37,13 +37,14 @@ from riverbus.core.sessions.session import Session
 from riverbus.core.state.drafts.draft import Draft
 from riverbus.core.state.drafts.listing import DraftLister
 from riverbus.core.state.drafts.stamps import Stamps
-from riverbus.core.state.execute import ON_STREAMS, WRITES
+from riverbus.core.state.execute import ON_STREAMS, ON_VALUES, WRITES
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.replies import OUT_OF_MEMORY, Outcome
 from riverbus.messages import ErrorReply, MessageId, Reply
 
 _SMALL_PART = 16  # an attempt needs no permit for this part of the request budget
 _READ_BYTES_PER_WORK = 2 * limits.COPIED_BYTES_OF_WRITE  # the most of a reply that a draft counts as one small write
+_ON_KEYS_ALONE = (ON_DRAFTS & ON_VALUES) - MAY_BLOCK  # no rule refuses these, and they run as they are
 
 
 class JobOwner(Protocol):
@@ -91,7 +92,7 @@ class Attempt(ScriptCaller):
         self.job = job
         self.replies: list[Reply] = []  # to the job's commands
         self.effects: list[Effect] = []
-        self.used: dict[bytes, int] = {}  # keys, with their shards
+        self.used: dict[bytes, None] = {}  # keys, in the order of their first use
         self.messages = 0
         self.held_since_ms = 0  # the time of its hold on expiry, if it has one
         self.libraries = LibrariesDraft(registry, self._permit, self._await_libraries)
@@ -214,6 +215,17 @@ class Attempt(ScriptCaller):
         reply = super().call(command)
         return (yield from reply) if isinstance(reply, GeneratorType) else reply
 
+    def _start(self, command: Command) -> Reply | Steps:
+        """Carries a command out without a task if there is nothing to wait for, as in most calls of a long script."""
+        shards = self._backend.view.shards
+        is_shard_open = len(shards) == len(self._bases) == 1 and self._registry.warming is None
+        if not is_shard_open or type(command) not in _ON_KEYS_ALONE:
+            return self._carry_out(command)
+        names = commands.touched_by(command)
+        self._note_used(names)
+        self._counts[commands.name_of(command)] += 1
+        return self._execute(command, names)
+
     def _deny(self, denial: Denial) -> Reply:
         self.session.on_denied(denial, "lua")
         return denial.reply(self.session.user)
@@ -234,8 +246,7 @@ class Attempt(ScriptCaller):
 
         Returns an error if they can't be used.
         """
-        shard_by_name = dict(zip(names, map(self._backend.shard_of, names), strict=True))
-        shards = set(shard_by_name.values())
+        shards = set(map(self._backend.shard_of, names))
         if len(shards) > 1:
             can_be_split = "keys" in command._fields and not commands.needs_one_shard(command)
             if not can_be_split:
@@ -247,9 +258,13 @@ class Attempt(ScriptCaller):
             yield from warm(self._registry, [(name, command) for name in names])
         self._follow_session()
         self._base_on(shards)
-        self.used |= shard_by_name
-        self._uses_published |= not self._published.isdisjoint(names)
+        self._note_used(names)
         return None
+
+    def _note_used(self, names: Sequence[bytes]) -> None:
+        for name in names:
+            self.used[name] = None
+        self._uses_published |= not self._published.isdisjoint(names)
 
     def _await_fresh(self, shards: set[int]) -> Task[ErrorReply | None]:
         """Waits for a read index of these shards, unless the job has had one. Returns the error, if any."""

@@ -52,7 +52,11 @@ class ScriptCaller(ABC):
         if type(command) is commands.Select:
             self.database = command.number
             return OK
-        return self._carry_out(in_database(command, self.database) if self.database else command)
+        return self._start(in_database(command, self.database) if self.database else command)
+
+    def _start(self, command: Command) -> Reply | Steps:
+        """Returns the task of `_carry_out`. A subclass may return the reply at once."""
+        return self._carry_out(command)
 
     def _carry_out(self, command: Any) -> Steps:
         """Carries out a command that is allowed, and has the names of its database."""

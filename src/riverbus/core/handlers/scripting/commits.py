@@ -8,13 +8,13 @@ results have changed.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
-from itertools import chain, islice
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, groupby, islice
 
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import Command, HoldExpiry, Transaction
+from riverbus.commands import Command, Del, HoldExpiry, Transaction
 from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.parts import by_shard, foreseen_refusal
@@ -104,7 +104,7 @@ class Commit:
                 self._stamps[backend.shard_of(name)].append((name, stamp))
             yield len(stamps)
         for effects in slices(self._attempt.effects):
-            for effect in effects:
+            for effect in _with_joined_deletions(effects):
                 if backend.view.has_special_rules and ack_of(effect.command, backend.view.rule_of) == NONE:
                     self._ephemeral.append(effect.command)
                     continue
@@ -253,6 +253,16 @@ class Commit:
                 allows_oom=self._attempt.allows_oom and not ignores_memory,
             )
         return rest
+
+
+def _with_joined_deletions(effects: list[Effect]) -> Iterator[Effect]:
+    """Yields the effects, with one DEL for each run of DELs of single keys. The script has had their replies."""
+    for is_deletion, run in groupby(effects, lambda it: type(it.command) is Del and len(it.names) == 1):
+        if is_deletion:
+            joined = Del(tuple([effect.names[0] for effect in run]))
+            yield Effect(joined, joined, joined.keys)
+        else:
+            yield from run
 
 
 # --- reservations: an empty transaction that conflicts reserves its names, and one that does not releases them --------

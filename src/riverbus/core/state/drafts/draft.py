@@ -77,10 +77,12 @@ class Draft(BaseKeyspace):
         "reply_max",
         "size",
         "size_max",
+        "stream_ceiling",
         "values",
         "work_max",
     )
     store: DraftStore
+    stream_ceiling: int
     is_small = True
 
     def __init__(self, real: Keyspace, source_of: Callable[[bytes, Parts], Keyspace] | None = None) -> None:
@@ -97,6 +99,7 @@ class Draft(BaseKeyspace):
         self.reply_max = UNLIMITED  # the bytes of a read's reply, if memory allows fewer than a client may get
         self.freeable: Iterator[int] = iter(())  # memory of flushed keys without a copy, counted when a write needs it
         self.bytes_before_script = 0  # the memory in use when a script began, while it may still get an overdraft
+        self.stream_ceiling = 0  # only a rehearsal has one: in a leader's draft, it would change with each script
         self.refusal: ErrorReply | None = None  # the first limit that one of them has met
         self.effects: list[AnyCommand] = []  # all writes. Even one that fails may have freed an expired key
         self.messages = 0  # that those have appended
@@ -365,10 +368,6 @@ class Draft(BaseKeyspace):
         if self._leases is None:
             self._leases = LeaseIndex()
         return self._leases
-
-    @property
-    def stream_ceiling(self) -> int:
-        return self._real.stream_ceiling
 
     def find(self, name: bytes) -> Key | None:
         return self._keys.get(name)

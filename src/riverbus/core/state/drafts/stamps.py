@@ -31,8 +31,11 @@ def stamp_of(space: Keyspace, name: bytes, now_ms: int) -> bytes:
     Unlike the version that WATCH compares, it covers a channel without a key, and other names never change it. It
     matches by prefix. Its end covers the groups and settings of a stream, and a script that used neither leaves it out.
     """
-    key = space.see(name, now_ms)
-    store = space.store
+    return stamp_with(space.store, name, space.see(name, now_ms))
+
+
+def stamp_with(store: Store, name: bytes, key: Key | None) -> bytes:
+    """Returns the stamp of a name whose key the caller has looked up."""
     version = 0 if key is None else key.version + 1
     log_name = store.log_name(name) if store.may_have_apart else name
     if log_name == name:
@@ -77,12 +80,13 @@ class Stamps:
             return real
         self._states.add(state)
         self._stamped_at[name] = state
-        stamp = stamp_of(real, name, self.time_ms)
+        stamp = stamp_with(real.store, name, real.see(name, self.time_ms))
         before = self.by_name.get(name)
         channel = real.store.log_of(name)
         has_later_ids = channel is not None and self.time_ms < channel.last_ms <= real.entry.time_ms
         has_changed = before is not None and not stamp.startswith(before)
-        if has_later_ids or has_changed or self._is_newer_than_hold(real.find(name)):
+        is_too_new = self.held_index > 0 and self._is_newer_than_hold(real.find(name))
+        if has_later_ids or has_changed or is_too_new:
             self.by_name[name] = NEVER
         elif with_groups:
             self.by_name[name] = stamp

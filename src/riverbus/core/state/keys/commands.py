@@ -107,7 +107,8 @@ def getrange(space: BaseKeyspace, command: commands.GetRange, now_ms: int) -> Re
 
 def _delete(space: BaseKeyspace, key: Key) -> None:
     space.remove(key)
-    space.event("g", "del", key.name)
+    if space.entry.wants_events:
+        space.event("g", "del", key.name)
 
 
 def delete_if_there(space: BaseKeyspace, name: bytes) -> None:

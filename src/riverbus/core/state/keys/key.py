@@ -76,7 +76,7 @@ class StringKey(msgspec.Struct, gc=False):
 
     @property
     def memory(self) -> int:
-        return KEY_COST + len(self.name) + self.size
+        return KEY_COST + len(self.name) + (self.size if self.appended else len(self.first))
 
     def part(self, start: int, stop: int) -> bytes:
         """Returns `value[start:stop]`, without a copy of the rest. Neither number is negative."""
