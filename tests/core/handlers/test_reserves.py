@@ -66,7 +66,7 @@ def test_keys_leave_room_for_history_presence_and_a_writer(way):
     until_refused(client, WAYS[way])
     take_snapshot(node)
     assert kept_of(client, 10) == 10
-    member = c.PresenceUpdate(1, (c.PresenceMember(b"room", b"ann", b"{}"),))
+    member = c.PresenceUpdate(2, (c.PresenceMember(b"room", b"ann", b"{}"),))
     for command in (member, take(1), write(1, 1, b"Hel"), write(1, 2, b"lo", end="complete")):
         submit_one(node.engine, 0, command)
         node.settle()
@@ -76,11 +76,20 @@ def test_keys_leave_room_for_history_presence_and_a_writer(way):
     assert ask(client, "XLEN news") == 10
 
 
-def test_streams_that_hold_more_than_a_reserve_can_still_grow_by_one():
+@pytest.mark.parametrize(
+    "way",
+    [
+        append,
+        lambda client, name: multi(client, f"XADD log * {name} {PAGE}"),
+        lambda client, name: client.do(lua(f"return redis.call('xadd', 'log', '*', '{name}', '{PAGE}')")),
+    ],
+    ids=["XADD", "MULTI", "script"],
+)
+def test_streams_that_hold_more_than_a_reserve_can_still_grow_by_one(way):
     client = application(room=3 * RESERVE)
     assert isinstance(ask(client, f"XADD old * f {'x' * 2 * RESERVE}"), bytes)
     until_refused(client, WAYS["SET"])
-    until_refused(client, lambda *_: multi(client, f"XADD log * f {PAGE}"))
+    until_refused(client, way)
     assert RESERVE / 2 < -client.node.machines[0].keyspace.room <= RESERVE
 
 
