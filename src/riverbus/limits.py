@@ -222,6 +222,12 @@ ELEMENTS_PER_WRITE = 8  # to add or remove so many strings takes as long as a sm
 CHUNK_ELEMENTS = 512  # one step of a long read, or one record of a snapshot
 ELEMENT_CHUNK_BYTES = 256 * KIB  # such a chunk, or a page of a scan, ends with the element that reaches this size
 
+# --- RESTORE. An unpacked value may count as much as a request (core/model/request_budget.py) -------------------------
+RESTORE_ELEMENT_BYTES = 32  # each string, score or entry counts so much more, as an element in a transaction does
+RESTORE_NAME_BYTES = 128  # the same for the name of a group, a consumer or a producer, which has an object
+RESTORE_PART_BYTES = 32 * KIB  # one step builds the items that count so much: at most 4 ms
+RESTORE_SHORT_BYTES = 128 * KIB  # such a value is unpacked in one turn, and applied in one
+
 # --- set algebra, bitmaps and HyperLogLogs. A write is applied in one step. To change its limits needs a level --------
 SOURCE_KEYS_MAX = 4096  # keys that one command combines: PFMERGE takes 20 us for each
 COMBINED_ELEMENTS_MAX = 128 * 1024  # members that ZUNIONSTORE and its like read or look up: some 300 ms
@@ -346,6 +352,8 @@ READ_GROUP_NEW_MAX = 4096  # one XREADGROUP asks for so many new entries: the en
 READ_GROUP_PENDING_MAX = 4096  # the pending entries of one command, which are moved one by one: some 50 ms to apply
 IDMP_DURATION_S_DEFAULT = 100  # XADD IDMP: as Redis 8.6
 IDMP_SIZE_DEFAULT = 100  # keys of one producer: as Redis 8.6
+IDMP_DURATION_S_MAX = 86_400  # the most that XCFGSET takes: as Redis 8.6
+IDMP_SIZE_MAX = 10_000  # the same for the keys of one producer
 IDMP_PRODUCERS_MAX = 262_144  # of one stream, within its window: 140 MiB or more. Then a new one is refused
 OLD_IDMP_PRODUCERS_MAX = 1024  # below level 11, where the longest silent one is forgotten instead
 STREAM_PRODUCERS_MAX = 262_144  # over HTTP, for as long as a stream lasts: some 35 MiB. Then a new one is refused

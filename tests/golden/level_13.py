@@ -23,6 +23,7 @@ from riverbus.commands import (
 from riverbus.messages import PUBLISH
 from riverbus.messages.peer import AskPromise, AskReadIndex, FlushTime, Promised, ReadIndexAnswer, ReleasePromise
 from tests.golden import level_12
+from tests.golden.key_dumps import KEY_DUMP_ENTRIES
 from tests.golden.level_9 import FLUSH
 
 _WRITES = Increase(b"sequenced", 1), Publish(b"sequenced:room", PUBLISH, [b"one", b"two"], "receivers")
@@ -72,4 +73,4 @@ def _answers(place):
 
 def entries_of_13(first_index):
     drafted = [Transaction((), _WRITES, drafted_for=first_index + 2), _ANSWERS]
-    return LevelSet(13), SEQUENCE, drafted, *_answers(b"memory"), *_answers(b"disk")
+    return LevelSet(13), SEQUENCE, drafted, *_answers(b"memory"), *_answers(b"disk"), *KEY_DUMP_ENTRIES

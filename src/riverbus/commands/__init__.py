@@ -13,6 +13,7 @@ from riverbus.commands.bitmaps import *
 from riverbus.commands.channels import *
 from riverbus.commands.connection import *
 from riverbus.commands.databases import *
+from riverbus.commands.dumps import *
 from riverbus.commands.durable import *
 from riverbus.commands.facts import *
 from riverbus.commands.functions import *

@@ -11,7 +11,7 @@ _BY_FEATURE = {
         geosearch geosearchstore""",
     "TTLs of hash fields": """hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl
         hsetex httl""",
-    "dumps of keys": "dump migrate restore restore-asking",
+    "sending keys to another server": "migrate restore-asking",
     "this command": """bgrewriteaof bgsave debug failover hgetdel lcs lolwut pfdebug pfselftest psync replconf
         replicaof save shutdown slaveof sort sort_ro substr sync waitaof""",
 }

@@ -8,7 +8,8 @@ from riverbus import limits
 from riverbus.commands import SetString, Transaction
 from riverbus.core.loop.steps import whole
 from riverbus.core.model.libraries import TOO_MANY_LIBRARIES
-from riverbus.core.model.library_dumps import checksum, codes_in
+from riverbus.core.model.library_dumps import codes_in
+from riverbus.core.model.rdb.payloads import sealed
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.admission import execute_whole
 from riverbus.core.state.backup import Section, read_shard, slices_of
@@ -216,8 +217,8 @@ def test_a_malformed_dump_with_the_right_checksum_gets_an_error():
     results = set()
     for _ in range(2000):
         items = bytes(dice.choices(b"\0\1\2\3\4\x20\x40\x80\xc3\xe0\xf5", k=dice.randrange(9)))
-        body = dice.choice([b"\xf5", b"\xf5\xc3"]) + items + b"\x0a\0"
-        results.add(type(whole(codes_in(body + whole(checksum(body))))))
+        body = dice.choice([b"\xf5", b"\xf5\xc3"]) + items
+        results.add(type(whole(codes_in(whole(sealed([body], 10))))))
     assert results == {list, ErrorReply}
 
 

@@ -10,7 +10,7 @@ from tests.core.handlers.test_admission import commands_of, connect, script
     ("line", "feature"),
     [
         ("geoadd a 1 1 m", "geo indexes"),
-        ("DUMP a", "dumps of keys"),
+        ("MIGRATE a", "sending keys to another server"),
         ("HEXPIRE a 1 FIELDS 1 f", "TTLs of hash fields"),
         ("SORT a", "this command"),
     ],

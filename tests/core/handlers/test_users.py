@@ -264,6 +264,7 @@ SAMPLES = {
     "script|flush": "SCRIPT FLUSH",
     "object|freq": "OBJECT FREQ a",
     "copy": "COPY a b",
+    "restore": "RESTORE a 0 payload",
     "bitop": "BITOP NOT a b",
     "bitfield": "BITFIELD a SET u8 0 1",
     "zrangestore": "ZRANGESTORE a b 0 1",

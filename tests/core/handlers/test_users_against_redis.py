@@ -151,7 +151,7 @@ def described(reply: Any) -> dict[bytes, Any]:
     """GETUSER's map. What 7.0.15 says of command rules is left out; Valkey's databases always are."""
     fields = {reply[at]: reply[at + 1] for at in range(0, len(reply), 2)}
     fields.pop(b"databases", None)
-    if b"flags" in fields:  # about RESTORE, which there is not here
+    if b"flags" in fields:  # about RESTORE, which checks every payload here
         fields[b"flags"] = [flag for flag in fields[b"flags"] if flag != b"sanitize-payload"]
     if not VALKEY:
         fields.pop(b"commands")

@@ -25,7 +25,7 @@ COUNTING = """
     LMPOP 1 l LEFT; HGET h large; HMGET h large; HGETALL h; HRANDFIELD h 100; HSCAN h 0 COUNT 1000; SMEMBERS t;
     SPOP t 100; SRANDMEMBER t 100; SSCAN t 0 COUNT 1000; SDIFF t t; SINTERCARD 2 t t; SUNIONSTORE u t; ZRANGE z 0 -1;
     ZREMRANGEBYRANK z 0 2000; ZPOPMIN z 100; ZRANDMEMBER z 100; ZSCAN z 0 COUNT 1000; ZRANGESTORE u z 0 -1;
-    GET k; MGET k;
+    GET k; MGET k; DUMP k; DUMP h; DUMP s;
     GETDEL k; GETEX k PERSIST; SET k v GET; GETRANGE k 0 -1; SETRANGE k 0 x; SETBIT k 0 1; BITCOUNT k; BITPOS k 1;
     BITOP NOT u k; XRANGE s - +; XREAD STREAMS s 0; XREADGROUP GROUP g1 c STREAMS s >; XCLAIM s g0 c 0 1-0;
     XAUTOCLAIM s g0 c 0 0 JUSTID; XPENDING s g0; XINFO STREAM s; XINFO GROUPS s; XINFO CONSUMERS s g0; BUS.ACK s g0;
@@ -35,7 +35,8 @@ COUNTING = """
 INDEPENDENT = """
     ChannelGroupCreate CopyKey
     Del Erase Exists GetBits HDel HExists HLen HSet HStrLen LLen LTrim ListPush MSet Move Object
-    PfAdd PfCount PfMerge PublishRun PublishRuns PutBack Rename SAdd SCard SIsMember SMIsMember SMove SRem StrLen Ttl
+    PfAdd PfCount PfMerge PublishRun PublishRuns PutBack Rename RestoreStream RestoreValue
+    SAdd SCard SIsMember SMIsMember SMove SRem StrLen Ttl
     Type XAck XAddCapped XCfgSet XDel XGroupCreate XGroupCreateConsumer XGroupDelConsumer XGroupDestroy XGroupSetId
     XLen XNack ZAdd ZCard ZCount ZMScore ZRank ZRem ZScore
 """

@@ -283,7 +283,7 @@ def apply_rule(user: User, rule: str) -> None:
             user.root = Selector()
             user.selectors.clear()
         case "sanitize-payload" | "skip-sanitize-payload":
-            pass  # these are about RESTORE, which this bus does not have
+            pass  # RESTORE checks every payload in full, whoever sends it
         case _ if rule[:1] in ("#", "!"):
             _apply_hash(user, rule)
         case _ if rule.startswith("(") and rule.endswith(")"):

@@ -34,7 +34,7 @@ _CHECKS_PER_TICK = 256  # at a node
 _NAME_COST = 200  # the memory of a timed name, without its bytes
 _RESERVE_PART = 4  # of the room: so much more is divided among the apps, so that none can fill it for the others
 _REST_AFTER_FAILURE_S = 10.0
-_ARRIVALS = ("xcreate", "xgroup-create", "rename_to")  # the events by which a stream appears without an append
+_ARRIVALS = ("xcreate", "xgroup-create", "rename_to", "restore")  # by these a stream appears without an append
 
 
 class IdleStreams:

@@ -7,13 +7,16 @@ from collections.abc import Mapping
 from itertools import chain, islice, repeat
 
 from riverbus import commands, limits
+from riverbus._native import size_of
 from riverbus.commands import Command, Order, count_of, in_database, name_of
 from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.handlers.atomic import Operation, Planned, atomic_plan
+from riverbus.core.handlers.dumps import with_values_unpacked
 from riverbus.core.handlers.parts import first_refusal, is_long_del, put_together, steps_of
 from riverbus.core.handlers.reads import answer_after, version_of
 from riverbus.core.handlers.scripts import SCRIPTS, exec_with_scripts
 from riverbus.core.local.state import between_entries
+from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.steps import NOTHING, Task, whole
 from riverbus.core.model import refusals
 from riverbus.core.ports.writes import Result, messages_in
@@ -111,7 +114,8 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
 def _execute(session: Session, transaction: QueuedTransaction, watched: Mapping[bytes, int]) -> Reply:
     """Checks, plans and starts a transaction. Returns its refusal, or NOTHING if the reply comes later."""
     splits_long_del = len(session.backend.view.shards) > 1 and any(map(is_long_del, transaction.commands))
-    is_long = splits_long_del or transaction.command_count > limits.STEP_WORK
+    has_payloads = commands.RestoreKey in map(type, transaction.commands)
+    is_long = splits_long_del or has_payloads or transaction.command_count > limits.STEP_WORK
     if is_long and _SCRIPTS.isdisjoint(map(type, transaction.commands)):
         return _begin_long(session, transaction, watched)
     queued = whole(_checked(session, transaction))
@@ -162,9 +166,13 @@ def _long_exec(
     session: Session, transaction: QueuedTransaction, watched: Mapping[bytes, int], execution: Execution
 ) -> Task[None]:
     """Plans a transaction over several turns, and starts it. If the user's rights change meanwhile, it plans again."""
+    permit = Permit(session.registry.scripting.large)
 
     def planning() -> Task[tuple[list[Command], Planned]]:
         queued = yield from _checked(session, transaction)
+        if isinstance(queued, list) and commands.RestoreKey in map(type, queued):
+            queued = yield from with_values_unpacked(session.registry, queued, transaction.bytes, permit)
+            execution.hold(size_of(tuple(queued)))
         if isinstance(queued, ErrorReply):
             return [], queued
         plan = yield from _planned(session, queued, watched, transaction.bytes, limits.TRANSACTION_WORK_MAX)
@@ -179,6 +187,8 @@ def _long_exec(
     except OSError as error:
         queued = []
         plan = session.registry.reads.report(error)
+    finally:
+        permit.release()
     if session.is_closed:
         return
     if isinstance(plan, list):

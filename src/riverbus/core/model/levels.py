@@ -69,6 +69,7 @@ WITHDRAWALS = 12  # the table of revocations also has terminated users, and remo
 
 PIPELINES = 13  # a connection's commands travel to the leader between its scripts
 NARROW_LISTINGS = 13  # a listing's work leaves out the streams on disk that can't match
+KEY_DUMPS = 13  # adds RESTORE, and DUMP in a logged transaction
 READ_LEASES = 13  # voters promise a leader to elect nobody else for a while
 FLUSH_REPORTS = 13  # nodes report slow flushes to each other
 APP_SHARES = 13  # one app can't use up the revocations, presence, web offsets or hooks of the others
@@ -78,6 +79,7 @@ EARLY_STOPS = 13  # a stream that is closed before its first writer or message h
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES = (
     (PIPELINES, "mixed pipelines in one commit"),
+    (KEY_DUMPS, "RESTORE"),
     (READ_LEASES, "lease reads"),
     (FLUSH_REPORTS, "timeouts that follow slow disks"),
     (APP_SHARES, "reserves for apps in shared tables"),

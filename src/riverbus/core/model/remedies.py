@@ -13,6 +13,7 @@ _COMMANDS_BY_REMEDY = {
     "read the sets in parts with ZSCAN": "zunion zinter zdiff",
     "list them in parts with SCAN": "keys",
     "read it in parts with GETRANGE": "get",
+    "copy the key in parts, with the commands of its type": "dump",
     "name fewer keys": "mget",
     "name fewer fields": "hmget",
     "ask for a shorter range": "lrange zrange zrevrange getrange",

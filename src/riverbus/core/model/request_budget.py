@@ -73,6 +73,14 @@ class RequestBudget:
         }
         return ErrorReply(f"{texts[error]}. {LOW_MEMORY}") if error in texts else error
 
+    def value_too_large(self) -> ErrorReply:
+        """Returns the error for a RESTORE whose value counts more than a request may have."""
+        text = (
+            f"ERR Riverbus cannot restore this value: it must unpack to at most {self.size // MIB} MiB, and each "
+            f"element counts {limits.RESTORE_ELEMENT_BYTES} bytes more. Copy it in parts, with the commands of its type"
+        )
+        return ErrorReply(text if self.size == limits.REQUEST_BYTES_MAX else f"{text}. {LOW_MEMORY}")
+
     def _about_replies(self, command_name: str) -> str:
         """Returns the remedy for a reply that is too large, the limit, and the setting that raises it, if any."""
         is_lowered = self.reply_bytes < limits.OUTBOX_REPLIES_BYTES_MAX

@@ -173,6 +173,10 @@ class Execution:
         """Returns the bytes that further reads may add to EXEC's reply before it is too large."""
         return self._session.registry.request_budget.reply_bytes - self._reply_bytes
 
+    def hold(self, size: int) -> None:
+        """Counts the memory of what the commands were unpacked to."""
+        self._command_bytes += size
+
     def advance(self) -> None:
         """Starts queued commands until one has to wait, and replies once all are answered.
 

@@ -20,6 +20,7 @@ from riverbus.core.loop.steps import Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import apps, cluster, legacy, pubsub, revocations, scanning, scripts, sweeping
 from riverbus.core.state.collections import algebra, common, hashes, lists, pops, sets, sorted_sets
+from riverbus.core.state.dumps import dumping, restoring, restoring_streams
 from riverbus.core.state.keys import bitmaps, holds, hyperloglogs
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys.base import BaseKeyspace
@@ -42,8 +43,9 @@ from riverbus.core.state.streams import (
 from riverbus.core.state.work import Lookups, completed, measured, pause, shared, with_pauses
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
-_STREAMS = (append, attempts, deliveries, done, ends, groups, http_writes, inspection, stream, trimming, writers)
-_COLLECTIONS = (algebra, common, hashes, lists, pops, sets, sorted_sets)
+_OF_STREAMS = (append, attempts, deliveries, done, ends, groups, http_writes, inspection, stream, trimming, writers)
+_STREAMS = (*_OF_STREAMS, dumping, restoring_streams)
+_COLLECTIONS = (algebra, common, hashes, lists, pops, restoring, sets, sorted_sets)
 _STRINGS = (bitmaps, hyperloglogs)
 _SHARD_0 = (apps, cluster, revocations, scripts)
 _ALL_KEYS = (holds, scanning, sweeping)

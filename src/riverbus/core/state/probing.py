@@ -427,6 +427,12 @@ def _query(probe: _Probe, command: commands.XRange | commands.XLen, channel: Cha
 
 
 @_register
+def _dump(probe: _Probe, command: commands.DumpKey, channel: Channel) -> None:
+    if channel.is_explicit:
+        Excerpt(channel, ID_MIN, channel.length, limits.PREFETCH_BYTES_MAX)
+
+
+@_register
 def _xinfo_stream(probe: _Probe, command: commands.XInfoStream, channel: Channel) -> None:
     """Does the disk reads of XINFO STREAM. FULL does its own fetching, which can't be done within a probe."""
     query(probe.space, command._replace(full=False), probe.time_ms)

@@ -28,6 +28,8 @@ SETID_TOO_LARGE = ErrorReply("ERR the last ID of a stream of more than 64 MiB on
 NO_SUCH_KEY = ErrorReply("ERR no such key")
 STREAM_NOT_COPIED = ErrorReply("ERR Riverbus cannot COPY a stream: read it with XRANGE, and add its entries with XADD")
 SAME_OBJECT = ErrorReply("ERR source and destination objects are the same")
+BUSY_KEY = ErrorReply("BUSYKEY Target key name already exists.")
+BAD_DATA_FORMAT = ErrorReply("ERR Bad data format")
 BUSY_GROUP = ErrorReply("BUSYGROUP Consumer Group name already exists")
 NO_KEY_FOR_GROUP = ErrorReply(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option "

@@ -3,8 +3,8 @@
 `Keyspace.work` is the meter. Whoever runs a command adds its `reply_work`. The command adds only what its reply does
 not show, such as a search: a write adds it to the meter, and a read returns a task that yields its cost.
 
-A long write returns such a task too, after its checks. The task makes the change, and can't fail. Only a draft that is
-then dropped may leave it unfinished.
+A long write returns such a task too, after its checks. The task can fail only before its first change. Only a draft
+that is then dropped may leave it unfinished.
 
 An entry pauses between commands or steps once the meter has reached `Keyspace.pause_at`. A pause changes no state, so
 replicas may pause at different points. But the work of a rehearsal can refuse its transaction (admission.py). So a

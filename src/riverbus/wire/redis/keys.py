@@ -26,6 +26,7 @@ from riverbus.wire.redis.parsing import (
 from riverbus.wire.redis.row import ALL_SHARDS, CommandRow, container, row
 
 _SECOND_MS = 1000
+_INVALID_FREQUENCY = "ERR Invalid FREQ value, must be >= 0 and <= 255"
 SWAPDB_REFUSED = (
     "ERR SWAPDB is refused: the keys of a database belong to several shards, which can't all change at once"
 )
@@ -59,6 +60,22 @@ def parse_copy(args: list[bytes]) -> commands.CopyKey:
     options = _COPY.read(args, 3)
     database = database_index(options["db"]) if "db" in options else None
     return commands.CopyKey(checked_channel(args[1]), writable_key(args[2]), "replace" in options, database)
+
+
+_RESTORE = Options(
+    Option("REPLACE", "replaces"),
+    Option("ABSTTL", "is_absolute"),
+    Option("IDLETIME <seconds>", "idle_s", lambda it: in_range(it, 0, "ERR Invalid IDLETIME value, must be >= 0")),
+    Option("FREQ <frequency>", "frequency", lambda it: in_range(it, 0, _INVALID_FREQUENCY, 255)),
+)
+
+
+def parse_restore(args: list[bytes]) -> commands.RestoreKey:
+    options = _RESTORE.read(args, 4)
+    if "idle_s" in options and "frequency" in options:
+        raise CommandError(SYNTAX_ERROR)
+    ttl_ms = in_range(args[2], 0, "ERR Invalid TTL value, must be >= 0")
+    return commands.RestoreKey(writable_key(args[1]), args[3], commands.RestoreTerms(ttl_ms, **options))
 
 
 def parse_move(args: list[bytes]) -> commands.Move:
@@ -198,6 +215,11 @@ KEYS: list[CommandRow] = [
          later_key_flags="OW insert"),
     _key(parse_copy, "denyoom", "6.2.0", "O(1)", "Copy a key that is no stream; both must be of one shard.",
          "<source> <destination> [DB <db>] [REPLACE]", key_flags="RO access", later_key_flags="OW update"),
+    _key(commands.DumpKey, "", "2.6.0", "O(N) over the value", "A key's value in the format of Redis, for RESTORE.",
+         key_flags="RO access", tips="nondeterministic_output"),
+    _key(parse_restore, "denyoom", "2.6.0", "O(N) over the value", "Make a key of a DUMP, also of Redis or Valkey.",
+         f"<key> <ttl> <payload> {_RESTORE.usage}", key_flags="OW update", categories="keyspace dangerous",
+         layout=None),
     _key(parse_move, "fast", "1.0.0", "O(1)", "Put a key into another database, if it is free there.", "<key> <db>",
          key_flags="RW access update"),
     _key(Answered(ErrorReply(SWAPDB_REFUSED), "swapdb"), "write fast", "4.0.0", "O(1)",

@@ -8,7 +8,7 @@ from typing import Any, Literal, NoReturn
 from riverbus import commands
 from riverbus.commands import Trim
 from riverbus.commands.fields import encode_fields
-from riverbus.limits import FIELDS_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX
+from riverbus.limits import FIELDS_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, IDMP_DURATION_S_MAX, IDMP_SIZE_MAX
 from riverbus.messages import ID_MIN, XADD, MessageId
 from riverbus.wire.redis.grammar import Arguments, Option, Options
 from riverbus.wire.redis.groups import READ_OPTIONS, REFERENCES, keys_and_ids, reference_ids
@@ -160,8 +160,8 @@ def _window_option(keyword: str, field: str, most: int, unit: str) -> Option:
 
 
 _XCFGSET = Options(  # the window in which XADD's IDMP knows duplicates
-    _window_option("IDMP-DURATION", "duration_s", 86_400, "seconds"),
-    _window_option("IDMP-MAXSIZE", "max_size", 10_000, "entries"),
+    _window_option("IDMP-DURATION", "duration_s", IDMP_DURATION_S_MAX, "seconds"),
+    _window_option("IDMP-MAXSIZE", "max_size", IDMP_SIZE_MAX, "entries"),
 )
 
 

@@ -290,7 +290,7 @@ class Attempt(ScriptCaller):
             self.effects.append(effect)
             if type(command) in ON_STREAMS:
                 self._pin_down(effect)
-            elif isinstance(reply, GeneratorType):
+            if isinstance(reply, GeneratorType):
                 reply = _noting_outcome(effect, reply)
         if type(reply) is GeneratorType or self._is_large(work_before):
             return self._finish_large(reply, work_before)
@@ -354,6 +354,9 @@ class Attempt(ScriptCaller):
             room = sum(max(0, machine.store.room) for machine in machines_of(self._registry))
             if excess > room:
                 raise ScriptAborted(self.job.refused(OUT_OF_MEMORY))
+        yield from self._become_large()
+
+    def _become_large(self) -> Task[None]:
         if not (yield from self._permit.acquire()):
             raise ScriptAborted(refusals.SCRIPT_KILLED)
 

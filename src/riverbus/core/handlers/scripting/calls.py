@@ -22,6 +22,8 @@ from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.refusals import NOT_IN_SCRIPT
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.drafts.draft import Draft
+from riverbus.core.state.dumps.unpacking import unpack
+from riverbus.limits import RESTORE_SHORT_BYTES
 from riverbus.messages import OK, XADD, ErrorReply, Reply
 
 ON_DRAFTS = PARTS - {Publish, commands.PublishOnce, commands.PublishRun, commands.FlushAll, commands.FlushDatabase}
@@ -66,6 +68,8 @@ class ScriptCaller(ABC):
 
         if kind in ON_DRAFTS:
             return (yield from self._use_keys(command))
+        if kind is commands.RestoreKey:
+            return (yield from self._restore(command))
         if kind is Publish and command.kind == XADD:
             return (yield from self._use_keys(XAdd(command.channel, command.payloads[0])))
         if kind is Publish and command.style == "receivers":
@@ -98,6 +102,22 @@ class ScriptCaller(ABC):
         self._counts[name_of(command)] += 1
         reply = self._execute(command, names)
         return (yield from reply) if type(reply) is GeneratorType else reply
+
+    def _restore(self, command: commands.RestoreKey) -> Steps:
+        """Unpacks the payload of a RESTORE, and stores its value in the draft."""
+        unpacked = yield from unpack(command, RESTORE_SHORT_BYTES)
+        if unpacked is None:
+            yield from self._become_large()
+            unpacked = yield from unpack(command, self._registry.request_budget.size)
+        if unpacked is None:
+            return self.draft.refuse(self._registry.request_budget.value_too_large())
+        if isinstance(unpacked.result, ErrorReply):
+            return self._count(command) or unpacked.result
+        return (yield from self._use_keys(unpacked.result))
+
+    @abstractmethod
+    def _become_large(self) -> Task[None]:
+        """Waits until the script may take much memory."""
 
     @abstractmethod
     def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:

@@ -196,6 +196,9 @@ class DraftCaller(ScriptCaller):
         self._lister = self._lister or DraftLister(self.draft, [self.real])
         return self.draft.read_in_steps(self._lister.answer(command))
 
+    def _become_large(self) -> Task[None]:
+        raise SentBack("slow path")
+
     def _ask_node(self, command: Command) -> Steps:
         raise SentBack("stay")
 

@@ -1,0 +1,1 @@
+"""Redis' serialization format (RDB), as far as the payloads of DUMP and FUNCTION DUMP use it."""

@@ -1,0 +1,1 @@
+"""DUMP and RESTORE: between keys and the payloads of core/model/rdb/."""
