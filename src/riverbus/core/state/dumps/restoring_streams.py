@@ -48,7 +48,7 @@ def _lack_of_room(space: BaseKeyspace, built: StreamBuilder, old: Key | None) ->
     if not space.store.keeps_on_disk(name, True):
         growth += COST_MAX + len(name) + built.channel.memory()
         return lack_of_room(space, name, None, growth) if growth > 0 else None
-    if growth > 0 and not space.admits(growth):
+    if growth > 0 and not space.admits_stream(growth):
         return replies.OUT_OF_MEMORY
     return lack_of_room(space, name, None, 0)
 

@@ -15,7 +15,7 @@ from xxhash import xxh3_64_intdigest
 
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, Hook, split_name
-from riverbus.core.model.levels import ALL_OR_NOTHING, HTTP_STREAMS, STAMPS
+from riverbus.core.model.levels import ALL_OR_NOTHING, HTTP_STREAMS, RESERVES, STAMPS
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import LEASE_NEWS
 from riverbus.core.state.channels.base import BaseStore
@@ -34,6 +34,7 @@ from riverbus.core.state.keys.key import (
 )
 from riverbus.core.state.keys.leases import LeaseIndex
 from riverbus.core.state.keys.lifetime import make_implicit
+from riverbus.core.state.keys.uses import KeyUses
 from riverbus.core.state.scratch import EntryScratch
 from riverbus.core.state.tables import PublishTables
 from riverbus.messages import MessageId
@@ -52,6 +53,7 @@ class BaseKeyspace(ABC):
         "_expiries",
         "cataloged",
         "count",
+        "counts_reads",
         "entry",
         "erased",
         "flushed",
@@ -59,12 +61,17 @@ class BaseKeyspace(ABC):
         "partitions",
         "pause_at",
         "store",
+        "uses",
         "work",
     )
 
-    def __init__(self, store: BaseStore, partitions: list[dict[bytes, Key]], entry: EntryScratch) -> None:
+    def __init__(
+        self, store: BaseStore, partitions: list[dict[bytes, Key]], entry: EntryScratch, uses: KeyUses
+    ) -> None:
         self.store = store
         self.entry = entry
+        self.uses = uses
+        self.counts_reads = True  # as hits and misses. False for a rehearsal, and for another node's transaction
         self.partitions = partitions
         self.count = 0  # like `others`, it includes the keys that FLUSHDB has deleted and that are not freed yet
         self.cataloged = 0  # the part of `count` that is in no partition
@@ -134,13 +141,22 @@ class BaseKeyspace(ABC):
     def is_small(self) -> bool:
         """True if FLUSHDB may go through all keys at once."""
 
+    @property
+    @abstractmethod
+    def stream_ceiling(self) -> int:
+        """The store's `explicit_bytes` up to which streams may grow (model/reserves.py)."""
+
     @abstractmethod
     def find(self, name: bytes) -> Key | None:
         """Returns the key, even if it has expired."""
 
     @abstractmethod
     def see(self, name: bytes, now_ms: int) -> Key | None:
-        """Returns a name's key for a read, or None if it is missing or has expired. It changes nothing."""
+        """Returns a name's key, or None if it is missing or has expired. It changes nothing."""
+
+    @abstractmethod
+    def use(self, name: bytes, now_ms: int) -> Key | None:
+        """Returns a name's key for a client that reads its value. That is a hit or a miss, and a use of the key."""
 
     @abstractmethod
     def partition(self, number: int) -> Collection[Key]:
@@ -180,6 +196,13 @@ class BaseKeyspace(ABC):
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
+    def inspect(self, name: bytes, now_ms: int) -> Key | None:
+        """Returns a name's key for a client that asks about it. As in Redis, that is a hit or a miss, but no use."""
+        key = self.see(name, now_ms)
+        if self.counts_reads:
+            self.uses.count(name, key)
+        return key
+
     def take(self, name: bytes) -> Key | None:
         """Returns the key for a command that may change it.
 
@@ -189,12 +212,13 @@ class BaseKeyspace(ABC):
         if self.flushed or store.hidden:
             self._unhide(name)
         key = store.find_key(name, self.partitions, self.cataloged)
-        if key is not None and (
-            NO_EXPIRY < key.expire_ms <= self.entry.time_ms - self.entry.lag_ms
-            or (store.database_flushes and store.flush_of(key))
-        ):
+        if key is None:
+            return None
+        has_expired = NO_EXPIRY < key.expire_ms <= self.entry.time_ms - self.entry.lag_ms
+        if has_expired or (store.database_flushes and store.flush_of(key)):
             self._free(key)
             return None
+        key.used_at = self.uses.clock.now
         return key
 
     def length_of(self, channel: Channel) -> int:
@@ -238,11 +262,23 @@ class BaseKeyspace(ABC):
 
         Frequent commands skip this call if it fits into `store.room`.
         """
-        return self.entry.is_admitted or self._reclaim(memory) or self.store.cut.refuse()
+        if self.entry.is_admitted or self._reclaim(memory):
+            return True
+        is_free = memory <= 0 and self.level >= RESERVES  # even if streams have overdrawn the shard
+        return is_free or self.store.cut.refuse()
 
-    def is_shrunk_by(self, key: Key | None, value: bytes) -> bool:
-        """True if the value is shorter than the string that it replaces. Then a full shard takes it, too."""
-        return isinstance(key, StringKey) and len(value) < key.size and self.level >= ALL_OR_NOTHING
+    def admits_stream(self, memory: int) -> bool:
+        """True if a stream may take so much more memory, for messages, groups, producers or its writer."""
+        if self.entry.is_admitted or self._reclaim(memory):
+            return True
+        fits_reserve = self.level >= RESERVES and self.store.explicit_bytes + memory <= self.stream_ceiling
+        return fits_reserve or self.store.cut.refuse()
+
+    def fits_in_place(self, key: Key | None, value: bytes) -> bool:
+        """True if the value needs no more room than the string that it replaces. Then a full shard takes it, too."""
+        if not isinstance(key, StringKey) or self.level < ALL_OR_NOTHING:
+            return False
+        return len(value) <= key.size if self.level >= RESERVES else len(value) < key.size
 
     def charge_stream(self, key: StreamKey, memory: int) -> None:
         """Adds to the memory of a stream's key, which may move it into the catalog or out of it."""
@@ -251,6 +287,7 @@ class BaseKeyspace(ABC):
             return
         key.memory += memory
         self.store.charge_keys(memory)
+        self.store.stream_key_bytes += memory
 
     def set_http(self, key: StreamKey, state: HttpState) -> None:
         """Replaces the `HttpState` of a stream, and accounts for its memory."""
@@ -307,11 +344,13 @@ class BaseKeyspace(ABC):
         if not (key.is_on_disk and self._leaves_catalog(key)):
             del partition[key.name]
             self.store.charge_keys(-key.memory)
+            self.store.stream_key_bytes -= key.memory
         key.is_on_disk, key.log_name = True, log_name or key.log_name
         key.memory += memory
         if not self._enters_catalog(key):
             partition[key.name] = key
             self.store.charge_keys(key.memory)
+            self.store.stream_key_bytes += key.memory
 
     def _enters_catalog(self, key: StreamKey) -> bool:
         """Assigns a disk stream's key to the catalog on disk and returns True, if a record can hold all of it.
@@ -349,7 +388,7 @@ class BaseKeyspace(ABC):
         else:
             growth = KEY_COST + len(name) + len(value)
         memory = memory or growth
-        if memory > store.room and not (self.is_shrunk_by(key, value) or self.admits(memory)):
+        if memory > store.room and not (self.fits_in_place(key, value) or self.admits(memory)):
             return None
         if type(key) is StringKey:
             if key.epoch != store.epoch:
@@ -403,6 +442,7 @@ class BaseKeyspace(ABC):
         self.count = 0
         self.others = {}
         self.store.charge_keys(-self.store.key_bytes)
+        self.store.stream_key_bytes = 0
         self._expiries.clear()
         self.leases.clear()
 
