@@ -62,6 +62,7 @@ class RestoreValue(NamedTuple):
     kind: ValueKind
     parts: tuple[bytes, ...]
     terms: RestoreTerms
+    memory: Count = 0  # of the built value, for which a leader may evict. Replicas measure it themselves
 
 
 @_restoring(log=228)
@@ -71,31 +72,33 @@ class RestoreStream(NamedTuple):
     key: Name
     parts: tuple[bytes, ...]
     terms: RestoreTerms
+    memory: Count = 0  # as above, without the entries
+    entry_memory: Count = 0  # of those, unless they go to disk
 
 
-class _Record(Struct, array_like=True, gc=False):
+class _DumpedRecord(Struct, array_like=True, gc=False):
     """An item of a stream."""
 
 
-class DumpedEntry(_Record, tag=0):
+class DumpedEntry(_DumpedRecord, tag=0):
     id: MessageId
     body: Value  # see fields.py
 
 
-class DumpedTotals(_Record, tag=1):
+class DumpedTotals(_DumpedRecord, tag=1):
     length: Count
     last_id: MessageId
     max_deleted: MessageId
     added: Count
 
 
-class DumpedGroup(_Record, tag=2):
+class DumpedGroup(_DumpedRecord, tag=2):
     name: Name
     last_id: MessageId
     entries_read: Annotated[int, Meta(ge=-1)] | None  # -1: it is unknown. None: it is to be estimated
 
 
-class DumpedDelivery(_Record, tag=3):
+class DumpedDelivery(_DumpedRecord, tag=3):
     """A pending entry of the last group. A later record says who has it."""
 
     id: MessageId
@@ -103,38 +106,38 @@ class DumpedDelivery(_Record, tag=3):
     deliveries: Count
 
 
-class DumpedConsumer(_Record, tag=4):
+class DumpedConsumer(_DumpedRecord, tag=4):
     name: Name
     seen_ms: Count
     active_ms: Count | None
 
 
-class DumpedHeld(_Record, tag=5):
+class DumpedHeld(_DumpedRecord, tag=5):
     """The last consumer has this pending entry."""
 
     id: MessageId
 
 
-class DumpedNacked(_Record, tag=6):
+class DumpedNacked(_DumpedRecord, tag=6):
     """XNACK has given this pending entry back."""
 
     id: MessageId
 
 
-class DumpedWindow(_Record, tag=7):
+class DumpedWindow(_DumpedRecord, tag=7):
     """The bounds of a stream's idempotency window."""
 
     duration_s: Annotated[int, Meta(ge=1, le=IDMP_DURATION_S_MAX)]
     size: Annotated[int, Meta(ge=1, le=IDMP_SIZE_MAX)]
 
 
-class DumpedIdempotentId(_Record, tag=8):
+class DumpedIdempotentId(_DumpedRecord, tag=8):
     producer: Name
     idempotent_id: Name
     id: MessageId
 
 
-class DumpedWindowTotals(_Record, tag=9):
+class DumpedWindowTotals(_DumpedRecord, tag=9):
     added: Count
     duplicates: Count
 

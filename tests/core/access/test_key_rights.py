@@ -29,7 +29,7 @@ _OTHER_WRITES = """
     BITOP NOT n own; PFADD n e; PFMERGE n own; SUNIONSTORE n own; SINTERSTORE n own; SDIFFSTORE n own;
     ZUNIONSTORE n 1 own; ZINTERSTORE n 1 own; ZDIFFSTORE n 1 own; ZRANGESTORE n own 0 1;
     BUS.STEP s w 1 1 a;
-    BUS.TAKE s w l; BUS.APPEND s w 1 1 m; BUS.END s w 1 1 failed; BUS.LEASE s l; COPY own n REPLACE
+    BUS.TAKE s w l; BUS.APPEND s w 1 1 m; BUS.END s w 1 1 failed; BUS.LEASE s l; COPY own n REPLACE; RESTORE n 0 p
 """
 WRITES = [*PUBLISHES, *map(str.strip, _OTHER_WRITES.split(";"))]
 # As in Redis, the right to these commands is enough, and XREADGROUP needs only read access.

@@ -157,6 +157,25 @@ def test_restore_waits_for_the_upgrade_and_dump_does_not(way):
     assert client.ask("DUMP", "k")[:-10] == TEXT[:-10]
 
 
+@each_way
+def test_a_key_is_idle_as_stated_until_it_is_dumped(way):
+    client = Client()
+    assert way(client, "RESTORE", "k", 0, LIST, "IDLETIME", 777) == b"OK"
+    assert client.ask("OBJECT", "IDLETIME", "k") == 777
+    way(client, "DUMP", "k")
+    assert client.ask("OBJECT", "IDLETIME", "k") == 0
+
+
+@each_way
+@pytest.mark.parametrize("payload", [LARGE_LIST, LARGE_STREAM], ids=len)
+def test_eviction_makes_room_for_the_built_value(way, payload):
+    client = Client(FakeNode(Rules(shard_bytes_max=600_000)))
+    client.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    for number in range(20):
+        assert client.ask("SET", number, bytes(30_000)) == b"OK"
+    assert way(client, "RESTORE", "k", 0, payload) == b"OK"
+
+
 def test_deadlines_and_events():
     client = Client()
     client.ask("CONFIG", "SET", "notify-keyspace-events", "KAn")

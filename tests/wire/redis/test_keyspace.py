@@ -101,6 +101,8 @@ CASES: list[tuple[str, Command]] = [
     ("DBSIZE", commands.DbSize()),
     ("RENAME a b", commands.Rename(b"a", b"b")),
     ("RENAMENX a b", commands.Rename(b"a", b"b", True)),
+    ("DUMP a", commands.DumpKey(b"a")),
+    ("RESTORE a 5 p ABSTTL FREQ 3", commands.RestoreKey(b"a", b"p", commands.RestoreTerms(5, True, frequency=3))),
     ("COPY a b DB 3 REPLACE", commands.CopyKey(b"a", b"b", True, 3)),
     ("MOVE a 3", commands.Move(b"a", 3)),
     ("SWAPDB 0 1", Answered(ErrorReply(SWAPDB_REFUSED), "swapdb")),

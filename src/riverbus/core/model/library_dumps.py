@@ -36,7 +36,7 @@ def codes_in(payload: bytes) -> Task[list[bytes] | ErrorReply]:
         return _MALFORMED
 
 
-def _read_codes(source: payloads.Reader) -> Task[list[bytes] | ErrorReply]:
+def _read_codes(source: payloads.PayloadReader) -> Task[list[bytes] | ErrorReply]:
     """Reads libraries up to the end. Raises Damaged and TooLarge."""
     codes = []
     room = limits.LIBRARIES_BYTES_MAX

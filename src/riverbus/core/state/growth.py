@@ -14,6 +14,7 @@ from riverbus.commands import FACTS
 from riverbus.core.state.keys.key import COLLECTION_COST, ELEMENT_COST_MAX
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
+from riverbus.core.state.streams.stream import COST_MAX
 from riverbus.messages import XADD
 
 _PACKED_FACTOR = 4  # a result in a table may take so many times the memory of its packed sources
@@ -40,10 +41,19 @@ def _growth_of(space: Keyspace, operation: AnyCommand) -> int:
         return 0 if operation.frees_space else sum(map(_growth_of_part, operation.parts))
     if kind is commands.MemoryShare:
         return max(0, space.store.memory_max - int(operation.size))
+    if kind is commands.RestoreValue or kind is commands.RestoreStream:
+        return _growth_of_restore(space, operation)
     if kind in _NOT_GROWING or not isinstance(operation, tuple):
         return 0
     by_arguments = COLLECTION_COST + size_of(operation, ELEMENT_COST_MAX)
     return by_arguments + _expansion_of(space, operation) if kind in _EXPANDING else by_arguments
+
+
+def _growth_of_restore(space: Keyspace, command: commands.RestoreValue | commands.RestoreStream) -> int:
+    if isinstance(command, commands.RestoreValue):
+        return command.memory
+    of_entries = 0 if space.store.keeps_on_disk(command.key, True) else command.entry_memory
+    return COST_MAX + len(command.key) + command.memory + of_entries
 
 
 def _growth_of_part(part: bytes) -> int:

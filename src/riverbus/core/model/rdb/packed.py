@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from struct import pack
 from typing import TypeAlias
 
-from riverbus.core.model.rdb.payloads import Cursor, Damaged, require
+from riverbus.core.model.rdb.payloads import ByteCursor, Damaged, require
 
 Packed: TypeAlias = bytes | int
 
@@ -42,7 +42,7 @@ def next_item(items: Iterator[Packed]) -> Packed:
 
 
 def intset_items(data: bytes) -> Iterator[Packed]:
-    source = Cursor(data, len(data))
+    source = ByteCursor(data, len(data))
     width = source.unsigned(4)
     count = source.unsigned(4)
     require(width in (2, 4, 8) and width * count == source.end - source.at, "an intset must have its stated size")
@@ -50,9 +50,9 @@ def intset_items(data: bytes) -> Iterator[Packed]:
         yield source.signed(width)
 
 
-def _opened(data: bytes) -> Cursor:
+def _opened(data: bytes) -> ByteCursor:
     """Checks the size and the end of a ziplist or a listpack, and returns a cursor for what is between them."""
-    source = Cursor(data, len(data) - len(_END))
+    source = ByteCursor(data, len(data) - len(_END))
     require(source.unsigned(4) == len(data) and data.endswith(_END), "a container must have its stated size")
     return source
 
@@ -74,7 +74,7 @@ def ziplist_items(data: bytes) -> Iterator[Packed]:
     require(stated_count in (count, _UNCOUNTED) and last_at == item_at, "a ziplist must agree with its header")
 
 
-def _ziplist_item(source: Cursor) -> Packed:
+def _ziplist_item(source: ByteCursor) -> Packed:
     first = source.byte()
     if first < 0x40:
         return source.take(first)
@@ -105,7 +105,7 @@ def listpack_items(data: bytes) -> Iterator[Packed]:
     require(stated_count in (count, _UNCOUNTED), "a listpack must agree with its header")
 
 
-def _listpack_item(source: Cursor) -> Packed:
+def _listpack_item(source: ByteCursor) -> Packed:
     first = source.byte()
     if first < 0x80:
         return first

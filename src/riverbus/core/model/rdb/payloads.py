@@ -77,7 +77,7 @@ def require(condition: object, rule: str) -> None:
         raise Damaged(rule)
 
 
-class Cursor:
+class ByteCursor:
     """Reads bytes in order, up to `end`. Raises Damaged beyond that."""
 
     def __init__(self, data: bytes, end: int) -> None:
@@ -103,7 +103,7 @@ class Cursor:
         return int.from_bytes(self.take(size), "little")
 
 
-class Reader(Cursor):
+class PayloadReader(ByteCursor):
     """Reads the body of a payload. Its compressed strings may unpack to `bytes_max` together."""
 
     def __init__(self, payload: bytes, bytes_max: int) -> None:
@@ -137,14 +137,14 @@ class Reader(Cursor):
         return (yield from _decompressed(self.take(stored_size), size))
 
 
-def reader_of(payload: bytes, bytes_max: int) -> Task[Reader]:
+def reader_of(payload: bytes, bytes_max: int) -> Task[PayloadReader]:
     """Checks the size and the checksum of a payload, and returns its reader. Raises TooLarge and WrongChecksum."""
     if len(payload) > bytes_max:
         raise TooLarge
     expected = yield from _checksum([memoryview(payload)[:-_CRC_BYTES]])
     if len(payload) < _VERSION_BYTES + _CRC_BYTES or not payload.endswith(expected):
         raise WrongChecksum
-    return Reader(payload, bytes_max)
+    return PayloadReader(payload, bytes_max)
 
 
 def _decompressed(data: bytes, size: int) -> Task[bytes]:

@@ -22,7 +22,7 @@ from typing import TypeAlias
 from riverbus import commands, limits
 from riverbus.commands.fields import encode_fields
 from riverbus.core.model.rdb.packed import Packed, as_string, encode_listpack, listpack_items, next_item
-from riverbus.core.model.rdb.payloads import Damaged, Reader, Unsupported, ValueType, encode_string, require
+from riverbus.core.model.rdb.payloads import Damaged, PayloadReader, Unsupported, ValueType, encode_string, require
 from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
 
 Records: TypeAlias = Iterator[commands.StreamRecord | int]  # a number is the cost of a step between two records
@@ -42,7 +42,7 @@ _ENTRY_HEAD_ITEMS = 3
 _FIELDS_MAX = limits.COSTLY_ARGS_MAX // 2  # XADD takes no more
 
 
-def stream_records(form: ValueType, source: Reader) -> Records:
+def stream_records(form: ValueType, source: PayloadReader) -> Records:
     for _ in range(source.length()):
         base = yield from source.string()
         require(len(base) == RAW_ID.size, "a node must begin with an id")
@@ -106,7 +106,7 @@ def _strings(items: Iterator[Packed], count: int) -> list[bytes]:
     return [as_string(next_item(items)) for _ in range(count)]
 
 
-def _group(form: ValueType, source: Reader) -> Records:
+def _group(form: ValueType, source: PayloadReader) -> Records:
     name = yield from source.string()
     last_id = _id(source)
     entries_read = _as_signed(source.length()) if form >= ValueType.STREAM_WITH_COUNTS else None
@@ -120,7 +120,7 @@ def _group(form: ValueType, source: Reader) -> Records:
             yield commands.DumpedNacked(_raw_id(source))
 
 
-def _consumer(form: ValueType, source: Reader) -> Records:
+def _consumer(form: ValueType, source: PayloadReader) -> Records:
     name = yield from source.string()
     seen_ms = source.signed(TIME.size)
     active_ms = source.signed(TIME.size) if form >= ValueType.STREAM_WITH_ACTIVITY else seen_ms
@@ -129,7 +129,7 @@ def _consumer(form: ValueType, source: Reader) -> Records:
         yield commands.DumpedHeld(_raw_id(source))
 
 
-def _producers(source: Reader) -> Records:
+def _producers(source: PayloadReader) -> Records:
     yield commands.DumpedWindow(duration_s=source.length(), size=source.length())
     for _ in range(source.length()):
         producer = yield from source.string()
@@ -140,11 +140,11 @@ def _producers(source: Reader) -> Records:
     yield commands.DumpedWindowTotals(added=source.length(), duplicates=source.length())
 
 
-def _id(source: Reader) -> MessageId:
+def _id(source: PayloadReader) -> MessageId:
     return MessageId(source.length(), source.length())
 
 
-def _raw_id(source: Reader) -> MessageId:
+def _raw_id(source: PayloadReader) -> MessageId:
     return MessageId(*RAW_ID.unpack(source.take(RAW_ID.size)))
 
 

@@ -13,7 +13,7 @@ from typing import Literal, TypeAlias
 
 from riverbus.commands import DumpedItem, ValueKind
 from riverbus.core.model.rdb.packed import Packed, as_string, intset_items, listpack_items, next_item, ziplist_items
-from riverbus.core.model.rdb.payloads import Reader, Unsupported, ValueType, require
+from riverbus.core.model.rdb.payloads import PayloadReader, Unsupported, ValueType, require
 from riverbus.core.model.rdb.streams import STREAM_VERSIONS, stream_records
 from riverbus.limits import SCORE_BYTES_MAX, WORK_US
 
@@ -30,7 +30,7 @@ _OF_MODULE = "it must be a string, list, set, hash, sorted set or stream, but it
 _REFUSALS = dict.fromkeys((6, 7), _OF_MODULE) | dict.fromkeys((22, 23, 24), _FIELD_TTLS)
 
 
-def value_in(source: Reader) -> tuple[Kind, Items]:
+def value_in(source: PayloadReader) -> tuple[Kind, Items]:
     """Returns the type of a payload's value, and its items. These raise Damaged, TooLarge and Unsupported, too."""
     code = source.byte()
     is_only_of_valkey = source.version >= _VALKEY_VERSION_MIN and code > ValueType.STREAM_WITH_ACTIVITY
@@ -41,42 +41,42 @@ def value_in(source: Reader) -> tuple[Kind, Items]:
     return kind, _to_the_end(source, read(source))
 
 
-def _to_the_end(source: Reader, items: Items) -> Items:
+def _to_the_end(source: PayloadReader, items: Items) -> Items:
     yield from items
     require(source.at == source.end, "nothing must follow the value")
 
 
-def _string(source: Reader) -> Items:
+def _string(source: PayloadReader) -> Items:
     string = yield from source.string()
     yield string
 
 
-def _strings(source: Reader) -> Items:
+def _strings(source: PayloadReader) -> Items:
     for _ in range(source.length()):
         yield from _string(source)
 
 
-def _fields(source: Reader) -> Items:
+def _fields(source: PayloadReader) -> Items:
     for _ in range(source.length()):
         name = yield from source.string()
         value = yield from source.string()
         yield name, value
 
 
-def _scored(source: Reader) -> Items:
+def _scored(source: PayloadReader) -> Items:
     for _ in range(source.length()):
         name = yield from source.string()
         [score] = SCORE.unpack(source.take(SCORE.size))
         yield name, score
 
 
-def _packed_strings(unpack: _Unpack, source: Reader) -> Items:
+def _packed_strings(unpack: _Unpack, source: PayloadReader) -> Items:
     container = yield from source.string()
     yield WORK_US  # it may have no item
     yield from map(as_string, unpack(container))
 
 
-def _packed_pairs(unpack: _Unpack, convert: Callable[[Packed], bytes | float], source: Reader) -> Items:
+def _packed_pairs(unpack: _Unpack, convert: Callable[[Packed], bytes | float], source: PayloadReader) -> Items:
     items = unpack((yield from source.string()))
     for name in items:
         yield as_string(name), convert(next_item(items))
@@ -88,7 +88,7 @@ def _as_score(item: Packed) -> float:
     return float(item)
 
 
-def _fields_with_ttls(source: Reader) -> Items:
+def _fields_with_ttls(source: PayloadReader) -> Items:
     """Reads a hash whose fields once had TTLs. Redis keeps this encoding after HPERSIST."""
     source.take(8)  # the earliest deadline
     items = listpack_items((yield from source.string()))
@@ -98,19 +98,19 @@ def _fields_with_ttls(source: Reader) -> Items:
             raise Unsupported(_FIELD_TTLS)
 
 
-def _list_of_ziplists(source: Reader) -> Items:
+def _list_of_ziplists(source: PayloadReader) -> Items:
     for _ in range(source.length()):
         yield from _packed_strings(ziplist_items, source)
 
 
-def _list_of_listpacks(source: Reader) -> Items:
+def _list_of_listpacks(source: PayloadReader) -> Items:
     for _ in range(source.length()):
         form = source.length()
         require(form in (_PLAIN_NODE, _PACKED_NODE), "a node of a list must have a known form")
         yield from _string(source) if form == _PLAIN_NODE else _packed_strings(listpack_items, source)
 
 
-_READERS: dict[int, tuple[Kind, Callable[[Reader], Items]]] = {
+_READERS: dict[int, tuple[Kind, Callable[[PayloadReader], Items]]] = {
     ValueType.STRING: ("string", _string),
     ValueType.LIST: ("list", _strings),
     ValueType.LIST_ZIPLIST: ("list", partial(_packed_strings, ziplist_items)),

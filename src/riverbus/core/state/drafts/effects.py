@@ -81,7 +81,9 @@ def _install(draft: Draft, space: Keyspace) -> None:
             _update(space, old, new)
         elif new is not None:
             new.epoch = space.store.epoch
+            used_at = new.used_at  # RESTORE may have set it
             space.adopt(new)
+            new.used_at = used_at or new.used_at
     changes = dict.fromkeys(draft.entry.changes)
     space.entry.changes += [(kind, event, name) for kind, event, name in changes if event == CREATED and name in values]
     space.entry.digest += draft.entry.digest

@@ -41,11 +41,12 @@ _FORMS: dict[str, tuple[ValueType, Read, Callable[[Any], bytes]]] = {
 
 
 def dump(space: BaseKeyspace, command: DumpKey, now_ms: int) -> Reply | Steps:
-    key = space.see(command.key, now_ms)
+    key = space.use(command.key, now_ms)
     if key is None:
         return None
     if isinstance(key, StreamKey):
         return _stream_payload(StreamDump(space, key, now_ms))
+    task: Steps
     if isinstance(key, StringKey):
         task = sealed([ValueType.STRING.to_bytes(1), encode_length(key.size), key.value], _PLAIN_VERSION)
     else:

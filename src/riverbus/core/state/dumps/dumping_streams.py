@@ -61,15 +61,15 @@ class StreamDump:
             yield from self._producers()
 
     def _nodes(self) -> _Pieces:
-        """Yields the entries as nodes. Neither these nor the costs depend on the pages, which differ among replicas."""
+        """Yields the entries as nodes. Neither these nor the costs depend on the reads, which differ among replicas."""
         entries: list[tuple[MessageId, list[bytes]]] = []
         size = 0
         left = self._channel.length
-        for page in View(self._channel, -1).pages(self._volume, ID_MIN, ID_MAX, SEQ_MAX, False):
-            if isinstance(page, int):
-                yield page
+        for read in View(self._channel, -1).pages(self._volume, ID_MIN, ID_MAX, SEQ_MAX, False):
+            if isinstance(read, int):
+                yield read
                 continue
-            for id_, kind, body in page:
+            for id_, kind, body in read:
                 fields = message_fields(kind, body)
                 if not UNPORTABLE_LENGTHS.isdisjoint(map(len, fields)):
                     self.version = _UNPORTABLE_VERSION

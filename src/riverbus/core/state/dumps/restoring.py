@@ -58,6 +58,8 @@ def restore_by(
             return key
         if terms.ttl_ms:
             space.set_expiry(key, expire_ms)
+        if terms.idle_s is not None:
+            key.used_at = space.uses.clock.now - terms.idle_s
         space.event("g", "restore", name)
         return OK
 

@@ -17,7 +17,7 @@ from riverbus.commands import DumpedItem, RestoreKey, RestoreStream, RestoreValu
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.rdb.payloads import WRONG_CHECKSUM, Damaged, TooLarge, Unsupported, WrongChecksum, reader_of
 from riverbus.core.model.rdb.values import Items, value_in
-from riverbus.core.state.dumps.building import StreamBuilder, value_builder
+from riverbus.core.state.dumps.building import Builder, StreamBuilder, value_builder
 from riverbus.core.state.replies import BAD_DATA_FORMAT
 from riverbus.messages import ErrorReply
 
@@ -48,7 +48,17 @@ def unpack(command: RestoreKey, bytes_max: int) -> Task[Unpacked | None]:
 def _unpack(command: RestoreKey, bytes_max: int) -> Task[Unpacked]:
     name, payload, terms = command
     kind, items = value_in((yield from reader_of(payload, bytes_max)))
-    builder = StreamBuilder(name, now_ms=0) if kind == "stream" else value_builder(name, kind)
+    if kind == "stream":
+        stream = StreamBuilder(name, now_ms=0)
+        parts, size = yield from _build(stream, items, bytes_max)
+        return Unpacked(RestoreStream(name, parts, terms, stream.key.memory, stream.channel.memory()), size)
+    value = value_builder(name, kind)
+    parts, size = yield from _build(value, items, bytes_max)
+    return Unpacked(RestoreValue(name, kind, parts, terms, value.key.memory), size)
+
+
+def _build(builder: Builder, items: Items, bytes_max: int) -> Task[tuple[tuple[bytes, ...], int]]:
+    """Gives the items to the builder as parts, and returns these with the size that they count."""
     parts = []
     size = 0
     for step in _in_parts(items):
@@ -63,9 +73,7 @@ def _unpack(command: RestoreKey, bytes_max: int) -> Task[Unpacked]:
         parts.append(encode(some))
         yield builder.add(parts[-1])
     builder.finish()
-    if kind == "stream":
-        return Unpacked(RestoreStream(name, tuple(parts), terms), size)
-    return Unpacked(RestoreValue(name, kind, tuple(parts), terms), size)
+    return tuple(parts), size
 
 
 def _in_parts(items: Items) -> Iterator[tuple[list[DumpedItem], int] | int]:
