@@ -39,6 +39,7 @@ TIME = Struct("<q")
 
 _DELETED, _SAME_FIELDS = 1, 2  # the flags of an entry
 _ENTRY_HEAD_ITEMS = 3
+_ENTRY_US = 12
 _FIELDS_MAX = limits.COSTLY_ARGS_MAX // 2  # XADD takes no more
 
 
@@ -80,7 +81,7 @@ def _entries(base: MessageId, items: Iterator[Packed]) -> Records:
             fields = _strings(items, 2 * _field_count(items))
             item_count = 1 + len(fields)
         require(_integer(items) == _ENTRY_HEAD_ITEMS + item_count, "an entry must end in the number of its items")
-        yield limits.WORK_US + len(fields)
+        yield _ENTRY_US + len(fields)
         if not flags & _DELETED:
             live -= 1
             yield commands.DumpedEntry(MessageId(ms, seq), encode_fields(fields))

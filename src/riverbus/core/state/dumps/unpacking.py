@@ -18,6 +18,7 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.rdb.payloads import WRONG_CHECKSUM, Damaged, TooLarge, Unsupported, WrongChecksum, reader_of
 from riverbus.core.model.rdb.values import Items, value_in
 from riverbus.core.state.dumps.building import Builder, StreamBuilder, value_builder
+from riverbus.core.state.keys.key import CollectionKey, Key
 from riverbus.core.state.replies import BAD_DATA_FORMAT
 from riverbus.messages import ErrorReply
 
@@ -53,8 +54,14 @@ def _unpack(command: RestoreKey, bytes_max: int) -> Task[Unpacked]:
         parts, size = yield from _build(stream, items, bytes_max)
         return Unpacked(RestoreStream(name, parts, terms, stream.key.memory, stream.channel.memory()), size)
     value = value_builder(name, kind)
-    parts, size = yield from _build(value, items, bytes_max)
-    return Unpacked(RestoreValue(name, kind, parts, terms, value.key.memory), size)
+    try:
+        parts, size = yield from _build(value, items, bytes_max)
+    except ValueError:
+        yield from _free(value.key)
+        raise
+    memory = value.key.memory
+    yield from _free(value.key)
+    return Unpacked(RestoreValue(name, kind, parts, terms, memory), size)
 
 
 def _build(builder: Builder, items: Items, bytes_max: int) -> Task[tuple[tuple[bytes, ...], int]]:
@@ -74,6 +81,13 @@ def _build(builder: Builder, items: Items, bytes_max: int) -> Task[tuple[tuple[b
         yield builder.add(parts[-1])
     builder.finish()
     return tuple(parts), size
+
+
+def _free(key: Key) -> Task[None]:
+    """Frees most of a collection, in steps. After a million elements at once, the next large allocation stalls."""
+    while isinstance(key, CollectionKey) and len(key.items) > limits.CHUNK_ELEMENTS:
+        key.items.remove_slice(0, limits.CHUNK_ELEMENTS)
+        yield _ITEM_US * limits.CHUNK_ELEMENTS
 
 
 def _in_parts(items: Items) -> Iterator[tuple[list[DumpedItem], int] | int]:
