@@ -15,7 +15,7 @@ from tests.core.state.dumps.test_unpacking import node, payload_of, repeated
 PAYLOADS = stored_payloads()
 TEXT, LIST, GROUPS = (PAYLOADS["redis-8.8", name] for name in ("text", "list", "groups"))
 LARGE_LIST = payload_of(1, 6000, bytes(6000))
-LARGE_STREAM = payload_of(15, 1, node(*range(1, 4001)), 4000, 4000, 0, 0)
+LARGE_STREAM = payload_of(15, 1, node(*range(1, 201), name=bytes(1000)), 200, 200, 0, 0)
 VALUES = {"text": TEXT, "list": LIST, "groups": GROUPS, "large list": LARGE_LIST, "large stream": LARGE_STREAM}
 
 

@@ -22,6 +22,7 @@ from riverbus.core.model.rdb.streams import RAW_ID, TIME, encode_node
 from riverbus.core.model.rdb.values import SCORE
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.backup import slices_of
+from riverbus.core.state.dumps import unpacking
 from riverbus.core.state.dumps.unpacking import unpack
 from riverbus.core.state.replies import BAD_DATA_FORMAT
 from riverbus.core.state.restore import Restore
@@ -146,6 +147,14 @@ def test_an_expanding_payload_is_refused_within_a_multiple_of_the_limit(name):
 def test_the_limits_of_other_commands_hold(monkeypatch, limit, items, text):
     monkeypatch.setattr(limits, limit, 1)
     assert text in unpacked(payload_of(*items)).text
+
+
+@pytest.mark.parametrize("stated", [5000, 5001])
+def test_the_trial_copy_is_not_left_to_be_freed_at_once(monkeypatch, stated):
+    builder = unpacking.value_builder(b"k", "list")
+    monkeypatch.setattr(unpacking, "value_builder", lambda *_: builder)
+    unpacked(payload_of(1, stated, bytes(5000)))
+    assert 0 < len(builder.key.items) <= limits.CHUNK_ELEMENTS
 
 
 def test_a_payload_without_items_takes_steps_too():

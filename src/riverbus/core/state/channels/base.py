@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from riverbus._native import Channel, ChannelStore, Volume
+from riverbus._native import Archive, Channel, ChannelStore, Volume
 from riverbus.commands import APART_PREFIX, OTHERS, split_name
 from riverbus.commands.bounds import Count
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED
@@ -136,6 +136,26 @@ class BaseStore(ChannelStore, ABC):
         self.cuttable_bytes -= sign * channel.stored()
         channel.is_explicit = is_explicit
 
+    def fill(self, stream: Channel, source: Channel) -> None:
+        """Gives an empty stream the messages of a memory channel that is in no store, without copying them."""
+        empty_memory = stream.resident_memory()
+        empty_stored = stream.stored()
+        if stream.is_on_disk:
+            source.set_archive(self.disk_archive)
+            source.wipes = stream.wipes
+        stream.take_messages(source)
+        growth = stream.resident_memory() - empty_memory
+        self.messages += stream.length
+        self.bytes += stream.retained_bytes
+        if not stream.is_on_disk:
+            self.charge(growth)
+            return
+        self.disk_messages += stream.length
+        self.disk_bytes += stream.retained_bytes
+        self.stored_bytes += stream.stored() - empty_stored
+        self.resident_bytes += growth
+        self.unflushed_bytes += growth
+
     def set_key(self, channel: Channel, key: Any) -> None:
         """Attaches a stream's key to its channel, or with None detaches it.
 
@@ -147,6 +167,11 @@ class BaseStore(ChannelStore, ABC):
         channel.stream = key
 
     # --- what a shard and a draft do differently ----------------------------------------------------------------------
+
+    @property
+    @abstractmethod
+    def disk_archive(self) -> Archive:
+        """Where disk channels have their messages."""
 
     @abstractmethod
     def window_for(self, name: bytes) -> Window:

@@ -200,6 +200,10 @@ class Store(BaseStore):
         if self.ranking.heaps:
             self.ranking.changed.add(name)
 
+    @property
+    def disk_archive(self) -> Archive:
+        return self.catalog.archive
+
     def to_disk(self, old: Channel) -> Channel:
         """Makes a disk channel of a memory channel. It is a new object, since the old one may linger in a heap."""
         self.preserve(old)

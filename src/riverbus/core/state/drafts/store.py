@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus._native import Channel
+from riverbus._native import Archive, Channel
 from riverbus.commands import APART_PREFIX
 from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.state.channels.base import BaseStore
@@ -45,6 +45,10 @@ class DraftStore(BaseStore):
         last = self.sources[name].last_id(name, time_ms)
         channel = self.partitions[0].setdefault(name, Channel(time_ms, name, window, window, COPY_EPOCH, last))
         return self.to_disk(channel) if on_disk else channel
+
+    @property
+    def disk_archive(self) -> Archive:
+        return self.archive
 
     def to_disk(self, old: Channel) -> Channel:
         old.set_archive(self.archive)

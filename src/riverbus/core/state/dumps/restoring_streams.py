@@ -29,7 +29,7 @@ def _store(space: BaseKeyspace, built: StreamBuilder) -> Key | ErrorReply:
         space.remove(old)
     key, channel = _create_empty(space, name)
     space.touch(key)
-    space.store.copy_newest(built.channel, channel, built.channel.length, built.channel.retained_bytes)
+    space.store.fill(channel, built.channel)
     key.is_channel = False
     key.node_base = channel.added - channel.length
     key.max_deleted = built.key.max_deleted
