@@ -45,6 +45,11 @@ def test_a_replica_that_flushes_and_restarts_has_the_same_keys(tmp_path, storage
     assert any(on_disk) == (storage == "disk")
 
 
+def test_a_stream_is_reported_to_gateways_though_no_events_are_wanted(shard):
+    shard.do(unpacked(payload_of(15, 1, node(1), 1, 1, 0, 0)))
+    assert ("g", "restore", b"k") in Shard().machine.apply(1, shard.entries[0]).changes
+
+
 def test_a_full_disk_refuses_a_stream():
     shard = Shard(rules_with(storage="disk"))
     shard.do(c.StoredShare(1))
