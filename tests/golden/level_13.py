@@ -82,4 +82,6 @@ def _answers(place):
 
 def entries_of_13(first_index):
     drafted = [Transaction((), _WRITES, drafted_for=first_index + 2), _ANSWERS]
-    return LevelSet(13), SEQUENCE, drafted, *_answers(b"memory"), *_answers(b"disk"), *KEY_DUMP_ENTRIES
+    cached = c.MSet((b"evicted", b"changed"), (b"1", b"1"))
+    eviction = cached, Increase(b"changed", 1), c.Evict((b"evicted", b"changed", b"none"), first_index + 3)
+    return LevelSet(13), SEQUENCE, drafted, *eviction, *_answers(b"memory"), *_answers(b"disk"), *KEY_DUMP_ENTRIES

@@ -1,4 +1,4 @@
-"""A simulated client that caches more pages than fit, beside keys that must stay. It judges the replies itself.
+"""A simulated client that caches more items than fit, beside keys that must stay. It judges the replies itself.
 
 C32: only the keys that the operator allows are evicted: none of another database or pattern, and no stream. Under a
 volatile policy, a key that has just lost its deadline stays too.
@@ -19,8 +19,8 @@ from riverbus.sim.scripts import script_calling
 from riverbus.sim.swarm import CACHE_DATABASE, CACHE_PREFIX
 
 _PAUSE_S = (0.02, 0.2)
-_PAGES = 200
-_PAGE_BYTES = (10, 300, 2000, 9000)
+_ITEMS = 200
+_ITEM_BYTES = (10, 300, 2000, 9000)
 _KEPT_MAX = 12
 _FOR_AGES = b"EX", b"1000000000"  # longer than any jump of a clock
 _OF_CACHE = b"SELECT", b"%d" % CACHE_DATABASE
@@ -32,56 +32,56 @@ class CacheClient(Asking):
     def __init__(self, world: SimCluster, name: str, seeds: Random) -> None:
         super().__init__(world, name, seeds)
         self._serial = 0
-        self._stored: dict[bytes, int] = {}  # by page: the serial of its last acknowledged write
+        self._stored: dict[bytes, int] = {}  # by item: the serial of its last acknowledged write
         self._unsure: set[int] = set()  # the serials of writes that may still take effect
         self._kept: list[tuple[Words, bytes]] = []  # each with its SELECT
         self.keep_doing(_PAUSE_S, self.poll)
 
     def on_idle(self) -> None:
         for _ in range(self.random.randint(1, 8)):
-            page = b"%b%b:%d" % (CACHE_PREFIX, self.name.encode(), _PAGES * self.random.random() ** 2)
-            self.ask(partial(self._on_page, page), _OF_CACHE, (b"GET", page))
-            self._store(page)
+            item = b"%b%b:%d" % (CACHE_PREFIX, self.name.encode(), _ITEMS * self.random.random() ** 2)
+            self.ask(partial(self._on_item, item), _OF_CACHE, (b"GET", item))
+            self._store(item)
         if len(self._kept) < _KEPT_MAX and self.random.random() < 0.5:
             self._keep_one()
         elif self._kept:
             select, key = self.random.choice(self._kept)
             self.ask(partial(self._on_kept, key), select, (b"EXISTS", key))
 
-    def _store(self, page: bytes) -> None:
-        """Writes a page by a command, a script or a transaction."""
+    def _store(self, item: bytes) -> None:
+        """Writes an item by a command, a script or a transaction."""
         self._serial += 1
         self._unsure.add(self._serial)
-        value = (b"%d" % self._serial).ljust(self.random.choice(_PAGE_BYTES))
-        write = b"SET", page, value, *_FOR_AGES
+        value = (b"%d" % self._serial).ljust(self.random.choice(_ITEM_BYTES))
+        write = b"SET", item, value, *_FOR_AGES
         ways: list[list[Words]] = [
             [write],
-            [(b"EVAL", script_calling([write]), b"1", page)],
+            [(b"EVAL", script_calling([write]), b"1", item)],
             [(b"MULTI",), write, (b"EXEC",)],
         ]
-        self.ask(partial(self._on_stored, page, self._serial), *self.random.choice(ways))
+        self.ask(partial(self._on_stored, item, self._serial), *self.random.choice(ways))
 
-    def _on_stored(self, page: bytes, serial: int, reply: object) -> None:
+    def _on_stored(self, item: bytes, serial: int, reply: object) -> None:
         if reply in (b"OK", [b"OK"]):
-            self._stored[page] = serial
+            self._stored[item] = serial
             self._unsure.remove(serial)
 
-    def _on_page(self, page: bytes, reply: object) -> None:
-        if isinstance(reply, bytes) and int(reply) != self._stored.get(page) and int(reply) not in self._unsure:
-            self.world.say("C33", self.name, f"{page!r} has write {int(reply)}, and not {self._stored.get(page)}")
+    def _on_item(self, item: bytes, reply: object) -> None:
+        if isinstance(reply, bytes) and int(reply) != self._stored.get(item) and int(reply) not in self._unsure:
+            self.world.say("C33", self.name, f"{item!r} has write {int(reply)}, and not {self._stored.get(item)}")
 
     def _keep_one(self) -> None:
-        """Makes a key that differs from a page in just one respect."""
+        """Makes a key that differs from an item in just one respect."""
         self._serial += 1
         lock = b"kept:%b:%d" % (self.name.encode(), self._serial)
-        page = CACHE_PREFIX + lock
+        item = CACHE_PREFIX + lock
         ways: list[tuple[Words, Words, Words]] = [
-            (_OF_OTHERS, (b"SET", page, b"1"), (b"EXPIRE", page, _FOR_AGES[1])),
+            (_OF_OTHERS, (b"SET", item, b"1"), (b"EXPIRE", item, _FOR_AGES[1])),
             (_OF_CACHE, (b"SET", lock, b"1"), (b"EXPIRE", lock, _FOR_AGES[1])),
-            (_OF_CACHE, (b"XADD", page, b"*", b"f", b"1"), (b"EXPIRE", page, _FOR_AGES[1])),
+            (_OF_CACHE, (b"XADD", item, b"*", b"f", b"1"), (b"EXPIRE", item, _FOR_AGES[1])),
         ]
         if self.world.swarm.eviction.startswith("volatile"):
-            ways.append((_OF_CACHE, (b"SET", page, b"1", *_FOR_AGES), (b"PERSIST", page)))
+            ways.append((_OF_CACHE, (b"SET", item, b"1", *_FOR_AGES), (b"PERSIST", item)))
         select, make, change = self.random.choice(ways)
 
         def on_changed(reply: object) -> None:

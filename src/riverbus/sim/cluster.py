@@ -97,6 +97,32 @@ class Tally:
     members_retried: int = 0  # signed-in users and occupied channels that were left out, and got in later
 
 
+def _swarm_of(options: Options) -> Swarm:
+    """Draws a world's features. Each has its own random numbers, so a new one changes no scenario."""
+    swarm = draw(Random(~options.seed), may_have_disk=options.changes.get("stored_bytes") != 0)
+    if options.nodes is not None:
+        swarm = replace(swarm, nodes=options.nodes)
+    if options.publishes_per_s is not None:
+        swarm = replace(swarm, publishes_per_s=options.publishes_per_s)
+    swarm = with_gateways(swarm, Random(f"gateways of {options.seed}"), *options.gateways)
+    swarm = with_http_streams(swarm, Random(f"streams of {options.seed}"), options.has_http_streams)
+    swarm = with_small_presence(swarm, Random(f"presence of {options.seed}"), options.has_small_presence)
+    has_faults = options.has_faults and options.changes.get("fault_kinds") != DRAIN_KINDS
+    swarm = with_scripts(swarm, Random(f"scripts of {options.seed}"), has_faults)
+    own = Random(f"wait of {options.seed}")
+    swarm = replace(swarm, wait_s=own.choice(WAITS_S), has_administrator=own.random() < 0.25)
+    swarm = replace(swarm, has_small_steps=own.random() < 0.45 and swarm.turn_s <= 0.001)
+    has_apps = own.random() < 0.25 if options.has_added_apps is None else options.has_added_apps
+    swarm = replace(swarm, has_added_apps=has_apps, has_withdrawals=has_apps)
+    swarm = replace(swarm, lease_share=Random(f"leases of {options.seed}").choice(LEASE_SHARES))
+    swarm = with_cache(swarm, Random(f"cache of {options.seed}"))
+    is_slow = options.is_slow if has_faults else bool(options.is_slow)
+    swarm = with_slowness(swarm, Random(f"slowness of {options.seed}"), is_slow)
+    if options.crowd:
+        swarm = replace(swarm, crowd=options.crowd, workers=0)
+    return replace(swarm, **options.changes)  # type: ignore[arg-type]
+
+
 class SimCluster:
     def __init__(self, options: Options, clock: Clock | None = None) -> None:
         """Draws the swarm from the seed, and makes the nodes, gateways, network and checkers.
@@ -105,29 +131,7 @@ class SimCluster:
         """
         self.options = options
         self.random = Random(options.seed)
-        # Apart from what follows: a new option changes no scenario.
-        self.swarm: Swarm = draw(Random(~options.seed), may_have_disk=options.changes.get("stored_bytes") != 0)
-        if options.nodes is not None:
-            self.swarm = replace(self.swarm, nodes=options.nodes)
-        if options.publishes_per_s is not None:
-            self.swarm = replace(self.swarm, publishes_per_s=options.publishes_per_s)
-        self.swarm = with_gateways(self.swarm, Random(f"gateways of {options.seed}"), *options.gateways)
-        self.swarm = with_http_streams(self.swarm, Random(f"streams of {options.seed}"), options.has_http_streams)
-        self.swarm = with_small_presence(self.swarm, Random(f"presence of {options.seed}"), options.has_small_presence)
-        has_faults = options.has_faults and options.changes.get("fault_kinds") != DRAIN_KINDS
-        self.swarm = with_scripts(self.swarm, Random(f"scripts of {options.seed}"), has_faults)
-        own = Random(f"wait of {options.seed}")
-        self.swarm = replace(self.swarm, wait_s=own.choice(WAITS_S), has_administrator=own.random() < 0.25)
-        self.swarm = replace(self.swarm, has_small_steps=own.random() < 0.45 and self.swarm.turn_s <= 0.001)
-        has_apps = own.random() < 0.25 if options.has_added_apps is None else options.has_added_apps
-        self.swarm = replace(self.swarm, has_added_apps=has_apps, has_withdrawals=has_apps)
-        self.swarm = replace(self.swarm, lease_share=Random(f"leases of {options.seed}").choice(LEASE_SHARES))
-        self.swarm = with_cache(self.swarm, Random(f"cache of {options.seed}"))
-        is_slow = options.is_slow if has_faults else bool(options.is_slow)
-        self.swarm = with_slowness(self.swarm, Random(f"slowness of {options.seed}"), is_slow)
-        if options.crowd:
-            self.swarm = replace(self.swarm, crowd=options.crowd, workers=0)
-        self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]
+        self.swarm = _swarm_of(options)
         self.clock = Clock() if clock is None else clock
         self.era = ""  # what the names of clients begin with
         self.seen: dict[str, MessageId] = {}  # by channel: subscribers know of messages up to here

@@ -282,7 +282,7 @@ class World(SimCluster):
         if swarm.transactors:
             self.clients.append(ListingClient(self, "lister", Random(f"listings of {self.options.seed}")))
         if swarm.eviction != NO_EVICTION:
-            self.clients.append(CacheClient(self, "cache", Random(f"pages of {self.options.seed}")))
+            self.clients.append(CacheClient(self, "cache", Random(f"items of {self.options.seed}")))
         self.clients += collection_clients(self, Random(self.options.seed * 7 + 1))
         if swarm.stored_bytes and swarm.has_history_client:
             self.clients.append(HistoryClient(self, Random(self.options.seed * 11 + 1)))

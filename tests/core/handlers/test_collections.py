@@ -64,7 +64,7 @@ def test_info_counts_a_collection(kind, add, remove, read):
 
     empty = int(info("used_memory"))
     client.do(*commands_of("SELECT 2", *[add("k", at) for at in range(600)], "EXPIRE k 9"))
-    assert info("db2") == "keys=1,expires=1,avg_ttl=0"
+    assert info("db2") == "keys=1,expires=1,avg_ttl=9000"
     assert int(info("used_memory")) - empty == ask(client, "MEMORY USAGE k") > 600 * 48
     client.do(*commands_of(*[remove("k", at) for at in range(600)]))
     assert (info("db2"), int(info("used_memory"))) == (None, empty)

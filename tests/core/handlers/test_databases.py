@@ -46,7 +46,9 @@ def test_each_database_has_its_own_keys(node: FakeNode, client: FakeClient) -> N
     assert (ask(client, "DBSIZE"), ask(other, "DBSIZE"), ask(of_database(node, 2), "DBSIZE")) == (2, 2, 0)
     assert {ask(other, "RANDOMKEY") for _ in range(50)} == {b"k", b"only:one"}
     assert ask(of_database(node, 2), "RANDOMKEY") is None
-    assert b"db0:keys=2,expires=1,avg_ttl=0\r\ndb1:keys=2,expires=1,avg_ttl=0\r\n" in ask(client, "INFO keyspace")
+    assert b"db0:keys=2,expires=1,avg_ttl=100000\r\ndb1:keys=2,expires=1,avg_ttl=100000\r\n" in ask(
+        client, "INFO keyspace"
+    )
     assert (ask(other, "PERSIST only:one"), ask(other, "DEL k"), ask(client, "EXISTS k")) == (1, 1, 1)
     assert b"db1:keys=1,expires=0,avg_ttl=0\r\n" in ask(client, "INFO keyspace")
     assert b" db=1 " in ask(other, "CLIENT INFO")

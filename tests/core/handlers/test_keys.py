@@ -160,7 +160,7 @@ def test_trimming_by_nodes_uses_the_setting_of_the_node(node: FakeNode, client: 
     assert client.do(ConfigGet((b"stream-*",)))[:2] == [b"stream-node-max-entries", b"2"]
     assert error_text(client.do(ConfigSet(((b"no", b"1"),)))).startswith("ERR Unknown option or number of arguments")
     assert "can't set immutable config" in error_text(client.do(ConfigSet(((b"databases", b"1"),))))
-    assert "not support eviction" in error_text(client.do(ConfigSet(((b"maxmemory-policy", b"allkeys-lru"),))))
+    assert "set limits.retained" in error_text(client.do(ConfigSet(((b"maxmemory", b"1gb"),))))
     assert "duplicate parameter" in error_text(client.do(ConfigSet(((b"stream-node-max-entries", b"1"),) * 2)))
 
 
@@ -181,7 +181,7 @@ def test_a_fixed_setting_may_be_set_to_the_value_that_it_has(client: FakeClient)
     assert ask(client, "CONFIG SET maxmemory-policy NOEVICTION") == b"OK"
     assert ask(client, "CONFIG SET appendonly yes slowlog-max-len 7") == b"OK"
     assert ask(client, "CONFIG GET slowlog-max-len") == [b"slowlog-max-len", b"7"]
-    assert "immutable" in error_text(ask(client, "CONFIG SET maxmemory-policy allkeys-lru"))
+    assert "immutable" in error_text(ask(client, "CONFIG SET appendonly no"))
 
 
 # --- events -----------------------------------------------------------------------------------------------------------
@@ -345,7 +345,7 @@ def test_wait_counts_the_nodes_that_have_applied_as_much(make_node, node: FakeNo
 def test_info_tells_the_keys(node: FakeNode, client: FakeClient) -> None:
     assert b"db0" not in client.do(Info((b"keyspace",)))
     client.do(set_(b"a"), SetString(b"b", b"v", 1000))
-    assert b"db0:keys=2,expires=1,avg_ttl=0" in client.do(Info((b"keyspace",)))
+    assert b"db0:keys=2,expires=1,avg_ttl=1000" in client.do(Info((b"keyspace",)))
     assert 0 < client.do(Ttl(b"b", False)) <= 1000
     assert b"used_memory:%d\r\n" % sum(machine.store.memory_bytes for machine in node.machines) in client.do(
         Info((b"memory",))

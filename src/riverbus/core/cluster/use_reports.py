@@ -1,4 +1,4 @@
-"""Tells the other nodes which keys were read here, so that any leader evicts by the reads of the whole cluster.
+"""Reports to the other nodes which keys were read here, so that any leader evicts by the whole cluster's reads.
 
 A key is reported once in each period in which it is read. Under an LRU policy a period is a tick. Otherwise it is long,
 because only OBJECT IDLETIME asks. Reports are hints: they are in no log, and a lost one is not sent again.

@@ -402,7 +402,7 @@ class EvictionSection(Section):
     )
     patterns: Annotated[
         tuple[Annotated[str, Field(min_length=1, max_length=limits.SHORT_NAME_BYTES_MAX)], ...], _if_text(_parts)
-    ] = Field(default=(), description="evict only keys that match one of these globs: cache:*,page:*. Empty: all keys")
+    ] = Field(default=(), description="evict only keys that match one of these globs: cache:*,view:*. Empty: all keys")
 
 
 class Durable(Section):

@@ -72,7 +72,7 @@ def object_(space: BaseKeyspace, command: commands.Object, now_ms: int) -> Reply
 
 
 def idle_seconds(space: BaseKeyspace, key: Key, now_ms: int) -> int:
-    """Returns for how long a key has not been used. The crate appends to a stream without a look at its key."""
+    """Returns for how long a key has not been used. The crate appends to a stream without touching its key."""
     idle_s = int(space.uses.idle_s(key))
     channel = space.store.get(key.log_name) if isinstance(key, StreamKey) else None
     if channel is None or channel.last_ms > now_ms:
