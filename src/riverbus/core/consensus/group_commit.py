@@ -314,8 +314,7 @@ class ShardTurns:
         evictor = self._evictors[shard.number]
         if evictor.is_on and time_ms is not None and count and not self._drafters[shard.number].has_begun:
             count = evictor.admit(count, time_ms)
-            if not count:
-                self.dirty.add(shard.number)
+            if not count:  # the next applied entry, or the search for victims, asks for a turn
                 time_ms = None
         if time_ms is not None:
             if replica.has_scripts:

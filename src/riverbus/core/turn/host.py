@@ -21,6 +21,7 @@ from riverbus.core.cluster.membership_keeper import MembershipKeeper
 from riverbus.core.consensus.batch_numbers import RightsCheck, feed_of
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
+from riverbus.core.consensus.evictor import Evictor
 from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.latencies import Latencies
@@ -53,6 +54,7 @@ class Hosting(Protocol):
 
     # These are made from the shards, so they don't exist yet while the host opens those.
     drafters: list[Drafter]
+    evictors: list[Evictor]
     turns: ShardTurns
     mark: Callable[[int], None]
     intake: Intake
@@ -218,6 +220,8 @@ class ReplicaHost:
         if applied.size_bytes >= limits.LARGE_WRITE_BYTES:
             engine.turns.on_large_entry(shard)
         if shard.route.on_entry(index, shard.replica.applied_term):
+            engine.mark(shard.number)
+        if shard.replica.submitted and engine.evictors[shard.number].is_on:  # they may have waited for room
             engine.mark(shard.number)
         if shard.barriers.known:
             shard.barriers.on_applied()
