@@ -23,10 +23,10 @@ from tests.sim.sequence_mutants import DIRECTED_SEQUENCE_MUTANTS, later_commands
 def drafts_before_the_log_is_applied():
     advance = Drafter.advance
 
-    def hasty(drafter, time_ms):
+    def hasty(drafter, time_ms, count_max):
         replica = drafter._replica
         with patch.object(replica, "raft", Mock(hard_state=lambda: (0, 0, 0, replica.machine.applied_index, 0))):
-            return advance(drafter, time_ms)
+            return advance(drafter, time_ms, count_max)
 
     return patch.object(Drafter, "advance", hasty)
 
