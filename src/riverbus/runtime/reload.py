@@ -1,4 +1,4 @@
-"""Decides which settings a running node can change: users, apps, rules, limits, durable names and the log's level.
+"""Decides which settings a running node can change: users, apps, rules, limits, durable names, backups, the log.
 
 Other settings, such as addresses and the data directory, need a restart, and the node says so. If the new configuration
 has an error, the node changes nothing.
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from riverbus.runtime.config.config import Config, ConfigError, edge_problems, node_problems
 from riverbus.runtime.config.users import Section
 
-_SECTIONS = ("history", "channel", "user", "acl", "app", "durable", "eviction", "log")
+_SECTIONS = ("history", "channel", "user", "acl", "app", "durable", "eviction", "backup", "log")
 _FIXED_LIMITS = frozenset(("memory", "cache", "snapshot_log", "snapshot_age"))  # they need a restart
 
 

@@ -19,11 +19,11 @@ from pydantic import BaseModel, ValidationError
 
 from riverbus.runtime.config import apps, container
 from riverbus.runtime.config.apps import AppSection, with_variables
-from riverbus.runtime.config.sections import LAYERS
+from riverbus.runtime.config.sections import LAYERS, Backup
 from riverbus.runtime.config.sections import Config as Config
 from riverbus.runtime.config.units import Address, reached_text
 from riverbus.runtime.config.users import Section, User, read_acl_file
-from riverbus.runtime.config.variables import SECRET_FILES, resolved
+from riverbus.runtime.config.variables import BACKUP_PREFIX, SECRET_FILES, resolved
 from riverbus.text_files import read_text
 
 FLAGS = {  # the keys that flags of `riverbus serve` and `riverbus edge` set
@@ -57,6 +57,7 @@ listen operator_token proxies relative_to retained save secret_file sessions sha
 snapshot_log tls token user_bytes_per_second user_commands_per_second
 """
 _SETTING = re.compile(r"(?<![^\s(])([a-z]+(?:\.[a-z_]+)+)(?: \(--[a-z-]+\))?")  # in a text, perhaps with its flag
+_SECRETS_WITH_FILES = (("node", "secret"), ("gateway", "secret"), ("backup", "passphrase"), ("backup", "secret_key"))
 _LIKENESS = 0.8  # of a misspelt section and its name
 
 
@@ -220,6 +221,21 @@ def load(
     return config
 
 
+def load_backup(path: Path | None = None, environ: Mapping[str, str] | None = None) -> Backup:
+    """Reads only [backup], for a command that may run where no node could. Raises ConfigError."""
+    variables = os.environ if environ is None else environ
+    own = {name: value for name, value in variables.items() if name.startswith(BACKUP_PREFIX)}
+    layers: dict[str, Any] = {
+        "flags": {},
+        "environment": _from_environment(resolved(own)),
+        "file": {} if path is None else _from_file(path),
+        "defaults": {},
+    }
+    layers["file"] = {name: table for name, table in layers["file"].items() if name in ("node", "backup")}
+    _drop_overridden_secrets(layers)
+    return _validated(layers, path, {}).backup
+
+
 @contextmanager
 def _as_problem() -> Iterator[None]:
     try:
@@ -242,13 +258,13 @@ def _validated(layers: dict[str, Any], path: Path | None, app_variables: Mapping
 
 
 def _drop_overridden_secrets(layers: dict[str, Any]) -> None:
-    """Lets `secret` and `secret_file` override each other like one key. Raises ConfigError if a layer has both."""
-    keys = {"secret", "secret_file"}
-    for section in ("node", "gateway"):
+    """Lets a secret and its file override each other like one key. Raises ConfigError if a layer has both."""
+    for section, secret in _SECRETS_WITH_FILES:
+        keys = {secret, f"{secret}_file"}
         tables = [layers[layer].get(section) for layer in LAYERS]
         stating = [table for table in tables if isinstance(table, dict) and keys & table.keys()]
         if stating and keys <= stating[0].keys():
-            raise ConfigError([f"{section}.secret: {section}.secret_file is set too: keep one of them"])
+            raise ConfigError([f"{section}.{secret}: {section}.{secret}_file is set too: keep one of them"])
         for table in stating[1:]:
             for key in keys:
                 table.pop(key, None)
@@ -294,6 +310,8 @@ def _anchor_paths(tree: dict[str, Any], model: type[BaseModel], directory: Path)
             _anchor_paths(value, section, directory)
         elif isinstance(value, str) and field.annotation in (Path, Path | None):
             tree[name] = directory / value
+        elif isinstance(value, str) and (model, name) == (Backup, "to") and "://" not in value:
+            tree[name] = str(directory / value)
 
 
 def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from pathlib import Path
 from riverbus.messages.credentials import trim_password
 from riverbus.text_files import filled_lines, read_text
 
+BACKUP_PREFIX = "RIVERBUS_BACKUP_"  # an empty one of these is unset, also outside a container
 CONTAINER = "RIVERBUS_NODE_CONTAINER"
 LOGIN_USER = "RIVERBUS_USER"
 LOGIN_PASSWORD = "RIVERBUS_PASSWORD"
@@ -44,6 +45,7 @@ def resolved(environ: Mapping[str, str]) -> dict[str, str]:
     """
     drops_empty = is_container(environ)
     kept = {name: value for name, value in environ.items() if not (drops_empty and _is_unset(name, value))}
+    kept = {name: value for name, value in kept.items() if value or not name.startswith(BACKUP_PREFIX)}
     return kept | {name: secret for name in _SECRETS if (secret := secret_of(name, environ))}
 
 
