@@ -8,6 +8,7 @@ from typing import Any, get_args
 
 import msgspec
 
+from riverbus.console import backups
 from riverbus.console.facts import Facts, Machine
 from riverbus.console.headroom import Gauge, gauges
 from riverbus.console.signs import Fields, Severity
@@ -53,12 +54,13 @@ class Examined(msgspec.Struct, frozen=True):
     findings: list[Finding]
     nodes: list[str]
     silent: list[str]
+    backup_age_s: int | None = None  # of the last good backup, if one is known
 
 
 async def examined(about: About) -> Examined:
     """Asks all nodes for their facts, and returns doctor's findings. Raises what `about` raises."""
     facts = await facts_of(about)
-    return Examined(examine(facts), list(facts.machines), facts.silent)
+    return Examined(examine(facts), list(facts.machines), facts.silent, backups.age_s(facts))
 
 
 async def gauges_of(about: About) -> list[Gauge]:

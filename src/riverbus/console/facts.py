@@ -10,7 +10,7 @@ import msgspec
 
 from riverbus.core.local.groups import GroupReport
 from riverbus.core.model.budgets import Fill
-from riverbus.core.model.status import GatewayStatus, LostEdge
+from riverbus.core.model.status import BackupStatus, GatewayStatus, LostEdge
 from riverbus.core.sessions.clients import Busiest, ClientReport, GapReport
 
 
@@ -47,6 +47,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     python: str = ""
     is_optimised: bool = True  # was Python compiled with its optimisations?
     up_s: int = 0
+    clock: int = 0  # in Unix seconds
+    backup: BackupStatus = BackupStatus()
     processors: int = 1
     now: Pace = Pace()  # over some seconds
     minute: Pace = Pace()

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from riverbus.console import headroom, signs
+from riverbus.console import backups, headroom, signs
 from riverbus.console.facts import Facts
 from riverbus.console.signs import Alert, Fields, Trouble, Warned
 from riverbus.core.model.budgets import BUDGETS, LOOP_MINUTES, LOOP_REMEDIES, LOOP_WARNS_ABOVE, OF_CLUSTER, OR_DELETE
@@ -51,6 +51,8 @@ _GUIDE = "See docs/operate/growing.md"
 _WITH_OWN_ALERT = ("stored", "files")
 _REMEDIES = {name: budget.remedy for name, budget in BUDGETS.items() if name not in _WITH_OWN_ALERT}
 _LOOP_WORK = f"rate(riverbus_loop_work_seconds_total[{LOOP_MINUTES}m])"
+_GOOD_BACKUP = "max by (job) (riverbus_backup_success_timestamp_seconds)"
+_BACKUP_PERIOD = "min by (job) (riverbus_backup_period_seconds > 0)"
 _LOST = "|".join((WINDOW_PASSED, TOO_MANY_CURSORS))
 _GREEDY = "|".join((REPLIES_UNREAD, CLIENTS_MEMORY))
 
@@ -378,6 +380,32 @@ TABLE: tuple[Trouble | Alert, ...] = (
         "{cure}",
     ),
     Trouble(
+        "backup_failed",
+        backups.failed,
+        "a backup has failed at node {node}: {why}",
+        "{age}",
+        "mend the cause. A scheduled backup is tried again by itself, and at once after a reload",
+        alert=Alert(
+            "RiverbusBackupFailing",
+            f"riverbus_backup_failure_timestamp_seconds > on (job) group_left () {_GOOD_BACKUP}",
+            15,
+            "Backups fail at {{ $labels.instance }} ({{ $labels.reason }}).",
+        ),
+    ),
+    Trouble(
+        "backup_overdue",
+        backups.overdue,
+        "{age}, and one is due every {every}",
+        "if all disks are lost, so is everything that no backup has",
+        "see the nodes' logs for a backup that is still running, or take one now: riverbus backup run",
+        alert=Alert(
+            "RiverbusBackupOverdue",
+            f"time() - {_GOOD_BACKUP} > {_BACKUP_PERIOD} + {backups.LATE_S // 2}",
+            backups.LATE_S // 2 // 60,  # the other half, which is all that the first backup gets
+            "A scheduled backup is overdue.",
+        ),
+    ),
+    Trouble(
         "open_users",
         signs.each(signs.open_users),
         "other machines reach node {node}, and users need no password there ({count})",
@@ -620,7 +648,8 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Alert(
         "RiverbusNoBackup",
         # A node forgets its last backup when it starts, and Prometheus does not.
-        "time() - (max by (job) (max_over_time(riverbus_node_backup_timestamp_seconds[14d])) > 0) > 86400",
+        "time() - (max by (job) (max_over_time(riverbus_node_backup_timestamp_seconds[14d])) > 0) > 86400"
+        f" unless {_BACKUP_PERIOD}",
         120,  # a daily backup may take longer than the one before, and summer time makes one day longer
         "The last whole backup is {{ $value | humanizeDuration }} old.",
         "See why the job that takes backups fails, and take one now: `riverbus backup save FILE`.",

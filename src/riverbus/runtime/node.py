@@ -221,6 +221,8 @@ class Node(OperatedNode):
             await self._listen_for_web_clients()
         self._opened.callback(self._edges.close)
         await self._edges.start(cluster_id, self.certificates.get("gateway.tls"))
+        if self.engine is not None:
+            self._schedule_backups(cluster_id)
         self._on_listening()
         log.info("node started", node=config.node.id, resp=str(config.resp.listen), data=str(config.node.data))
 
@@ -370,6 +372,8 @@ class Node(OperatedNode):
         if self.pusher is not None:
             self.pusher.configure(apps_of(config.app, config.http.listen.is_loopback))
         self.engine.pusher.provider_keys.refresh()
+        if self._schedule is not None and not self.stopped.done():
+            self._schedule.configure(config.backup)
         self._on_reloaded(*reloaded)
         return reloaded
 

@@ -12,6 +12,8 @@ from abc import abstractmethod
 from collections.abc import AsyncGenerator, Collection, Mapping
 from contextlib import suppress
 
+import msgspec
+
 import riverbus
 from riverbus.console.facts import Machine
 from riverbus.console.reports import Pulse, add_reports, claim_of
@@ -32,6 +34,9 @@ from riverbus.runtime.admin.logs import WarningLog, Watch
 from riverbus.runtime.admin.machine import MachineWatch
 from riverbus.runtime.admin.members import Seen, members_of, upgrade_of
 from riverbus.runtime.admin.patrol import Patrol, RuleWatch, replicas_of
+from riverbus.runtime.backups.jobs import ChildJobs
+from riverbus.runtime.backups.record import Record
+from riverbus.runtime.backups.schedule import Schedule, Standing
 from riverbus.runtime.clients.sentinel import SentinelPort
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.restored import guards_of
@@ -60,6 +65,8 @@ class OperatedNode(Driver, Service):
         self._sentinel: SentinelPort | None = None
         self._noted_guards: tuple[str, ...] | None = None
         self._backup_at = 0  # in Unix seconds
+        self.backup_record = Record(config.node.data)
+        self._schedule: Schedule | None = None
         self._warnings = WarningLog(self.loop.time)
         self._watch = Watch(lambda: shutil.disk_usage(config.node.data).free)
         self._pulse = Pulse()
@@ -93,6 +100,24 @@ class OperatedNode(Driver, Service):
             self.turn, self.take, engine, self._snapshot_store, self.links.identity.cluster_id, guards_of(self.config)
         )
         return await backup.begin(self._on_backup)
+
+    def _schedule_backups(self, cluster_id: str) -> None:
+        engine = self.ready_engine()
+        jobs = ChildJobs(cluster_id, self.config.node.data, self.backup)
+        rank = sum(peer < engine.settings.node for peer in engine.members.peers)
+        schedule = self._schedule = Schedule(self.backup_record, jobs, self._backup_standings, rank)
+        self._opened.push_async_callback(schedule.close)
+        engine.registry.reports.add("backup", lambda _: schedule.standing)
+        self.backup_record.load()
+        schedule.configure(self.config.backup)
+
+    async def _backup_standings(self) -> dict[int, Standing]:
+        """Asks the other nodes for the report `backup`. Those of earlier releases have none."""
+        if (engine := self.engine) is None:  # it has failed, and the node is about to close
+            return {}
+        reports: list[NodeReport] = await self.turn.call(engine.registry.ask_all, "backup", {})
+        others = [each for each in reports if each.json and each.node != engine.settings.node]
+        return {each.node: msgspec.json.decode(each.json, type=Standing) for each in others}
 
     def _note_guards(self) -> None:
         """Writes down which settings keep strangers out, once no release that ignores the file can open the data."""
@@ -135,6 +160,7 @@ class OperatedNode(Driver, Service):
         status.cluster_id = None if self.links is None else self.links.identity.cluster_id
         status.reasons = self.unready()
         status.stalls, status.backup_at = self.stalls.count, self._backup_at
+        status.backup = self.backup_record.status
         status.learner_lag_s = self._lag_s()
         status.loop_work_s = engine.host.meter.totals()
         status.replicas_differ = REPLICAS in engine.noticed

@@ -88,7 +88,18 @@ function summary({ status }) {
     h('b', {}, rate(total('published'))), ' messages a second come in, ', h('b', {}, rate(total('delivered'))), ' go out to subscribers and readers.',
     takes !== null && [' A publish is acknowledged after ', h('b', {}, duration(takes)), '.'],
     history && [' History on disk takes ', h('b', {}, bytes(history.stored_bytes)), ` of ${bytes(history.stored_bytes_max)}.`],
+    lastBackup(status),
   ]
+}
+
+/** The age of the newest good backup that any node knows. The findings tell an operator why one has failed. */
+function lastBackup(status) {
+  const known = Object.values(status.nodes).flatMap((node) => node.backup ?? [])
+  const goodAt = Math.max(0, ...known.map((each) => each.good_at))
+  const failure = known.some((each) => each.failed_at > goodAt) && ' The last try has failed.'
+  if (!goodAt) return (failure || known.some((each) => each.every_s)) && [' No good backup is known.', failure]
+  const ageS = Math.max(1, Math.floor(Date.now() / 1000) - goodAt)
+  return [' The last good backup is ', h('b', {}, duration(ageS * 1000)), ' old.', failure]
 }
 
 const choice = (river, draw) => h('span', { class: 'choice', role: 'group', 'aria-label': 'What the chart shows' }, ['delivered', 'published'].map((name) =>

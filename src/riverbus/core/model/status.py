@@ -59,6 +59,17 @@ class CacheStatus(Struct):
     misses: int = 0
 
 
+class BackupStatus(Struct, frozen=True):
+    """The stored and verified backups that this node knows of. Times are in Unix seconds, and 0 is none."""
+
+    every_s: int = 0  # 0: this node has no schedule
+    scheduled_at: int = 0  # since when it has this one
+    good_at: int = 0  # when the newest good backup began
+    failed_at: int = 0  # of the last try, if that has failed
+    reason: str = ""  # one of a few words (runtime/backups/record.py)
+    why_failed: str = ""
+
+
 class HistoryStatus(Struct):
     """The history on disk of all shards together. The first four are replicated."""
 
@@ -256,6 +267,7 @@ class Status(BasicStatus):
     budgets: dict[str, Fill] = {}  # by name (budgets.py). Of a node and its workers, the fullest counts
     loop_work_s: dict[str, float] = {}  # by part: the loop's time for work that grows with the load
     cache: CacheStatus = field(default_factory=CacheStatus)
+    backup: BackupStatus = BackupStatus()
 
     @property
     def has_home(self) -> bool:

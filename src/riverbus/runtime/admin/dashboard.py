@@ -105,6 +105,7 @@ ROWS: dict[str, Sequence[Row]] = {
     "Apps": metrics.APPS,
     "Shards": metrics.SHARDS,
     "History on disk": metrics.HISTORY,
+    "Backups": (*metrics.BACKUPS, metrics.BACKUP_FAILURE),
     "Log": metrics.LOG,
 }
 

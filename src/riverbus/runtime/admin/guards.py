@@ -98,7 +98,8 @@ def _cleaned(value: Any) -> Any:
     if isinstance(value, list):
         return [_cleaned(each) for each in value]
     if isinstance(value, dict):
-        return {name: _cleaned(each) for name, each in (value | _warnings_in(value)).items()}
+        withheld = {"why_failed": WITHHELD} if value.get("why_failed") else {}  # it may name a bucket or a key's id
+        return {name: _cleaned(each) for name, each in (value | _warnings_in(value) | withheld).items()}
     return value
 
 

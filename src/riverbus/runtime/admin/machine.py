@@ -101,6 +101,8 @@ class MachineWatch:
             python=platform.python_version(),
             is_optimised=is_optimised(sysconfig.get_config_var("CONFIG_ARGS") or "", sys.version),
             up_s=int(now - self._started_at),
+            clock=int(time.time()),
+            backup=status.backup,
             processors=os.cpu_count() or 1,
             now=self._pace(_NOW_S),
             minute=self._pace(_MINUTE_S),

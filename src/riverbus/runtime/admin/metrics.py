@@ -61,6 +61,13 @@ NODE = (
         1e-3,
     ),
 )
+BACKUPS = (
+    Row("good_at", "riverbus_backup_success_timestamp_seconds", "when the last good backup began; 0 if none is known"),
+    Row("every_s", "riverbus_backup_period_seconds", "backup.every; 0 if this node has no schedule"),
+)
+BACKUP_FAILURE = Row(
+    "failed_at", "riverbus_backup_failure_timestamp_seconds", "when the last try failed; 0 if it did not", label="reason"
+)
 LEARNER = (
     Row("learner_lag_s", "riverbus_learner_lag_seconds", "at a learner: it has all acknowledged writes that are older"),
 )
@@ -295,6 +302,8 @@ def _of_node(status: BasicStatus) -> Iterable[Metric]:
     if isinstance(status, Status):
         yield from _families(SHARDS, {str(shard.shard): shard for shard in status.shards}, "shard")
         yield from _families(GATEWAYS, {"": status.gateways})
+        yield from _families(BACKUPS, {"": status.backup})
+        yield from _family(BACKUP_FAILURE, {status.backup.reason: status.backup.failed_at}, BACKUP_FAILURE.label)
         yield from _families(CACHE, {"": status.cache})
         yield from _families(HISTORY, {"": status.history})
         yield from _families(LOG, {"": status.log})

@@ -31,6 +31,7 @@ from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
 from riverbus.runtime.admin.refusal import Refusal, refusing
 from riverbus.runtime.asgi import LongResponse
+from riverbus.runtime.backups.record import BackupFailed
 from riverbus.runtime.config.config import ConfigError
 from riverbus.wire.content import unread_encoding
 from riverbus.wire.redis.parsing import CommandError, checked_channel, writable_key
@@ -119,6 +120,21 @@ async def _backup(node: OperatedNode, given: Given) -> object:
         return LongResponse(await node.backup(), media_type="application/octet-stream")
     except NotAccepted as error:
         raise Refusal(no_majority(node.members()) or str(error), status=503) from None
+
+
+async def _note_backup(node: OperatedNode, given: Given) -> object:
+    """Notes the result of `riverbus backup run`: when its good backup began, or why it has failed."""
+    record = node.backup_record
+    match given:
+        case {"failure": str(text)} if text:
+            record.note_failure(BackupFailed("command", text))
+        case {"begun_ms": int(begun_ms)} if record.is_plausible(begun_ms // 1000):
+            if record.status.reason == "command":  # the schedule may have other settings, which still fail
+                record.clear_failure()
+            await record.note_good(begun_ms // 1000)
+        case _:
+            raise Refusal(f"the result must have a past time as begun_ms, or a text as failure, got {given}", status=400)
+    return record.status
 
 
 def query(
@@ -212,6 +228,7 @@ _CLAIM = ("stream", "database", "group", "id", "consumer")
 OPERATIONS = (
     Operation("POST", "/reload", _reload),
     Operation("GET", "/backup", _backup),
+    Operation("POST", "/backup/result", _note_backup, takes=("begun_ms", "failure")),
     Operation("GET", "/members", _members, needs_operator=False),
     Operation("POST", "/members/{change}", _change_members, takes=("nodes", "learner", "end")),
     Operation("POST", "/shards/{shard}/leader", _change_members, takes=("node",)),

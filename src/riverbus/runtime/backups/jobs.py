@@ -1,0 +1,125 @@
+"""Lists and stores backups by a child process (process.py), so that the node's loop and memory bear none of it.
+
+The child's standard input has a pickled `Job`, with the secrets, and then the backup. Its output is an `Outcome`.
+If the node dies, that input ends early, and the child stores nothing. The child is started by `subprocess`, because
+uvloop would fork, which holds the loop for as long as it takes to copy the node's page tables.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import socket
+import subprocess
+import sys
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from riverbus import limits
+from riverbus.messages import BusError
+from riverbus.runtime.backups.record import BackupFailed, Reason
+from riverbus.runtime.config.sections import Backup
+
+PROGRAM = (sys.executable, "-P", "-m", "riverbus.runtime.backups.process")
+_EXIT_S = 3.0  # for a child to remove what it has half written
+
+Content = AsyncGenerator[bytes, None]
+
+
+class Job(NamedTuple):
+    settings: Backup
+    cluster_id: str
+    data: Path  # the node's directory
+    stores: bool  # otherwise it lists
+
+
+class Outcome(msgspec.Struct):
+    times: list[int] = []  # when the listed backups began, or the stored one, in Unix seconds
+    failure: tuple[Reason, str] | None = None
+
+
+@dataclass(eq=False)
+class ChildJobs:
+    """The `Jobs` of schedule.py. A cancelled call ends its child before it returns."""
+
+    _cluster_id: str
+    _data: Path
+    _begin_backup: Callable[[], Awaitable[Content]]
+
+    async def times(self, settings: Backup) -> list[int]:
+        return await _carry_out(Job(settings, self._cluster_id, self._data, stores=False), None)
+
+    async def store(self, settings: Backup) -> int:
+        try:
+            async with aclosing(await self._begin_backup()) as content:
+                [begun_at] = await _carry_out(Job(settings, self._cluster_id, self._data, stores=True), content)
+        except BusError as error:
+            raise BackupFailed("node", f"the node can't make a backup now: {error}") from None
+        return begun_at
+
+
+async def _carry_out(job: Job, content: Content | None) -> list[int]:
+    """Runs a child to its end, and returns the times of its outcome. Raises BackupFailed."""
+    try:
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            process = subprocess.Popen(  # noqa: ASYNC220 - see the header
+                PROGRAM, stdin=theirs.fileno(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True
+            )
+            theirs.close()
+            output, errors = await _attend(process, ours, job, content)
+    except TimeoutError:
+        work = "storing a backup in" if job.stores else "listing"
+        raise BackupFailed("timeout", f"{work} {job.settings.to} has stalled, and was ended") from None
+    except OSError as error:
+        raise BackupFailed("process", f"the backup's process can't run: {error}") from None
+    try:
+        outcome = msgspec.json.decode(output, type=Outcome)
+    except msgspec.DecodeError:
+        raise BackupFailed("process", _why_ended(process.returncode, errors)) from None
+    if outcome.failure is not None:
+        raise BackupFailed(*outcome.failure)
+    return outcome.times
+
+
+async def _attend(
+    process: subprocess.Popen[bytes], feed: socket.socket, job: Job, content: Content | None
+) -> tuple[bytes, bytes]:
+    """Feeds a child, and returns its output and errors. Raises TimeoutError. In any case the child is ended."""
+    loop = asyncio.get_running_loop()
+    ended = loop.run_in_executor(None, process.communicate)
+    feed.setblocking(False)
+    try:
+        async with asyncio.timeout(limits.BACKUP_LIST_S) as timeout:
+            with suppress(ConnectionError), feed:  # the child has given up, and its outcome says why
+                await loop.sock_sendall(feed, pickle.dumps(job))
+                if content is not None:
+                    await _send(content, feed, timeout)
+            return await asyncio.shield(ended)
+    finally:
+        for end in (process.terminate, process.kill):
+            if not ended.done():
+                end()
+                await asyncio.wait([ended], timeout=_EXIT_S)
+
+
+async def _send(content: Content, feed: socket.socket, timeout: asyncio.Timeout) -> None:
+    """Sends a backup. Each part puts the timeout off, and the end leaves the time to verify all of them."""
+    loop, size = asyncio.get_running_loop(), 0
+    timeout.reschedule(loop.time() + limits.BACKUP_STALL_S)
+    async for data in content:
+        await loop.sock_sendall(feed, data)
+        size += len(data)
+        timeout.reschedule(loop.time() + limits.BACKUP_STALL_S)
+    timeout.reschedule(loop.time() + limits.BACKUP_STALL_S + size / limits.BACKUP_VERIFY_BYTES_PER_S_MIN)
+
+
+def _why_ended(code: int, errors: bytes) -> str:
+    how = f"by signal {-code}" if code < 0 else f"with exit code {code}"
+    last_line = errors.decode(errors="replace").strip().splitlines()[-1:]
+    return ": ".join([f"the backup's process has ended {how}", *last_line])
