@@ -465,6 +465,15 @@ BACKUP_STALL_S = 600.0  # a reader that takes nothing for so long loses its back
 SALVAGE_LOSSES_MAX = 10_000  # channels of a shard whose lost ids a salvage lists; it counts the others
 SALVAGE_RESIDENT_BYTES = 32 * MIB  # of disk channels, while a salvage replays a log; then they are flushed
 BACKUP_BYTES_PER_S = 50 * MIB  # what a node sends of a backup: half of the disks' speed is left to those who publish
+BACKUP_DISK_PART = 4  # backups take this part of a node's disk: history has a third, and as much for its dead messages
+BACKUP_MARGIN_BYTES_MAX = GIB  # a folder leaves an eighth of its disk free, up to this: with less a node slows writes
+BACKUP_TURN_WAIT_S = 300.0  # for another run in the same folder; less than BACKUP_STALL_S
+S3_PART_BYTES = 16 * MIB  # held in memory for a retry; S3 wants at least 5 MiB
+S3_PARTS_MAX = 10_000  # of one upload: S3's own limit
+S3_TIMEOUT_S = 60.0  # of silence within a transfer
+S3_ATTEMPTS = 5  # of each request: one lost part should not cost a whole backup
+S3_LIST_TIMEOUT_S = 5.0  # of silence within a listing, which is the first to meet a dead endpoint
+S3_LIST_ATTEMPTS = 3  # so that is reported within 20 s
 SNAPSHOT_SYNC_BYTES = 1 * MIB  # written between two fdatasyncs: the log's own wait behind one of them
 SNAPSHOT_BACKLOG_BYTES_MAX = 8 * MIB  # fetched and not yet written; then the socket is not read
 

@@ -1,0 +1,88 @@
+"""Finds the backup that `restore --newest` means, where several clusters have used one destination.
+
+Time can't decide: a server that starts empty after a loss has the newest backup of all. So a restore leaves a note with
+the new cluster, the old one, and the number of the old one's newest backup. Once the new cluster has a good backup, it
+*succeeds* the old one, unless that has made another since. If more than one cluster is left, the operator must choose.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from contextlib import closing, suppress
+
+from riverbus.backups.catalog import Backup, backups_in
+from riverbus.backups.destination import Destination
+from riverbus.backups.packing import Joined
+from riverbus.backups.settings import BackupError
+from riverbus.core.state.backup import BackupReader, BadBackup
+
+_NOTE = re.compile(r"(?P<child>[0-9a-f]{32})\.restored-from-(?P<parent>[0-9a-f]{32})-(?P<number>\d+)")
+
+
+class SeveralClusters(BackupError):
+    """The operator must choose. `choices` has a line about each cluster."""
+
+    def __init__(self, place: str, choices: list[str]) -> None:
+        super().__init__(f"{place} has backups of several clusters: choose one with --cluster ID")
+        self.choices = choices
+
+
+def note_restore(destination: Destination, parent: str, child: str) -> None:
+    """Records that `child` was restored from `parent`, if that has good backups here. Raises OSError."""
+    if last := _newest_good(destination.sizes()).get(parent):
+        destination.mark(f"{child}.restored-from-{parent}-{last.number}")
+
+
+def newest(destination: Destination, cluster: str = "") -> Backup:
+    """Returns the newest good backup of the cluster whose id begins so, or of the only one without a successor.
+
+    Raises SeveralClusters, OSError.
+    """
+    sizes = destination.sizes()
+    good = _newest_good(sizes)
+    doubts: dict[str, str] = {}
+    if cluster:
+        candidates = [backup for backup in good.values() if backup.cluster.startswith(cluster)]
+    else:
+        notes = {note["child"]: note for note in map(_NOTE.fullmatch, sizes) if note}
+        succeeded = _succeeded(good, notes)
+        candidates = [backup for backup in good.values() if backup.cluster not in succeeded]
+        known = {*good, *notes, *succeeded}
+        doubts = {owner: name for owner, name in _owners(destination, sizes) if owner not in known}
+    if not candidates:
+        whose = f" of cluster {cluster}" if cluster else ""
+        hint = f": restore a file by its name, such as {max(doubts.values())}" if doubts else ""
+        raise BackupError(f"{destination.place()} has no verified backup{whose}{hint}")
+    if len(candidates) > 1 or doubts:
+        choices = [f"{each.cluster}: backup {each.number}, {each.begun}, {each.bytes:,} bytes" for each in candidates]
+        choices += [f"{owner}: none is verified, but you can restore the file {name}" for owner, name in doubts.items()]
+        raise SeveralClusters(destination.place(), choices)
+    return candidates[0]
+
+
+def _newest_good(sizes: Mapping[str, int]) -> dict[str, Backup]:
+    return {backup.cluster: backup for backup in backups_in(sizes) if backup.is_good}
+
+
+def _succeeded(good: Mapping[str, Backup], notes: Mapping[str, re.Match[str]]) -> set[str]:
+    """Returns the clusters that have a successor, also through clusters whose backups were deleted."""
+    succeeded = set()
+    unvisited = dict(notes)
+    for cluster in good:
+        while note := unvisited.pop(cluster, None):
+            cluster = note["parent"]
+            has_gone_on = cluster in good and good[cluster].number > int(note["number"])
+            if not has_gone_on:
+                succeeded.add(cluster)
+    return succeeded
+
+
+def _owners(destination: Destination, sizes: Mapping[str, int]) -> Iterable[tuple[str, str]]:
+    """Yields the cluster and the name of each backup, also of those from `backup save`."""
+    for name in sorted(sizes):
+        if name.endswith(".backup"):
+            with suppress(BadBackup), closing(destination.read(name)) as chunks:
+                yield BackupReader(Joined(chunks)).header.cluster, name
+    for backup in backups_in(sizes):
+        yield backup.cluster, backup.name

@@ -1,0 +1,30 @@
+"""Where backups go and how long they stay, and the error of this package."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from riverbus.limits import DISK_RESERVE_BYTES
+
+DAY_MS = 86_400_000
+S3_SCHEME = "s3://"
+
+
+class BackupError(OSError):
+    """Why a backup can't be stored or read. The text is for the operator, and holds no secret."""
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The section `[backup]` with its files read, and what a folder must know about the node."""
+
+    to: str
+    every_ms: int = DAY_MS
+    keep_ms: int = 14 * DAY_MS
+    room_bytes: int = 0  # 0: the destination chooses
+    passphrase: str = field(default="", repr=False)
+    endpoint: str = ""
+    region: str = ""
+    access_key: str = field(default="", repr=False)
+    secret_key: str = field(default="", repr=False)
+    node_bytes: int = DISK_RESERVE_BYTES  # the free space that a node needs on the folder's file system; 0: none is there

@@ -1,0 +1,126 @@
+"""Stores one backup: packs and writes it, reads it back, marks it as good, and only then expires older ones."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from itertools import chain
+
+from xxhash import xxh3_128
+
+from riverbus.backups import retention
+from riverbus.backups.catalog import GOOD_SUFFIX, Backup, backups_in, new_backup
+from riverbus.backups.destination import Destination
+from riverbus.backups.folder import Folder
+from riverbus.backups.packing import Joined, chunks_of, packed, unpacked
+from riverbus.backups.settings import S3_SCHEME, BackupError, Settings
+from riverbus.core.state.backup import BackupReader, BadBackup, Readable
+from riverbus.limits import KIB
+
+_HEAD_BYTES = 64 * KIB  # far more than a backup's header
+
+
+@dataclass
+class Stored:
+    """A good backup, and what followed it."""
+
+    backup: Backup
+    plain_bytes: int
+    expired: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+
+class _Tally:
+    """The size and the digest of the bytes that pass through."""
+
+    def __init__(self) -> None:
+        self.bytes = 0
+        self.hash = xxh3_128()
+
+    def of(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        for chunk in chunks:
+            self.bytes += len(chunk)
+            self.hash.update(chunk)
+            yield chunk
+
+
+def opened(settings: Settings) -> closing[Destination]:
+    """Returns the destination, for a `with` block. Raises BackupError."""
+    if settings.to.startswith(S3_SCHEME):
+        from riverbus.backups.bucket import Bucket  # a folder does not pay for botocore
+
+        return closing(Bucket(settings))
+    scheme, is_url, _ = settings.to.partition("://")
+    if is_url:
+        raise BackupError(f"the destination must be a folder or s3://BUCKET/PREFIX, got a URL of {scheme}://")
+    return closing(Folder(settings))
+
+
+def store(destination: Destination, settings: Settings, source: Readable) -> Stored:
+    """Stores the plain backup that `source` gives, in a prepared destination. Raises BadBackup, OSError."""
+    plain = Joined(chunks_of(source))
+    head = plain.read(_HEAD_BYTES)
+    header = BackupReader(Joined([head])).header
+    with destination.turn_of(header.cluster):
+        earlier = backups_in(destination.sizes(), header.cluster)
+        number = earlier[-1].number + 1 if earlier else 1
+        backup = new_backup(header.cluster, number, header.begun_ms, bool(settings.passphrase))
+        chunks = packed(chain([head], chunks_of(plain)), settings.passphrase)
+        room_bytes = settings.room_bytes or destination.automatic_room()
+        written = _Tally()
+        destination.write(backup, written.of(_within(room_bytes, chunks)), header.disk_bytes or 0)
+        try:
+            plain_bytes = _read_back(destination, backup, settings.passphrase, written)
+        except BaseException:
+            with suppress(OSError):  # then it expires in its turn
+                destination.delete(backup.name)
+            raise
+        destination.mark(backup.name + GOOD_SUFFIX)
+        stored = Stored(backup._replace(bytes=written.bytes, is_good=True), plain_bytes)
+        try:
+            _expire(destination, settings, earlier, stored)
+            destination.abort_uploads_before(backup)
+        except OSError as error:  # the backup is good all the same, as with keys that may not delete
+            stored.warnings.append(str(error))
+        return stored
+
+
+def _within(room_bytes: float, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    size = 0
+    for chunk in chunks:
+        size += len(chunk)
+        if size > room_bytes:
+            raise BackupError(f"a backup must fit in backup.room, which is {room_bytes:,} bytes: this one is larger")
+        yield chunk
+
+
+def _read_back(destination: Destination, backup: Backup, passphrase: str, written: _Tally) -> int:
+    """Unpacks what was stored, checks all its checksums, and returns its plain size. It builds no state."""
+    read = _Tally()
+    with closing(destination.read(backup.name)) as chunks:
+        reader = BackupReader(unpacked(read.of(chunks), passphrase))
+        for _, slices in reader.sections():
+            for _slice in slices:
+                pass
+    if read.hash.digest() != written.hash.digest():
+        raise BadBackup(f"{destination.place(backup.name)} is damaged: it differs from what was written")
+    return reader.bytes
+
+
+def _expire(destination: Destination, settings: Settings, earlier: list[Backup], stored: Stored) -> None:
+    """Deletes the cluster's backups that are too old or have no room. Records all of `earlier` that have gone."""
+    cluster = stored.backup.cluster
+    everything = backups_in(destination.sizes())
+    own = [backup for backup in everything if backup.cluster == cluster]
+    others_bytes = sum(backup.bytes for backup in everything if backup.cluster != cluster)
+    room_bytes = settings.room_bytes or destination.automatic_room() - others_bytes
+    old = retention.too_old(own, settings.keep_ms, settings.every_ms)
+    crowded = retention.beyond_room(own[len(old) :], room_bytes)
+    gone_while_writing = sorted({backup.name for backup in earlier} - {backup.name for backup in own})
+    stored.expired += gone_while_writing
+    for backup in old + crowded:
+        destination.remove(backup)
+        stored.expired.append(backup.name)
+    if early := len(crowded) + len(gone_while_writing):
+        stored.warnings.append(f"{destination.place()} has no room for all backups of backup.keep: {early} went early")
