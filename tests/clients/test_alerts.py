@@ -26,7 +26,9 @@ Series = dict[str, str]  # a series, and its values, one a minute
 MINUTES = 60
 AT = '{job="riverbus", instance="a"'
 BACKUP = "riverbus_node_backup_timestamp_seconds"
-BEGINS = {"RiverbusNoBackup": 1440}  # minutes until what is planted is a trouble
+GOOD_BACKUP = f"riverbus_backup_success_timestamp_seconds{AT}}}"
+BACKUP_PERIOD = f"riverbus_backup_period_seconds{AT}}}"
+BEGINS = {"RiverbusNoBackup": 1440, "RiverbusBackupOverdue": 70}  # minutes until what is planted is a trouble
 ABOUT_SPEED = ("RiverbusSlowDisk", "RiverbusLoopHeld", "RiverbusSlowPublishes")
 
 # Of a healthy cluster that no backend asks, and that runs no scripts.
@@ -96,6 +98,11 @@ PLANTED: dict[str, Series] = {
         f'riverbus_cluster_info{AT}, id="new"}}': "_x30 1x30",
     },
     "RiverbusNoBackup": {f"{BACKUP}{AT}}}": "0 60x10 0x1600"},  # the node was started again after its backup
+    "RiverbusBackupFailing": {
+        f'riverbus_backup_failure_timestamp_seconds{AT}, reason="storing"}}': "90x60",
+        GOOD_BACKUP: "60x60",
+    },
+    "RiverbusBackupOverdue": {GOOD_BACKUP: "1x150", BACKUP_PERIOD: "600x150"},
     "RiverbusVersionsDiffer": {
         f'riverbus_build_info{AT}, version="1"}}': "1x1500",
         'riverbus_build_info{job="riverbus", instance="b", version="2"}': "1x1500",
@@ -160,6 +167,11 @@ def test_no_backup_is_missed_if_there_never_was_one_or_another_node_served_it(tm
     other = {f'{BACKUP}{{job="riverbus", instance="b"}}': "0x1000 60000x600"}
     cases = {f"{BACKUP}{AT}}}": "0x1600"}, PLANTED["RiverbusNoBackup"] | other
     check(tmp_path, *(story(series, {"ALERTS": None}, 1600) for series in cases))
+
+
+def test_a_weekly_backup_is_not_missed_after_a_day(tmp_path: Path) -> None:
+    weekly = PLANTED["RiverbusNoBackup"] | {GOOD_BACKUP: "60x1600", BACKUP_PERIOD: "604800x1600"}
+    check(tmp_path, story(weekly, {"ALERTS": None}, 1600))
 
 
 def test_a_cluster_is_not_down_while_one_node_reports(tmp_path: Path) -> None:

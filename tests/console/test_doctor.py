@@ -13,7 +13,7 @@ from riverbus.console.signs import APP_RULE, CHANGE, REPLICAS, UPGRADE
 from riverbus.console.troubles import TROUBLES
 from riverbus.core.model.budgets import Fill
 from riverbus.core.model.rules import ChannelRule
-from riverbus.core.model.status import GatewayStatus, LostEdge
+from riverbus.core.model.status import BackupStatus, GatewayStatus, LostEdge
 from riverbus.core.pusher.added import UNSERVED_APPS
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
 from riverbus.core.sessions.clients import GapReport, Lateness
@@ -109,6 +109,8 @@ PLANTED = {
     "rule_misses_app": (with_node("1", warnings={APP_RULE: "it misses 1:a: add a copy"}), "it misses 1:a"),
     "unserved_apps": (with_node("1", warnings={UNSERVED_APPS: "app 1 collides: give it another id"}), "app 1 collides"),
     "failing_jwks": (with_node("1", warnings={FAILING_JWKS: "no keys for app 1: check it"}), "no keys for app 1"),
+    "backup_failed": (with_node("2", backup=BackupStatus(60, failed_at=9, why_failed="no bucket")), "2: no bucket"),
+    "backup_overdue": (with_node("2", clock=97_201, backup=BackupStatus(86_400, good_at=1)), "is 27 h old"),
     "open_users": (with_node("1", open_users=1), "other machines reach node 1, and users need no password there (1)"),
     "certificate": (
         with_node("2", certificates={"peer.tls.cert": 20 * DAY_S}),
@@ -174,6 +176,9 @@ def test_a_planted_trouble_is_named_with_its_cure_and_nothing_else(name: str) ->
         with_node("1", leads_least=5, is_to_lead=False),
         change(HEALTHY, groups=[change(GROUP, waits_s=3000.0)]),  # its consumers are slow, but there
         with_node("3", disk_full_s=2 * DAY_S),
+        with_node("1", clock=90_000, backup=BackupStatus(86_400, good_at=1)),  # the next one is on its way
+        with_node("1", clock=90_000, backup=BackupStatus(86_400, scheduled_at=89_000)),  # the first one is
+        with_node("1", clock=900_000, backup=BackupStatus(good_at=9, failed_at=5, reason="command")),
     ],
 )
 def test_what_is_harmless_or_passes_is_not_named(facts: Facts) -> None:

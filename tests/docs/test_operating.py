@@ -123,10 +123,9 @@ class Operator:
     def back_up(self):
         first = self.at[1]
         assert "a whole backup" in first.run(block("backup", "backup verify"))
-        first.run("touch --date '16 days ago' /backups/old.backup\ntouch --date '13 days ago' /backups/young.backup")
-        nightly = block("backup", "* * *").split(maxsplit=6)[6]
-        first.run(nightly.replace("\\%", "%"))
-        assert re.fullmatch(r"[\d-]+\.backup\nyoung\.backup\n", first.run("ls /backups"))
+        run, listing = commands(block("backup", "backup run"))
+        first.run(run.line)
+        assert ".backup.zst" in first.run(listing.line)
 
     def salvage(self):
         self.lose_disk(1)
@@ -143,7 +142,7 @@ class Operator:
     def restore(self):
         first = self.at[1]
         first.write("riverbus.toml", self.config)
-        printed = first.run(inline("backup", "riverbus restore"))
+        printed = first.run(inline("backup", "riverbus restore friday"))
         first.start(re.search(r"riverbus serve .*", printed)[0])
         first.wait_until_ready()
         assert "hello\n" in first.run("riverbus log chat --url redis://:secret@127.0.0.1:6380")

@@ -10,7 +10,7 @@ from tests.kit import launcher
 from tests.kit.cluster import make_cluster, supervised, until
 from tests.kit.deadlines import deadline
 from tests.kit.processes import PROGRAM, environment
-from tests.kit.s3_server import SECRET_KEY, s3_server
+from tests.kit.s3 import SECRET_KEY, s3_server
 
 pytestmark = pytest.mark.full
 

@@ -1,4 +1,4 @@
-"""Lists and stores backups by a child process (process.py), so that the node's loop and memory bear none of it.
+"""Lists and stores backups by a child process (cli/backup_process.py), which spares the node's loop and memory.
 
 The child's standard input has a pickled `Job`, with the secrets, and then the backup. Its output is an `Outcome`.
 If the node dies, that input ends early, and the child stores nothing. The child is started by `subprocess`, because
@@ -19,13 +19,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+import structlog
 
 from riverbus import limits
+from riverbus.core.model.status import BasicStatus
 from riverbus.messages import BusError
 from riverbus.runtime.backups.record import BackupFailed, Reason
 from riverbus.runtime.config.sections import Backup
 
-PROGRAM = (sys.executable, "-P", "-m", "riverbus.runtime.backups.process")
+log = structlog.get_logger("riverbus.backup")
+
+PROGRAM = (sys.executable, "-P", "-m", "riverbus.cli.backup_process")
 _EXIT_S = 3.0  # for a child to remove what it has half written
 
 Content = AsyncGenerator[bytes, None]
@@ -36,11 +40,13 @@ class Job(NamedTuple):
     cluster_id: str
     data: Path  # the node's directory
     stores: bool  # otherwise it lists
+    status: BasicStatus | None = None  # tells how much room a folder must leave the node
 
 
 class Outcome(msgspec.Struct):
     times: list[int] = []  # when the listed backups began, or the stored one, in Unix seconds
     failure: tuple[Reason, str] | None = None
+    warnings: list[str] = []
 
 
 @dataclass(eq=False)
@@ -50,6 +56,7 @@ class ChildJobs:
     _cluster_id: str
     _data: Path
     _begin_backup: Callable[[], Awaitable[Content]]
+    _status: Callable[[], BasicStatus]
 
     async def times(self, settings: Backup) -> list[int]:
         return await _carry_out(Job(settings, self._cluster_id, self._data, stores=False), None)
@@ -57,7 +64,8 @@ class ChildJobs:
     async def store(self, settings: Backup) -> int:
         try:
             async with aclosing(await self._begin_backup()) as content:
-                [begun_at] = await _carry_out(Job(settings, self._cluster_id, self._data, stores=True), content)
+                job = Job(settings, self._cluster_id, self._data, stores=True, status=self._status())
+                [begun_at] = await _carry_out(job, content)
         except BusError as error:
             raise BackupFailed("node", f"the node can't make a backup now: {error}") from None
         return begun_at
@@ -84,6 +92,8 @@ async def _carry_out(job: Job, content: Content | None) -> list[int]:
         raise BackupFailed("process", _why_ended(process.returncode, errors)) from None
     if outcome.failure is not None:
         raise BackupFailed(*outcome.failure)
+    for warning in outcome.warnings:
+        log.warning("older backups are not kept as configured", reason=warning)
     return outcome.times
 
 
