@@ -38,7 +38,7 @@ def running(monkeypatch, script, size=4 * limits.MIB, sent=None):
         return content()
 
     monkeypatch.setattr(jobs, "PROGRAM", ("sh", "-c", script))
-    return jobs.ChildJobs("cluster", Path("unused"), begin, lambda: None)
+    return jobs.ChildJobs("cluster", Path("unused"), begin)
 
 
 @pytest.mark.parametrize(("job", "size"), [("times", 0), ("store", 1), ("store", 4 * limits.MIB)])
@@ -80,5 +80,5 @@ async def test_a_node_without_a_majority_starts_no_child(children):
         raise NotAccepted("no leader")
 
     with pytest.raises(BackupFailed, match="no leader"):
-        await jobs.ChildJobs("cluster", Path("unused"), refuse, lambda: None).store(SETTINGS)
+        await jobs.ChildJobs("cluster", Path("unused"), refuse).store(SETTINGS)
     assert children == []

@@ -22,7 +22,6 @@ import msgspec
 import structlog
 
 from riverbus import limits
-from riverbus.core.model.status import BasicStatus
 from riverbus.messages import BusError
 from riverbus.runtime.backups.record import BackupFailed, Reason
 from riverbus.runtime.config.sections import Backup
@@ -40,7 +39,6 @@ class Job(NamedTuple):
     cluster_id: str
     data: Path  # the node's directory
     stores: bool  # otherwise it lists
-    status: BasicStatus | None = None  # tells how much room a folder must leave the node
 
 
 class Outcome(msgspec.Struct):
@@ -56,7 +54,6 @@ class ChildJobs:
     _cluster_id: str
     _data: Path
     _begin_backup: Callable[[], Awaitable[Content]]
-    _status: Callable[[], BasicStatus]
 
     async def times(self, settings: Backup) -> list[int]:
         return await _carry_out(Job(settings, self._cluster_id, self._data, stores=False), None)
@@ -64,7 +61,7 @@ class ChildJobs:
     async def store(self, settings: Backup) -> int:
         try:
             async with aclosing(await self._begin_backup()) as content:
-                job = Job(settings, self._cluster_id, self._data, stores=True, status=self._status())
+                job = Job(settings, self._cluster_id, self._data, stores=True)
                 [begun_at] = await _carry_out(job, content)
         except BusError as error:
             raise BackupFailed("node", f"the node can't make a backup now: {error}") from None

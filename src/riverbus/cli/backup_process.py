@@ -1,0 +1,54 @@
+"""The process that lists or stores a node's scheduled backups. runtime/backups/jobs.py starts it and feeds it."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sys
+from pathlib import Path
+from typing import BinaryIO
+
+import msgspec
+
+from riverbus.backups.catalog import backups_in
+from riverbus.backups.folder import Folder
+from riverbus.backups.store import opened, store
+from riverbus.cli import output
+from riverbus.cli.admin_client import Cluster
+from riverbus.cli.backup import NICENESS, clean_up_when_ended
+from riverbus.cli.backup_places import node_bytes_in, settings_from
+from riverbus.runtime.backups.jobs import Job, Outcome
+from riverbus.runtime.backups.record import Reason
+
+
+def carry_out(job: Job, source: BinaryIO) -> Outcome:
+    """Does the job. A failure has the step at which it happened as its reason."""
+    assert job.settings.to is not None
+    step: Reason = "settings"
+    try:
+        settings = settings_from(job.settings, job.settings.to)
+        step = "destination"
+        with opened(settings) as destination:
+            destination.prepare()
+            if not job.stores:
+                backups = backups_in(destination.sizes(), job.cluster_id)
+                return Outcome([backup.begun_ms // 1000 for backup in backups if backup.is_good])
+            step = "storing"
+            if isinstance(destination, Folder):
+                destination.node_bytes = node_bytes_in(Path(settings.to), Cluster([job.data], None, None))
+            stored = store(destination, settings, source)
+            return Outcome([stored.backup.begun_ms // 1000], warnings=stored.warnings)
+    except (OSError, ValueError) as error:
+        return Outcome(failure=(step, output.reason(error)))
+
+
+def main() -> None:
+    clean_up_when_ended()
+    os.nice(NICENESS)
+    source = sys.stdin.buffer
+    outcome = carry_out(pickle.load(source), source)
+    sys.stdout.buffer.write(msgspec.json.encode(outcome))
+
+
+if __name__ == "__main__":
+    main()
