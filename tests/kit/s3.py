@@ -1,4 +1,4 @@
-"""A real S3 server on loopback: SeaweedFS, which `make servers` installs. It checks signatures, and reports to nobody."""
+"""A real S3 server on loopback: SeaweedFS, which `make servers` installs. It checks signatures."""
 
 import json
 import subprocess
@@ -55,7 +55,12 @@ def s3_server(directory):
         (directory / "log").open("wb") as log,
         closing(_client(endpoint)) as client,
         subprocess.Popen(
-            _command(directory, sockets, ports), cwd=directory, env={}, stdout=log, stderr=log, preexec_fn=die_with_parent
+            _command(directory, sockets, ports),
+            cwd=directory,
+            env={},
+            stdout=log,
+            stderr=log,
+            preexec_fn=die_with_parent,
         ) as server,
     ):
         try:

@@ -27,4 +27,4 @@ class Settings:
     region: str = ""
     access_key: str = field(default="", repr=False)
     secret_key: str = field(default="", repr=False)
-    node_bytes: int = DISK_RESERVE_BYTES  # the free space that a node needs on the folder's file system; 0: none is there
+    node_bytes: int = DISK_RESERVE_BYTES  # free space that nodes need on the folder's disk; 0: none uses it

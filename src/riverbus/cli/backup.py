@@ -1,4 +1,4 @@
-"""`riverbus backup save` and `verify`, `riverbus restore`, and `riverbus salvage`.
+"""`riverbus backup run`, `list`, `save` and `verify`, `riverbus restore`, and `riverbus salvage`.
 
 `-` stands for standard output or input, so a backup can go through other programs, for example to encrypt it. A file is
 written under another name until it is whole, and none is ever replaced.
@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from io import BytesIO
 from itertools import chain
@@ -27,19 +27,26 @@ from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, decoded, requested, with_cluster
 from riverbus.limits import SNAPSHOT_SYNC_BYTES
 from riverbus.quoting import shell_word
+from riverbus.units import parse_duration
 
 if TYPE_CHECKING:
-    from riverbus.core.state.backup import BackupReader, Header
+    from riverbus.backups.catalog import Backup
+    from riverbus.backups.settings import Settings
+    from riverbus.backups.store import Stored
+    from riverbus.core.state.backup import BackupReader, Header, Readable
     from riverbus.runtime.disk.salvage import Salvage
 
 _HEED_SIGNALS_S = 1.0
 _STALL_S = 600.0  # a node may first have to write a large snapshot
 _PROGRESS_S = 5.0
 _MIB = 1 << 20
+_DESTINATION = "A folder, or s3://BUCKET/PREFIX. Default: backup.to."
 _NICENESS = 10  # a node on the same machine goes first
 
-backup_commands = typer.Typer(help="Take a backup of a running cluster, or check one.", no_args_is_help=True)
+backup_commands = typer.Typer(help="Take backups of a running cluster, list them, or check one.", no_args_is_help=True)
 File = Annotated[str, typer.Argument(metavar="FILE", help="A file, or - for a pipe.")]
+Source = Annotated[str, typer.Argument(metavar="FILE", help="A file, its s3:// name, or - for a pipe.")]
+ConfigFile = Annotated[Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="TOML file with the backup settings.")]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 Progress = Annotated[
     bool | None,
@@ -68,12 +75,106 @@ class Meter:
 
 
 class _Metered(NamedTuple):
-    source: BinaryIO
+    source: Readable
     meter: Meter
 
     def read(self, size: int) -> bytes:
         self.meter.add(len(data := self.source.read(size)))
         return data
+
+
+@backup_commands.command()
+@with_cluster
+def run(
+    cluster: Cluster,
+    to: Annotated[str | None, typer.Option(metavar="DEST", help=_DESTINATION)] = None,
+    keep: Annotated[
+        str | None, typer.Option(metavar="AGE", help="How long backups stay. Default: backup.keep.")
+    ] = None,
+    config: ConfigFile = None,
+    json: Json = False,
+    progress: Progress = None,
+) -> None:
+    """Store a compressed backup in a folder or a bucket, verify it, and then expire this cluster's older ones."""
+    from riverbus.cli.backup_places import settings_of
+
+    settings = settings_of(config, to)
+    if keep is not None:
+        with output.usage_errors("--keep: "):
+            settings = replace(settings, keep_ms=parse_duration(keep))
+        if not settings.keep_ms:
+            output.fail(f"--keep: must be more than 0, got {keep}", code=output.USAGE)
+    clean_up_when_ended()
+    os.nice(_NICENESS)
+    begun_at = time.monotonic()
+    try:
+        file, stored = _store(cluster, settings, Meter("stored", progress))
+    except (OSError, ValueError) as error:
+        _report(cluster, failure=output.reason(error))
+        raise
+    _report(cluster, begun_ms=stored.backup.begun_ms)
+    seconds = time.monotonic() - begun_at
+    for warning in stored.warnings:
+        output.complain(warning)
+    if json:
+        more = {"plain_bytes": stored.plain_bytes, "expired": stored.expired, "warnings": stored.warnings}
+        output.print_json({**_facts_of(stored.backup, file), **more, "seconds": seconds})
+        return
+    sizes = f"{stored.plain_bytes / _MIB:.1f} MiB stored as {stored.backup.bytes / _MIB:.1f} MiB"
+    output.say(f"{file}: {sizes} and verified in {seconds:.1f} s", *(f"expired {name}" for name in stored.expired))
+
+
+def _report(cluster: Cluster, **result: object) -> None:
+    """Tells a node the result, for `doctor`. A refusal is ignored, since nodes of earlier releases lack the route."""
+    cluster.first_answer("POST", "/backup/result", object, result)
+
+
+def _store(cluster: Cluster, settings: Settings, meter: Meter) -> tuple[str, Stored]:
+    """Stores a backup from the first node that gives one. Returns its path or URL, too. Raises BadBackup, OSError."""
+    from riverbus.backups.folder import Folder
+    from riverbus.backups.packing import Joined
+    from riverbus.backups.store import opened, store
+    from riverbus.cli.backup_places import node_bytes_in
+
+    with opened(settings) as destination:
+        destination.prepare()
+    if isinstance(destination, Folder):
+        settings = replace(settings, node_bytes=node_bytes_in(Path(settings.to), cluster))
+    with opened(settings) as destination:
+        response, chunks = _begin(cluster, is_reported=True)
+        with response:
+            stored = store(destination, settings, _Metered(Joined(chunks), meter))
+        return destination.place(stored.backup.name), stored
+
+
+@backup_commands.command("list")
+def list_backups(
+    to: Annotated[str | None, typer.Argument(metavar="[DEST]", help=_DESTINATION)] = None,
+    config: ConfigFile = None,
+    json: Json = False,
+) -> None:
+    """List the verified backups in a folder or a bucket. Each cluster's newest comes last."""
+    from riverbus.backups.catalog import backups_in
+    from riverbus.backups.store import opened
+    from riverbus.cli.backup_places import settings_of
+
+    with opened(settings_of(config, to)) as destination:
+        backups = backups_in(destination.sizes())
+    for backup in backups:
+        file = destination.place(backup.name)
+        if not backup.is_good:
+            output.complain(f"{file} is not verified")
+        elif json:
+            output.print_json(_facts_of(backup, file))
+        else:
+            output.say(f"{backup.bytes / _MIB:9.1f} MiB  {file}")
+    if not backups:
+        output.errors.print(f"{destination.place()} has no backups")
+
+
+def _facts_of(backup: Backup, file: str) -> dict[str, object]:
+    names = ("name", "cluster", "number", "begun_ms", "bytes", "is_encrypted")
+    return {"file": file} | {name: getattr(backup, name) for name in names}
 
 
 @backup_commands.command()
@@ -143,7 +244,7 @@ class _Copied:
         return data
 
 
-def _begin(cluster: Cluster) -> tuple[ExitStack, Iterator[bytes]]:
+def _begin(cluster: Cluster, is_reported: bool = False) -> tuple[ExitStack, Iterator[bytes]]:
     """The response body of the first node that can make a backup now. Ends the command if none can."""
     problems = []
     for endpoint in cluster.endpoints:
@@ -159,52 +260,72 @@ def _begin(cluster: Cluster) -> tuple[ExitStack, Iterator[bytes]]:
         except OSError as error:
             problems.append(f"{endpoint}: {output.reason(error)}")
         opened.close()
+    if is_reported:
+        _report(cluster, failure="; ".join(problems))
     return output.fail(*problems)
 
 
 @backup_commands.command()
-def verify(file: File, json: Json = False, progress: Progress = None) -> None:
+def verify(file: Source, json: Json = False, progress: Progress = None, config: ConfigFile = None) -> None:
     """Build the state of each shard from a backup, one after the other, and show what is in it."""
     from riverbus.core.state.backup import BackupReader
     from riverbus.runtime.disk.restore import verify as check
 
     os.nice(_NICENESS)
-    with _source(file, "checked", progress) as source:
+    with _source(file, config, "checked", progress) as source:
         reader = BackupReader(source)
         rows = [row._asdict() for row in check(reader)]
     _print_backup(file, reader.header, rows, json)
 
 
 def restore(
-    file: File,
+    file: Annotated[
+        str | None,
+        typer.Argument(metavar="[FILE]", help="A file, its s3:// name, or - for a pipe. With --newest: where to look."),
+    ] = None,
+    *,
     data: Annotated[Path, typer.Option(help="Directory for the new node: empty, or not there yet.")],
     node_id: Annotated[int, typer.Option(min=1, max=2**32 - 1, help="The new node's number.")] = 1,
     json: Json = False,
     config: Annotated[
         Path | None,
-        typer.Option(envvar="RIVERBUS_CONFIG", help="The old cluster's TOML file, for the printed command."),
+        typer.Option(envvar="RIVERBUS_CONFIG", help="The old cluster's TOML file, with its backup settings."),
     ] = None,
     progress: Progress = None,
+    newest: Annotated[
+        bool, typer.Option("--newest", help="Take the newest verified backup in backup.to, or in the given place.")
+    ] = False,
+    cluster: Annotated[
+        str | None, typer.Option(metavar="ID", help="With --newest: the cluster's id, or its first digits.")
+    ] = None,
 ) -> None:
     """Make a new cluster from a backup: the data directory of its first node, which you start afterwards."""
     from riverbus._native import LogError
+    from riverbus.cli.backup_places import newest_file, note_restore
     from riverbus.runtime.config.container import MARK_NAME, MARK_TEXT, prepare_volume
     from riverbus.runtime.config.variables import is_container
     from riverbus.runtime.disk.identity import IdentityError
     from riverbus.runtime.disk.restore import restore as make_directory
 
+    if newest:
+        file = newest_file(config, file, cluster or "")
+    elif file is None:
+        output.fail("FILE or --newest must be given", code=output.USAGE)
+    elif cluster is not None:
+        output.fail("--cluster must come with --newest", code=output.USAGE)
     clean_up_when_ended()
     os.umask(0o077)  # a library creates the log's files, with the mode that the process allows
     uses_container_defaults = is_container(os.environ) and config is None
     if uses_container_defaults:
         prepare_volume(data, {})
     try:
-        with _source(file, "restored", progress) as source:
+        with _source(file, config, "restored", progress) as source:
             header, rows = make_directory(source, data, node_id)
     except (IdentityError, LogError) as error:
         output.fail(str(error))
     if uses_container_defaults:
         prepare_volume(data, {MARK_NAME: MARK_TEXT})
+    note_restore(file, config, header.cluster, data)
     _print_backup(file, header, [row._asdict() for row in rows], json)
     if json:
         return
@@ -242,12 +363,14 @@ def salvage(
     set_aside: Annotated[
         bool, typer.Option("--set-aside", help="Leave out each write that raises an internal error, and list it.")
     ] = False,
+    config: ConfigFile = None,
 ) -> None:
     """Make a backup of what is left when most nodes of a cluster are gone for ever, or one write stops them all.
 
     If more than half of the nodes can still be started, start them instead: then nothing is lost.
     """
     from riverbus._native import LogError
+    from riverbus.cli.backup_places import plain_sources
     from riverbus.runtime.disk.files import new_file
     from riverbus.runtime.disk.identity import IdentityError
     from riverbus.runtime.disk.salvage import opened
@@ -255,8 +378,13 @@ def salvage(
 
     clean_up_when_ended()
     os.umask(0o077)
+    room = out.absolute().parent
     try:
-        with new_file(out) as file, opened(sources, out.absolute().parent, set_aside) as salvaged:
+        with (
+            new_file(out) as file,
+            plain_sources(sources, config, room) as paths,
+            opened(paths, room, set_aside) as salvaged,
+        ):
             _print_missing(salvaged)
             if yes is not None:
                 _check(salvaged, yes)
@@ -315,9 +443,11 @@ def clean_up_when_ended() -> None:
 
 
 @contextmanager
-def _source(file: str, verb: str, progress: bool | None) -> Iterator[_Metered]:
-    with nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb") as source:
-        yield _Metered(source, Meter(verb, progress, 0 if file == "-" else os.fstat(source.fileno()).st_size))
+def _source(file: str, config: Path | None, verb: str, progress: bool | None) -> Iterator[_Metered]:
+    from riverbus.cli.backup_places import plain_backup
+
+    with plain_backup(file, config) as (source, size):
+        yield _Metered(source, Meter(verb, progress, size))
 
 
 def _print_backup(file: str, header: Header, rows: Sequence[Mapping[str, object]], json: bool) -> None:

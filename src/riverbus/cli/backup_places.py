@@ -1,0 +1,144 @@
+"""Connects the commands of backup.py to `riverbus.backups`: its settings, their files, and a node's room."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, nullcontext
+from itertools import chain
+from pathlib import Path
+from typing import Any
+
+from riverbus.backups import catalog, lineage
+from riverbus.backups.packing import chunks_of, is_packed, unpacked
+from riverbus.backups.settings import S3_SCHEME, Settings
+from riverbus.backups.store import opened
+from riverbus.cli import output
+from riverbus.cli.admin_client import Cluster
+from riverbus.core.model.status import Status
+from riverbus.core.state.backup import BadBackup, Readable
+from riverbus.limits import DISK_RESERVE_BYTES, GIB, KIB
+from riverbus.runtime.admin.answers import ByNode
+from riverbus.runtime.config.config import ConfigError, load_backup
+from riverbus.runtime.disk.identity import read_identity
+
+
+def settings_of(config: Path | None, to: str | None) -> Settings:
+    """Reads [backup] from the variables and the file. `to` overrides its destination. Ends the command at a mistake."""
+    try:
+        section = load_backup(config)
+    except ConfigError as error:
+        output.fail(*error.problems, code=output.USAGE)
+    to = to or section.to
+    if not to:
+        output.fail("a folder or s3://BUCKET/PREFIX must be given, or set as RIVERBUS_BACKUP_TO", code=output.USAGE)
+    with output.usage_errors():
+        return Settings(
+            to=to,
+            every_ms=section.every,
+            keep_ms=section.keep,
+            room_bytes=section.room,
+            passphrase=section.read_secret("passphrase") or "",
+            endpoint=section.endpoint or "",
+            region=section.region or "",
+            access_key=section.access_key or "",
+            secret_key=section.read_secret("secret_key") or "",
+        )
+
+
+def newest_file(config: Path | None, to: str | None, cluster: str) -> str:
+    """Returns the path or URL of the backup that --newest means. Ends the command if the operator must choose."""
+    with opened(settings_of(config, to)) as destination:
+        try:
+            return destination.place(lineage.newest(destination, cluster).name)
+        except lineage.SeveralClusters as error:
+            output.fail(str(error), *error.choices)
+
+
+def note_restore(file: str, config: Path | None, parent: str, data: Path) -> None:
+    """Records beside a backup which cluster was made of it. A destination that is read-only gets a warning."""
+    place, name = os.path.split(file)
+    if catalog.parse(name) is None:
+        return
+    try:
+        with opened(settings_of(config, place or ".")) as destination:
+            lineage.note_restore(destination, parent, read_identity(data).cluster_id)
+    except OSError as error:
+        output.complain(f"the restore is not noted, so a later --newest will need --cluster: {output.reason(error)}")
+
+
+@contextmanager
+def plain_backup(file: str, config: Path | None) -> Iterator[tuple[Readable, int]]:
+    """Opens a backup of any form in a file, a pipe or a bucket. Gives its plain bytes, and their number or 0."""
+    if file.startswith(S3_SCHEME):
+        place, name = os.path.split(file)
+        if not (name and place.startswith(S3_SCHEME)):
+            output.fail("a backup in a bucket must be named in full, as `backup list` shows it", code=output.USAGE)
+        settings = settings_of(config, place)
+        with opened(settings) as bucket, closing(bucket.read(name)) as chunks:
+            bucket.prepare()
+            yield unpacked(chunks, settings.passphrase), 0
+        return
+    with nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb") as source:
+        head = source.read(KIB)
+        passphrase = settings_of(config, file).passphrase if is_packed(head) else ""
+        size = 0 if file == "-" or is_packed(head) else os.fstat(source.fileno()).st_size
+        yield unpacked(chain([head], chunks_of(source, 64 * KIB)), passphrase), size
+
+
+@contextmanager
+def plain_sources(sources: Sequence[Path], config: Path | None, room: Path) -> Iterator[list[Path]]:
+    """Gives the sources of a salvage, with a temporary plain copy in `room` for each packed backup."""
+    with ExitStack() as copies:
+        paths = list(sources)
+        for index, source in enumerate(sources):
+            if _is_packed_file(source):
+                folder = copies.enter_context(tempfile.TemporaryDirectory(prefix=".salvage-", dir=room))
+                paths[index] = Path(folder, source.name)
+                _unpack(source, config, paths[index])
+        yield paths
+
+
+def _is_packed_file(path: Path) -> bool:
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return is_packed(file.read(KIB))
+
+
+def _unpack(source: Path, config: Path | None, target: Path) -> None:
+    """Writes as much of a backup as can be read. Raises BadBackup if that is nothing."""
+    with plain_backup(str(source), config) as (plain, _), target.open("wb") as copy:
+        try:
+            copy.writelines(chunks_of(plain))
+        except BadBackup as error:
+            if not copy.tell():
+                raise
+            output.complain(f"{source}: {error}")
+
+
+def node_bytes_in(folder: Path, cluster: Cluster) -> int:
+    """Returns the free space that nodes need on the folder's file system, which is 0 if none uses that.
+
+    Containers and subvolumes hide which file system a path is on. So a node that has about as much free space as the
+    folder is taken to share it. So is one that does not say.
+    """
+    machines, _ = cluster.first_answer("GET", "/api/machine", ByNode[dict[str, Any]])
+    disk = shutil.disk_usage(folder)
+    status, _ = cluster.first_answer("GET", "/status", Status)
+    if machines is None or status is None:
+        return DISK_RESERVE_BYTES
+    tolerance = min(disk.total // 16, GIB)
+    sharing = sum(abs(node["disk_free_bytes"] - disk.free) <= tolerance for node in machines["nodes"].values())
+    asked = cluster.endpoints[0]
+    is_same_device = isinstance(asked, Path) and asked.stat().st_dev == folder.stat().st_dev
+    if not (sharing or is_same_device):
+        return 0
+    # Two rounds of snapshots and a compaction. The node's own figure also has its limits.disk_reserve.
+    estimated = DISK_RESERVE_BYTES + max(sharing, 1) * (2 * status.data.memory_bytes + status.history.stored_bytes // 2)
+    fill = status.budgets.get("disk")
+    stated = disk.free - (fill.limit - fill.used) if fill and fill.limit and is_same_device else 0
+    return max(estimated, stated)
