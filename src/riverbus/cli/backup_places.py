@@ -23,6 +23,7 @@ from riverbus.core.state.backup import BadBackup, Readable
 from riverbus.limits import DISK_RESERVE_BYTES, GIB, KIB
 from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.config.config import ConfigError, load_backup
+from riverbus.runtime.config.sections import Backup
 from riverbus.runtime.disk.identity import read_identity
 
 
@@ -36,17 +37,22 @@ def settings_of(config: Path | None, to: str | None) -> Settings:
     if not to:
         output.fail("a folder or s3://BUCKET/PREFIX must be given, or set as RIVERBUS_BACKUP_TO", code=output.USAGE)
     with output.usage_errors():
-        return Settings(
-            to=to,
-            every_ms=section.every,
-            keep_ms=section.keep,
-            room_bytes=section.room,
-            passphrase=section.read_secret("passphrase") or "",
-            endpoint=section.endpoint or "",
-            region=section.region or "",
-            access_key=section.access_key or "",
-            secret_key=section.read_secret("secret_key") or "",
-        )
+        return settings_from(section, to)
+
+
+def settings_from(section: Backup, to: str) -> Settings:
+    """Returns a section's settings for this destination. Raises ValueError if a secret's file can't be read."""
+    return Settings(
+        to=to,
+        every_ms=section.every,
+        keep_ms=section.keep,
+        room_bytes=section.room,
+        passphrase=section.read_secret("passphrase") or "",
+        endpoint=section.endpoint or "",
+        region=section.region or "",
+        access_key=section.access_key or "",
+        secret_key=section.read_secret("secret_key") or "",
+    )
 
 
 def newest_file(config: Path | None, to: str | None, cluster: str) -> str:

@@ -14,11 +14,14 @@ from riverbus.backups.catalog import backups_in
 from riverbus.backups.folder import Folder
 from riverbus.backups.store import opened, store
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster
-from riverbus.cli.backup import NICENESS, clean_up_when_ended
+from riverbus.cli.admin_client import Cluster, Credentials
+from riverbus.cli.backup import clean_up_when_ended
 from riverbus.cli.backup_places import node_bytes_in, settings_from
+from riverbus.cli.options import TlsFiles
 from riverbus.runtime.backups.jobs import Job, Outcome
 from riverbus.runtime.backups.record import Reason
+
+_NICENESS = 10  # the node goes first, but a busy one does not starve its backup
 
 
 def carry_out(job: Job, source: BinaryIO) -> Outcome:
@@ -35,7 +38,7 @@ def carry_out(job: Job, source: BinaryIO) -> Outcome:
                 return Outcome([backup.begun_ms // 1000 for backup in backups if backup.is_good])
             step = "storing"
             if isinstance(destination, Folder):
-                destination.node_bytes = node_bytes_in(Path(settings.to), Cluster([job.data], None, None))
+                destination.node_bytes = node_bytes_in(Path(settings.to), Cluster(Credentials(TlsFiles()), job.data))
             stored = store(destination, settings, source)
             return Outcome([stored.backup.begun_ms // 1000], warnings=stored.warnings)
     except (OSError, ValueError) as error:
@@ -44,7 +47,7 @@ def carry_out(job: Job, source: BinaryIO) -> Outcome:
 
 def main() -> None:
     clean_up_when_ended()
-    os.nice(NICENESS)
+    os.nice(_NICENESS)
     source = sys.stdin.buffer
     outcome = carry_out(pickle.load(source), source)
     sys.stdout.buffer.write(msgspec.json.encode(outcome))
