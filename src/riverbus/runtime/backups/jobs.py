@@ -102,11 +102,11 @@ async def _attend(
     ended = loop.run_in_executor(None, process.communicate)
     feed.setblocking(False)
     try:
-        async with asyncio.timeout(limits.BACKUP_LIST_S) as timeout:
+        async with asyncio.timeout(limits.BACKUP_LIST_S) as watchdog:
             with suppress(ConnectionError), feed:  # the child has given up, and its outcome says why
                 await loop.sock_sendall(feed, pickle.dumps(job))
                 if content is not None:
-                    await _send(content, feed, timeout)
+                    await _send(content, feed, watchdog)
             return await asyncio.shield(ended)
     finally:
         for end in (process.terminate, process.kill):
@@ -115,15 +115,15 @@ async def _attend(
                 await asyncio.wait([ended], timeout=_EXIT_S)
 
 
-async def _send(content: Content, feed: socket.socket, timeout: asyncio.Timeout) -> None:
+async def _send(content: Content, feed: socket.socket, watchdog: asyncio.Timeout) -> None:
     """Sends a backup. Each part puts the timeout off, and the end leaves the time to verify all of them."""
     loop, size = asyncio.get_running_loop(), 0
-    timeout.reschedule(loop.time() + limits.BACKUP_STALL_S)
+    watchdog.reschedule(loop.time() + limits.BACKUP_STALL_S)
     async for data in content:
         await loop.sock_sendall(feed, data)
         size += len(data)
-        timeout.reschedule(loop.time() + limits.BACKUP_STALL_S)
-    timeout.reschedule(loop.time() + limits.BACKUP_STALL_S + size / limits.BACKUP_VERIFY_BYTES_PER_S_MIN)
+        watchdog.reschedule(loop.time() + limits.BACKUP_STALL_S)
+    watchdog.reschedule(loop.time() + limits.BACKUP_STALL_S + size / limits.BACKUP_VERIFY_BYTES_PER_S_MIN)
 
 
 def _why_ended(code: int, errors: bytes) -> str:
