@@ -2,7 +2,7 @@
 
 The child's standard input has a pickled `Job`, with the secrets, and then the backup. Its output is an `Outcome`.
 If the node dies, that input ends early, and the child stores nothing. The child is started by `subprocess`, because
-uvloop would fork, which holds the loop for as long as it takes to copy the node's page tables.
+uvloop would fork, which holds the loop the longer the more memory the node has.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ async def _carry_out(job: Job, content: Content | None) -> list[int]:
         ours, theirs = socket.socketpair()
         with ours, theirs:
             process = subprocess.Popen(  # noqa: ASYNC220 - see the header
-                PROGRAM, stdin=theirs.fileno(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True
+                PROGRAM, stdin=theirs.fileno(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, process_group=0
             )
             theirs.close()
             output, errors = await _attend(process, ours, job, content)
