@@ -390,9 +390,10 @@ storm: setup  ## the long forms of all faults, for over an hour
 	$(PYTEST) -m long -s --timeout 1800 tests/faults tests/core tests/sim tests/bridge tests/cli
 
 # Up to five nodes hold the messages in memory.
-full-size: optimised  ## membership changes and a restore, with a GiB of messages
+full-size: optimised $(PEERS)/weed/bin/weed  ## membership changes and a restore, with a GiB of messages
 	$(BIN)/python -m tests.faults.full_size
 	$(BIN)/python -m benchmarks.backup
+	$(BIN)/python -m benchmarks.stored_backups
 
 soak: setup  ## a quarter of an hour of churn at one node, in which nothing may grow
 	$(BIN)/python -m tests.faults.soak

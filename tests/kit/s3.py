@@ -23,7 +23,8 @@ SECRET_KEY = "test-secret-key"
 BUCKET = "backups"
 ONLY_LOOPBACK = {"AWS_EC2_METADATA_DISABLED": "true", "no_proxy": "127.0.0.1"}
 DEADLINE_S = 60
-_PORTS = [f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
+_PARTS = ("s3", "master", "volume", "filer")
+_PORTS = [f"{part}.port{kind}" for part in _PARTS for kind in ("", ".grpc")]
 
 
 class S3(NamedTuple):
@@ -72,6 +73,8 @@ def s3_server(directory):
             yield S3(endpoint, client)
         finally:
             server.kill()
+            for part in _PARTS:  # no option moves these
+                Path(f"/tmp/seaweedfs-{part}-grpc-{ports[f'{part}.port.grpc']}.sock").unlink(missing_ok=True)
 
 
 def _command(directory, sockets, ports):

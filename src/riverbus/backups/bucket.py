@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import cache
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -48,10 +49,9 @@ class Bucket(Destination):
         self._bucket, _, prefix = settings.to.removeprefix(S3_SCHEME).partition("/")
         self._prefix = f"{prefix.strip('/')}/".lstrip("/")
         _check(settings)
-        session = Session(_NO_AWS_FILES)
         # Commands begin with a listing, so its short timeout is what finds a dead endpoint.
-        self._listing = _client(session, settings, limits.S3_LIST_TIMEOUT_S, limits.S3_LIST_ATTEMPTS)
-        self._client = _client(session, settings, limits.S3_TIMEOUT_S, limits.S3_ATTEMPTS)
+        self._listing = _client(settings, limits.S3_LIST_TIMEOUT_S, limits.S3_LIST_ATTEMPTS)
+        self._client = _client(settings, limits.S3_TIMEOUT_S, limits.S3_ATTEMPTS)
 
     def place(self, name: str = "") -> str:
         return f"{S3_SCHEME}{self._bucket}/{self._prefix}{name}".rstrip("/")
@@ -159,7 +159,13 @@ def _check(settings: Settings) -> None:
         raise BackupError("backup.endpoint must begin with https:// or http://, and hold no password")
 
 
-def _client(session: Session, settings: Settings, timeout_s: float, attempts: int) -> Any:
+@cache
+def _session() -> Session:
+    """Returns the one session, which holds S3's parsed description and no keys."""
+    return Session(_NO_AWS_FILES)
+
+
+def _client(settings: Settings, timeout_s: float, attempts: int) -> Any:
     config = Config(
         connect_timeout=timeout_s,
         read_timeout=timeout_s,
@@ -169,7 +175,7 @@ def _client(session: Session, settings: Settings, timeout_s: float, attempts: in
         defaults_mode="standard",  # "auto", which a variable could choose, asks the metadata service
         ignore_configured_endpoint_urls=True,
     )
-    return session.create_client(
+    return _session().create_client(
         "s3",
         region_name=settings.region or "us-east-1",
         endpoint_url=settings.endpoint or None,

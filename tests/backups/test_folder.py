@@ -1,0 +1,122 @@
+"""Storing, verifying and expiring backups in a folder."""
+
+import io
+import shutil
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from riverbus.backups import folder
+from riverbus.backups.catalog import new_backup
+from riverbus.backups.folder import Folder
+from riverbus.backups.settings import DAY_MS, BackupError, Settings
+from riverbus.core.state.backup import BadBackup
+from riverbus.limits import KIB
+from tests.backups.making import START_MS, A, B, days, get, plain, put
+
+PERCENT = 10 * KIB  # of the small disk
+
+
+@pytest.fixture
+def settings(tmp_path):
+    return Settings(str(tmp_path), node_bytes=14 * PERCENT)
+
+
+@pytest.fixture
+def disk(tmp_path, monkeypatch):
+    """A small disk, of which a node takes `used`. It records the least that was free after any write."""
+    disk = SimpleNamespace(total=100 * PERCENT, used=7 * PERCENT, least=100 * PERCENT)
+
+    def measure(_):
+        disk.free = disk.total - disk.used - sum(path.stat().st_size for path in tmp_path.iterdir())
+        disk.least = min(disk.least, disk.free)
+        return disk
+
+    monkeypatch.setattr(shutil, "disk_usage", measure)
+    monkeypatch.setattr(folder.system, "sync_data", measure)
+    monkeypatch.setattr(folder, "SNAPSHOT_SYNC_BYTES", PERCENT)
+    return disk
+
+
+@pytest.mark.parametrize(("used", "needed", "kept"), [(7, 14, 3), (55, 14, 2), (0, 0, 12)])
+def test_two_weeks_of_backups_leave_the_node_its_room(settings, disk, used, needed, kept):
+    disk.used = used * PERCENT
+    settings = replace(settings, node_bytes=needed * PERCENT)
+    for day in range(15):
+        stored = put(settings, day=day, size=7 * PERCENT)
+    assert days(settings) == list(range(15 - kept, 15))
+    assert disk.least >= settings.node_bytes + disk.total // 8
+    assert "1 went early" in stored.warnings[0]
+
+
+def test_without_room_the_new_backup_fails_and_the_newest_good_one_stays(settings, disk, tmp_path):
+    put(settings, B)
+    put(settings, size=7 * PERCENT)
+    before = set(tmp_path.iterdir())
+    disk.used = 62 * PERCENT
+    with pytest.raises(BackupError, match="no room"):
+        put(settings, day=1, size=7 * PERCENT)
+    assert set(tmp_path.iterdir()) == before
+
+
+def test_a_stated_room_holds(settings):
+    settings = replace(settings, room_bytes=25_000)
+    for day in range(3):
+        put(settings, day=day, size=10_000)
+    with pytest.raises(BackupError, match="25,000 bytes"):
+        put(settings, day=3, size=30_000)
+    assert days(settings) == [1, 2]
+
+
+def test_a_new_cluster_neither_replaces_nor_expires_other_files(settings, tmp_path):
+    lost = [put(settings, A, day).backup for day in (0, 0)]
+    (tmp_path / "2024-10-04.backup").write_bytes(plain(B))
+    for day in range(3):
+        put(replace(settings, keep_ms=1, room_bytes=2000), B, day)
+    assert (days(settings, A), days(settings, B)) == ([0, 0], [2])
+    assert [get(settings, backup) for backup in lost] == [plain()] * 2
+    assert (tmp_path / "2024-10-04.backup").exists()
+
+
+@pytest.mark.parametrize(
+    ("taken", "kept"),
+    [
+        (range(7), [2, 3, 4, 5, 6]),
+        ([0, 7, 14], [14]),
+        ([0, 1, 2, 900, 901], [1, 2, 900, 901]),  # the clock jumps ahead
+        ([0, 1, -900], [0, 1, -900]),
+        ([900, 0, 1, 2, 3, 4, 5], [1, 2, 3, 4, 5]),  # it was ahead once
+    ],
+)
+def test_backups_expire_by_age_whatever_the_clock_does(settings, taken, kept):
+    for day in taken:
+        put(replace(settings, keep_ms=5 * DAY_MS), day=day)
+    assert days(settings) == kept
+
+
+def test_what_does_not_read_back_is_not_kept_and_expires_nothing(settings, monkeypatch):
+    settings = replace(settings, keep_ms=1)
+    put(settings)
+    with pytest.raises(BadBackup, match="cut off"):
+        put(settings, source=io.BytesIO(plain(day=1)[:-1]))
+    write = Folder.write
+    monkeypatch.setattr(
+        Folder, "write", lambda self, backup, chunks, _: write(self, backup, [b"".join(chunks)[:-1]], 0)
+    )
+    with pytest.raises(BadBackup, match="damaged"):
+        put(settings, day=2)
+    assert days(settings) == [0]
+
+
+def test_runs_take_turns_and_clean_up_after_killed_ones(settings, tmp_path, monkeypatch):
+    parts = [tmp_path / f"{new_backup(cluster, 1, START_MS, False).name}.x.part" for cluster in (A, B)]
+    monkeypatch.setattr(folder, "BACKUP_TURN_WAIT_S", 0)
+    with Folder(settings).turn_of(A):
+        for part in parts:
+            part.touch()
+        with pytest.raises(BackupError, match="still being written"):
+            put(settings)
+        assert parts[0].exists()
+    put(settings)
+    assert [part.exists() for part in parts] == [False, True]
