@@ -345,6 +345,10 @@ class Pulse(Record, tag=43):
     request_bytes: int = REQUEST_BYTES_MAX  # see core/model/request_budget.py
 
 
+class LastResortPulse(Pulse, tag=61):
+    """The pulse of a home that is unfit only for its full disk, while no other voter has room. Only workers get it."""
+
+
 class Fed(Record, tag=44):
     shard: Number
     runs: list[FedRun]
@@ -485,6 +489,7 @@ ToGateway: TypeAlias = (
     | Dismissal
     | View
     | Pulse
+    | LastResortPulse
     | Position
     | Fed
     | Passed

@@ -12,6 +12,7 @@ import httpx
 import pytest
 from websockets.asyncio.client import connect
 
+from riverbus.core.engine import Engine
 from riverbus.messages.pusher import App
 from tests.kit.cluster import until
 from tests.kit.deadlines import within
@@ -92,6 +93,7 @@ async def test_the_proxy_avoids_a_node_that_runs_but_is_not_ready(name, tmp_path
     async with AsyncExitStack() as stack:
         fronts = [await stack.enter_async_context(serving(APP)) for _ in range(3)]
         monkeypatch.setattr(fronts[0].server.http.service, "is_draining", True)
+        monkeypatch.setattr(Engine, "is_last_resort", lambda _: True)  # that excuses only a full disk
         ports = [front.address.port for front in fronts]
         address = (await stack.enter_async_context(http_proxy(HTTP_SAMPLES[name], tmp_path, ports))).address
         client = await stack.enter_async_context(httpx.AsyncClient())

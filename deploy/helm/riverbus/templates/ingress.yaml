@@ -2,7 +2,7 @@
 {{- define "riverbus.annotations.haproxy" -}}
 haproxy.org/server-ssl: "{{ .hasTls }}"
 haproxy.org/load-balance: leastconn
-haproxy.org/check-http: {{ ternary "/ready" "/up" .hasEdges }} # at nodes, /ready fails everywhere when all disks are full
+haproxy.org/check-http: /ready?allow=full-disks
 haproxy.org/check-interval: 500ms
 haproxy.org/timeout-server: 60s
 haproxy.org/backend-config-snippet: |
@@ -35,7 +35,7 @@ nginx.ingress.kubernetes.io/enable-access-log: "false" # its lines have the quer
 {{- if .Values.ingress.enabled }}
 {{- $name := include "riverbus.name" . }}
 {{- $ingress := .Values.ingress }}
-{{- $backend := dict "hasTls" (and .Values.tls.enabled .Values.tls.http) "hasEdges" .Values.edges.enabled }}
+{{- $backend := dict "hasTls" (and .Values.tls.enabled .Values.tls.http) }}
 {{- $annotations := include (print "riverbus.annotations." $ingress.controller) $backend | fromYaml -}}
 apiVersion: networking.k8s.io/v1
 kind: Ingress

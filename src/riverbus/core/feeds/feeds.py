@@ -367,8 +367,11 @@ class Feeds:
 
     def _send_pulse(self, feed: Feed, pulse: records.Pulse) -> None:
         """Adds the heartbeat to a feed's frame. The gateway decides by it whether to look for another home."""
-        if pulse.is_unfit and not feed.is_worker and self._node.is_last_resort():
-            pulse = msgspec.structs.replace(pulse, is_unfit=False)  # or the edge would go from home to home
+        if pulse.is_unfit and self._node.is_last_resort():
+            if feed.is_worker:
+                pulse = records.LastResortPulse(*msgspec.structs.astuple(pulse))
+            else:
+                pulse = msgspec.structs.replace(pulse, is_unfit=False)  # or the edge would go from home to home
         shards = self._node.shards  # during an election all homes may lack entries, and none is better
         is_catching_up = any(pulse.is_unfit or self._led_term(shards[each].replica) for each in feed.lacking)
         feed.frame.add(msgspec.structs.replace(pulse, is_catching_up=True) if is_catching_up else pulse)

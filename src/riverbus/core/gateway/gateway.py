@@ -210,6 +210,7 @@ class Gateway(CoreBase):
             feed.UsersChanged: lambda it: self._access.change(it, self.registry),
             feed.TokensRevoked: self._on_revoked,
             feed.Pulse: self._on_pulse,
+            feed.LastResortPulse: self._on_pulse,
             feed.Position: self._on_position,
             feed.Fed: self.follower.on_fed,
             feed.Withheld: self.follower.on_withheld,
@@ -445,6 +446,10 @@ class Gateway(CoreBase):
         """
         is_cut_off = self.pusher.is_alone or (self.deadline.is_cut_off and self._pulse.is_cut_off)
         return not self.is_started or is_cut_off or (self._pulse.is_unfit and not self.has_other_homes)
+
+    def is_last_resort(self) -> bool:
+        """True if this worker is unfit only for its node's full disk, and clients have no better node."""
+        return self.is_started and isinstance(self._pulse, feed.LastResortPulse) and not self._pulse.is_cut_off
 
     def invariants(self) -> None:
         self.registry.invariants()

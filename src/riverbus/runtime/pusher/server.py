@@ -247,8 +247,10 @@ class PusherServer:
             return _MISSING
         return _without_app(NO_APP if path.startswith(FOLDER) else text(404, _NO_ROUTE))
 
-    def _readiness(self, _: Exchange) -> Response:
-        is_ready = not self.http.service.is_draining and not self._core.is_unfit()
+    def _readiness(self, exchange: Exchange) -> Response:
+        allows_full_disks = ("allow", "full-disks") in parse_qsl(exchange.request.query)
+        is_fit = not self._core.is_unfit() or (allows_full_disks and self._core.is_last_resort())
+        is_ready = is_fit and not self.http.service.is_draining
         return HEALTHY if is_ready else Response(503, b"not ready", headers=(UNCACHED,))
 
     def address_of(self, exchange: Exchange) -> Address:
