@@ -211,12 +211,13 @@ def _title(app: AppChange) -> str:
 def _backend_settings(app: AppChange, driver: str) -> list[str]:
     """Returns an app's settings as environment variables, named as in Laravel and most of Pusher's examples."""
     url = urlsplit(app["http"])
+    default_port = 443 if url.scheme == "https" else 80
     return [
         f"{driver}_APP_ID={app['id']}",
         f"{driver}_APP_KEY={app['key']}",
         f"{driver}_APP_SECRET={app['secret']}",
         f"{driver}_HOST={url.hostname}",
-        f"{driver}_PORT={url.port}",
+        f"{driver}_PORT={url.port or default_port}",
         f"{driver}_SCHEME={url.scheme}",
     ]
 

@@ -32,6 +32,7 @@ def merged(old: Config, new: Config, shards: int) -> Config:
         "limits": type(old.limits).model_fields.keys() - _FIXED_LIMITS,
         "node": {"lease_reads"},
         "resp": {"publish_count", "password"},
+        "http": {"public_url"},
         "sentinel": {"user", "password"},
         "gateway": {"secret", "secret_file"},
     }

@@ -292,8 +292,10 @@ def _about(node: OperatedNode, section: AppSection, source: str) -> AppSettings:
 
 
 def _http_of(node: OperatedNode) -> str:
-    """The URL of this node's port for browsers and backends, as far as the node knows it."""
+    """Returns the URL for browsers and backends: the public one, or else this node's, as far as it knows that."""
     http, engine = node.config.http, node.ready_engine()
+    if http.public_url is not None:
+        return http.public_url
     own, nodes, *_ = engine.topology()
     host = next((each.host for each in nodes if each.node == own and each.host), "localhost")
     address = http.listen._replace(host=host) if http.listen.is_everywhere else http.listen

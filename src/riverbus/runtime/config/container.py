@@ -172,7 +172,8 @@ def connection_hints(config: Config) -> dict[str, str]:
     hints = {"redis": f"{'rediss' if config.tls.is_on else 'redis'}://{login}HOST:{resp.port}"}
     if config.user:
         hints["login"] = _password_hint(config)
-    hints["browsers"] = f"{'wss' if config.http.tls.is_on else 'ws'}://HOST:{http.port}/app/KEY"
+    origin = config.http.public_url or f"{'https' if config.http.tls.is_on else 'http'}://HOST:{http.port}"
+    hints["browsers"] = f"ws{origin.removeprefix('http')}/app/KEY"
     hints["apps"] = f"docker exec CONTAINER riverbus app {'list' if config.app else 'add'}"
     hints["ports"] = f"docker run -p 127.0.0.1:{resp.port}:{resp.port} -p {http.port}:{http.port}"
     for name, section, address in (("redis", "RESP", resp), ("browsers", "HTTP", http)):

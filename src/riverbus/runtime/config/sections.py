@@ -6,11 +6,12 @@ Values have units, such as "10m" or "64MiB" (units.py). Secrets are of the type 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field, IPvAnyNetwork, SecretStr, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, IPvAnyNetwork, SecretStr, model_validator
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from riverbus import limits
@@ -83,6 +84,17 @@ def _password(stated: SecretStr) -> SecretStr:
     if text.startswith("scrypt:"):
         read_slow(text)
     return stated
+
+
+def _public_url(text: str) -> str:
+    """Returns a URL as browsers spell it, without a final slash. Raises ValueError if it has more than an origin."""
+    with suppress(ValueError):
+        url = HttpUrl(text)
+        origin = HttpUrl.build(scheme=url.scheme, host=url.host or "", port=url.port)
+        if url == origin:
+            return str(origin).removesuffix("/")
+    got = "a URL with a login" if "@" in text else repr(text)
+    raise ValueError(f"must be http[s]://HOST[:PORT], such as https://bus.example.com, got {got}")
 
 
 BearerToken = Annotated[SecretStr, AfterValidator(_bearer_token)]
@@ -213,6 +225,11 @@ class Http(_ClientPort):
     listen: Listen = Field(
         default=Address("127.0.0.1", 6001),
         description="HOST:PORT for browsers (Pusher protocol) and for the HTTP API of their backends",
+    )
+    public_url: Annotated[str, AfterValidator(_public_url)] | None = Field(
+        default=None,
+        description="the address that `riverbus app add` and the console print, such as https://bus.example.com; "
+        "default: this node's own",
     )
     shared: bool = Field(default=False, description="several nodes of one machine may listen on the same port")
     keep_built_in_app: bool = Field(
