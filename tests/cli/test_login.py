@@ -56,6 +56,17 @@ def test_each_part_of_a_login_has_its_own_source(flags, written, variables, orig
     assert Login(**flags).at(f"redis://{written}a").explained("WRONGPASS no.") == f"WRONGPASS no. {origin}"
 
 
+def test_the_file_of_the_password_variable_is_read_only_if_it_is_needed(tmp_path, monkeypatch):
+    file = tmp_path / "password"
+    monkeypatch.setattr("os.environ", {"RIVERBUS_PASSWORD_FILE": str(file)})
+    assert Login(password="flag").at("redis://a").url == "redis://:flag@a?"
+    assert Login().at("redis://a", is_ours=False).url == "redis://@a?"
+    with pytest.raises(ValueError, match=r"RIVERBUS_PASSWORD_FILE: .* cannot be read"):
+        Login().at("redis://a")
+    file.write_text(f"{SECRET}\r\n", encoding="utf-8-sig")
+    assert Login().at("redis://a").url == f"redis://:{SECRET}@a?"
+
+
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory):
     path = tmp_path_factory.mktemp("guarded")
@@ -89,6 +100,7 @@ def test_a_refused_login_names_its_source(name, guarded, tmp_path):
     assert f"the password came from {source}." in refusal(*words, url.replace("//", f"//app:{SECRET}@"), code=code)
     if name not in ("conformance", "copy"):  # these may talk to a Redis, which must not get our password
         assert "unset RIVERBUS_USER and RIVERBUS_PASSWORD" in refusal(*words, url, **APPLICATION)
+        assert "unset RIVERBUS_PASSWORD_FILE" in refusal(*words, url, RIVERBUS_PASSWORD_FILE=str(file))
 
 
 @pytest.mark.full
@@ -120,3 +132,12 @@ def test_a_token_may_end_with_white_space_and_its_file_may_be_empty(guarded, tmp
     assert "leader" in run("status", "--admin", guarded[1], env={"RIVERBUS_ADMIN_TOKEN": "to read \n"})
     (file := tmp_path / "token").touch()
     assert "give admin.token" in refusal("status", "--admin", guarded[1], "--token-file", file)
+
+
+@pytest.mark.full
+def test_the_file_of_the_operators_token_comes_before_the_token_that_only_reads(guarded, tmp_path):
+    (token := tmp_path / "token").write_text("the token of the operator")
+    (secret := tmp_path / "secret").write_text(SECRET * 6)
+    files = {"RIVERBUS_ADMIN_OPERATOR_TOKEN_FILE": str(token), "SHOP_FILE": str(secret)}
+    words = "app", "add", "--secret-variable", "SHOP", "--admin", guarded[1]
+    assert f"APP_SECRET={SECRET * 6}" in run(*words, env=files | {"RIVERBUS_ADMIN_TOKEN": "to read"})

@@ -23,12 +23,11 @@ import typer
 
 from riverbus.cli import output
 from riverbus.cli.dev_record import DATA_DEFAULT, running_dev
-from riverbus.cli.options import TlsFiles, secret_in, source_of, with_options
+from riverbus.cli.options import TlsFiles, secret_from_environment, secret_in, with_options
 from riverbus.messages.credentials import trim_secret
 from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_in
 from riverbus.runtime.config.units import Address, parse_addresses, parse_duration
-from riverbus.runtime.config.variables import secret_of
 
 if TYPE_CHECKING:
     import httpx
@@ -63,6 +62,12 @@ def patience_of(wait: str) -> float:
         return parse_duration(wait) / 1000
 
 
+def _only_typed(context: typer.Context, token: str | None) -> str | None:
+    """Drops a token that Typer took from a variable, because an earlier variable's file comes first."""
+    source = context.get_parameter_source("token")
+    return token if source is not None and source.name == "COMMANDLINE" else None
+
+
 @dataclass(frozen=True, repr=False)
 class Credentials:
     """What an admin port may ask for. The socket in a data directory needs none."""
@@ -70,7 +75,11 @@ class Credentials:
     tls_files: TlsFiles
     token: Annotated[
         str | None,
-        typer.Option(envvar=_TOKEN_VARIABLES, help="For --admin: admin.operator_token, or admin.token to only read."),
+        typer.Option(
+            envvar=_TOKEN_VARIABLES,
+            callback=_only_typed,
+            help="For --admin: admin.operator_token, or admin.token to only read.",
+        ),
     ] = None
     token_file: Annotated[Path | None, typer.Option(help="Instead of --token: a file with it.")] = None
 
@@ -101,9 +110,9 @@ class Cluster:
         if token_file is not None:
             token, self._token_source = secret_in(token_file, "--token-file"), f"--token-file {token_file}"
         elif token is not None:
-            self._token_source = source_of(token, "--token", *_TOKEN_VARIABLES)
-        elif mounted := [name for name in _TOKEN_VARIABLES if os.environ.get(f"{name}_FILE")]:
-            token, self._token_source = secret_of(mounted[0], os.environ), f"{mounted[0]}_FILE"
+            self._token_source = "--token"
+        else:
+            self._token_source, token = secret_from_environment(*_TOKEN_VARIABLES)
         self.token = trim_secret(token or "") or None
 
     def reasons_of(self, status: int, answer: Any) -> list[str]:

@@ -6,7 +6,6 @@ effect when it is repeated at another node.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -17,7 +16,7 @@ import typer
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, with_cluster
-from riverbus.cli.options import Json, required, secret_in
+from riverbus.cli.options import Json, required, secret_from_environment, secret_in
 from riverbus.messages.credentials import trim_secret
 from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer
 
@@ -183,7 +182,8 @@ def _given(fields: list[str] | None, secret_file: Path | None, secret_variable: 
 
 def _secret(file: Path | None, variable: str) -> str:
     if file is None:
-        return required(trim_secret(os.environ.get(variable, "")), "the variable of --secret-variable")
+        _, secret = secret_from_environment(variable)
+        return required(trim_secret(secret), "the variable of --secret-variable")
     return required(secret_in(file, "--secret-file"), f"--secret-file {file}")
 
 

@@ -43,6 +43,7 @@ R = TypeVar("R")
 URL_VARIABLE = "RIVERBUS_URL"
 USER_VARIABLE = LOGIN_USER
 PASSWORD_VARIABLE = LOGIN_PASSWORD
+_LOGIN_VARIABLES = (USER_VARIABLE, PASSWORD_VARIABLE, f"{PASSWORD_VARIABLE}_FILE")
 URL_DEFAULT = "redis://127.0.0.1:6380"
 REDIS_PORT = 6379
 DEADLINE_S = 10.0  # how long a command looks for a node that accepts it
@@ -125,6 +126,19 @@ def secret_in(path: Path, flag: str, trim: Callable[[str], str] = trim_secret) -
     return trim("".join(lines))
 
 
+def secret_from_environment(*variables: str) -> tuple[str, str]:
+    """Returns the name and the secret of the first variable that is set, itself or as NAME_FILE, or two empty strings.
+
+    Raises ValueError if that file has no secret.
+    """
+    for name in variables:
+        if secret := os.environ.get(name):
+            return name, secret
+        if secret := secret_of(name, os.environ):
+            return f"{name}_FILE", secret
+    return "", ""
+
+
 def required(secret: str, source: str) -> str:
     """Returns the secret. Ends the command if it is empty."""
     return secret or output.fail(f"{source}: is empty, so it has no secret", code=output.USAGE)
@@ -194,7 +208,7 @@ class Target(NamedTuple):
             origin = f"The user and the password came from {user}."
         else:
             origin = f"The user came from {user}, and the password from {password}."
-        if variables := [name for name in (USER_VARIABLE, PASSWORD_VARIABLE) if name in (user, password)]:
+        if variables := [name for name in _LOGIN_VARIABLES if name in (user, password)]:
             origin += f" If that is another program's login, unset {' and '.join(variables)} for this command."
         return origin
 
@@ -228,7 +242,9 @@ class Login:
         passwords = self._flagged_password() | {url_source: password}
         if is_ours and not colon:
             users[USER_VARIABLE] = _quoted(os.environ.get(USER_VARIABLE))
-            passwords[PASSWORD_VARIABLE] = _quoted(os.environ.get(PASSWORD_VARIABLE))
+            if not any(passwords.values()):
+                variable, secret = secret_from_environment(PASSWORD_VARIABLE)
+                passwords[variable] = _quoted(secret)
         if is_local and not any(passwords.values()):
             passwords = _local_password()
         (user_source, user), (password_source, password) = _first(users), _first(passwords)
@@ -273,8 +289,6 @@ def _local_password() -> dict[str, str]:
         return {RESP_PASSWORD: _quoted(password)}
     if not is_container(os.environ):
         return {}
-    if password := secret_of(PASSWORD_VARIABLE, os.environ):
-        return {f"{PASSWORD_VARIABLE}_FILE": _quoted(password)}
     generated = Path(os.environ.get("RIVERBUS_NODE_DATA") or DATA_DEFAULT, PASSWORD_NAME)
     return {str(generated): _quoted(read_line(generated))} if os.path.exists(generated) else {}
 

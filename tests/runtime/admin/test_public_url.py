@@ -18,7 +18,9 @@ async def test_an_added_app_has_the_public_address_and_a_reload_changes_it(tmp_p
         assert (await site.admin.get("/api/apps/7")).json()["http"] == "http://[2001:db8::1]:8080"
 
 
-@pytest.mark.parametrize("url", ["a.example", "wss://a", "https://", "https://a/ws", "https://a?b", "https://u:hidden@a"])
+@pytest.mark.parametrize(
+    "url", ["a.example", "wss://a", "https://", "https://a/ws", "https://a?b", "https://u:hidden@a"]
+)
 def test_more_or_less_than_an_origin_is_refused(url):
     with pytest.raises(ConfigError, match="must be http") as refusal:
         load(environ={"RIVERBUS_HTTP_PUBLIC_URL": url})
