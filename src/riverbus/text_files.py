@@ -22,7 +22,7 @@ FILE_BYTES_MAX = 64 * MIB  # a larger one is the wrong file, such as a backup or
 def read_text(path: str | Path, errors: str = "strict") -> str:
     """The text, with "\\n" as its line ends. `errors` is as for `bytes.decode`. Raises OSError, also for bad text."""
     with open(path, "rb") as file:
-        return _decoded(file.read(FILE_BYTES_MAX + 1), errors, str(path))
+        return decode_text(file.read(FILE_BYTES_MAX + 1), errors, str(path))
 
 
 def read_first_line(stream: BinaryIO) -> str:
@@ -34,7 +34,7 @@ def read_first_line(stream: BinaryIO) -> str:
             break
     if not detect_encoding(data).startswith("utf-8") or 0 in data:  # the byte 10 was only a part of a character
         data += stream.read(FILE_BYTES_MAX)
-    return next(iter(filled_lines(_decoded(bytes(data), "strict", None))), "")
+    return next(iter(filled_lines(decode_text(bytes(data)))), "")
 
 
 def filled_lines(text: str) -> list[str]:
@@ -42,7 +42,8 @@ def filled_lines(text: str) -> list[str]:
     return [line for line in text.split("\n") if line.strip()]
 
 
-def _decoded(data: bytes, errors: str, name: str | None) -> str:
+def decode_text(data: bytes, errors: str = "strict", name: str | None = None) -> str:
+    """Decodes a file's content, as `read_text` does. Raises OSError."""
     if len(data) > FILE_BYTES_MAX:
         raise OSError(errno.EFBIG, f"a text file may have up to {FILE_BYTES_MAX // MIB} MiB", name)
     encoding = detect_encoding(data)

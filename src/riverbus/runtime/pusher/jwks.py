@@ -14,6 +14,7 @@ from riverbus import limits
 from riverbus.messages.tokens import FetchedKeys
 from riverbus.runtime.pusher.webhooks import LazyConnector
 from riverbus.runtime.turn import Turn
+from riverbus.text_files import decode_text
 
 _HEADERS = {"Accept": "application/jwk-set+json, application/json", "Accept-Encoding": "identity"}
 
@@ -52,7 +53,7 @@ class JwksFetcher:
             document = await self._get(source)
         if len(document) > limits.JWKS_BYTES_MAX:
             raise ValueError(f"it has more than {limits.JWKS_BYTES_MAX} bytes")
-        return document
+        return decode_text(document).encode()
 
     async def _get(self, url: str) -> bytes:
         """Returns the body at a URL. It stops reading once that is too long."""
