@@ -1,6 +1,7 @@
 """Generates deploy/kubernetes* from the Helm chart: `make helm`, then `python -m tools.manifests`.
 
-A test checks that they are current. The files kustomization.yaml are written by hand, since users edit them.
+It also generates the Dockerfile for Railway. A test checks that they are current.
+The files kustomization.yaml are written by hand, since users edit them.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import yaml
 ROOT = Path(__file__).parents[1]
 DEPLOY = ROOT / "deploy"
 CHART = DEPLOY / "helm/riverbus"
+RAILWAY = DEPLOY / "railway/Dockerfile"
 HELM = ROOT / ".venv-peers/helm/bin/helm"
 _HEADER = (
     "# Generated from deploy/helm/riverbus by `python -m tools.manifests`. Put your changes in kustomization.yaml.\n"
@@ -45,6 +47,13 @@ def manifests() -> dict[Path, str]:
     files["kubernetes-edges/edges.yaml"] = with_edges["edges.yaml"]
     files["kubernetes-edges/homes.yaml"] = _patch(plain["statefulset.yaml"], with_edges["statefulset.yaml"])
     return {DEPLOY / name: _HEADER + text for name, text in files.items()}
+
+
+def railway_dockerfile() -> str:
+    """Returns the Dockerfile without VOLUME. Railway refuses a file that has it, so no build argument would do."""
+    text = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
+    steps = re.sub(r"\A(#.*\n)+|^VOLUME .*\n", "", text, flags=re.MULTILINE)
+    return f"# Generated from deploy/Dockerfile by `python -m tools.manifests`. See docs/reference/containers.md.\n{steps}"
 
 
 def _render(values: Mapping[str, Any]) -> dict[str, str]:
@@ -81,3 +90,4 @@ if __name__ == "__main__":
         sys.exit("Helm is not installed: run `make helm`")
     for path, content in manifests().items():
         path.write_text(content, encoding="utf-8")
+    RAILWAY.write_text(railway_dockerfile(), encoding="utf-8")

@@ -18,6 +18,7 @@ from riverbus.runtime.config import machine
 from riverbus.runtime.config.config import Config
 from riverbus.units import parse_bytes
 from tests.deploy.test_clusters import nodes_with_edges
+from tools.manifests import RAILWAY, railway_dockerfile
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
@@ -34,7 +35,13 @@ def said(*command: str | Path) -> str:
 
 
 def test_hadolint_finds_nothing_in_the_dockerfile() -> None:
-    assert said(PROGRAMS / "hadolint", DEPLOY / "Dockerfile") == ""
+    assert said(PROGRAMS / "hadolint", DEPLOY / "Dockerfile", RAILWAY) == ""
+
+
+def test_the_dockerfile_for_railway_lacks_only_the_volume() -> None:
+    assert RAILWAY.read_text() == railway_dockerfile(), "run python -m tools.manifests"
+    steps = [line for line in (DEPLOY / "Dockerfile").read_text().splitlines() if not line.startswith("#")]
+    assert [line for line in steps if line not in RAILWAY.read_text().splitlines()] == ["VOLUME /data"]
 
 
 @pytest.mark.parametrize(
