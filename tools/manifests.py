@@ -53,7 +53,9 @@ def railway_dockerfile() -> str:
     """Returns the Dockerfile without VOLUME. Railway refuses a file that has it, so no build argument would do."""
     text = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
     steps = re.sub(r"\A(#.*\n)+|^VOLUME .*\n", "", text, flags=re.MULTILINE)
-    return f"# Generated from deploy/Dockerfile by `python -m tools.manifests`. See docs/reference/containers.md.\n{steps}"
+    return (
+        f"# Generated from deploy/Dockerfile by `python -m tools.manifests`. See docs/reference/containers.md.\n{steps}"
+    )
 
 
 def _render(values: Mapping[str, Any]) -> dict[str, str]:

@@ -134,8 +134,13 @@ backup:
   enabled: false
   schedule: 10 3 * * *
   timeZone: Etc/UTC
-  keep: 14 # the volume needs room for one more
+  keep: 14 # how many; a volume needs room for one more
   claimName: "" # a PersistentVolumeClaim that you create, one for each release; default: NAME-backups
+  to: "" # s3://BUCKET/PREFIX, instead of that claim
+  endpoint: "" # the URL of an S3-compatible service; default: Amazon S3
+  region: ""
+  encrypted: false
+  secretName: "" # has access-key and secret-key for a bucket, and passphrase if encrypted; default: NAME-backup
   deadlineSeconds: 21600
   resources:
     requests: {cpu: 100m, memory: 256Mi}
@@ -143,4 +148,5 @@ backup:
   # Also, as for nodes: podAnnotations, podLabels, nodeSelector, tolerations, affinity and priorityClassName.
 
 restore:
-  file: "" # for a new installation: a file in backup.claimName, or latest
+  file: "" # for a new installation: a file in backup.claimName or backup.to, or latest
+  cluster: "" # for latest, if several clusters have backups there: the id of one

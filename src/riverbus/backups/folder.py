@@ -17,6 +17,7 @@ from pathlib import Path
 
 from riverbus import system
 from riverbus.backups.catalog import Backup, backups_in, parse
+from riverbus.backups.dated import dated_backups
 from riverbus.backups.destination import Destination
 from riverbus.backups.packing import Joined, chunks_of
 from riverbus.backups.retention import expendable
@@ -30,6 +31,7 @@ _POLL_S = 0.1
 class Folder(Destination):
     def __init__(self, settings: Settings) -> None:
         self._path = Path(settings.to)
+        self._keeps_by_count = settings.keep_last > 0
         self._node_bytes = settings.node_bytes
 
     def place(self, name: str = "") -> str:
@@ -84,6 +86,8 @@ class Folder(Destination):
             yield
 
     def automatic_room(self) -> float:
+        if self._keeps_by_count:
+            return inf
         total_bytes = shutil.disk_usage(self._path).total
         return total_bytes // BACKUP_DISK_PART if self._node_bytes and total_bytes else inf
 
@@ -100,7 +104,9 @@ class Folder(Destination):
         lacking = kept_free + size - disk.free
         if lacking <= 0 or not disk.total:  # some network file systems report no size
             return
-        backups = backups_in(self.sizes(), cluster)
+        sizes = self.sizes()
+        dated = dated_backups(self, sizes, cluster) if self._keeps_by_count else []
+        backups = dated + backups_in(sizes, cluster)
         unverified = [backup for backup in backups if not backup.is_good]
         candidates = unverified + expendable([backup for backup in backups if backup.is_good])
         for backup in candidates:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
 
 from riverbus.backups.catalog import Backup, backups_in
+from riverbus.backups.dated import dated_backups, is_dated
 from riverbus.backups.destination import Destination
 from riverbus.backups.packing import Joined
 from riverbus.backups.settings import BackupError
@@ -30,7 +31,7 @@ class SeveralClusters(BackupError):
 
 def note_restore(destination: Destination, parent: str, child: str) -> None:
     """Records that `child` was restored from `parent`, if that has good backups here. Raises OSError."""
-    if last := _newest_good(destination.sizes()).get(parent):
+    if last := _newest_good(destination, destination.sizes(), parent).get(parent):
         destination.mark(f"{child}.restored-from-{parent}-{last.number}")
 
 
@@ -40,7 +41,7 @@ def newest(destination: Destination, cluster: str = "") -> Backup:
     Raises SeveralClusters, OSError.
     """
     sizes = destination.sizes()
-    good = _newest_good(sizes)
+    good = _newest_good(destination, sizes, cluster)
     doubts: dict[str, str] = {}
     if cluster:
         candidates = [backup for backup in good.values() if backup.cluster.startswith(cluster)]
@@ -61,8 +62,10 @@ def newest(destination: Destination, cluster: str = "") -> Backup:
     return candidates[0]
 
 
-def _newest_good(sizes: Mapping[str, int]) -> dict[str, Backup]:
-    return {backup.cluster: backup for backup in backups_in(sizes) if backup.is_good}
+def _newest_good(destination: Destination, sizes: Mapping[str, int], wanted: str) -> dict[str, Backup]:
+    """Returns each cluster's newest good backup. Dated files have no notes, so only the last `wanted` one counts."""
+    backups = dated_backups(destination, sizes, wanted)[-1:] + backups_in(sizes)
+    return {backup.cluster: backup for backup in backups if backup.is_good}
 
 
 def _succeeded(good: Mapping[str, Backup], notes: Mapping[str, re.Match[str]]) -> set[str]:
@@ -81,7 +84,7 @@ def _succeeded(good: Mapping[str, Backup], notes: Mapping[str, re.Match[str]]) -
 def _owners(destination: Destination, sizes: Mapping[str, int]) -> Iterable[tuple[str, str]]:
     """Yields the cluster and the name of each backup, also of those from `backup save`."""
     for name in sorted(sizes):
-        if name.endswith(".backup"):
+        if name.endswith(".backup") and not is_dated(name):
             with suppress(BadBackup), closing(destination.read(name)) as chunks:
                 yield BackupReader(Joined(chunks)).header.cluster, name
     for backup in backups_in(sizes):

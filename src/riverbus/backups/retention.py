@@ -35,6 +35,12 @@ def too_old(backups: Sequence[Backup], keep_ms: int, every_ms: int) -> list[Back
     return []
 
 
+def beyond_count(backups: Sequence[Backup], count: int) -> list[Backup]:
+    """Returns those before the newest `count` good ones."""
+    kept = [index for index, backup in enumerate(backups) if backup.is_good][-count:]
+    return list(backups[: min(kept, default=0)])
+
+
 def beyond_room(backups: Sequence[Backup], room_bytes: float) -> list[Backup]:
     """Returns those that must go for the rest to fit."""
     total_bytes = sum(backup.bytes for backup in _up_to_newest_good(backups))

@@ -21,6 +21,7 @@ class Settings:
     to: str
     every_ms: int = DAY_MS
     keep_ms: int = 14 * DAY_MS
+    keep_last: int = 0  # a count, which replaces `keep_ms` and the automatic room
     room_bytes: int = 0  # 0: the destination chooses
     passphrase: str = field(default="", repr=False)
     endpoint: str = ""

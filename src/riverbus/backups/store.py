@@ -11,6 +11,7 @@ from xxhash import xxh3_128
 
 from riverbus.backups import retention
 from riverbus.backups.catalog import GOOD_SUFFIX, Backup, backups_in, new_backup
+from riverbus.backups.dated import dated_backups
 from riverbus.backups.destination import Destination
 from riverbus.backups.folder import Folder
 from riverbus.backups.packing import Joined, chunks_of, packed, unpacked
@@ -111,11 +112,16 @@ def _read_back(destination: Destination, backup: Backup, passphrase: str, writte
 def _expire(destination: Destination, settings: Settings, earlier: list[Backup], stored: Stored) -> None:
     """Deletes the cluster's backups that are too old or have no room. Records all of `earlier` that have gone."""
     cluster = stored.backup.cluster
-    everything = backups_in(destination.sizes())
+    sizes = destination.sizes()
+    everything = backups_in(sizes)
     own = [backup for backup in everything if backup.cluster == cluster]
     others_bytes = sum(backup.bytes for backup in everything if backup.cluster != cluster)
     room_bytes = settings.room_bytes or destination.automatic_room() - others_bytes
-    old = retention.too_old(own, settings.keep_ms, settings.every_ms)
+    if settings.keep_last:
+        own = dated_backups(destination, sizes, cluster) + own
+        old = retention.beyond_count(own, settings.keep_last)
+    else:
+        old = retention.too_old(own, settings.keep_ms, settings.every_ms)
     crowded = retention.beyond_room(own[len(old) :], room_bytes)
     gone_while_writing = sorted({backup.name for backup in earlier} - {backup.name for backup in own})
     stored.expired += gone_while_writing

@@ -41,6 +41,7 @@ _STALL_S = 600.0  # a node may first have to write a large snapshot
 _PROGRESS_S = 5.0
 _MIB = 1 << 20
 _DESTINATION = "A folder, or s3://BUCKET/PREFIX. Default: backup.to."
+_RECEIPT_NAME = "restored-from"  # in a data directory: the backup of `restore --once`
 _NICENESS = 10  # a node on the same machine goes first
 
 backup_commands = typer.Typer(help="Take backups of a running cluster, list them, or check one.", no_args_is_help=True)
@@ -91,6 +92,9 @@ def run(
     keep: Annotated[
         str | None, typer.Option(metavar="AGE", help="How long backups stay. Default: backup.keep.")
     ] = None,
+    keep_last: Annotated[
+        int | None, typer.Option(min=1, metavar="N", help="Instead of --keep: how many stay, whatever their age.")
+    ] = None,
     config: ConfigFile = None,
     json: Json = False,
     progress: Progress = None,
@@ -99,6 +103,10 @@ def run(
     from riverbus.cli.backup_places import settings_of
 
     settings = settings_of(config, to)
+    if keep is not None and keep_last is not None:
+        output.fail("only one of --keep and --keep-last must be given, got both", code=output.USAGE)
+    if keep_last is not None:
+        settings = replace(settings, keep_last=keep_last)
     if keep is not None:
         with output.usage_errors("--keep: "):
             settings = replace(settings, keep_ms=parse_duration(keep))
@@ -155,11 +163,13 @@ def list_backups(
 ) -> None:
     """List the verified backups in a folder or a bucket. Each cluster's newest comes last."""
     from riverbus.backups.catalog import backups_in
+    from riverbus.backups.dated import dated_backups
     from riverbus.backups.store import opened
     from riverbus.cli.backup_places import settings_of
 
     with opened(settings_of(config, to)) as destination:
-        backups = backups_in(destination.sizes())
+        sizes = destination.sizes()
+        backups = dated_backups(destination, sizes) + backups_in(sizes)
     for backup in backups:
         file = destination.place(backup.name)
         if not backup.is_good:
@@ -298,6 +308,9 @@ def restore(
     cluster: Annotated[
         str | None, typer.Option(metavar="ID", help="With --newest: the cluster's id, or its first digits.")
     ] = None,
+    once: Annotated[
+        bool, typer.Option("--once", help="For init containers: succeed if --once has already restored this file here.")
+    ] = False,
 ) -> None:
     """Make a new cluster from a backup: the data directory of its first node, which you start afterwards."""
     from riverbus._native import LogError
@@ -313,6 +326,13 @@ def restore(
         output.fail("FILE or --newest must be given", code=output.USAGE)
     elif cluster is not None:
         output.fail("--cluster must come with --newest", code=output.USAGE)
+    if once and file == "-":
+        output.fail("--once must have a named backup, got a pipe", code=output.USAGE)
+    receipt = data / _RECEIPT_NAME
+    name = os.path.basename(file)
+    if once and receipt.exists() and receipt.read_text(encoding="utf-8") == f"{name}\n":
+        output.errors.print(f"already restored here: {name}")
+        return
     clean_up_when_ended()
     os.umask(0o077)  # a library creates the log's files, with the mode that the process allows
     uses_container_defaults = is_container(os.environ) and config is None
@@ -325,6 +345,8 @@ def restore(
         output.fail(str(error))
     if uses_container_defaults:
         prepare_volume(data, {MARK_NAME: MARK_TEXT})
+    if once:
+        prepare_volume(data, {_RECEIPT_NAME: name})
     note_restore(file, config, header.cluster, data)
     _print_backup(file, header, [row._asdict() for row in rows], json)
     if json:

@@ -12,7 +12,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from riverbus.backups import catalog, lineage
+from riverbus.backups import catalog, dated, lineage
 from riverbus.backups.packing import chunks_of, is_packed, unpacked
 from riverbus.backups.settings import S3_SCHEME, Settings
 from riverbus.backups.store import opened
@@ -61,7 +61,7 @@ def newest_file(config: Path | None, to: str | None, cluster: str) -> str:
 def note_restore(file: str, config: Path | None, parent: str, data: Path) -> None:
     """Records beside a backup which cluster was made of it. A destination that is read-only gets a warning."""
     place, name = os.path.split(file)
-    if catalog.parse(name) is None:
+    if catalog.parse(name) is None and not dated.is_dated(name):
         return
     try:
         with opened(settings_of(config, place or ".")) as destination:

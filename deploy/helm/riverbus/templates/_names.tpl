@@ -9,6 +9,14 @@
 {{ include "riverbus.name" . }}{{ if .Values.edges.enabled }}-edge{{ end }}
 {{- end }}
 
+{{- define "riverbus.backupSecret" -}}
+{{ (.Values.backup).secretName | default (print (include "riverbus.name" .) "-backup") }}
+{{- end }}
+
+{{- define "riverbus.backupPlace" -}}
+{{ (.Values.backup).to | default "/backups" | trimSuffix "/" }}
+{{- end }}
+
 {{- define "riverbus.backupClaim" -}}
 {{ (.Values.backup).claimName | default (print (include "riverbus.name" .) "-backups") }}
 {{- end }}

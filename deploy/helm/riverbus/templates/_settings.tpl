@@ -117,6 +117,24 @@
 {{- end }}
 {{- end }}
 
+{{/* For the backup job and the restore. No key is optional, so a misspelt one can't turn encryption off. */}}
+{{- define "riverbus.backupSettings" -}}
+{{- $backup := .Values.backup | default dict -}}
+- {name: RIVERBUS_BACKUP_TO, value: {{ include "riverbus.backupPlace" . | quote }}}
+{{- with $backup.endpoint }}
+- {name: RIVERBUS_BACKUP_ENDPOINT, value: {{ quote . }}}
+{{- end }}
+{{- with $backup.region }}
+- {name: RIVERBUS_BACKUP_REGION, value: {{ quote . }}}
+{{- end }}
+{{- range $key, $isNeeded := dict "access-key" $backup.to "secret-key" $backup.to "passphrase" $backup.encrypted }}
+{{- if $isNeeded }}
+- name: RIVERBUS_BACKUP_{{ $key | upper | replace "-" "_" }}
+  valueFrom: {secretKeyRef: {name: "{{ include "riverbus.backupSecret" $ }}", key: {{ $key }}}}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* Gives the pod's certificate to one section of the settings. */}}
 {{- define "riverbus.certificateSettings" -}}
 - {name: RIVERBUS_{{ . }}_CERT, value: /tls/tls.crt}

@@ -19,10 +19,9 @@ spec:
           restartPolicy: Never
           containers:
             - name: backup
-              command: {{- list "sh" "-c" (.Files.Get "files/backup.sh") "backup.sh" | toYaml | nindent 16 }}
+              command: [riverbus, backup, run]
               args:
-                - /backups
-                - {{ $backup.keep | default 14 | int | quote }}
+                - --keep-last={{ $backup.keep | default 14 | int }}
                 - --admin={{ include "riverbus.addresses" (dict "name" $nodes "count" .Values.nodes.replicas "port" 9601) }}
                 {{- if .Values.tls.enabled }}
                 - --tls-ca=/tls/ca.crt
@@ -30,15 +29,21 @@ spec:
               env:
                 - name: RIVERBUS_ADMIN_OPERATOR_TOKEN
                   valueFrom: {secretKeyRef: {name: "{{ include "riverbus.nodesSecret" . }}", key: operator-token}}
+                {{- include "riverbus.backupSettings" . | nindent 16 }}
               {{- include "riverbus.container" $job | nindent 14 }}
+          {{- if or .Values.tls.enabled (not $backup.to) }}
               volumeMounts:
+                {{- if not $backup.to }}
                 - {name: backups, mountPath: /backups}
+                {{- end }}
                 {{- if .Values.tls.enabled }}
                 - {name: tls, mountPath: /tls, readOnly: true}
                 {{- end }}
           volumes:
+            {{- if not $backup.to }}
             - name: backups
               persistentVolumeClaim: {claimName: "{{ include "riverbus.backupClaim" . }}"}
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - name: tls
               secret:
@@ -46,4 +51,5 @@ spec:
                 defaultMode: 0440
                 items: [{key: ca.crt, path: ca.crt}]
             {{- end }}
+          {{- end }}
 {{- end }}

@@ -43,3 +43,9 @@
 {{- if and (.Values.restore).file .Release.IsUpgrade }}
   {{- fail "restore.file is only for a new installation (docs/operate/helm.md). To go on after a restore, add --set restore.file=" }}
 {{- end }}
+{{- if and (.Values.restore).cluster (ne (.Values.restore.file | default "latest") "latest") }}
+  {{- fail (printf "restore.cluster must come with restore.file=latest, got %s" .Values.restore.file) }}
+{{- end }}
+{{- if and (hasPrefix "s3://" ((.Values.restore).file | default "")) (not (hasPrefix (include "riverbus.backupPlace" .) .Values.restore.file)) }}
+  {{- fail (printf "restore.file must be in backup.to, got %s" .Values.restore.file) }}
+{{- end }}

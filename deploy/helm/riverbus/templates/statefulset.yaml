@@ -1,6 +1,7 @@
 {{- $name := include "riverbus.name" . -}}
 {{- $nodes := dict "name" $name "role" .Values.nodes "root" . -}}
 {{- $restored := (.Values.restore).file -}}
+{{- $mountsBackups := and $restored (not (.Values.backup).to) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 {{ include "riverbus.metadata" (dict "name" $name "root" . "annotations" .Values.nodes.annotations) }}
@@ -42,12 +43,25 @@ spec:
         {{- end }}
         {{- if $restored }}
         - name: restore
-          command: {{- list "sh" "-c" (.Files.Get "files/restore.sh") "restore.sh" | toYaml | nindent 12 }}
-          args: [/backups, {{ quote $restored }}, /data]
+          command: [riverbus, restore, --once, --json]
+          args:
+            - --data=/data
+            {{- if eq $restored "latest" }}
+            - --newest
+            {{- else }}
+            {{- $place := print (include "riverbus.backupPlace" .) "/" }}
+            - {{ print $place (trimPrefix $place $restored) | quote }}
+            {{- end }}
+            {{- with .Values.restore.cluster }}
+            - --cluster={{ . }}
+            {{- end }}
+          env: {{- include "riverbus.backupSettings" . | nindent 12 }}
           {{- include "riverbus.container" $nodes | nindent 10 }}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: backups, mountPath: /backups, readOnly: true}
+            {{- if $mountsBackups }}
+            - {name: backups, mountPath: /backups} # a restore notes there which cluster succeeds which
+            {{- end }}
         {{- end }}
       {{- end }}
       containers:
@@ -92,7 +106,7 @@ spec:
         - name: {{ .volume }}
           secret: {secretName: {{ quote .name }}, defaultMode: 0440}
         {{- end }}
-        {{- if $restored }}
+        {{- if $mountsBackups }}
         - name: backups
           persistentVolumeClaim: {claimName: "{{ include "riverbus.backupClaim" . }}"}
         {{- end }}

@@ -66,7 +66,10 @@ BACKUPS = (
     Row("every_s", "riverbus_backup_period_seconds", "backup.every; 0 if this node has no schedule"),
 )
 BACKUP_FAILURE = Row(
-    "failed_at", "riverbus_backup_failure_timestamp_seconds", "when the last try failed; 0 if it did not", label="reason"
+    "failed_at",
+    "riverbus_backup_failure_timestamp_seconds",
+    "when the last try failed; 0 if it did not",
+    label="reason",
 )
 LEARNER = (
     Row("learner_lag_s", "riverbus_learner_lag_seconds", "at a learner: it has all acknowledged writes that are older"),

@@ -133,7 +133,9 @@ async def _note_backup(node: OperatedNode, given: Given) -> object:
                 record.clear_failure()
             await record.note_good(begun_ms // 1000)
         case _:
-            raise Refusal(f"the result must have a past time as begun_ms, or a text as failure, got {given}", status=400)
+            raise Refusal(
+                f"the result must have a past time as begun_ms, or a text as failure, got {given}", status=400
+            )
     return record.status
 
 
