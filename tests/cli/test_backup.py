@@ -50,6 +50,19 @@ def test_a_backup_goes_through_pipes_into_a_new_node(tmp_path: Path) -> None:
         assert client.xrange("orders") == [(b"5-0", {b"item": b"tea"})]
 
 
+def test_signals_cost_a_backup_in_an_unbuffered_pipe_no_bytes(tmp_path: Path) -> None:
+    command = [*PROGRAM, "backup", "save", "-", "--data", str(tmp_path)]
+    with node(tmp_path) as (url, _), redis.Redis.from_url(url) as client:
+        client.set("key", os.urandom(1_000_000))
+        with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment() | {"PYTHONUNBUFFERED": "1"}) as process:
+            content = b""
+            for _ in range(20):
+                content += process.stdout.read(16_384)
+                process.send_signal(signal.SIGALRM)  # as the command's own timer does
+            content += process.stdout.read()
+    assert sum(machine.key_count for _, machine in states(BackupReader(io.BytesIO(content)))) == 1
+
+
 @pytest.mark.linux
 def test_no_file_is_replaced_and_none_is_left_half_written(tmp_path: Path) -> None:
     data = tmp_path / "data"

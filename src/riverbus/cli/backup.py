@@ -12,7 +12,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from io import BytesIO
@@ -200,7 +200,8 @@ def save(cluster: Cluster, file: File, json: Json = False, progress: Progress = 
     os.nice(_NICENESS)
     begun_at = time.monotonic()
     try:
-        with nullcontext(sys.stdout.buffer) if file == "-" else new_file(Path(file)) as target:
+        # With PYTHONUNBUFFERED, sys.stdout.buffer is a raw file, and a signal cuts its writes short.
+        with open(sys.stdout.fileno(), "wb", closefd=False) if file == "-" else new_file(Path(file)) as target:
             opened, chunks = _begin(cluster)
             with opened:
                 reader = BackupReader(_Copied(chunks, target, file != "-"))
