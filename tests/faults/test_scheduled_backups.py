@@ -35,7 +35,7 @@ async def reported(node, field, after=0):
         return (await node.status()).get("backup", {}).get(field, 0) > after
 
     await node.wait_ready()
-    await until(is_later, f"node {node.id} reports {field}")
+    await until(is_later, f"node {node.id} reports {field}", timeout_s=90)  # the child has a low priority
     return (await node.status())["backup"][field]
 
 
