@@ -1,4 +1,4 @@
-"""Lists and stores backups by a child process (process.py), so that the node's loop and memory bear none of it.
+"""Lists and stores backups by a child process (cli/backup_process.py), which spares the node's loop and memory.
 
 The child's standard input has a pickled `Job`, with the secrets, and then the backup. Its output is an `Outcome`.
 If the node dies, that input ends early, and the child stores nothing. The child is started by `subprocess`, because
@@ -19,13 +19,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+import structlog
 
 from riverbus import limits
 from riverbus.messages import BusError
 from riverbus.runtime.backups.record import BackupFailed, Reason
 from riverbus.runtime.config.sections import Backup
 
-PROGRAM = (sys.executable, "-P", "-m", "riverbus.runtime.backups.process")
+log = structlog.get_logger("riverbus.backup")
+
+PROGRAM = (sys.executable, "-P", "-m", "riverbus.cli.backup_process")
 _EXIT_S = 3.0  # for a child to remove what it has half written
 
 Content = AsyncGenerator[bytes, None]
@@ -41,6 +44,7 @@ class Job(NamedTuple):
 class Outcome(msgspec.Struct):
     times: list[int] = []  # when the listed backups began, or the stored one, in Unix seconds
     failure: tuple[Reason, str] | None = None
+    warnings: list[str] = []
 
 
 @dataclass(eq=False)
@@ -57,7 +61,8 @@ class ChildJobs:
     async def store(self, settings: Backup) -> int:
         try:
             async with aclosing(await self._begin_backup()) as content:
-                [begun_at] = await _carry_out(Job(settings, self._cluster_id, self._data, stores=True), content)
+                job = Job(settings, self._cluster_id, self._data, stores=True)
+                [begun_at] = await _carry_out(job, content)
         except BusError as error:
             raise BackupFailed("node", f"the node can't make a backup now: {error}") from None
         return begun_at
@@ -84,6 +89,8 @@ async def _carry_out(job: Job, content: Content | None) -> list[int]:
         raise BackupFailed("process", _why_ended(process.returncode, errors)) from None
     if outcome.failure is not None:
         raise BackupFailed(*outcome.failure)
+    for warning in outcome.warnings:
+        log.warning("older backups are not kept as configured", reason=warning)
     return outcome.times
 
 
@@ -95,11 +102,11 @@ async def _attend(
     ended = loop.run_in_executor(None, process.communicate)
     feed.setblocking(False)
     try:
-        async with asyncio.timeout(limits.BACKUP_LIST_S) as timeout:
+        async with asyncio.timeout(limits.BACKUP_LIST_S) as watchdog:
             with suppress(ConnectionError), feed:  # the child has given up, and its outcome says why
                 await loop.sock_sendall(feed, pickle.dumps(job))
                 if content is not None:
-                    await _send(content, feed, timeout)
+                    await _send(content, feed, watchdog)
             return await asyncio.shield(ended)
     finally:
         for end in (process.terminate, process.kill):
@@ -108,15 +115,15 @@ async def _attend(
                 await asyncio.wait([ended], timeout=_EXIT_S)
 
 
-async def _send(content: Content, feed: socket.socket, timeout: asyncio.Timeout) -> None:
+async def _send(content: Content, feed: socket.socket, watchdog: asyncio.Timeout) -> None:
     """Sends a backup. Each part puts the timeout off, and the end leaves the time to verify all of them."""
     loop, size = asyncio.get_running_loop(), 0
-    timeout.reschedule(loop.time() + limits.BACKUP_STALL_S)
+    watchdog.reschedule(loop.time() + limits.BACKUP_STALL_S)
     async for data in content:
         await loop.sock_sendall(feed, data)
         size += len(data)
-        timeout.reschedule(loop.time() + limits.BACKUP_STALL_S)
-    timeout.reschedule(loop.time() + limits.BACKUP_STALL_S + size / limits.BACKUP_VERIFY_BYTES_PER_S_MIN)
+        watchdog.reschedule(loop.time() + limits.BACKUP_STALL_S)
+    watchdog.reschedule(loop.time() + limits.BACKUP_STALL_S + size / limits.BACKUP_VERIFY_BYTES_PER_S_MIN)
 
 
 def _why_ended(code: int, errors: bytes) -> str:
