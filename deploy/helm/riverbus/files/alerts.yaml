@@ -107,6 +107,20 @@ groups:
         annotations:
           summary: "Slow subscribers of {{ $labels.instance }} have missed messages for ever ({{ $labels.reason }})."
           description: "Make them quicker, or keep more history: `riverbus doctor` names the channels, and the rules to raise."
+      - alert: RiverbusBackupFailing
+        expr: "riverbus_backup_failure_timestamp_seconds > on (job) group_left () max by (job) (riverbus_backup_success_timestamp_seconds)"
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backups fail at {{ $labels.instance }} ({{ $labels.reason }})."
+          description: "What to do: mend the cause. A scheduled backup is tried again by itself, and at once after a reload. `riverbus doctor` has the details."
+      - alert: RiverbusBackupOverdue
+        expr: "time() - max by (job) (riverbus_backup_success_timestamp_seconds) > min by (job) (riverbus_backup_period_seconds > 0) + 3600"
+        for: 60m
+        labels: {severity: warning}
+        annotations:
+          summary: "A scheduled backup is overdue."
+          description: "What to do: see the nodes' logs for a backup that is still running, or take one now: riverbus backup run. `riverbus doctor` has the details."
       - alert: RiverbusClockApart
         expr: "abs(riverbus_node_clock_ahead_seconds) > 1"
         for: 5m
@@ -206,7 +220,7 @@ groups:
           summary: "The nodes have had more than one cluster id within a day: a new cluster does not have the old one's data."
           description: "After a restore this is as it should be. Otherwise stop the nodes, and see whether their volumes are mounted."
       - alert: RiverbusNoBackup
-        expr: "time() - (max by (job) (max_over_time(riverbus_node_backup_timestamp_seconds[14d])) > 0) > 86400"
+        expr: "time() - (max by (job) (max_over_time(riverbus_node_backup_timestamp_seconds[14d])) > 0) > 86400 unless min by (job) (riverbus_backup_period_seconds > 0)"
         for: 120m
         labels: {severity: warning}
         annotations:
