@@ -13,7 +13,7 @@
 {{ (.Values.backup).secretName | default (print (include "riverbus.name" .) "-backup") }}
 {{- end }}
 
-{{- define "riverbus.backupPlace" -}}
+{{- define "riverbus.backupDestination" -}}
 {{ (.Values.backup).to | default "/backups" | trimSuffix "/" }}
 {{- end }}
 

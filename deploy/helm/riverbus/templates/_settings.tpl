@@ -120,7 +120,7 @@
 {{/* For the backup job and the restore. No key is optional, so a misspelt one can't turn encryption off. */}}
 {{- define "riverbus.backupSettings" -}}
 {{- $backup := .Values.backup | default dict -}}
-- {name: RIVERBUS_BACKUP_TO, value: {{ include "riverbus.backupPlace" . | quote }}}
+- {name: RIVERBUS_BACKUP_TO, value: {{ include "riverbus.backupDestination" . | quote }}}
 {{- with $backup.endpoint }}
 - {name: RIVERBUS_BACKUP_ENDPOINT, value: {{ quote . }}}
 {{- end }}

@@ -46,6 +46,6 @@
 {{- if and (.Values.restore).cluster (ne (.Values.restore.file | default "latest") "latest") }}
   {{- fail (printf "restore.cluster must come with restore.file=latest, got %s" .Values.restore.file) }}
 {{- end }}
-{{- if and (hasPrefix "s3://" ((.Values.restore).file | default "")) (not (hasPrefix (include "riverbus.backupPlace" .) .Values.restore.file)) }}
+{{- if and (hasPrefix "s3://" ((.Values.restore).file | default "")) (not (hasPrefix (include "riverbus.backupDestination" .) .Values.restore.file)) }}
   {{- fail (printf "restore.file must be in backup.to, got %s" .Values.restore.file) }}
 {{- end }}

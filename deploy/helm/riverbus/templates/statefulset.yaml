@@ -49,8 +49,8 @@ spec:
             {{- if eq $restored "latest" }}
             - --newest
             {{- else }}
-            {{- $place := print (include "riverbus.backupPlace" .) "/" }}
-            - {{ print $place (trimPrefix $place $restored) | quote }}
+            {{- $prefix := print (include "riverbus.backupDestination" .) "/" }}
+            - {{ print $prefix (trimPrefix $prefix $restored) | quote }}
             {{- end }}
             {{- with .Values.restore.cluster }}
             - --cluster={{ . }}
