@@ -17,7 +17,7 @@ import redis
 
 from benchmarks.harness import processor_time, scratch_directory, steal_since
 from benchmarks.peers import THIS, riverbus_node
-from tests.kit.s3 import s3_server
+from tests.kit.s3 import BUCKET, s3_server
 
 MB = 1_000_000
 ENTRY_BYTES = 16_000
@@ -65,6 +65,7 @@ def main() -> None:
     with scratch_directory() as directory, s3_server(directory / "s3") as s3, riverbus_node(CONFIG) as node:
         client = redis.Redis("127.0.0.1", node.leader, socket_timeout=60)
         variables = s3.variables() | secrets
+        s3.client.put_object(Bucket=BUCKET, Key="warm", Body=bytes(MB))  # a new server holds it for 15 s
         for size in sizes:
             print(f"{size:,} MB", flush=True)
             fill(client, size * MB // ENTRY_BYTES)

@@ -54,7 +54,9 @@ def test_signals_cost_a_backup_in_an_unbuffered_pipe_no_bytes(tmp_path: Path) ->
     command = [*PROGRAM, "backup", "save", "-", "--data", str(tmp_path)]
     with node(tmp_path) as (url, _), redis.Redis.from_url(url) as client:
         client.set("key", os.urandom(1_000_000))
-        with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment() | {"PYTHONUNBUFFERED": "1"}) as process:
+        with subprocess.Popen(
+            command, stdout=subprocess.PIPE, env=environment() | {"PYTHONUNBUFFERED": "1"}
+        ) as process:
             content = b""
             for _ in range(20):
                 content += process.stdout.read(16_384)

@@ -1,15 +1,18 @@
 """`riverbus backup run` and `list`, and `restore --newest`, as an operator runs them."""
 
+import io
 import json
+import os
 import shutil
 
 import pytest
 import redis
 
-from riverbus.cli.admin_client import Cluster, Credentials
-from riverbus.cli.backup_places import node_bytes_in
-from riverbus.cli.options import TlsFiles
+from riverbus.cli.backup_process import carry_out
 from riverbus.limits import MIB
+from riverbus.runtime.backups.jobs import Job
+from riverbus.runtime.config.sections import Backup
+from tests.kit.disks import small_disk
 from tests.kit.processes import node, riverbus
 
 pytestmark = pytest.mark.full
@@ -44,10 +47,21 @@ def test_a_chain_of_restores_needs_no_flag_until_an_empty_cluster_makes_a_backup
     command("salvage", tmp_path / "salvaged", first["file"], tmp_path / "first", "--yes", 0)
 
 
-def test_a_folder_learns_what_a_node_on_its_disk_needs(tmp_path):
-    reserve = shutil.disk_usage(tmp_path).free // 2
+def test_two_weeks_of_backups_on_the_nodes_disk_leave_it_writable(tmp_path):
+    """The data is 7 % of the disk. Beside this reserve, even a quarter of the disk is too much for backups."""
     config = tmp_path / "node.toml"
-    config.write_text(f"[limits]\ndisk_reserve = {reserve}\n")
-    with node(tmp_path / "data", "--config", str(config)):
-        cluster = Cluster(Credentials(TlsFiles()), tmp_path / "data")
-        assert node_bytes_in(tmp_path, cluster) > max(reserve // 2, 128 * MIB)
+    config.write_text('[limits]\ndisk_reserve = "312MiB"\n')
+    with (
+        small_disk(tmp_path / "disk", 512 * MIB) as disk,
+        node(disk / "data", "--config", str(config)) as (url, _),
+        redis.Redis.from_url(url) as client,
+    ):
+        for number in range(72):
+            client.set(str(number), os.urandom(MIB // 8) * 4)
+        content = riverbus("backup", "save", "-", "--data", str(disk / "data")).stdout
+        job = Job(Backup(to=str(disk / "backups")), "", disk / "data", stores=True)
+        for _ in range(14):
+            assert carry_out(job, io.BytesIO(content)).failure is None
+        assert len(list(disk.glob("backups/*.ok"))) >= 2
+        assert shutil.disk_usage(disk).free > (312 + 56) * MIB  # the margin is 64 MiB
+        assert client.set("still", "writable")

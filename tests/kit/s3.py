@@ -43,7 +43,7 @@ class S3(NamedTuple):
 
 @contextmanager
 def s3_server(directory):
-    """A server with the empty bucket BUCKET. It is killed when the block ends."""
+    """A server with the empty bucket BUCKET. It is killed when the block ends. Uploads wait for its first 15 s."""
     need(WEED)
     directory.mkdir(parents=True, exist_ok=True)
     keys = {"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}

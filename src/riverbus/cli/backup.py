@@ -139,16 +139,13 @@ def _report(cluster: Cluster, **result: object) -> None:
 
 def _store(cluster: Cluster, settings: Settings, meter: Meter) -> tuple[str, Stored]:
     """Stores a backup from the first node that gives one. Returns its path or URL, too. Raises BadBackup, OSError."""
-    from riverbus.backups.folder import Folder
     from riverbus.backups.packing import Joined
     from riverbus.backups.store import opened, store
-    from riverbus.cli.backup_places import node_bytes_in
+    from riverbus.cli.backup_places import with_node_room
 
+    settings = with_node_room(settings, cluster)
     with opened(settings) as destination:
         destination.prepare()
-    if isinstance(destination, Folder):
-        settings = replace(settings, node_bytes=node_bytes_in(Path(settings.to), cluster))
-    with opened(settings) as destination:
         response, chunks = _begin(cluster, is_reported=True)
         with response:
             stored = store(destination, settings, _Metered(Joined(chunks), meter))

@@ -8,11 +8,13 @@ import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext
+from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 from typing import Any
 
 from riverbus.backups import catalog, dated, lineage
+from riverbus.backups.folder import Folder
 from riverbus.backups.packing import chunks_of, is_packed, unpacked
 from riverbus.backups.settings import S3_SCHEME, Settings
 from riverbus.backups.store import opened
@@ -25,6 +27,7 @@ from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.config.config import ConfigError, load_backup
 from riverbus.runtime.config.sections import Backup
 from riverbus.runtime.disk.identity import read_identity
+from riverbus.runtime.disk.storage import room_of
 
 
 def settings_of(config: Path | None, to: str | None) -> Settings:
@@ -126,11 +129,19 @@ def _unpack(source: Path, config: Path | None, target: Path) -> None:
             output.complain(f"{source}: {error}")
 
 
-def node_bytes_in(folder: Path, cluster: Cluster) -> int:
+def with_node_room(settings: Settings, cluster: Cluster) -> Settings:
+    """Adds what a folder must leave to the nodes. It creates the folder, to measure its disk. Raises OSError."""
+    if "://" in settings.to:
+        return settings
+    Folder(settings).prepare()
+    return replace(settings, node_bytes=_node_bytes_in(Path(settings.to), cluster))
+
+
+def _node_bytes_in(folder: Path, cluster: Cluster) -> int:
     """Returns the free space that nodes need on the folder's file system, which is 0 if none uses that.
 
     Containers and subvolumes hide which file system a path is on. So a node that has about as much free space as the
-    folder is taken to share it. So is one that does not say.
+    folder is taken to share it. If no node answers, the default reserve is assumed.
     """
     machines, _ = cluster.first_answer("GET", "/api/machine", ByNode[dict[str, Any]])
     disk = shutil.disk_usage(folder)
@@ -140,11 +151,18 @@ def node_bytes_in(folder: Path, cluster: Cluster) -> int:
     tolerance = min(disk.total // 16, GIB)
     sharing = sum(abs(node["disk_free_bytes"] - disk.free) <= tolerance for node in machines["nodes"].values())
     asked = cluster.endpoints[0]
-    is_same_device = isinstance(asked, Path) and asked.stat().st_dev == folder.stat().st_dev
-    if not (sharing or is_same_device):
-        return 0
-    # Two rounds of snapshots and a compaction. The node's own figure also has its limits.disk_reserve.
+    # Two rounds of snapshots and a compaction.
     estimated = DISK_RESERVE_BYTES + max(sharing, 1) * (2 * status.data.memory_bytes + status.history.stored_bytes // 2)
+    if isinstance(asked, Path) and asked.stat().st_dev == folder.stat().st_dev:
+        return max(estimated, _stated_need(asked, status))
+    return estimated if sharing else 0
+
+
+def _stated_need(data: Path, status: Status) -> int:
+    """Returns the free space below which a local node refuses writes. This includes its limits.disk_reserve."""
     fill = status.budgets.get("disk")
-    stated = disk.free - (fill.limit - fill.used) if fill and fill.limit and is_same_device else 0
-    return max(estimated, stated)
+    if fill is None or not fill.limit:
+        return 0
+    room = room_of(data, os.statvfs(data), reserve_bytes=0, unwritten_bytes=0)
+    spare_bytes = max(0, fill.limit - fill.used - room.log_bytes)  # see DiskWatch.fill
+    return room.free_bytes - spare_bytes

@@ -5,18 +5,16 @@ from __future__ import annotations
 import os
 import pickle
 import sys
-from pathlib import Path
 from typing import BinaryIO
 
 import msgspec
 
 from riverbus.backups.catalog import backups_in
-from riverbus.backups.folder import Folder
 from riverbus.backups.store import opened, store
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, Credentials
 from riverbus.cli.backup import clean_up_when_ended
-from riverbus.cli.backup_places import node_bytes_in, settings_from
+from riverbus.cli.backup_places import settings_from, with_node_room
 from riverbus.cli.options import TlsFiles
 from riverbus.runtime.backups.jobs import Job, Outcome
 from riverbus.runtime.backups.record import Reason
@@ -31,14 +29,14 @@ def carry_out(job: Job, source: BinaryIO) -> Outcome:
     try:
         settings = settings_from(job.settings, job.settings.to)
         step = "destination"
+        if job.stores:
+            settings = with_node_room(settings, Cluster(Credentials(TlsFiles()), job.data))
         with opened(settings) as destination:
             destination.prepare()
             if not job.stores:
                 backups = backups_in(destination.sizes(), job.cluster_id)
                 return Outcome([backup.begun_ms // 1000 for backup in backups if backup.is_good])
             step = "storing"
-            if isinstance(destination, Folder):
-                destination.node_bytes = node_bytes_in(Path(settings.to), Cluster(Credentials(TlsFiles()), job.data))
             stored = store(destination, settings, source)
             return Outcome([stored.backup.begun_ms // 1000], warnings=stored.warnings)
     except (OSError, ValueError) as error:
