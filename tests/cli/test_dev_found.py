@@ -44,6 +44,7 @@ LINES = [
     ("upgrade status", 0, "level"),
     ("config reload", 1, "node-3: taken"),
     ("backup save backup", 0, "shard"),
+    ("backup run --to backups", 0, "verified"),
     ("app add --laravel", 0, "REVERB_APP_SECRET="),
     ("app set 7 members=5", 0, "Changed"),
     ("app show 7", 0, "key=shop"),

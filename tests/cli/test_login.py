@@ -118,7 +118,7 @@ def test_a_node_is_not_asked_for_a_token_of_no_app():
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", sorted({*commands_with("--token")} - {"console", "backup save"}))
+@pytest.mark.parametrize("name", sorted({*commands_with("--token")} - {"console", "backup save", "backup run"}))
 def test_a_refused_token_names_its_source(name, guarded, tmp_path):
     words, code = [*name.split(), *ARGUMENTS.get(name, "").split(), "--admin", guarded[1]], 2 if name == "doctor" else 1
     (file := tmp_path / "token").write_text(SECRET)

@@ -74,6 +74,7 @@ def requests():
     yield "POST", "/api/apps/tour/remove", {}, "tour"
     yield "POST", "/reload", {}, "taken"
     yield "GET", "/backup", {}, "plainstring"
+    yield "POST", "/backup/result", {"begun_ms": 1000}, "good_at"
     yield "GET", "/members", {}, "voter"
     yield "POST", "/members/drain", {"nodes": [3], "end": True}, "voter"
     yield "POST", "/shards/0/leader", {"node": None}, "voter"

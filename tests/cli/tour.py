@@ -164,10 +164,12 @@ class Tour:
         """Node 3 is lost, and a new cluster is made of what its directory holds."""
         lost, salvaged, restored = self.cluster.node(3), self.path / "salvaged", self.path / "restored"
         await self.run("backup save", self.path / "backup", *self.admin, shows="shard")
+        await self.run("backup run --to", self.path / "backups", *self.admin, shows=".backup.zst")
         await self.cluster.wait_converged()
         await lost.kill()
         await together(
             self.run("backup verify", self.path / "backup", shows="a whole backup"),
+            self.run("backup list", self.path / "backups", shows=".backup.zst"),
             self.run("salvage --yes 2", salvaged, lost.data, shows="done"),
             self.run("promote --data", lost.data, codes=(1,)),  # it is a voter
         )

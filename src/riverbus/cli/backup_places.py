@@ -149,7 +149,7 @@ def _node_bytes_in(folder: Path, cluster: Cluster) -> int:
     if machines is None or status is None:
         return DISK_RESERVE_BYTES
     tolerance = min(disk.total // 16, GIB)
-    sharing = sum(abs(node["disk_free_bytes"] - disk.free) <= tolerance for node in machines["nodes"].values())
+    sharing: int = sum(abs(node["disk_free_bytes"] - disk.free) <= tolerance for node in machines["nodes"].values())
     asked = cluster.endpoints[0]
     # Two rounds of snapshots and a compaction.
     estimated = DISK_RESERVE_BYTES + max(sharing, 1) * (2 * status.data.memory_bytes + status.history.stored_bytes // 2)
