@@ -67,6 +67,11 @@ def test_the_file_of_the_password_variable_is_read_only_if_it_is_needed(tmp_path
     assert Login().at("redis://a").url == f"redis://:{SECRET}@a?"
 
 
+def test_the_password_of_the_local_node_comes_before_that_file(monkeypatch):
+    monkeypatch.setattr("os.environ", {"RIVERBUS_PASSWORD_FILE": "unread", "RIVERBUS_RESP_PASSWORD": "own"})
+    assert Login().at("redis://a", is_local=True).url == "redis://:own@a?"
+
+
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory):
     path = tmp_path_factory.mktemp("guarded")

@@ -228,7 +228,7 @@ class Login:
         Flags come first, then the URL, then the environment, whose password is not for others' servers.
 
         `flag` is the option or argument that has the URL. `is_local`: the node has this environment too, so its own
-        password comes last. Ends the command if an option is wrong.
+        password comes last, though before RIVERBUS_PASSWORD_FILE. Ends the command if an option is wrong.
         """
         self.tls_files.check()
         scheme, _, rest = url.partition("://")
@@ -242,7 +242,9 @@ class Login:
         passwords = self._flagged_password() | {url_source: password}
         if is_ours and not colon:
             users[USER_VARIABLE] = _quoted(os.environ.get(USER_VARIABLE))
-            if not any(passwords.values()):
+            passwords[PASSWORD_VARIABLE] = _quoted(os.environ.get(PASSWORD_VARIABLE))
+            has_password = any(passwords.values()) or (is_local and secret_of(RESP_PASSWORD, os.environ))
+            if not has_password:
                 variable, secret = secret_from_environment(PASSWORD_VARIABLE)
                 passwords[variable] = _quoted(secret)
         if is_local and not any(passwords.values()):
