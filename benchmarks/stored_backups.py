@@ -72,7 +72,8 @@ def main() -> None:
             stored = measure(variables, "backup", "run", "--admin", f"127.0.0.1:{node.admin}")
             print(f"    {stored['plain_bytes'] / MB:,.0f} MB are stored as {stored['bytes'] / MB:,.0f} MB", flush=True)
             restored = measure(variables, "restore", "--newest", "--data", str(directory / str(size)))
-            assert sum(shard["messages"] for shard in restored["shards"]) == client.xlen("events")
+            [shard] = restored["shards"]
+            assert shard["messages"] >= client.xlen("events"), shard  # the check for readiness publishes too
 
 
 if __name__ == "__main__":

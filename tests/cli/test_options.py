@@ -18,7 +18,19 @@ from tests.runtime.certificates import Authority
 TLS = {"--tls-ca", "--tls-cert", "--tls-key"}
 FOR_CLIENTS = {"--user", "--password", "--password-file", *TLS}
 FOR_ADMINS = {"--admin", "--data", "--token", "--token-file", *TLS}
-OFFLINE = {"init", "serve", "edge", "dev", "restore", "salvage", "promote", "sim", "fuzz", "backup verify", "backup list"}
+OFFLINE = {
+    "init",
+    "serve",
+    "edge",
+    "dev",
+    "restore",
+    "salvage",
+    "promote",
+    "sim",
+    "fuzz",
+    "backup verify",
+    "backup list",
+}
 OFFLINE |= {f"config {name}" for name in ("default", "dashboard", "alerts", "password", "check")}
 PASSWORD = "grüß @/?:%41 "
 
