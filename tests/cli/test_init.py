@@ -240,3 +240,21 @@ def test_an_edges_certificate_can_not_dial_a_peer_port():
     certificate = x509.load_pem_x509_certificate((CLUSTER / "edge-1/edge.pem").read_bytes())
     usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     assert list(usages) == [x509.ExtendedKeyUsageOID.SERVER_AUTH]
+
+
+def test_a_cluster_keeps_the_credentials_and_settings_of_variables(monkeypatch):
+    assert "RIVERBUS_APP_SECRET" in init("--from-env", "10.0.0.1", code=2)
+    secrets = ("PASSWORD", "ADMIN_TOKEN", "ADMIN_OPERATOR_TOKEN", "APP_SECRET", "APP_OLD_SECRET")
+    stated = {name: f"{name}-of-the-old-server" for name in secrets}
+    stated |= {"APP_ID": "1", "APP_KEY": "app-key", "APP_ORIGINS": "https://a.example,https://b.example"}
+    stated |= {"HISTORY_COUNT": "7", "RESP_ADVERTISE": "127.0.0.1:1", "BACKUP_TO": "/backups"}
+    for name, value in stated.items():
+        monkeypatch.setenv(f"RIVERBUS_{name}", value)
+    assert "RIVERBUS_BACKUP_TO, RIVERBUS_RESP_ADVERTISE" in init("--from-env", "10.0.0.1")
+    init("--add", "--from-env", "10.0.0.2", code=2)
+    init("--add", "10.0.0.2")
+    old, new = load(), config_of(2)
+    assert (new.app, new.history, new.admin.operator_token) == (old.app, old.history, old.admin.operator_token)
+    assert (CLUSTER / "client/password").read_text().strip() == stated["PASSWORD"]
+    assert str(new.resp.advertise) == "10.0.0.2:6380"
+    assert not new.backup.to

@@ -55,6 +55,7 @@ WARNED = {"clients' memory": "clients take much"}
 APART = {"clock of node 3": "the clock of node 3 is 5 s ahead of the others' clocks: does it run NTP?"}
 ODD = "the configuration of node 3 differs from this node's: durable.keep: 5m there, 10m here"
 PLANTED = {
+    "two_clusters": (change(HEALTHY, clusters={"a:1": "0f", "b:1": "1e"}), "a:1 is in 0f, b:1 is in 1e"),
     "replicas_differ": (with_node("1", warnings={REPLICAS: "node 3 differs: replace it"}), "node 3 differs"),
     "node_down": (without("3", "12"), "node 3 does not answer"),
     "no_majority": (apart("23", "13", "12", silent="23"), "node 2, 3 can't be reached from node 1"),

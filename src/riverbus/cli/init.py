@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated
@@ -37,10 +38,16 @@ def init(
     add: Annotated[bool, typer.Option("--add", help="Write more nodes or edges for the cluster in --dir.")] = False,
     learner: Annotated[bool, typer.Option("--learner", help="With --add: nodes that never vote.")] = False,
     renew: Annotated[bool, typer.Option("--renew", help="Renew all certificates in --dir.")] = False,
+    from_env: Annotated[
+        bool, typer.Option("--from-env", help="Keep the password, tokens, app and settings of RIVERBUS_* variables.")
+    ] = False,
 ) -> None:
     """Write what a secure cluster needs: each node's configuration, certificates, passwords and tokens."""
     from riverbus.runtime.provision import files
+    from riverbus.runtime.provision.inherited import inherit
 
+    if from_env and (add or renew):
+        output.fail("--from-env must go without --add and --renew, which keep the settings in --dir", code=output.USAGE)
     if renew and (hosts or edge or add or listen or base_port):
         output.fail("--renew is for all nodes, and takes only --dir, --name and --days", code=output.USAGE)
     if not renew and not hosts and not (add and edge):
@@ -48,6 +55,7 @@ def init(
     if learner and not (add and hosts):
         output.fail("--learner is for further nodes, as in: riverbus init --add --learner 10.0.0.4", code=output.USAGE)
     with output.usage_errors():
+        inherited = inherit(os.environ) if from_env else None
         layout = files.read_layout(directory) if add or renew else Layout()
         layout.update(_split(name), listen, base_port)
         old = list(layout.members)
@@ -59,9 +67,11 @@ def init(
             old = files.add(directory, layout, new, edges, days)
             steps = _after_adding(directory, old, new, edges, len(edges) == len(layout.edges), learner)
         else:
-            files.create(directory, layout, days)
+            files.create(directory, layout, days, inherited)
             steps = _after_creation(directory, new, edges, days)
     output.say(*steps)
+    if inherited and inherited.left_out:
+        output.errors.print(f"left out, as they belong to the old machine: {', '.join(inherited.left_out)}")
     if not old and len(new) % 2 == 0:
         output.errors.print(f"warning: {len(new)} nodes survive no more failures than {len(new) - 1}")
 

@@ -6,6 +6,8 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -156,7 +158,7 @@ def doctor(
     from riverbus.console.doctor import examined
 
     try:
-        found = asyncio.run(examined(cluster.about))
+        found = asyncio.run(examined(cluster.about, _cluster_ids(cluster)))
     except NoAnswer as error:
         output.fail(*error.args, code=BROKEN)
     if json:
@@ -164,6 +166,15 @@ def doctor(
     else:
         _show_findings(found)
     raise typer.Exit(exit_code(found.findings))
+
+
+def _cluster_ids(cluster: Cluster) -> dict[str, str]:
+    """Asks each of several endpoints for its cluster's id. A report can't show that: it covers one cluster."""
+    if len(cluster.endpoints) == 1:
+        return {}
+    with ThreadPoolExecutor() as threads:
+        states = threads.map(partial(_status_of, cluster), cluster.endpoints)
+    return {state["admin"]: state["cluster_id"] for state in states if state.get("cluster_id")}
 
 
 def exit_code(findings: list[Finding]) -> int:

@@ -55,9 +55,12 @@ class Examined(msgspec.Struct, frozen=True):
     silent: list[str]
 
 
-async def examined(about: About) -> Examined:
-    """Asks all nodes for their facts, and returns doctor's findings. Raises what `about` raises."""
-    facts = await facts_of(about)
+async def examined(about: About, clusters: Mapping[str, str] | None = None) -> Examined:
+    """Asks all nodes for their facts, and returns doctor's findings. Raises what `about` raises.
+
+    `clusters` has the cluster's id of each endpoint that the operator has named.
+    """
+    facts = msgspec.structs.replace(await facts_of(about), clusters=dict(clusters or {}))
     return Examined(examine(facts), list(facts.machines), facts.silent)
 
 

@@ -70,6 +70,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     falling_silent: list[str] = []  # members whose links it loses again and again, soon after they were made
     refused_certificates: list[str] = []  # who has one that this node refuses, and why: "10.0.0.1: ..."
     refused_members: list[str] = []  # without a link, as one of the two refuses the other, and why: "node 2: ..."
+    of_other_clusters: list[str] = []  # peer addresses at which it expects members, and finds another cluster
     lacks: list[str] = []  # voters out of its reach, if those in reach are no majority
     margin: int = 0  # if so many more voters fail, there is no majority. 0: it has none, or does not say
     behind_s: dict[str, float] = {}  # by follower: for how long it has lacked something that this node's shards have
@@ -94,6 +95,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
     silent: list[str] = []  # nodes that do not answer
     older: list[str] = []  # nodes whose release does not know all of this
+    clusters: dict[str, str] = {}  # their ids by admin endpoint, if several endpoints were asked
     machines: dict[str, Machine] = {}
     busiest: dict[str, Busiest] = {}
     late: dict[str, list[ClientReport]] = {}  # clients that are behind, who has least time first

@@ -95,6 +95,16 @@ def _has_majority(facts: Facts) -> bool:
     return any(not machine.lacks for machine in facts.machines.values())
 
 
+def two_clusters(facts: Facts) -> Iterator[Fields]:
+    """Yields a case if the asked endpoints differ in their cluster, or else for each node that has met another."""
+    if len(set(facts.clusters.values())) > 1:
+        yield {"who": ", ".join(f"{endpoint} is in {cluster}" for endpoint, cluster in facts.clusters.items())}
+        return
+    for node, machine in facts.machines.items():
+        if machine.of_other_clusters:
+            yield {"who": f"node {node} is not in that of {', '.join(machine.of_other_clusters)}"}
+
+
 def down(facts: Facts) -> Iterator[Fields]:
     more = max([1, *(machine.margin for machine in facts.machines.values())])
     for node in _out_of_reach(facts) if _has_majority(facts) else ():

@@ -56,6 +56,15 @@ _GREEDY = "|".join((REPLIES_UNREAD, CLIENTS_MEMORY))
 
 TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
+        "two_clusters",
+        signs.two_clusters,
+        "the nodes belong to different clusters: {who}",
+        "clients get different messages and keys, depending on the node",
+        "check the addresses; if a node has lost its disk and founded a new cluster, take a backup of it, stop it, "
+        "and replace its disk as in docs/operate/cluster.md",
+        severity="broken",
+    ),
+    Trouble(
         "replicas_differ",
         Warned(signs.REPLICAS, headline=None),
         "{what}",

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from importlib import metadata
 
 import structlog
@@ -95,8 +95,25 @@ class LocalMember:
         request = JoinRequest(self.facts.address, self.facts.client_address, self.facts.release)
         founds = not self._identity.is_bootstrapped and not self._config.node.join
         learns_shards = not self._identity.is_bootstrapped and self._config.node.shards is None
-        self._joiner = Joiner(self._links, request, self._known_addresses, founds, learns_shards)
+        on_round = self._on_round if self._config.node.may_found else None
+        self._joiner = Joiner(self._links, request, self._known_addresses, founds, learns_shards, on_round)
         return await self._joiner.run()
+
+    def _on_round(self, answers: Mapping[Address, Hello | None]) -> None:
+        """Founds the cluster if no other node has one. A member notes the nodes that have another.
+
+        Silence is no answer: a node that is down or slow may hold the cluster whose data this node has lost.
+        """
+        identity = self._identity
+        heard = {address: theirs for address, theirs in answers.items() if theirs is not None}
+        foreign = [address for address, theirs in heard.items() if theirs.cluster_id not in ("", identity.cluster_id)]
+        if identity.is_bootstrapped:
+            self._links.of_other_clusters = foreign
+            return
+        have_all_answered = len(heard) == len(answers)
+        is_lowest = all(identity.node_id <= theirs.node_id for theirs in heard.values())
+        if have_all_answered and is_lowest and not foreign:
+            self._links.maybe_found()
 
     @property
     def facts(self) -> NodeFacts:
@@ -138,7 +155,8 @@ class LocalMember:
     def poll(self, engine: Engine) -> None:
         """Brings the links and the identity file up to date with the engine's membership.
 
-        It also sends a join request if this node has moved, or has lost all peers. Call it once a second.
+        It also sends a join request if this node has moved, has lost all peers, or is a founder that nobody has joined.
+        Call it once a second.
         """
         membership = engine.members.membership
         departing = self._must_stay(engine)
@@ -155,7 +173,9 @@ class LocalMember:
         member = next((member for member in membership.members if member.peer == self._identity.peer), None)
         has_moved = member is not None and member.address not in ("", str(self._address))
         is_lost = has_moved or now - self._linked_at > _ALONE_S
-        if self._task is None and (is_lost or self._is_behind):
+        node = self._config.node
+        expects_others = node.may_found and bool(node.join) and not engine.members.peers
+        if self._task is None and (is_lost or expects_others or self._is_behind):
             self._task = self._loop.create_task(self._be_found(), name="joining")
 
     def _record_caught_up(self, engine: Engine) -> None:
@@ -179,6 +199,7 @@ class LocalMember:
             self._fail(removed)
         finally:
             self._joiner = self._task = None
+            self._links.of_other_clusters = []
             self._is_behind = False
             self._linked_at = self._loop.time()
 

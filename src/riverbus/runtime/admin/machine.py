@@ -129,6 +129,7 @@ class MachineWatch:
             falling_silent=[name_of(peer) for peer in links.falling_silent()],
             refused_certificates=links.refused_certificates(),
             refused_members=links.refused_members(),
+            of_other_clusters=[str(address) for address in links.of_other_clusters],
             lacks=lacking(engine),
             margin=max(0, margin([shard.replica for shard in engine.shards], engine.members, links)),
             behind_s=self._behind_s(engine),

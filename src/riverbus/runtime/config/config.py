@@ -77,6 +77,8 @@ def contradictions(config: Config) -> list[str]:
     problems = []
     if node.cluster and node.id not in node.cluster and not node.join:
         problems.append(f"node.cluster: node {node.id} is missing, which is this node by node.id; or set node.join")
+    if node.may_found and node.cluster:
+        problems.append("node.may_found: must be false with node.cluster, whose nodes found the cluster together")
     if node.join and not node.has_secret:
         problems.append("node.join: needs node.secret_file (--secret-file) or node.secret, the secret of that cluster")
     if node.join and config.peer.advertise is None and config.peer_listen.is_everywhere and not node.cluster:
@@ -198,7 +200,7 @@ def load(
         environ = resolved(os.environ if environ is None else environ)
     layers: dict[str, Any] = {
         "flags": dict(flags or {}),
-        "environment": _from_environment(environ),
+        "environment": from_environment(environ),
         "file": {} if path is None else _from_file(path),
         "defaults": {},
     }
@@ -296,7 +298,7 @@ def _anchor_paths(tree: dict[str, Any], model: type[BaseModel], directory: Path)
             tree[name] = directory / value
 
 
-def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
+def from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
     """`RIVERBUS_NODE_SECRET_FILE=x` -> {"node": {"secret_file": "x"}}. Sections may contain sections."""
     tree: dict[str, Any] = {}
     for variable in reversed(settings_in(environ)):  # a value for a whole section comes last, and is refused

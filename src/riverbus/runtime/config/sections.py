@@ -127,6 +127,10 @@ class Node(Section):
         default=(),
         description="peer addresses of members of a running cluster, which this node is to join: HOST:PORT,...",
     )
+    may_found: bool = Field(
+        default=False,
+        description="found the cluster if all nodes of node.join answer that they have none, and none has a lower id",
+    )
     admit: Annotated[Literal["invited", "secret"], BeforeValidator(parse_choice)] = Field(
         default="invited",
         description="who may join: nodes that `riverbus member add` has named, or all with node.join and the secret",

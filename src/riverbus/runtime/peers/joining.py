@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -78,6 +78,7 @@ class _Trouble(NamedTuple):
 
     rank: int
     text: str
+    theirs: Hello | None = None  # of a node that has refused, and has proved that it knows the secret
 
 
 _NOBODY, _NO_MEMBER, _REFUSAL, _ANSWER = range(4)  # the ranks: whom the node has met, or what a member has said
@@ -91,6 +92,7 @@ class Joiner:
 
     A node that `founds` the cluster unless there is one has no trouble while it meets no member.
     With `learns_shards`, `shards` becomes the number that a member has. It is stored only when the node is let in.
+    `on_round` is called when all were asked in vain. It gets each one's HELLO, or None if that is missing or unproven.
     """
 
     _links: PeerLinks
@@ -98,6 +100,7 @@ class Joiner:
     _members: Callable[[], Sequence[Address]]
     founds: bool = False
     learns_shards: bool = False
+    on_round: Callable[[Mapping[Address, Hello | None]], None] | None = None
 
     def __post_init__(self) -> None:
         self._is_member = self._links.identity.is_bootstrapped
@@ -111,21 +114,23 @@ class Joiner:
         Raises Removed.
         """
         while True:
-            troubles = []
+            troubles = {}
             for address in self._members():
                 outcome = await self._visit(address, self.learns_shards)
                 if isinstance(outcome, Membership):
                     return outcome
-                troubles.append(outcome)
+                troubles[address] = outcome
             if troubles:
-                self._report(max(troubles))
+                self._report(max(troubles.values(), key=lambda trouble: (trouble.rank, trouble.text)))
+            if troubles and self.on_round is not None:
+                self.on_round({address: trouble.theirs for address, trouble in troubles.items()})
             await asyncio.sleep(limits.JOIN_RETRY_S)
 
     def _report(self, worst: _Trouble) -> None:
         if self.founds and worst.rank < _REFUSAL:
             return
         self.trouble = worst.text
-        is_cut_off = self._is_member and worst.rank == _NOBODY  # the links have said so, and nobody keeps it out
+        is_cut_off = self._is_member and worst.rank < _REFUSAL  # the links have said so, and nobody keeps it out
         if worst.text not in self._said and not is_cut_off:
             self._said.add(worst.text)
             log.warning("this node is not let into the cluster", reason=worst.text)
@@ -158,4 +163,5 @@ class Joiner:
                 self.shards = theirs.shards
                 return await self._visit(address, may_learn=False)
         rank = _NO_MEMBER if verdict.code == Refusal.NOT_READY else _REFUSAL
-        return _Trouble(rank, f"{address} {'is refused' if verdict.by_us else 'answers'}: {verdict.reason}")
+        proven = connection.handshake.theirs if verdict.is_proven else None
+        return _Trouble(rank, f"{address} {'is refused' if verdict.by_us else 'answers'}: {verdict.reason}", proven)

@@ -101,6 +101,7 @@ class PeerLinks(Owner):
         self._bootstrapped = asyncio.Event()
         self._waiting_for: list[int] = []
         self._troubles = Troubles(loop.time)
+        self.of_other_clusters: list[Address] = []  # as the last join requests have shown
         self.visitors = Visitors(loop.time)
         self._departing: Collection[int] | None = None
         if snapshots is not None:
@@ -157,7 +158,7 @@ class PeerLinks(Owner):
         if self.identity.is_bootstrapped:
             self._announce()
         elif founds:
-            self._maybe_found()
+            self.maybe_found()
         self._dial_all()
 
     def _dial_all(self) -> None:
@@ -404,7 +405,7 @@ class PeerLinks(Owner):
             if not theirs.membership:  # otherwise its first frame says which level is in force
                 self._adopt(link, link.founding)
         else:
-            self._maybe_found()
+            self.maybe_found()
 
     def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
         link = self._by_connection.get(connection)
@@ -513,7 +514,7 @@ class PeerLinks(Owner):
 
     # --- founding (the rule is in identity.py) ------------------------------------------------------------------------
 
-    def _maybe_found(self) -> None:
+    def maybe_found(self) -> None:
         identity = self.identity
         joined = [link for link in self._links.values() if link.connection.is_open and not link.has_record]
         if identity.node_id != identity.founder or len(joined) < len(identity.others):

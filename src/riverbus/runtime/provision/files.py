@@ -31,6 +31,7 @@ from riverbus.runtime.provision.authority import (
     new_key,
     read_key,
 )
+from riverbus.runtime.provision.inherited import Inherited
 from riverbus.runtime.provision.layout import Layout, Member
 from riverbus.text_files import read_text
 
@@ -53,12 +54,14 @@ def read_layout(directory: Path) -> Layout:
         raise ValueError(f"{path} is damaged: {error}") from None
 
 
-def create(directory: Path, layout: Layout, days: int) -> None:
+def create(directory: Path, layout: Layout, days: int, inherited: Inherited | None = None) -> None:
     if os.path.lexists(directory / "authority"):
         raise ValueError(f"{directory} already has a cluster: use --add, --renew, or another --dir")
     authority = CertificateAuthority.create(f"Riverbus CA {secrets.token_hex(4)}")  # a client may trust several
-    credentials = {name: secrets.token_hex(16) for name in _CREDENTIALS}
+    credentials = inherited.credentials if inherited else {name: secrets.token_hex(16) for name in _CREDENTIALS}
     settings = _shared_settings(layout, credentials)
+    if inherited:
+        settings = _with_inherited(settings, inherited)
     shared = {"ca.pem": authority.pem, "secret": f"{secrets.token_hex(32)}\n".encode()}
     folders = {
         "authority": {"ca.pem": authority.pem, "ca.key": key_pem(authority.key), "layout.json": _json(layout)},
@@ -176,6 +179,12 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
         "user": [{"name": "default", "password": f"sha256:{digest}", "rules": "~* &* +@all"}],
         "app": [app | {"origins": [], "stream_ttl": "7d"}],
     }
+
+
+def _with_inherited(settings: Settings, inherited: Inherited) -> Settings:
+    """Adds an old node's settings. A new cluster's choices for history and the app go: they would change its data."""
+    kept = settings | {"history": {}, "app": [inherited.app]}
+    return kept | {name: kept.get(name, {}) | section for name, section in inherited.sections.items()}
 
 
 def _node_files(member: Member, layout: Layout, shared: Settings, authority: CertificateAuthority, days: int) -> Folder:
