@@ -37,7 +37,7 @@ COPY --from=wheel /dist /dist
 RUN pip install --no-cache-dir --only-binary :all: --constraint /requirements-run.lock \
         "$(echo /dist/riverbus-*_"$(uname -m)".whl)[server]" \
     && riverbus config default > /dev/null \
-    && install --directory --mode 1777 --owner 10001 --group 10001 /data
+    && install --directory --mode 1777 --owner 10001 --group 10001 /data /backups
 
 ENV RIVERBUS_NODE_DATA=/data RIVERBUS_NODE_CONTAINER=true
 VOLUME /data

@@ -14,32 +14,38 @@ x-node: &node
   <<: *container
   image: riverbus
   pull_policy: never # it is built here
+  env_file: .env
   stop_grace_period: 90s
   mem_limit: ${NODE_MEMORY:-1g} # the budgets follow it
 
+# These override env_file, so each takes its value from .env if that has one.
 x-environment: &environment
   RIVERBUS_PASSWORD: ${RIVERBUS_PASSWORD:?run ./configure DOMAIN}
   RIVERBUS_NODE_SECRET: ${RIVERBUS_NODE_SECRET:?run ./configure DOMAIN}
-  RIVERBUS_NODE_ADMIT: secret
-  RIVERBUS_NODE_LEASE_READS: ${RIVERBUS_NODE_LEASE_READS:-false} # ./configure turns it on for a new server
+  RIVERBUS_NODE_ADMIT: ${RIVERBUS_NODE_ADMIT:-secret}
   RIVERBUS_ADMIN_TOKEN: ${RIVERBUS_ADMIN_TOKEN:?run ./configure DOMAIN}
   RIVERBUS_ADMIN_OPERATOR_TOKEN: ${RIVERBUS_ADMIN_OPERATOR_TOKEN:?run ./configure DOMAIN}
   RIVERBUS_APP_ID: ${RIVERBUS_APP_ID:-1}
   RIVERBUS_APP_KEY: ${RIVERBUS_APP_KEY:-app-key}
   RIVERBUS_APP_SECRET: ${RIVERBUS_APP_SECRET:?run ./configure DOMAIN}
-  RIVERBUS_HTTP_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16 # Docker picks the project's network from these
+  RIVERBUS_BACKUP_TO: ${RIVERBUS_BACKUP_TO-/backups}
+  RIVERBUS_HTTP_PUBLIC_URL: ${RIVERBUS_HTTP_PUBLIC_URL:-https://${DOMAIN}}
+  # Docker picks the project's network from these.
+  RIVERBUS_HTTP_PROXIES: ${RIVERBUS_HTTP_PROXIES-10.0.0.0/8,172.16.0.0/12,192.168.0.0/16}
 
 services:
-  # With an empty volume it founds a cluster. If it loses its volume beside two other nodes, give it a RIVERBUS_NODE_JOIN.
+  # With an empty volume it founds a cluster, but as one of three only when both others answer that they have none.
   node-1:
     <<: *node
     environment:
       <<: *environment
       RIVERBUS_NODE_ID: 1
+      RIVERBUS_NODE_JOIN: ${COMPOSE_PROFILES:+node-2:7380,node-3:7380}
+      RIVERBUS_NODE_MAY_FOUND: ${RIVERBUS_NODE_MAY_FOUND:-true}
       RIVERBUS_PEER_ADVERTISE: node-1:7380
-      RIVERBUS_RESP_ADVERTISE: 127.0.0.1:6380
+      RIVERBUS_RESP_ADVERTISE: ${RIVERBUS_RESP_ADVERTISE-127.0.0.1:6380}
     ports: ["127.0.0.1:6380:6380", "127.0.0.1:9601:9601"]
-    volumes: ["data-1:/data"]
+    volumes: ["data-1:/data", "backups:/backups"]
 
   node-2:
     <<: *node
@@ -49,9 +55,9 @@ services:
       RIVERBUS_NODE_ID: 2
       RIVERBUS_NODE_JOIN: node-1:7380,node-3:7380
       RIVERBUS_PEER_ADVERTISE: node-2:7380
-      RIVERBUS_RESP_ADVERTISE: 127.0.0.1:6381
+      RIVERBUS_RESP_ADVERTISE: ${RIVERBUS_RESP_ADVERTISE-127.0.0.1:6381}
     ports: ["127.0.0.1:6381:6380", "127.0.0.1:9602:9601"]
-    volumes: ["data-2:/data"]
+    volumes: ["data-2:/data", "backups:/backups"]
 
   node-3:
     <<: *node
@@ -61,30 +67,19 @@ services:
       RIVERBUS_NODE_ID: 3
       RIVERBUS_NODE_JOIN: node-1:7380,node-2:7380
       RIVERBUS_PEER_ADVERTISE: node-3:7380
-      RIVERBUS_RESP_ADVERTISE: 127.0.0.1:6382
+      RIVERBUS_RESP_ADVERTISE: ${RIVERBUS_RESP_ADVERTISE-127.0.0.1:6382}
     ports: ["127.0.0.1:6382:6380", "127.0.0.1:9603:9601"]
-    volumes: ["data-3:/data"]
+    volumes: ["data-3:/data", "backups:/backups"]
 
-  # A day's backup is due at 03:00 UTC. One that was missed or has failed is tried again each minute.
+  # The nodes take the backups. This idle container lets `exec` and `cp` reach them, whichever node is down.
   backup:
     <<: *node
     init: true
-    environment:
-      NODES: node-1:9601${COMPOSE_PROFILES:+,node-2:9601,node-3:9601}
-      RIVERBUS_ADMIN_OPERATOR_TOKEN: ${RIVERBUS_ADMIN_OPERATOR_TOKEN}
     working_dir: /data
-    entrypoint: [sh, -uc]
-    command:
-      - |
-        while true; do
-          file=nightly-$$(date --date '3 hours ago' +%F).backup
-          if ! test -e "$$file"; then
-            riverbus backup save "$$file" --admin "$$NODES" && find . -name 'nightly-*' -mtime +13 -delete
-          fi
-          sleep 60
-        done
-    healthcheck:
-      test: [CMD-SHELL, "find /data -name 'nightly-*.backup' -mmin -1500 | grep -q ."]
+    environment:
+      RIVERBUS_BACKUP_TO: ${RIVERBUS_BACKUP_TO:-/data}
+    entrypoint: [sleep, infinity]
+    healthcheck: {disable: true}
     volumes: ["backups:/data"]
 
   caddy:
@@ -114,8 +109,9 @@ services:
         ${DOMAIN:?run ./configure DOMAIN} {
             reverse_proxy node-1:6001 ${COMPOSE_PROFILES:+node-2:6001 node-3:6001} {
                 lb_policy least_conn
-                lb_try_duration 5s
-                health_uri /ready
+                # Requests wait while a single node restarts.
+                lb_try_duration 20s
+                health_uri /ready?allow=full-disks
                 health_interval 500ms
                 transport http {
                     dial_timeout 1s

@@ -147,3 +147,12 @@ def test_compose_turns_lease_reads_on_only_for_a_new_cluster(tmp_path: Path, is_
         subprocess.run(["sh", "-euc", script], cwd=tmp_path, env={**os.environ, "PASSWORD": "a"}, check=True)
         settings = tomllib.loads((tmp_path / "riverbus.toml").read_text())
         assert settings.get("node") == ({"lease_reads": True} if is_new else None)
+
+
+def test_a_small_server_overrides_only_those_settings_that_its_upgrade_refuses() -> None:
+    services = yaml.safe_load((DEPLOY / "server/compose.yaml").read_text())["services"]
+    (refused,) = re.findall(r"RIVERBUS_\((.*?)\)", (DEPLOY / "server/upgrade").read_text())
+    for node in (services[f"node-{number}"] for number in (1, 2, 3)):
+        fixed = {name for name, value in node["environment"].items() if not str(value).startswith(f"${{{name}")}
+        assert node["env_file"] == ".env"
+        assert fixed == {f"RIVERBUS_{name}" for name in refused.split("|")}

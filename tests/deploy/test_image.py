@@ -8,7 +8,9 @@ import shlex
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 import yaml
@@ -23,6 +25,7 @@ HERE = Path(__file__).parent
 NODE_MODULES = ROOT / ".venv-clients/node/node_modules"
 BUILD_S = 1800
 BUILD, CONFIGURE, START = block("small-server", "./configure").splitlines()
+UPGRADE = inline("small-server", "./upgrade")
 MESSAGES = [*(f"message-{number}" for number in range(100)), "end"]
 
 # Publishes each message and adds it to a list, and prints that list: PORT MESSAGE...
@@ -39,7 +42,7 @@ print(b" ".join(client.lrange("sent", 0, -1)).decode())
 pytestmark = [
     pytest.mark.long,
     pytest.mark.timeout(BUILD_S),
-    pytest.mark.needs("node", "caddy", "curl", "dpkg-query", NODE_MODULES, base_images.PYTHON),
+    pytest.mark.needs("node", "caddy", "curl", "redis-cli", "dpkg-query", NODE_MODULES, base_images.PYTHON),
 ]
 
 
@@ -111,25 +114,81 @@ def test_a_small_server_grows_to_three_nodes_loses_one_and_is_restored(host):
     server.wait_for_three_voters()
     check_confinement(server)
     check_that_a_kill_loses_nothing(server)
-    check_nightly_backup(server)
+    server.run(inline("small-server", "backup run").replace("node-1", "node-2"))
     server.run("docker compose start node-1")
     server.wait_for_nodes(1)
+    check_that_a_new_image_fails_no_append(server)
+    check_that_node_1_returns_without_its_volume(server)
 
-    server.run(block("small-server", "backup save"))
     server.client(redis_py(6381, "after-the-backup"))
-    server.run(block("small-server", "backup verify"))
+    server.restore(max(server.copy_backups().rglob("*.backup*")))
     server.wait_for_three_voters()
     assert server.client(redis_py(6382)).split() == MESSAGES
     check_backend(server)
+
+
+def test_a_small_server_of_0_5_takes_the_new_file_and_outlives_a_full_disk_and_its_loss(host):
+    server = SmallServer(host)
+    shutil.copy(HERE / "server-0.5.yaml", server.folder / "compose.yaml")
+    server.start()
+    server.client(redis_py(6380, "old"))
+    save = "docker compose exec backup riverbus backup save {} --admin node-1:9601"
+    server.run(save.format("nightly-2026-01-01.backup"))
+    server.client(redis_py(6380, "new"))
+
+    shutil.copy(ROOT / "deploy/server/compose.yaml", server.folder)
+    check_that_settings_hold(server)
+    assert server.client(redis_py(6380)).split() == ["old", "new"]
+    server.run(save.format("friday.backup"))
+    check_that_a_new_image_fails_no_append(server)
+    check_full_disk(server)
+    server.restore(server.copy_backups() / "nightly-2026-01-01.backup")
+    assert server.client(redis_py(6380)).split() == ["old"]
+
+
+def test_a_small_server_starts_as_three_beside_a_proxy_and_a_backend_and_moves_to_three_hosts(host):
+    server = SmallServer(host)
+    server.set("COMPOSE_PROFILES=three", inline("small-server", "own-proxy"), inline("small-server", "ADVERTISE"))
+    server.run(START)
+    for port in (6001, 6002, 6003):
+        server.retry(f"curl --fail --silent http://127.0.0.1:{port}/ready")
+    assert "caddy" not in server.run("docker ps")
+    backend = f"docker run --rm --network {inline('small-server', '_default')} --env RIVERBUS_PASSWORD riverbus"
+    server.client(f"{backend} pub news hello --url redis://{inline('small-server', 'node-1:6380')}")
+    assert "node-2:6380" in server.client('redis-cli -p 6380 -a "$RIVERBUS_PASSWORD" cluster nodes')
+    check_move_to_three_hosts(server)
 
 
 class SmallServer:
     def __init__(self, host):
         self.host = host
         self.folder = host.folder / "clone/deploy/server"
+        shutil.rmtree(self.folder)
+        self.folder.mkdir()
+        for name in output("git", "ls-files", "deploy/server").splitlines():
+            shutil.copy(ROOT / name, self.folder)
+        host.run(on_localhost(CONFIGURE), host.folder / "clone")
 
-    def start(self):
-        self.host.run(on_localhost(f"{CONFIGURE}\n{START}"), self.host.folder / "clone")
+    def set(self, *lines):
+        with (self.folder / ".env").open("a") as file:
+            print(*lines, sep="\n", file=file)
+
+    def copy_backups(self):
+        """Returns a folder with what the guide's copy line has fetched."""
+        self.run(block("small-server", "docker cp").removeprefix("ssh bus.example.com"))
+        self.run("tar --extract --file backups-*.tar")
+        return self.folder / "data"
+
+    def restore(self, file):
+        self.run(f"file={file}; {block('server-recovery', 'backup verify')}")
+        self.wait_for_nodes(1)
+
+    def status_of(self, method, stream, options="", secret="$RIVERBUS_APP_SECRET"):
+        """Sends a request through Caddy."""
+        return int(self.client(curl(method, stream, options, secret)))
+
+    def start(self, script=START):
+        self.run(script)
         self.retry(inline("small-server", "root.crt"))
         self.wait_for_nodes(1)
 
@@ -152,8 +211,8 @@ class SmallServer:
         return self.run(f"set -a; source ./.env; {script}")
 
 
-def check_backend(server):
-    assert server.client(f"{node('pusher_over_tls.cjs')} app-key $RIVERBUS_APP_SECRET 443 443") == "hello"
+def check_backend(server, port=443):
+    assert server.client(f"{node('pusher_over_tls.cjs')} app-key $RIVERBUS_APP_SECRET {port} {port}") == "hello"
 
 
 def check_confinement(server):
@@ -182,18 +241,82 @@ def check_that_a_kill_loses_nothing(server):
     assert any(page["connections"] > 1 for page in pages)
 
 
-def check_nightly_backup(server):
-    """Makes a backup due while node 1 is dead. Only a nightly one that is too old may go."""
-    backups = Path(server.run("docker volume inspect --format '{{.Mountpoint}}' riverbus-server_backups").strip())
-    server.run("docker compose stop backup")
-    server.host.run(
-        "rm -f nightly-*; touch -d '15 days ago' nightly-old mine; touch -d '13 days ago' nightly-kept", backups
+def check_that_a_new_image_fails_no_append(server):
+    server.run(f"printf 'FROM riverbus\nLABEL build={uuid4()}' | docker build --tag riverbus --file - .")
+    assert server.status_of("PUT", "log") == 201
+    appends = curl("POST", "log?[1-20]", "--data x --rate 40/s")
+    load = f"for _ in $(seq {COMMAND_S}); do test -e upgraded || {appends}; done"
+    statuses = server.client(f"{load} & {UPGRADE} >&2; touch upgraded; wait $!").split()
+    assert set(statuses) == {"204"}, Counter(statuses)
+    assert server.client(curl("GET", "log").replace("/dev/null", "-")) == f"{'x' * len(statuses)}200\n"
+    images = server.run("docker inspect --format '{{.Image}}' $(docker ps --quiet --filter name=node)")
+    assert set(images.split()) == {server.run("docker image inspect --format '{{.Id}}' riverbus").strip()}
+
+
+def check_that_node_1_returns_without_its_volume(server):
+    server.run(block("server-recovery", "backup save"))
+    server.retry("curl --silent http://127.0.0.1:9601/readyz | grep 'member replace 1'")
+    server.run(block("server-recovery", "member replace"))
+    server.wait_for_three_voters()
+    assert server.client(redis_py(6380)).split() == MESSAGES
+
+
+def check_that_settings_hold(server):
+    containers = server.run("docker ps --quiet")
+    for wrong in ("RIVERBUS_APP_ORIGIN", "RIVERBUS_NODE_ID"):
+        server.set(f"{wrong}=2")
+        assert wrong in server.run(f"! {UPGRADE} 2>&1")
+        server.run("sed -i '$d' .env")
+    assert server.run("docker ps --quiet") == containers
+
+    old_secret = "the-secret-of-last-year"
+    server.set(inline("small-server", "APP_ORIGINS"), f"RIVERBUS_APP_OLD_SECRET={old_secret}")
+    server.start(UPGRADE)
+    assert server.status_of("PUT", "set", secret=old_secret) == 201
+    assert server.status_of("GET", "set", "--header 'Origin: https://example.com'") == 200
+    assert server.status_of("GET", "set", "--header 'Origin: https://example.org'") == 403
+
+
+def check_full_disk(server):
+    server.set("RIVERBUS_LIMITS_DISK_RESERVE=1000000GiB")
+    server.run(UPGRADE)
+    server.retry("curl --silent http://127.0.0.1:9601/readyz | grep disk")
+    server.retry("curl --silent --cacert root.crt --write-out '%{http_code}' https://localhost/ready | grep 503")
+    assert server.status_of("POST", "log", "--data x") == 507
+    assert server.status_of("GET", "log") == 200
+    assert server.status_of("DELETE", "log") == 204
+    server.run("sed -i '$d' .env")
+
+
+def check_move_to_three_hosts(server):
+    """The hosts are three addresses of the loopback."""
+    server.client(redis_py(6380, "moved"))
+    server.run(block("three-hosts", "--from-env").replace("10.0.0.", "127.0.0."))
+    server.run(block("three-hosts", "backup save"))
+    there = f"cd riverbus-cluster; PATH={Path(sys.executable).parent}:$PATH"
+    server.run(f"{there}; {block('three-hosts', 'riverbus restore')}; cp client/ca.pem ../root.crt")
+    serve = inline("three-hosts", "riverbus serve").replace("node-1", "node-$n")
+    pids = server.run(f"{there}; for n in 1 2 3; do {serve} &> $n.log & echo $!; done").split()
+    try:
+        server.retry("curl --fail --silent --cacert root.crt https://127.0.0.1:6001/ready")
+        server.run(f"{there}; {block('three-hosts', 'member add')}")
+        server.retry("curl --fail --silent --cacert root.crt https://127.0.0.3:6001/ready")
+        third = 'redis-cli --tls --cacert root.crt -h 127.0.0.3 -p 6380 -a "$RIVERBUS_PASSWORD"'
+        assert server.client(f"{third} lrange sent 0 -1") == "moved\n"
+        check_backend(server, 6001)
+        members = server.client(f"{there}; riverbus member list --admin 127.0.0.2:9601 --tls-ca client/ca.pem")
+        assert members.count("voter") == 3
+    finally:
+        server.run(f"kill -KILL {' '.join(pids)}")
+
+
+def curl(method, stream, options="", secret="$RIVERBUS_APP_SECRET"):
+    """Returns a command that prints the status of a request for a stream, and never repeats the request."""
+    return (
+        f"curl --silent --cacert root.crt --output /dev/null --write-out '%{{http_code}}\\n' --request {method} "
+        f'--oauth2-bearer "{secret}" --header "Content-Type: text/plain" {options} '
+        f"'https://localhost/streams/app-key/{stream}'"
     )
-    server.run("docker compose start backup")
-    server.host.retry("test ! -e nightly-old", backups)
-    assert {"mine", "nightly-kept"} < {path.name for path in backups.iterdir()}
-    server.run(f"{Path(sys.executable).with_name('riverbus')} backup verify {max(backups.glob('nightly-*.backup'))}")
-    server.retry("podman healthcheck run riverbus-server-backup-1")
 
 
 def on_localhost(text):
