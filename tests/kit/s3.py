@@ -1,4 +1,4 @@
-"""A real S3 server on loopback: SeaweedFS, which `make servers` installs. It checks signatures, and reports to nobody."""
+"""A real S3 server on loopback: SeaweedFS, which `make servers` installs. It checks signatures."""
 
 import json
 import subprocess
@@ -23,7 +23,8 @@ SECRET_KEY = "test-secret-key"
 BUCKET = "backups"
 ONLY_LOOPBACK = {"AWS_EC2_METADATA_DISABLED": "true", "no_proxy": "127.0.0.1"}
 DEADLINE_S = 60
-_PORTS = [f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
+_PARTS = ("s3", "master", "volume", "filer")
+_PORTS = [f"{part}.port{kind}" for part in _PARTS for kind in ("", ".grpc")]
 
 
 class S3(NamedTuple):
@@ -55,7 +56,12 @@ def s3_server(directory):
         (directory / "log").open("wb") as log,
         closing(_client(endpoint)) as client,
         subprocess.Popen(
-            _command(directory, sockets, ports), cwd=directory, env={}, stdout=log, stderr=log, preexec_fn=die_with_parent
+            _command(directory, sockets, ports),
+            cwd=directory,
+            env={},
+            stdout=log,
+            stderr=log,
+            preexec_fn=die_with_parent,
         ) as server,
     ):
         try:
@@ -67,6 +73,8 @@ def s3_server(directory):
             yield S3(endpoint, client)
         finally:
             server.kill()
+            for part in _PARTS:  # no option moves these
+                Path(f"/tmp/seaweedfs-{part}-grpc-{ports[f'{part}.port.grpc']}.sock").unlink(missing_ok=True)
 
 
 def _command(directory, sockets, ports):

@@ -21,10 +21,11 @@ class Settings:
     to: str
     every_ms: int = DAY_MS
     keep_ms: int = 14 * DAY_MS
+    keep_last: int = 0  # a count, which replaces `keep_ms` and the automatic room
     room_bytes: int = 0  # 0: the destination chooses
     passphrase: str = field(default="", repr=False)
     endpoint: str = ""
     region: str = ""
     access_key: str = field(default="", repr=False)
     secret_key: str = field(default="", repr=False)
-    node_bytes: int = DISK_RESERVE_BYTES  # the free space that a node needs on the folder's file system; 0: none is there
+    node_bytes: int = DISK_RESERVE_BYTES  # free space that nodes need on the folder's disk; 0: none uses it

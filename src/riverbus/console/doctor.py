@@ -8,6 +8,7 @@ from typing import Any, get_args
 
 import msgspec
 
+from riverbus.console import backups
 from riverbus.console.facts import Facts, Machine
 from riverbus.console.headroom import Gauge, gauges
 from riverbus.console.signs import Fields, Severity
@@ -53,6 +54,7 @@ class Examined(msgspec.Struct, frozen=True):
     findings: list[Finding]
     nodes: list[str]
     silent: list[str]
+    backup_age_s: int | None = None  # of the last good backup, if one is known
 
 
 async def examined(about: About, clusters: Mapping[str, str] | None = None) -> Examined:
@@ -61,7 +63,7 @@ async def examined(about: About, clusters: Mapping[str, str] | None = None) -> E
     `clusters` has the cluster's id of each endpoint that the operator has named.
     """
     facts = msgspec.structs.replace(await facts_of(about), clusters=dict(clusters or {}))
-    return Examined(examine(facts), list(facts.machines), facts.silent)
+    return Examined(examine(facts), list(facts.machines), facts.silent, backups.age_s(facts))
 
 
 async def gauges_of(about: About) -> list[Gauge]:
