@@ -15,17 +15,18 @@ from uuid import uuid4
 import pytest
 import yaml
 
-from tests.deploy import base_images, wheels
+from tests.deploy import base_images, bucket, wheels
 from tests.deploy.docker_host import COMMAND_S, docker_host
 from tests.deploy.test_packages import ROOT, output
 from tests.docs.guides import block, commands, inline
 from tests.kit.deadlines import deadline
+from tests.kit.s3 import ACCESS_KEY, BUCKET, SECRET_KEY, WEED
 
 HERE = Path(__file__).parent
 NODE_MODULES = ROOT / ".venv-clients/node/node_modules"
 BUILD_S = 1800
 BUILD, CONFIGURE, START = block("small-server", "./configure").splitlines()
-UPGRADE = inline("small-server", "./upgrade")
+UPGRADE = f"WAIT_S={deadline(60):.0f} {inline('small-server', './upgrade')}"
 MESSAGES = [*(f"message-{number}" for number in range(100)), "end"]
 
 # Publishes each message and adds it to a list, and prints that list: PORT MESSAGE...
@@ -106,6 +107,7 @@ def test_the_compose_file_for_development_serves_at_nodes_and_edges(host):
 def test_a_small_server_grows_to_three_nodes_loses_one_and_is_restored(host):
     server = SmallServer(host)
     server.start()
+    server.retry("docker compose exec backup ls | grep '.backup.zst.ok'")  # nobody has asked for it
     server.run(inline("small-server", "riverbus pub"))
     assert server.run(node("small_site.cjs", "first", "chat")) == "hello"
     check_backend(server)
@@ -121,12 +123,13 @@ def test_a_small_server_grows_to_three_nodes_loses_one_and_is_restored(host):
     check_that_node_1_returns_without_its_volume(server)
 
     server.client(redis_py(6381, "after-the-backup"))
-    server.restore(max(server.copy_backups().rglob("*.backup*")))
+    server.restore(max(server.copy_backups().rglob("*.backup.zst")))
     server.wait_for_three_voters()
     assert server.client(redis_py(6382)).split() == MESSAGES
     check_backend(server)
 
 
+@pytest.mark.needs(WEED)
 def test_a_small_server_of_0_5_takes_the_new_file_and_outlives_a_full_disk_and_its_loss(host):
     server = SmallServer(host)
     shutil.copy(HERE / "server-0.5.yaml", server.folder / "compose.yaml")
@@ -138,12 +141,16 @@ def test_a_small_server_of_0_5_takes_the_new_file_and_outlives_a_full_disk_and_i
 
     shutil.copy(ROOT / "deploy/server/compose.yaml", server.folder)
     check_that_settings_hold(server)
+    server.run(f"file=configure; ! ({block('server-recovery', 'backup verify')})")
     assert server.client(redis_py(6380)).split() == ["old", "new"]
     server.run(save.format("friday.backup"))
     check_that_a_new_image_fails_no_append(server)
     check_full_disk(server)
     server.restore(server.copy_backups() / "nightly-2026-01-01.backup")
     assert server.client(redis_py(6380)).split() == ["old"]
+    check_that_the_bucket_outlives_the_server(server)
+    assert server.client(redis_py(6380)).split() == ["old"]
+    check_backend(server)
 
 
 def test_a_small_server_starts_as_three_beside_a_proxy_and_a_backend_and_moves_to_three_hosts(host):
@@ -286,6 +293,22 @@ def check_full_disk(server):
     assert server.status_of("GET", "log") == 200
     assert server.status_of("DELETE", "log") == 204
     server.run("sed -i '$d' .env")
+
+
+def check_that_the_bucket_outlives_the_server(server):
+    settings = block("small-server", "BACKUP_TO").replace("https://s3.example.com", bucket.ENDPOINT)
+    for sample, real in {"my-bucket": BUCKET, "my-access-key": ACCESS_KEY, "my-secret-key": SECRET_KEY}.items():
+        settings = settings.replace(sample, real)
+    assert bucket.ENDPOINT in settings
+    no_metadata = "AWS_EC2_METADATA_DISABLED=true"
+    server.set(settings, no_metadata)
+    serve = f"{no_metadata} {sys.executable} -m tests.deploy.bucket {server.folder / 's3'}"
+    with server.host.start(serve, ROOT, stdin=subprocess.PIPE):
+        server.retry(f"curl --silent {bucket.ENDPOINT}")
+        server.run(UPGRADE)
+        server.run(inline("small-server", "backup run"))
+        server.host.clear()
+        server.start(block("server-recovery", "--newest"))
 
 
 def check_move_to_three_hosts(server):
