@@ -229,7 +229,7 @@ def load_backup(path: Path | None = None, environ: Mapping[str, str] | None = No
     own = {name: value for name, value in variables.items() if name.startswith(BACKUP_PREFIX)}
     layers: dict[str, Any] = {
         "flags": {},
-        "environment": _from_environment(resolved(own)),
+        "environment": from_environment(resolved(own)),
         "file": {} if path is None else _from_file(path),
         "defaults": {},
     }
