@@ -85,7 +85,6 @@ services:
   caddy:
     <<: *container
     image: docker.io/library/caddy:2
-    depends_on: [node-1]
     cap_add: [NET_BIND_SERVICE]
     ports: ["80:80", "443:443", "443:443/udp"]
     volumes: ["certificates:/data", "caddy:/config"]
