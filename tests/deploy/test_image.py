@@ -317,17 +317,17 @@ def check_move_to_three_hosts(server):
     server.run(block("three-hosts", "--from-env").replace("10.0.0.", "127.0.0."))
     server.run(block("three-hosts", "backup save"))
     there = f"cd riverbus-cluster; PATH={Path(sys.executable).parent}:$PATH"
-    server.run(f"{there}; {block('three-hosts', 'riverbus restore')}; cp client/ca.pem ../root.crt")
+    server.run(f"{there}; cp client/ca.pem ../root.crt; {block('three-hosts', 'riverbus restore')}")
     serve = inline("three-hosts", "riverbus serve").replace("node-1", "node-$n")
     pids = server.run(f"{there}; for n in 1 2 3; do {serve} &> $n.log & echo $!; done").split()
     try:
         server.retry("curl --fail --silent --cacert root.crt https://127.0.0.1:6001/ready")
         server.run(f"{there}; {block('three-hosts', 'member add')}")
-        server.retry("curl --fail --silent --cacert root.crt https://127.0.0.3:6001/ready")
-        third = 'redis-cli --tls --cacert root.crt -h 127.0.0.3 -p 6380 -a "$RIVERBUS_PASSWORD"'
+        server.retry("curl --fail --silent --cacert root.crt https://127.0.0.3:6003/ready")
+        third = 'redis-cli --tls --cacert root.crt -h 127.0.0.3 -p 6382 -a "$RIVERBUS_PASSWORD"'
         assert server.client(f"{third} lrange sent 0 -1") == "moved\n"
         check_backend(server, 6001)
-        members = server.client(f"{there}; riverbus member list --admin 127.0.0.2:9601 --tls-ca client/ca.pem")
+        members = server.client(f"{there}; riverbus member list --admin 127.0.0.2:9602 --tls-ca client/ca.pem")
         assert members.count("voter") == 3
     finally:
         server.run(f"kill -KILL {' '.join(pids)}")
