@@ -245,6 +245,9 @@ class Http(_ClientPort):
     compression: bool = Field(
         default=False, description="compress WebSocket messages for the clients that offer permessage-deflate"
     )
+    drain_delay: Milliseconds = Field(
+        default=0, description="how long a node that stops fails /ready and still serves, so that proxies notice first"
+    )
     drain: Milliseconds = Field(
         default=limits.DRAIN_MS_DEFAULT, description="how long a node that stops takes to send its browsers to others"
     )

@@ -99,6 +99,7 @@ class PusherServer:
         self.web_clients_max = web_clients_max
         self.proxies = proxies
         self._deflater = Deflater(self.loop.call_soon) if compresses else None
+        self.is_about_to_drain = False
         self.http = HttpServer(partial(dispatch.serve, self), _SETTINGS, limits.API_REQUESTS_MAX, self._on_evicted)
         self._about: dict[str, object] = {}
         self._about_until = -inf
@@ -250,7 +251,7 @@ class PusherServer:
     def _readiness(self, exchange: Exchange) -> Response:
         allows_full_disks = ("allow", "full-disks") in parse_qsl(exchange.request.query)
         is_fit = not self._core.is_unfit() or (allows_full_disks and self._core.is_last_resort())
-        is_ready = is_fit and not self.http.service.is_draining
+        is_ready = is_fit and not self.is_about_to_drain and not self.http.service.is_draining
         return HEALTHY if is_ready else Response(503, b"not ready", headers=(UNCACHED,))
 
     def address_of(self, exchange: Exchange) -> Address:
