@@ -109,8 +109,7 @@ services:
         ${DOMAIN:?run ./configure DOMAIN} {
             reverse_proxy node-1:6001 ${COMPOSE_PROFILES:+node-2:6001 node-3:6001} {
                 lb_policy least_conn
-                # Requests wait while a single node restarts.
-                lb_try_duration 20s
+                lb_try_duration 5s
                 health_uri /ready?allow=full-disks
                 health_interval 500ms
                 transport http {

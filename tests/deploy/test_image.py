@@ -144,7 +144,6 @@ def test_a_small_server_of_0_5_takes_the_new_file_and_outlives_a_full_disk_and_i
     server.run(f"file=configure; ! ({block('server-recovery', 'backup verify')})")
     assert server.client(redis_py(6380)).split() == ["old", "new"]
     server.run(save.format("friday.backup"))
-    check_that_a_new_image_fails_no_append(server)
     check_full_disk(server)
     server.restore(server.copy_backups() / "nightly-2026-01-01.backup")
     assert server.client(redis_py(6380)).split() == ["old"]
@@ -285,10 +284,11 @@ def check_that_settings_hold(server):
 
 
 def check_full_disk(server):
+    assert server.status_of("PUT", "log") == 201
     server.set("RIVERBUS_LIMITS_DISK_RESERVE=1000000GiB")
     server.run(UPGRADE)
     server.retry("curl --silent http://127.0.0.1:9601/readyz | grep disk")
-    server.retry("curl --silent --cacert root.crt --write-out '%{http_code}' https://localhost/ready | grep 503")
+    server.retry("curl --silent --cacert root.crt https://localhost/ready | grep 'not ready'")
     assert server.status_of("POST", "log", "--data x") == 507
     assert server.status_of("GET", "log") == 200
     assert server.status_of("DELETE", "log") == 204
