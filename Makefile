@@ -330,7 +330,8 @@ newest-wheel: setup $(CLIENTS)/.node $(PYTHONS)/newest/bin/python  ## a secure c
 	$(PYTEST) -m long tests/deploy/test_pythons.py -k newest_python $(PYTEST_FLAGS)
 
 # These need podman, and root.
-IMAGE_NEEDS := setup $(CLIENTS)/.node $(PYTHONS)/$(IMAGE_PYTHON)/bin/python $(PEERS)/docker-compose/bin/docker-compose
+IMAGE_NEEDS := setup $(CLIENTS)/.node $(PYTHONS)/$(IMAGE_PYTHON)/bin/python $(PEERS)/docker-compose/bin/docker-compose \
+	$(PEERS)/weed/bin/weed
 
 image-from-wheel: $(IMAGE_NEEDS)  ## the image with the crate that is built, and the guides' containers
 	$(PYTEST) -m long tests/deploy/test_image.py -k 'from_wheel and not for_development' $(PYTEST_FLAGS)

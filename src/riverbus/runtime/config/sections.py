@@ -141,6 +141,10 @@ class Node(Section):
         default=(),
         description="peer addresses of members of a running cluster, which this node is to join: HOST:PORT,...",
     )
+    may_found: bool = Field(
+        default=False,
+        description="found the cluster if all nodes of node.join answer that they have none, and none has a lower id",
+    )
     admit: Annotated[Literal["invited", "secret"], BeforeValidator(parse_choice)] = Field(
         default="invited",
         description="who may join: nodes that `riverbus member add` has named, or all with node.join and the secret",
@@ -240,6 +244,9 @@ class Http(_ClientPort):
     )
     compression: bool = Field(
         default=False, description="compress WebSocket messages for the clients that offer permessage-deflate"
+    )
+    drain_delay: Milliseconds = Field(
+        default=0, description="how long a node that stops fails /ready and still serves, so that proxies notice first"
     )
     drain: Milliseconds = Field(
         default=limits.DRAIN_MS_DEFAULT, description="how long a node that stops takes to send its browsers to others"

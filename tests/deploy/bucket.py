@@ -1,0 +1,22 @@
+"""Serves a bucket to the containers of docker_host.py, until standard input ends. Run it on that host, with a folder.
+
+A container has a loopback of its own. So Caddy passes requests on from a second address of the host's.
+"""
+
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.kit.s3 import s3_server
+
+ADDRESS = "10.99.0.1"
+ENDPOINT = f"http://{ADDRESS}:9000"
+
+if __name__ == "__main__":
+    subprocess.run(["ip", "address", "replace", ADDRESS, "dev", "lo"], check=True)
+    with (
+        s3_server(Path(sys.argv[1])) as s3,
+        subprocess.Popen(["caddy", "reverse-proxy", "--from", ENDPOINT, "--to", s3.endpoint]) as proxy,
+    ):
+        sys.stdin.read()
+        proxy.kill()
