@@ -149,7 +149,7 @@ def test_a_small_server_of_0_5_takes_the_new_file_and_outlives_a_full_disk_and_i
     assert server.client(redis_py(6380)).split() == ["old"]
     check_that_the_bucket_outlives_the_server(server)
     assert server.client(redis_py(6380)).split() == ["old"]
-    check_backend(server)
+    assert server.status_of("PUT", "after-the-loss") == 201
 
 
 def test_a_small_server_starts_as_three_beside_a_proxy_and_a_backend_and_moves_to_three_hosts(host):
