@@ -19,7 +19,7 @@ from riverbus import limits
 from riverbus.backups.bucket import Bucket, part_bytes_for
 from riverbus.backups.settings import BackupError, Settings
 from riverbus.backups.store import opened
-from riverbus.cli.backup_places import newest_file, plain_backup
+from riverbus.cli.backup_files import newest_file, plain_backup
 from riverbus.limits import GIB, MIB
 from tests.backups.making import B, days, get, plain, put
 from tests.kit.deadlines import deadline

@@ -1,4 +1,4 @@
-"""An S3 bucket as the destination of backups, through botocore, which signs, pages and retries.
+"""An S3 bucket as the destination of backups, through botocore, which signs, paginates and retries.
 
 It keeps to what compatible providers share: parts of equal size, no optional checksum headers, no conditional writes
 and no batch deletes. The keys are always the configured ones, so no cloud's metadata service is ever asked.
@@ -53,7 +53,7 @@ class Bucket(Destination):
         self._listing = _client(settings, limits.S3_LIST_TIMEOUT_S, limits.S3_LIST_ATTEMPTS)
         self._client = _client(settings, limits.S3_TIMEOUT_S, limits.S3_ATTEMPTS)
 
-    def place(self, name: str = "") -> str:
+    def address(self, name: str = "") -> str:
         return f"{S3_SCHEME}{self._bucket}/{self._prefix}{name}".rstrip("/")
 
     def prepare(self) -> None:
@@ -62,8 +62,8 @@ class Bucket(Destination):
     def sizes(self) -> dict[str, int]:
         paginator = self._listing.get_paginator("list_objects_v2")
         with self._explained("list"):
-            pages = paginator.paginate(Bucket=self._bucket, Prefix=self._prefix, Delimiter="/")
-            found = (item for page in pages for item in page.get("Contents", ()))
+            responses = paginator.paginate(Bucket=self._bucket, Prefix=self._prefix, Delimiter="/")
+            found = (item for response in responses for item in response.get("Contents", ()))
             return {item["Key"].removeprefix(self._prefix): item["Size"] for item in found}
 
     def read(self, name: str) -> Generator[bytes, None, None]:
@@ -110,8 +110,8 @@ class Bucket(Destination):
         """Aborts the cluster's uploads with a lower number. One with the same number may belong to a living run."""
         paginator = self._client.get_paginator("list_multipart_uploads")
         with self._explained("clean up unfinished uploads in"):
-            pages = paginator.paginate(Bucket=self._bucket, Prefix=self._prefix)
-            for upload in [upload for page in pages for upload in page.get("Uploads", ())]:
+            responses = paginator.paginate(Bucket=self._bucket, Prefix=self._prefix)
+            for upload in [upload for response in responses for upload in response.get("Uploads", ())]:
                 other = parse(upload["Key"].removeprefix(self._prefix))
                 if other is not None and other.cluster == backup.cluster and other.number < backup.number:
                     with _unless_upload_is_gone():
@@ -140,7 +140,7 @@ class Bucket(Destination):
         try:
             yield
         except (exceptions.BotoCoreError, exceptions.ClientError, ResponseParserError, HTTPError) as error:
-            where = f"{self.place(name)} at {self._client.meta.endpoint_url}"
+            where = f"{self.address(name)} at {self._client.meta.endpoint_url}"
             raise BackupError(f"can't {verb} {where}: {_reason(error)}") from None
 
 

@@ -1,4 +1,4 @@
-"""The names of the files in a destination. One listing tells all that is known, without a passphrase.
+"""The names of the files in a destination. One listing shows all that is known, without a passphrase.
 
     TIME-CLUSTER-NUMBER-RANDOM.backup.zst[.enc]    a backup
     the same, and .ok                              empty: that backup was read back whole, so it is *good*

@@ -12,7 +12,7 @@ from riverbus.backups.catalog import GOOD_SUFFIX, Backup
 
 class Destination(ABC):
     @abstractmethod
-    def place(self, name: str = "") -> str:
+    def address(self, name: str = "") -> str:
         """Returns the path or URL of a file, or of the destination itself."""
 
     @abstractmethod

@@ -34,7 +34,7 @@ class Folder(Destination):
         self._keeps_by_count = settings.keep_last > 0
         self._node_bytes = settings.node_bytes
 
-    def place(self, name: str = "") -> str:
+    def address(self, name: str = "") -> str:
         return str(self._path / name)
 
     def prepare(self) -> None:

@@ -24,8 +24,8 @@ _NOTE = re.compile(r"(?P<child>[0-9a-f]{32})\.restored-from-(?P<parent>[0-9a-f]{
 class SeveralClusters(BackupError):
     """The operator must choose. `choices` has a line about each cluster."""
 
-    def __init__(self, place: str, choices: list[str]) -> None:
-        super().__init__(f"{place} has backups of several clusters: choose one with --cluster ID")
+    def __init__(self, address: str, choices: list[str]) -> None:
+        super().__init__(f"{address} has backups of several clusters: choose one with --cluster ID")
         self.choices = choices
 
 
@@ -54,11 +54,11 @@ def newest(destination: Destination, cluster: str = "") -> Backup:
     if not candidates:
         whose = f" of cluster {cluster}" if cluster else ""
         hint = f": restore a file by its name, such as {max(doubts.values())}" if doubts else ""
-        raise BackupError(f"{destination.place()} has no verified backup{whose}{hint}")
+        raise BackupError(f"{destination.address()} has no verified backup{whose}{hint}")
     if len(candidates) > 1 or doubts:
         choices = [f"{each.cluster}: backup {each.number}, {each.begun}, {each.bytes:,} bytes" for each in candidates]
         choices += [f"{owner}: none is verified, but you can restore the file {name}" for owner, name in doubts.items()]
-        raise SeveralClusters(destination.place(), choices)
+        raise SeveralClusters(destination.address(), choices)
     return candidates[0]
 
 

@@ -1,10 +1,10 @@
-"""Compresses and encrypts a backup as a stream, and undoes both. A file's first bytes tell its form.
+"""Compresses and encrypts a backup as a stream, and undoes both. A file's first bytes show its form.
 
     compressed := one zstd frame, which holds a backup (core/state/backup.py)
     encrypted  := "RBCRYPT1", salt, header, empty message, message*, final message
 
 The header and the messages are libsodium's secretstream (XChaCha20-Poly1305), which detects a message that is changed,
-moved or missing. Each holds 64 KiB of the compressed form, and the final one less. The empty one tells a wrong
+moved or missing. Each holds 64 KiB of the compressed form, and the final one less. The empty one separates a wrong
 passphrase from later damage. The key is Argon2id of the passphrase. Other sizes or costs need another magic.
 """
 

@@ -105,7 +105,7 @@ def _read_back(destination: Destination, backup: Backup, passphrase: str, writte
             for _slice in slices:
                 pass
     if read.hash.digest() != written.hash.digest():
-        raise BadBackup(f"{destination.place(backup.name)} is damaged: it differs from what was written")
+        raise BadBackup(f"{destination.address(backup.name)} is damaged: it differs from what was written")
     return reader.bytes
 
 
@@ -129,4 +129,6 @@ def _expire(destination: Destination, settings: Settings, earlier: list[Backup],
         destination.remove(backup)
         stored.expired.append(backup.name)
     if early := len(crowded) + len(gone_while_writing):
-        stored.warnings.append(f"{destination.place()} has no room for all backups of backup.keep: {early} went early")
+        stored.warnings.append(
+            f"{destination.address()} has no room for all backups of backup.keep: {early} went early"
+        )

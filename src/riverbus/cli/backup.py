@@ -100,7 +100,7 @@ def run(
     progress: Progress = None,
 ) -> None:
     """Store a compressed backup in a folder or a bucket, verify it, and then expire this cluster's older ones."""
-    from riverbus.cli.backup_places import settings_of
+    from riverbus.cli.backup_files import settings_of
 
     settings = settings_of(config, to)
     if keep is not None and keep_last is not None:
@@ -133,7 +133,7 @@ def run(
 
 
 def _report(cluster: Cluster, **result: object) -> None:
-    """Tells a node the result, for `doctor`. A refusal is ignored, since nodes of earlier releases lack the route."""
+    """Reports the result to a node, for `doctor`. A refusal is ignored, since nodes of earlier releases lack the route."""
     cluster.first_answer("POST", "/backup/result", object, result)
 
 
@@ -141,7 +141,7 @@ def _store(cluster: Cluster, settings: Settings, meter: Meter) -> tuple[str, Sto
     """Stores a backup from the first node that gives one. Returns its path or URL, too. Raises BadBackup, OSError."""
     from riverbus.backups.packing import Joined
     from riverbus.backups.store import opened, store
-    from riverbus.cli.backup_places import with_node_room
+    from riverbus.cli.backup_files import with_node_room
 
     settings = with_node_room(settings, cluster)
     with opened(settings) as destination:
@@ -149,7 +149,7 @@ def _store(cluster: Cluster, settings: Settings, meter: Meter) -> tuple[str, Sto
         response, chunks = _begin(cluster, is_reported=True)
         with response:
             stored = store(destination, settings, _Metered(Joined(chunks), meter))
-        return destination.place(stored.backup.name), stored
+        return destination.address(stored.backup.name), stored
 
 
 @backup_commands.command("list")
@@ -162,13 +162,13 @@ def list_backups(
     from riverbus.backups.catalog import backups_in
     from riverbus.backups.dated import dated_backups
     from riverbus.backups.store import opened
-    from riverbus.cli.backup_places import settings_of
+    from riverbus.cli.backup_files import settings_of
 
     with opened(settings_of(config, to)) as destination:
         sizes = destination.sizes()
         backups = dated_backups(destination, sizes) + backups_in(sizes)
     for backup in backups:
-        file = destination.place(backup.name)
+        file = destination.address(backup.name)
         if not backup.is_good:
             output.complain(f"{file} is not verified")
         elif json:
@@ -176,7 +176,7 @@ def list_backups(
         else:
             output.say(f"{backup.bytes / _MIB:9.1f} MiB  {file}")
     if not backups:
-        output.errors.print(f"{destination.place()} has no backups")
+        output.errors.print(f"{destination.address()} has no backups")
 
 
 def _facts_of(backup: Backup, file: str) -> dict[str, object]:
@@ -289,7 +289,7 @@ def verify(file: Source, json: Json = False, progress: Progress = None, config: 
 def restore(
     file: Annotated[
         str | None,
-        typer.Argument(metavar="[FILE]", help="A file, its s3:// name, or - for a pipe. With --newest: where to look."),
+        typer.Argument(metavar="[FILE]", help="A file, its s3:// name, or - for a pipe. With --newest: a destination."),
     ] = None,
     *,
     data: Annotated[Path, typer.Option(help="Directory for the new node: empty, or not there yet.")],
@@ -301,7 +301,7 @@ def restore(
     ] = None,
     progress: Progress = None,
     newest: Annotated[
-        bool, typer.Option("--newest", help="Take the newest verified backup in backup.to, or in the given place.")
+        bool, typer.Option("--newest", help="Take the newest verified backup in backup.to, or in FILE.")
     ] = False,
     cluster: Annotated[
         str | None, typer.Option(metavar="ID", help="With --newest: the cluster's id, or its first digits.")
@@ -312,7 +312,7 @@ def restore(
 ) -> None:
     """Make a new cluster from a backup: the data directory of its first node, which you start afterwards."""
     from riverbus._native import LogError
-    from riverbus.cli.backup_places import newest_file, note_restore
+    from riverbus.cli.backup_files import newest_file, note_restore
     from riverbus.runtime.config.container import MARK_NAME, MARK_TEXT, prepare_volume
     from riverbus.runtime.config.variables import is_container
     from riverbus.runtime.disk.identity import IdentityError
@@ -366,7 +366,9 @@ def _print_start(header: Header, data: Path, node_id: int, config: Path | None) 
     else:
         guards = header.known_guards
         had = "may have had configured users" if guards is None else f"had {', '.join(guards)}"
-        output.say(f"The old cluster {had}, which no backup holds. Start the node with its file in place of OLD.toml:")
+        output.say(
+            f"The old cluster {had}, which no backup holds. Start the node with its file in address of OLD.toml:"
+        )
         words += ["--config", "OLD.toml"]
     output.say(" ".join(map(shell_word, words)))
 
@@ -390,7 +392,7 @@ def salvage(
     If more than half of the nodes can still be started, start them instead: then nothing is lost.
     """
     from riverbus._native import LogError
-    from riverbus.cli.backup_places import plain_sources
+    from riverbus.cli.backup_files import plain_sources
     from riverbus.runtime.disk.files import new_file
     from riverbus.runtime.disk.identity import IdentityError
     from riverbus.runtime.disk.salvage import opened
@@ -464,7 +466,7 @@ def clean_up_when_ended() -> None:
 
 @contextmanager
 def _source(file: str, config: Path | None, verb: str, progress: bool | None) -> Iterator[_Metered]:
-    from riverbus.cli.backup_places import plain_backup
+    from riverbus.cli.backup_files import plain_backup
 
     with plain_backup(file, config) as (source, size):
         yield _Metered(source, Meter(verb, progress, size))

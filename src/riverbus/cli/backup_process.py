@@ -14,7 +14,7 @@ from riverbus.backups.store import opened, store
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, Credentials
 from riverbus.cli.backup import clean_up_when_ended
-from riverbus.cli.backup_places import settings_from, with_node_room
+from riverbus.cli.backup_files import settings_from, with_node_room
 from riverbus.cli.options import TlsFiles
 from riverbus.runtime.backups.jobs import Job, Outcome
 from riverbus.runtime.backups.record import Reason

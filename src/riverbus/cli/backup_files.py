@@ -62,18 +62,18 @@ def newest_file(config: Path | None, to: str | None, cluster: str) -> str:
     """Returns the path or URL of the backup that --newest means. Ends the command if the operator must choose."""
     with opened(settings_of(config, to)) as destination:
         try:
-            return destination.place(lineage.newest(destination, cluster).name)
+            return destination.address(lineage.newest(destination, cluster).name)
         except lineage.SeveralClusters as error:
             output.fail(str(error), *error.choices)
 
 
 def note_restore(file: str, config: Path | None, parent: str, data: Path) -> None:
     """Records beside a backup which cluster was made of it. A destination that is read-only gets a warning."""
-    place, name = os.path.split(file)
+    address, name = os.path.split(file)
     if catalog.parse(name) is None and not dated.is_dated(name):
         return
     try:
-        with opened(settings_of(config, place or ".")) as destination:
+        with opened(settings_of(config, address or ".")) as destination:
             lineage.note_restore(destination, parent, read_identity(data).cluster_id)
     except OSError as error:
         output.complain(f"the restore is not noted, so a later --newest will need --cluster: {output.reason(error)}")
@@ -83,10 +83,10 @@ def note_restore(file: str, config: Path | None, parent: str, data: Path) -> Non
 def plain_backup(file: str, config: Path | None) -> Iterator[tuple[Readable, int]]:
     """Opens a backup of any form in a file, a pipe or a bucket. Gives its plain bytes, and their number or 0."""
     if file.startswith(S3_SCHEME):
-        place, name = os.path.split(file)
-        if not (name and place.startswith(S3_SCHEME)):
+        address, name = os.path.split(file)
+        if not (name and address.startswith(S3_SCHEME)):
             output.fail("a backup in a bucket must be named in full, as `backup list` shows it", code=output.USAGE)
-        settings = settings_of(config, place)
+        settings = settings_of(config, address)
         with opened(settings) as bucket, closing(bucket.read(name)) as chunks:
             bucket.prepare()
             yield unpacked(chunks, settings.passphrase), 0
