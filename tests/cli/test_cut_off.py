@@ -12,6 +12,7 @@ import pytest
 from typer.testing import CliRunner
 
 from riverbus.cli.main import app
+from riverbus.core.model.status import Status
 from tests.console.healthy import machine
 
 ALONE = machine("1", unlinked=["2", "3"], lacks=["2", "3"], unready=["no majority"])
@@ -28,6 +29,10 @@ TOPICS: dict[str, object] = {
 def answer(node: str, path: str) -> object:
     """What a node's admin port tells."""
     linked = LINKED[node]
+    if path == "/status":
+        return Status(node=int(node), cluster_id="0a" * 16)
+    if path == "/readyz":
+        return {"ready": len(linked) > 1, "reasons": MACHINES[node].unready}
     if path == "/members":
         trouble = "" if len(linked) > 1 else "too many voters are out of reach"
         settled = {"version": 1, "shards": 8, "shards_done": 8, "refused": "", "is_removed": False, "lacks": []}

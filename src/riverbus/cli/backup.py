@@ -133,7 +133,7 @@ def run(
 
 
 def _report(cluster: Cluster, **result: object) -> None:
-    """Reports the result to a node, for `doctor`. A refusal is ignored, since nodes of earlier releases lack the route."""
+    """Reports the result to a node, for `doctor`. A refusal is ignored, since older nodes lack the route."""
     cluster.first_answer("POST", "/backup/result", object, result)
 
 
