@@ -15,6 +15,7 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from glob import iglob
 from pathlib import Path
+from threading import Lock
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 from urllib.parse import urlencode
 
@@ -36,6 +37,7 @@ TIMEOUT_S = 2.0
 _CHANGE_TIMEOUT_S = 10.0  # a node answers a change within five seconds
 POLL_S = 0.5  # between two requests for the progress of a change
 TOKEN_VARIABLE = "RIVERBUS_ADMIN_OPERATOR_TOKEN"
+_SHAPING = Lock()  # msgspec crashes if a thread decodes a type that another one is still analysing
 _TOKEN_VARIABLES = [TOKEN_VARIABLE, "RIVERBUS_ADMIN_TOKEN"]
 
 T = TypeVar("T")
@@ -251,7 +253,8 @@ def shaped(answer: Any, kind: type[T]) -> T:
     It goes through the JSON decoder, which is the inverse of the node's encoder. `msgspec.convert` is not: in JSON the
     keys of a dict are strings, whatever their type.
     """
-    return msgspec.json.decode(msgspec.json.encode(answer), type=kind)
+    with _SHAPING:
+        return msgspec.json.decode(msgspec.json.encode(answer), type=kind)
 
 
 def decoded(body: bytes) -> Any:
