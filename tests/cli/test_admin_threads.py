@@ -5,27 +5,36 @@ import sys
 
 from tests.kit.deadlines import deadline
 
-# It needs a new process, in which nothing has decoded a status yet.
+# An annotation lets a second thread in while the first one analyses the type. A crash must not end pytest.
 PROGRAM = """
-import sys
-from concurrent.futures import ThreadPoolExecutor
-from threading import Barrier
+from threading import Thread
+
+from msgspec import Struct
 
 from riverbus.cli.admin_client import shaped
-from riverbus.core.model.status import Status
 
-def decode(node):
-    barrier.wait()
-    sum(step for step in range(node * 5000))  # so the threads arrive one after the other
-    return shaped({"node": node, "backup": {}}, Status).node
+class Inner(Struct):
+    number: "let_other_in()"
 
-sys.setswitchinterval(1e-6)
-barrier = Barrier(16)
-with ThreadPoolExecutor(16) as threads:
-    print(list(threads.map(decode, range(16))))
+class Outer(Struct):
+    inner: Inner
+
+def let_other_in():
+    other.start()
+    other.join(0.2)
+    return int
+
+def decode():
+    numbers.append(shaped({"inner": {"number": 7}}, Outer).inner.number)
+
+numbers = []
+other = Thread(target=decode)
+decode()
+other.join()
+print(numbers)
 """
 
 
 def test_threads_can_decode_the_first_answers_at_once():
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=deadline(60))
-    assert (done.returncode, done.stdout) == (0, f"{list(range(16))}\n")
+    assert (done.returncode, done.stdout) == (0, "[7, 7]\n")
