@@ -13,6 +13,7 @@ from riverbus.core.model.levels import EVICTION
 from riverbus.core.model.rules import Rules
 from riverbus.core.observe.headroom import storage_budgets
 from riverbus.core.ports.writes import Write
+from riverbus.core.state.keys.key import NO_EXPIRY
 from riverbus.core.state.keys.victims import Victims
 from riverbus.wire.redis.table import parse
 from tests.core.fakes import FakeNode, ask
@@ -168,6 +169,18 @@ def test_a_victim_that_changes_before_its_eviction_is_applied_stays():
     client.node.queues[0].append(Write([chosen], lambda _: None))
     client.node.settle()
     assert sorted(ask(client, "KEYS *")) == [b"page:0", b"page:1"]
+
+
+def test_a_key_that_loses_its_deadline_in_the_entry_in_which_it_was_sampled_stays():
+    client = cache("noeviction")
+    client.do(parsed("MULTI"), *[parsed(f"SET {n} 1 EX 100") for n in range(40)], parsed("EXEC"))
+    space = client.node.machines[0].keyspace
+    victims = Victims(lambda: space, Eviction("volatile-random"))
+    assert len(victims.take(1)) == 1
+    for key in [space.find(b"%d" % n) for n in range(40)]:
+        assert key.version == space.entry.index
+        space.set_expiry(key, NO_EXPIRY)  # as the next step of a long entry would
+    assert victims.take(BUDGET) == []
 
 
 def test_an_eviction_is_announced_aborts_a_watch_and_invalidates_a_tracked_key():

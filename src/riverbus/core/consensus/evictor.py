@@ -81,7 +81,7 @@ class Evictor:
         self._forget_applied()
         growths = self._estimate(count)
 
-        # Estimates that are far above the facts must not empty the cache. So many batches take several rounds.
+        # Evict for only a few batches at a time, because high estimates for many could empty the cache.
         needed = max(growths[0], min(sum(growths), self._margin))
         spare = self._room - self._history_claim - needed
         if spare < self._margin // 2 and not self._is_resting:
@@ -101,7 +101,7 @@ class Evictor:
             self._admitted_growth = 0
 
     def on_tick(self) -> None:
-        """Measures a part of the keys, at any node. If one is evictable, a leader's rest ends."""
+        """Measures a part of the keys, at any node. If one is evictable, a leader that found none searches again."""
         if self._shard.store.level >= EVICTION and self._evictable.measure_some(self._keyspace()):
             self._room_when_exhausted = None
 

@@ -113,8 +113,10 @@ class Victims:
         """Takes the next chosen key. Returns None if it was used or changed since it was sampled."""
         rank, version, name = self._chosen.pop()
         key = self._space().find_in_memory(name)
-        is_unchanged = key is not None and key.version == version and self._rank(key) == rank
-        return key if is_unchanged else None
+        if key is None or key.version != version or self._rank(key) != rank:
+            return None
+        is_still_evictable = bool(self._evictable.select([key]))  # the steps of a long entry share one version
+        return key if is_still_evictable else None
 
     def _examine_partition(self) -> None:
         """Adds the next partition to the sample, and chooses victims if that completes it."""
