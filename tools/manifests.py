@@ -1,6 +1,6 @@
 """Generates deploy/kubernetes* from the Helm chart: `make helm`, then `python -m tools.manifests`.
 
-It also generates the Dockerfile for Railway. A test checks that they are current.
+It also generates the Dockerfiles for the root and for Railway. A test checks that they are current.
 The files kustomization.yaml are written by hand, since users edit them.
 """
 
@@ -19,6 +19,7 @@ import yaml
 ROOT = Path(__file__).parents[1]
 DEPLOY = ROOT / "deploy"
 CHART = DEPLOY / "helm/riverbus"
+ROOT_DOCKERFILE = ROOT / "Dockerfile"
 RAILWAY = DEPLOY / "railway/Dockerfile"
 HELM = ROOT / ".venv-peers/helm/bin/helm"
 _HEADER = (
@@ -47,6 +48,12 @@ def manifests() -> dict[Path, str]:
     files["kubernetes-edges/edges.yaml"] = with_edges["edges.yaml"]
     files["kubernetes-edges/homes.yaml"] = _patch(plain["statefulset.yaml"], with_edges["statefulset.yaml"])
     return {DEPLOY / name: _HEADER + text for name, text in files.items()}
+
+
+def root_dockerfile() -> str:
+    """Returns the Dockerfile for `docker build .`. It is a copy, because Git for Windows writes a link as text."""
+    text = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
+    return f"# Generated from deploy/Dockerfile by `python -m tools.manifests`.\n{text}"
 
 
 def railway_dockerfile() -> str:
@@ -92,4 +99,5 @@ if __name__ == "__main__":
         sys.exit("Helm is not installed: run `make helm`")
     for path, content in manifests().items():
         path.write_text(content, encoding="utf-8")
+    ROOT_DOCKERFILE.write_text(root_dockerfile(), encoding="utf-8")
     RAILWAY.write_text(railway_dockerfile(), encoding="utf-8")

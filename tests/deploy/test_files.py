@@ -18,7 +18,7 @@ from riverbus.runtime.config import machine
 from riverbus.runtime.config.config import Config
 from riverbus.units import parse_bytes
 from tests.deploy.test_clusters import nodes_with_edges
-from tools.manifests import RAILWAY, railway_dockerfile
+from tools.manifests import RAILWAY, ROOT_DOCKERFILE, railway_dockerfile, root_dockerfile
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
@@ -36,6 +36,10 @@ def said(*command: str | Path) -> str:
 
 def test_hadolint_finds_nothing_in_the_dockerfile() -> None:
     assert said(PROGRAMS / "hadolint", DEPLOY / "Dockerfile", RAILWAY) == ""
+
+
+def test_the_dockerfile_at_the_root_is_current() -> None:
+    assert ROOT_DOCKERFILE.read_text() == root_dockerfile(), "run python -m tools.manifests"
 
 
 def test_the_dockerfile_for_railway_lacks_only_the_volume() -> None:
