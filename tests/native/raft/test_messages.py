@@ -44,7 +44,15 @@ def encoded(fields: dict[int, int | bytes | list[bytes]]) -> bytes:
     return out
 
 
+NESTED_GROUPS = bytes([15 << 3 | 3]) * 1_000_000  # would overflow a decoder that recurses: see .cargo/audit.toml
+
 BAD = {
+    "nested groups": message(type=APPEND) + NESTED_GROUPS,
+    "nested groups in an entry": message(type=APPEND, entries=[NESTED_GROUPS]),
+    "nested groups in a membership change": message(type=APPEND, entries=[entry(1, 6, kind=2, data=NESTED_GROUPS)]),
+    "nested groups in a snapshot": message(type=SNAPSHOT, snapshot=NESTED_GROUPS),
+    "nested groups in its metadata": message(type=SNAPSHOT, snapshot=encoded({2: NESTED_GROUPS})),
+    "nested groups in its members": message(type=SNAPSHOT, snapshot=encoded({2: encoded({1: NESTED_GROUPS})})),
     "not protobuf": b"\xff\xff\xff",
     "empty": b"",
     "from another": message(type=HEARTBEAT, sender=3),
