@@ -69,6 +69,7 @@ fn main() {
         .define("LUA_USE_ULONGJMP", None) // without a system call for the signal mask
         .flag("-fwrapv") // Lua's checks for overflow, as in `unpack`, rely on it (CVE-2025-46817)
         .flag("-fvisibility=hidden")
+        .flags(cfg!(feature = "sanitize").then_some("-fsanitize=address"))
         .opt_level(2) // in every profile, so that steps take about the time that they stand for
         .warnings(false)
         .compile("lua");

@@ -158,7 +158,7 @@ impl Channel {
     }
 
     fn set_archive(&mut self, archive: Option<Archive>) {
-        assert!(self.cold().is_none(), "a disk channel keeps its archive until it is empty");
+        assert!(self.cold().is_none(), "a disk channel must keep its archive until it is empty");
         self.disk = archive.map(|archive| Box::new(Disk::new(archive, 0)));
     }
 
@@ -493,7 +493,7 @@ impl Channel {
             }
             goal => cold.prefix(goal)?,
         };
-        assert_eq!(gone.next.is_none(), gone.count == cold.count, "the archive has what the channel counts");
+        assert_eq!(gone.next.is_none(), gone.count == cold.count, "the archive must have what the channel counts");
         (cold.count, cold.bytes) = (cold.count - gone.count, cold.bytes - gone.bytes);
         (self.length, self.retained_bytes) = (self.length - gone.count, self.retained_bytes - gone.bytes);
         cold.extent.first = gone.next.unwrap_or_default();

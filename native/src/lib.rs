@@ -76,7 +76,8 @@ mod web;
 
 use pyo3::prelude::*;
 
-#[pymodule]
+// Lua's counters and every `unsafe impl Sync` rely on the GIL, so a free-threaded Python must turn it on.
+#[pymodule(gil_used = true)]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     errors::install_panic_hook();
     let py = module.py();

@@ -53,7 +53,7 @@ impl Log {
 
     fn open_disk(path: PathBuf, file_bytes: u64, on_damage: OnDamage) -> Result<LogCore> {
         if !(FILE_BYTES_MIN..=FILE_BYTES_MAX).contains(&file_bytes) {
-            return Err(Error::Value(format!("files of {file_bytes} bytes")));
+            return Err(Error::Value(format!("file_bytes is out of range, got {file_bytes}")));
         }
         let (mut disk, reported) = Disk::open(&path, file_bytes)?;
         if let Some(index) = disk.index().and_then(|bytes| Index::decode(&bytes)) {

@@ -75,7 +75,7 @@ impl LuaMachine {
 
     fn run<'py>(&mut self, py: Python<'py>) -> PyResult<Value<'py>> {
         let (result, steps) = self.host.enter(py, || self.coroutine.resume(()));
-        let CoroutineResult::Yield(event) = result else { unreachable!("a machine serves scripts for ever") };
+        let CoroutineResult::Yield(event) = result else { unreachable!("a machine's coroutine must never return") };
         (self.last, self.cost_us) = (event, steps / 1000 + 1);
         if matches!(event, Event::Paused | Event::Grows | Event::NoMemory | Event::TooLarge) {
             return Ok((event.name(), PyList::empty(py)).into_pyobject(py)?.into_any());

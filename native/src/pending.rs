@@ -267,7 +267,7 @@ impl Pending {
         let (count, columns) = record.split_at_checked(4).unwrap_or_default();
         let count = number(count) as usize;
         if !(1..=self.block_entries).contains(&count) || columns.len() != count * COLUMNS.iter().sum::<usize>() {
-            return Err(PyValueError::new_err(format!("a block of {count} pending entries")));
+            return Err(PyValueError::new_err(format!("a block of pending entries has the invalid count {count}")));
         }
         let (mut entries, mut consumers, mut last) = (Vec::with_capacity(count), BTreeMap::new(), self.last());
         for at in 0..count {

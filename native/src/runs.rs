@@ -66,7 +66,7 @@ impl Run {
     #[new]
     fn new(channel: Py<PyBytes>, kind: u8, payloads: &Bound<'_, PySequence>) -> PyResult<Run> {
         let count = match payloads.len()? {
-            0 => return Err(PyValueError::new_err("a publish of nothing")),
+            0 => return Err(PyValueError::new_err("a publish must have a message, got none")),
             1 => return Run::of_one(channel, kind, payloads.get_item(0)?.cast_into()?),
             count => count,
         };

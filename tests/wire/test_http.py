@@ -65,7 +65,7 @@ def test_only_the_first_response_to_a_request_is_written(method: bytes, body: by
 def test_a_header_line_with_a_line_break_is_not_written() -> None:
     client = Client()
     client.send(POST + b"\r\n")
-    with pytest.raises(ValueError, match="no header line"):
+    with pytest.raises(ValueError, match="a header must be one line of Latin-1"):
         client.service.respond([(client.shown[0], 200, ("a: b\r\nc: d",), b"")])
     assert (client.received, client.shown[0].is_answered) == (b"", False)
 

@@ -61,7 +61,7 @@ impl Flush {
         };
         Job::new(work, move |(layer, segment)| {
             archive.change(|version| {
-                assert_eq!(version.flushes + 1, number, "one flush at a time");
+                assert_eq!(version.flushes + 1, number, "flushes must not overlap");
                 version.flushes = number;
                 version.layers.extend(layer);
                 version.segments.extend(segment);

@@ -68,7 +68,7 @@ pub fn count(
 #[pyfunction]
 pub fn check_trim(trim: &Bound<'_, PyTuple>) -> PyResult<()> {
     if trim.get_borrowed_item(0)?.is_none() == trim.get_borrowed_item(1)?.is_none() {
-        return Err(PyValueError::new_err("a trim by neither or both of length and id"));
+        return Err(PyValueError::new_err("a trim must have either a length or an id"));
     }
     Ok(())
 }

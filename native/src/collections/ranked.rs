@@ -207,7 +207,7 @@ fn balance<T: Ord + Clone>(children: &mut Chunk<Child<T>, WIDTH>, at: usize) {
     match (&mut left, &mut right) {
         (Node::Leaf(left), Node::Leaf(right)) => share(left, right),
         (Node::Branch(left), Node::Branch(right)) => share(left, right),
-        _ => unreachable!("neighbours have the same height"),
+        _ => unreachable!("neighbours must have the same height"),
     }
     children.insert(at, Child::of(left));
     if right.width() > 0 {

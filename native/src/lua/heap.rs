@@ -6,8 +6,9 @@ use std::ptr::{self, null_mut};
 use crate::collections::reclaim;
 
 const ALIGNMENT: usize = 16;
-/// Smaller blocks are cut from chunks, and reused only for blocks of their size.
-const SMALL_BYTES_MAX: usize = 512;
+/// Smaller blocks are cut from chunks, and reused only for blocks of their size. AddressSanitizer can't see into
+/// a chunk, so with it every object comes from `malloc`.
+const SMALL_BYTES_MAX: usize = if cfg!(feature = "sanitize") { 0 } else { 512 };
 const CHUNK_BYTES: usize = 32 << 10;
 /// What `malloc` and `blocks` need for a block.
 const OVERHEAD_BYTES: usize = 40;

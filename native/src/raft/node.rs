@@ -251,7 +251,7 @@ impl Node {
     pub fn propose(&mut self, data: &[u8]) -> Result<(u64, u64)> {
         self.require_leader()?;
         if data.len() > MESSAGE_BYTES_MAX / 2 {
-            return Err(Error::Value(format!("an entry of {} bytes", data.len())));
+            return Err(Error::Value(format!("an entry's size is out of range, got {} bytes", data.len())));
         }
         let mut entry = raft::eraftpb::Entry::new();
         entry.data = bytes::Bytes::copy_from_slice(data);
@@ -279,7 +279,7 @@ impl Node {
                 _ => return Err(Error::Value(format!("{what:?} is not voter, learner or remove"))),
             };
             if *node == 0 {
-                return Err(Error::Value("node id 0".into()));
+                return Err(Error::Value("a node id must be at least 1, got 0".into()));
             }
             change.changes.push(single);
         }

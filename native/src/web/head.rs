@@ -37,7 +37,7 @@ pub fn invalid(why: impl std::fmt::Display) -> Refusal {
 /// Blames the URL or the headers, whichever has more of the bytes.
 pub fn too_long(url_bytes: usize, bytes_max: usize) -> Refusal {
     let (status, culprit) = if url_bytes > bytes_max / 2 { (414, "the URL is") } else { (431, "the headers are") };
-    refusal(status, format!("{culprit} too long: URL and headers may have {bytes_max} bytes together"))
+    refusal(status, format!("{culprit} too long: URL and headers must have at most {bytes_max} bytes together"))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -174,7 +174,7 @@ fn head_of(method: &'static str, request: &httparse::Request, bytes_max: usize) 
     let expected = values(&headers, "expect").last().unwrap_or_default();
     let expects_continue = expected.eq_ignore_ascii_case(b"100-continue");
     if !expects_continue && !expected.is_empty() {
-        return Err(refusal(417, "the only value of Expect that this server meets is 100-continue"));
+        return Err(refusal(417, "the header Expect must be 100-continue, or absent"));
     }
     let has = |name, token: &[u8]| values(&headers, name).flat_map(tokens).any(|it| it.eq_ignore_ascii_case(token));
     // Any other offer of an upgrade is ignored. Java's client offers HTTP/2 with each request.
@@ -217,7 +217,7 @@ fn length_of(headers: &[(String, Vec<u8>)]) -> Result<Length, Refusal> {
             .filter(|digits| !digits.starts_with('+'))
             .and_then(|digits| digits.parse().ok())
             .map(Length::Bytes)
-            .ok_or_else(|| invalid("Content-Length is not a number")),
+            .ok_or_else(|| invalid("Content-Length must be a number")),
         (None, Some(_), Some(_)) => Err(invalid("Content-Length is repeated")),
         (Some(_), Some(_), _) => Err(invalid("it has both Content-Length and Transfer-Encoding")),
         (Some(codings), None, _) => {

@@ -140,7 +140,7 @@ impl Framer {
         };
         self.chunks += 1;
         if self.chunks > self.limits.chunks {
-            return Err(refusal(400, format!("a body may have {} chunks", self.limits.chunks)));
+            return Err(refusal(400, format!("a body must have at most {} chunks, got more", self.limits.chunks)));
         }
         self.next = if size == 0 { Next::Trailers } else { Next::Chunk(size) };
         Ok(line.len())

@@ -164,7 +164,9 @@ fn push(bytes: &mut Vec<u8>, texts: &[&str]) {
 fn push_line(bytes: &mut Vec<u8>, line: &str) -> PyResult<()> {
     for letter in line.chars() {
         match u8::try_from(letter) {
-            Ok(b'\r' | b'\n' | 0) | Err(_) => return Err(PyValueError::new_err(format!("{line:?} is no header line"))),
+            Ok(b'\r' | b'\n' | 0) | Err(_) => {
+                return Err(PyValueError::new_err(format!("a header must be one line of Latin-1, got {line:?}")))
+            }
             Ok(byte) => bytes.push(byte),
         }
     }

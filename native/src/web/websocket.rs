@@ -247,11 +247,12 @@ impl Framer {
         let (length, bytes_max) = (usize::try_from(length).unwrap_or(usize::MAX), self.message_bytes_max);
         match header.opcode {
             _ if header.mask.is_none() => Err((CloseCode::Protocol, "a client must mask its frames".into())),
-            OpCode::Control(_) if length > CONTROL_BYTES_MAX => {
-                Err((CloseCode::Protocol, format!("a control frame may have {CONTROL_BYTES_MAX} bytes")))
-            }
+            OpCode::Control(_) if length > CONTROL_BYTES_MAX => Err((
+                CloseCode::Protocol,
+                format!("a control frame must have at most {CONTROL_BYTES_MAX} bytes, got {length}"),
+            )),
             OpCode::Data(_) if length.saturating_add(self.begun_bytes.unwrap_or(0)) > bytes_max => {
-                Err((CloseCode::Size, format!("a message may have {bytes_max} bytes")))
+                Err((CloseCode::Size, format!("a message must have at most {bytes_max} bytes, got more")))
             }
             _ => Ok(length),
         }
