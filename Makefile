@@ -8,7 +8,7 @@ PYTEST := $(BIN)/python -m pytest
 # built with profile-guided optimisation, which pyenv and others leave out; a publish then takes 1.3 times as long.
 SYSTEM_PYTHON := /usr/bin/python3
 PYTHON ?= $(or $(shell $(SYSTEM_PYTHON) tools/usable_python.py 2>/dev/null),python3)
-NATIVE := native/Cargo.toml native/Cargo.lock $(wildcard native/build.rs native/lua/* native/src/*.rs native/src/*/*.rs) $(wildcard native/.cargo/config.toml)
+NATIVE := native/Cargo.toml native/Cargo.lock native/build.rs $(shell find native/lua native/src -type f ! -name '.*')
 
 .PHONY: $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' Makefile)
 .DEFAULT_GOAL := setup
@@ -38,7 +38,7 @@ $(VENV)/.runs: requirements-run.lock | $(VENV)/.python
 # The log links LZ4, and compresses nothing. Its C code ignores the profile, and its forced inlining takes 14 s.
 QUICK_CFLAGS = $(CFLAGS) -DLZ4_FORCE_INLINE=static
 # Without MAKEFLAGS, cargo chooses the number of its jobs by itself.
-BUILD := MAKEFLAGS= $(BIN)/python tools/build.py
+BUILD := MAKEFLAGS= $(BIN)/python -m tools.build
 
 # maturin builds the crate and installs the package in place: Python files need no further step.
 $(VENV)/.built: $(VENV)/.runs pyproject.toml $(NATIVE)
@@ -190,12 +190,19 @@ ORDER = $(addprefix --slowest-first=,$(wildcard docs/develop/durations/$@.csv))
 TIER_FLAGS = -n $(TEST_JOBS) --dist loadfile --no-loadscope-reorder $(ORDER) --file-durations=build/durations/$@.csv $(PYTEST_FLAGS)
 TIER = $(PYTEST) $(TIER_FLAGS)
 # Tests and lints of the crate reuse the dependencies of the quick build. The crate itself gets Rust's checks at run time.
-CARGO = MAKEFLAGS= PYO3_PYTHON=$(CURDIR)/$(BIN)/python CFLAGS="$(QUICK_CFLAGS)" cargo
+# On Apple silicon, that build has left a protoc.
+CARGO = MAKEFLAGS= $(addprefix PROTOC=$(CURDIR)/,$(wildcard $(BIN)/protoc)) PYO3_PYTHON=$(CURDIR)/$(BIN)/python CFLAGS="$(QUICK_CFLAGS)" cargo
 CARGO_FLAGS = --manifest-path native/Cargo.toml --locked --quiet --profile quick \
 	$(addprefix --config profile.quick.package.riverbus-native.,opt-level=0 debug-assertions=true overflow-checks=true)
 
-test: bytecode  ## the quick tests, which need nothing else
-	$(TIER) -m 'not full and not long'
+# By path, because each worker would need many seconds only to import all tests.
+QUICK_PATHS := $(shell grep ^tests tests/quick.txt)
+
+test: bytecode  ## quick tests of every layer, and a real failover; they need nothing else
+	@$(TIER) -m 'not full and not long' $(QUICK_PATHS)
+
+test-rest: bytecode  ## all other quick tests
+	@$(TIER) -m 'not full and not long' $(addprefix --ignore=,$(QUICK_PATHS))
 
 test-crate: setup  ## the tests in Rust
 	$(CARGO) test $(CARGO_FLAGS)
@@ -210,13 +217,30 @@ test-variations: bytecode peers  ## other shard counts, old levels, and the test
 seeded-bugs: bytecode  ## shows that the simulator finds each planted bug
 	$(TIER) --dist load -m seeded_bug tests/sim
 
+# A copy of the package, with the crate and Lua under AddressSanitizer. It needs Linux and GCC. Rust's flags for it are
+# not stable, hence RUSTC_BOOTSTRAP. Python frees little at its exit, so leaks are not reported.
+SANITIZED := build/sanitized
+LUA_TESTS := $(wildcard tests/core/sessions/test_lua*.py tests/core/handlers/test_*script*.py tests/core/handlers/test_functions.py) \
+	tests/clients/test_script_libraries.py
+
+sanitize: setup  ## the tests of Lua, under AddressSanitizer
+	RUSTC_BOOTSTRAP=_native $(CARGO) rustc $(CARGO_FLAGS) --config profile.quick.package.riverbus-native.strip=false \
+		--features sanitize,pyo3/extension-module -- -Zsanitizer=address -Zexternal-clangrt
+	rm -rf $(SANITIZED)
+	mkdir -p $(SANITIZED)
+	cp -Rp src/riverbus $(SANITIZED)
+	cp native/target/quick/lib_native.so $(SANITIZED)/riverbus/_native.abi3.so
+	PYTHONPATH=$(CURDIR)/$(SANITIZED) LD_PRELOAD=$$(gcc -print-file-name=libasan.so) ASAN_OPTIONS=detect_leaks=0 \
+		$(PYTEST) --capture=sys -m 'not variation and not long' $(LUA_TESTS) $(PYTEST_FLAGS)
+
 # SEED=N repeats a run.
 SEED := $(shell date +%s)
 SEEDS := 1000
 
-new-seeds: bytecode  ## the simulator and malformed input, from a seed that no run has had
+new-seeds: bytecode  ## the simulator, malformed input and property tests, from a seed that no run has had
 	@echo "To repeat this: make new-seeds SEED=$(SEED)"
 	TEST_SEED=$(SEED) $(TIER) --dist load -m 'not variation and not long' tests/sim/test_seeds.py tests/malformed
+	TEST_SEED=$(SEED) $(TIER) --hypothesis-seed=$(SEED) -m 'hypothesis and not variation and not long'
 	$(BIN)/riverbus sim --seed $(SEED) --seeds $(SEEDS) --chaos 5 --json
 
 check: setup  ## format, lint, types and the project's own rules

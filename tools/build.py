@@ -11,12 +11,17 @@ import sys
 import time
 from pathlib import Path
 
+from tools.backend import protoc
+
 ROOT = Path(__file__).resolve().parent.parent
 TAIL_LINES = 60  # of what cargo said, when it fails
 
 
 def main(profile: str) -> int:
     """Builds with cargo's `profile`, and returns the exit code."""
+    if protoc.is_missing():
+        subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", protoc.REQUIREMENT], check=True)
+        protoc.provide(Path(sys.executable).parent)
     crates = (ROOT / "native" / "Cargo.lock").read_text().count("[[package]]")
     environment = {
         "VIRTUAL_ENV": sys.prefix,

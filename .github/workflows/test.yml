@@ -33,5 +33,5 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
       # Tests put sockets into their directories, whose usual path is too long for that.
-      - run: ulimit -n 10240 && TMPDIR=/tmp make test
+      - run: ulimit -n 10240 && TMPDIR=/tmp make test test-rest
       - run: make test-crate

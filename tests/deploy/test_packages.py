@@ -46,7 +46,7 @@ def test_the_source_distribution_has_what_a_build_needs_and_nothing_else(tmp_pat
         assert described is not None
         check_metadata(Parser().parsestr(described.read().decode()))
     needed = {"pyproject.toml", "PKG-INFO", "README.md", "native/Cargo.toml", "native/Cargo.lock", *LICENSES}
-    needed.add("tools/backend/riverbus_build.py")
+    needed |= {"tools/backend/riverbus_build.py", "tools/backend/protoc.py"}
     assert needed <= names
     assert names - needed == set(output("git", "ls-files", "src", "native").splitlines()) - needed
 

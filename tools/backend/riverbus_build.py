@@ -16,6 +16,8 @@ from tempfile import TemporaryDirectory
 from types import ModuleType
 from zipfile import ZipFile
 
+import protoc
+
 Settings = Mapping[str, object] | None
 
 os.environ.setdefault("MATURIN_NO_MISSING_BUILD_BACKEND_WARNING", "1")
@@ -31,12 +33,17 @@ def _is_native(settings: Settings) -> bool:
 
 
 def _backend(settings: Settings) -> ModuleType:
-    return import_module("maturin" if _is_native(settings) else "hatchling.build")
+    if not _is_native(settings):
+        return import_module("hatchling.build")
+    if protoc.is_missing():
+        protoc.provide(Path("native/target"))
+    return import_module("maturin")
 
 
 def get_requires_for_build_wheel(config_settings: Settings = None) -> list[str]:
     if _is_native(config_settings):
-        return import_module("maturin").get_requires_for_build_wheel(config_settings)
+        needed = import_module("maturin").get_requires_for_build_wheel(config_settings)
+        return [*needed, protoc.REQUIREMENT] if protoc.is_missing() else needed
     return tomllib.loads(Path("pyproject.toml").read_text(encoding="utf-8"))["dependency-groups"]["pure"]
 
 
