@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tools import check_house, check_words
+from tools import check_house, check_sleeps, check_words
 from tools.modules import Module
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -35,8 +35,11 @@ def test_the_repository_keeps_its_rules() -> None:
         (check_house.header, '"""' + "line\n" * 31 + '"""', "more than 30 lines"),
         (check_house.left_to_do, "x = 1  # TO" + "DO", "TO" + "DO"),
         (check_house.left_to_do, "raise NotImplemented" + "Error", "NotImplemented" + "Error"),
-        (check_house.sleeps, "import time\ntime.sleep(1)", "waits for the thing itself"),
-        (check_house.sleeps, "from time import sleep", "waits for the thing itself"),
+        (check_sleeps.sleeps, "import time\ntime.sleep(1)", "must wait for the thing itself"),
+        (check_sleeps.sleeps, "asyncio.sleep(0)\nasyncio.sleep(0.1)", ":2: a test must wait"),
+        (check_sleeps.sleeps, "from asyncio import sleep", "must wait for the thing itself"),
+        (check_sleeps.lone_paces, "from tests.kit.waiting import pace\nwhile 1: pace(1)\npace(1)", ":3: pace must"),
+        (check_sleeps.sleeps, "from time import sleep", "must wait for the thing itself"),
     ],
 )
 def test_what_breaks_a_rule_is_found(rule: Callable[[Module], Iterator[str]], text: str, problem: str) -> None:

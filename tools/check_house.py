@@ -20,7 +20,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tools import check_crate, check_portable, check_words
+from tools import check_crate, check_portable, check_sleeps, check_words
 from tools.modules import SOURCES, Module, modules
 
 FUNCTION_LINES_MAX = 70
@@ -45,7 +45,7 @@ def check(root: Path) -> list[str]:
     for module in found:
         problems += [*lengths(module), *left_to_do(module)]
         if module.path.parts[0] == "tests":
-            problems += sleeps(module)
+            problems += [*check_sleeps.sleeps(module), *check_sleeps.lone_paces(module)]
     problems += check_crate.check(root)
     return list(dict.fromkeys([*problems, *missing_files(root, found), *check_words.check(root)]))
 
@@ -73,14 +73,6 @@ def left_to_do(module: Module) -> Iterator[str]:
     for number, line in enumerate(module.text.splitlines(), start=1):
         if match := _LEFT_TO_DO.search(line) or (module.is_package_file and _LEFT_TO_WRITE.search(line)):
             yield f"{module.path}:{number}: {match[0]}"
-
-
-def sleeps(module: Module) -> Iterator[str]:
-    for node in module.nodes:
-        if isinstance(node, ast.Attribute) and ast.unparse(node) == "time.sleep":
-            yield f"{module.path}:{node.lineno}: a test waits for the thing itself, not for time"
-        if isinstance(node, ast.ImportFrom) and node.module == "time" and any(a.name == "sleep" for a in node.names):
-            yield f"{module.path}:{node.lineno}: a test waits for the thing itself, not for time"
 
 
 def coroutines(module: Module) -> Iterator[str]:

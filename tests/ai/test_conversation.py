@@ -11,6 +11,7 @@ from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.contrib.ai import BadTurn, Conversation, ModelFailed, SyncConversation
 from riverbus.contrib.pusher import App
 from tests.client.test_streams import payloads
+from tests.kit.virtual_time import advance
 
 virtual = pytest.mark.virtual_time
 APP = App("app-key", "app-secret", prefix="")
@@ -47,7 +48,7 @@ async def chat(bus):
 
 async def begin(chat, model):
     job = asyncio.create_task(chat.answer(TURN, model))
-    await asyncio.sleep(0.5)
+    await advance(0.5)
     return job
 
 
@@ -58,7 +59,7 @@ async def test_repeated_requests_make_one_turn_and_start_one_model(bus, chat):
 
     model = Mock(return_value=saying("Hello"))
     await asyncio.gather(post(), post(), post())
-    await asyncio.sleep(120)
+    await advance(120)
     assert (text_of(await post()), model.call_count) == ("Hello", 1)
     [(_, (_, stored))] = await bus.execute("XRANGE", "stream:chat/7/turns", "-", "+")
     assert json.loads(stored) == TURN
@@ -108,7 +109,7 @@ async def test_start_returns_with_a_writer_and_logs_a_later_failure(chat, caplog
     for _ in range(2):
         await chat.start(TURN, model)
         assert model.call_count == 1
-    await asyncio.sleep(5)
+    await advance(5)
     assert (caplog.records[-1].levelname, caplog.records[-1].exc_info[0]) == ("ERROR", ModelFailed)
 
 

@@ -11,6 +11,7 @@ import riverbus
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from tests.ai.provider import SILENCE, serving, text
 from tests.kit.deadlines import deadline
+from tests.kit.virtual_time import advance
 
 
 def stop_while_silent(model):
@@ -66,7 +67,7 @@ async def test_a_generator_is_cancelled_and_not_resumed_when_append_meets_the_st
             yield "calling a tool"
             seen.append("tool")
         except asyncio.CancelledError:
-            await asyncio.sleep(1)
+            await advance(1)
             seen.append("cleaned up")
             raise
 

@@ -22,6 +22,7 @@ from tests.kit.deadlines import within
 from tests.kit.launcher import launch
 from tests.kit.plugin import variation
 from tests.kit.processes import PROGRAM, environment
+from tests.kit.waiting import pace
 
 pytestmark = pytest.mark.needs("redis-server")
 
@@ -57,7 +58,7 @@ class Publisher:
                     self.count += 1
                 await pipeline.execute()
             at = max(at + BATCH_S, loop.time() - 1.0)
-            await asyncio.sleep(at - loop.time())
+            await pace(at - loop.time())
 
 
 @asynccontextmanager
@@ -141,7 +142,7 @@ async def test_clients_move_one_by_one_and_lose_nothing(there: Scene, is_long: b
     async with bridge(there, "moving") as process:
         async with Move(there, is_long) as moving:
             for number in range(PAIRS):
-                await asyncio.sleep(2.0 if is_long else 0.1)
+                await pace(2.0 if is_long else 0.1)
                 await moving.move(number)
         await moving.check(may_repeat=False)
         report = await end(process)

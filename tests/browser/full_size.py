@@ -19,6 +19,7 @@ from benchmarks.peers import Cluster, resp_call, riverbus_node
 from riverbus.cli.admin_client import ask
 from riverbus.runtime.config.units import Address
 from tests.browser.chromium import Tab, chromium
+from tests.kit.waiting import keep_up
 
 TOKEN = "for-this-measurement-only"
 # The snapshot that a node takes after ten minutes would be counted for the view that is open then.
@@ -81,7 +82,7 @@ async def share_of(tab: Tab, node: Cluster, view: str | None, seconds: float) ->
     """How much of a processor the node takes while this view is open, or while there is no page."""
     began, at = processor_s(node.pid), asyncio.get_running_loop().time()
     await (tab.do("Page.navigate", url="about:blank") if view is None else show(tab, view))
-    await asyncio.sleep(seconds)
+    await keep_up("the view", seconds)
     return (processor_s(node.pid) - began) / (asyncio.get_running_loop().time() - at)
 
 

@@ -16,6 +16,7 @@ from tests.clients.test_applications import HERE, INSTALLED, Application, php
 from tests.kit.backends import driven, json_route
 from tests.kit.deadlines import within
 from tests.kit.edges import current_home, with_edges
+from tests.kit.waiting import pace
 
 pytestmark = pytest.mark.needs(CHROMIUM, PUSHER_JS, ECHO_JS)
 
@@ -62,7 +63,7 @@ class Backend:
                 if status == 200:
                     return result
                 assert status in (503, 504), result
-                await asyncio.sleep(0.1)
+                await pace(0.1)
 
     async def authorize(self, user, socket, channel):
         if channel not in self.allowed[user]:

@@ -18,6 +18,7 @@ from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
 from tests.browser.test_chat import PUSHER_JS
 from tests.kit.cluster import Node, running, until
 from tests.kit.plugin import variation
+from tests.kit.waiting import pace
 
 ECHO_JS = PUSHER_JS.parents[3] / "laravel-echo/dist/echo.iife.js"
 pytestmark = pytest.mark.needs(CHROMIUM, PUSHER_JS, ECHO_JS)
@@ -124,7 +125,7 @@ async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_af
         await tab.until("hall.members.me?.id === 'ann' && pusher.user.user_data?.id === 'ann'")
         for number in range(100):  # until the first token has expired, and the node has had time to notice
             await APP.trigger(bus, "private-room.1", "number", number)
-            await asyncio.sleep(0.08)
+            await pace(0.08)
         backend.ttl, count = 3600, len(requests)
         await until(lambda: len(requests) > count, "the next renewal")
         await tab.until("heard['room.1'].includes(99)")

@@ -12,6 +12,7 @@ from tests.client import contract
 from tests.client.contract import take
 from tests.client.fake_server import fake_cluster, push, until, url_of
 from tests.kit.deadlines import within
+from tests.kit.waiting import pace
 
 
 @contract.each_check
@@ -254,7 +255,7 @@ async def test_a_subscription_resumes_on_another_node_without_gap_or_duplicate()
                 if i % 10 == 5:
                     nodes[i // 10 % 2].cut()
                 if i % 25 == 0:
-                    await asyncio.sleep(0.01)
+                    await pace(0.01)
             assert [message.payload for message in await take(subscription, 100)] == [b"%d" % i for i in range(100)]
 
 

@@ -32,7 +32,7 @@ from riverbus import (
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX
 from tests.client.fake_server import fake_cluster, url_of
 from tests.kit.deadlines import within
-from tests.kit.virtual_time import hold_up
+from tests.kit.virtual_time import advance, hold_up
 from tests.runtime.certificates import Authority
 
 CODES = re.compile(r"\b(CLUSTERDOWN|UNKNOWN|OOM|MISCONF|BUSY|LOADING)\b")
@@ -174,7 +174,7 @@ async def test_a_program_may_wait_for_its_nodes() -> None:
         port = nodes[0].port
         await nodes[0].stop()
         connecting = asyncio.create_task(riverbus.connect(url_of(nodes), wait=True).__aenter__())
-        await asyncio.sleep(5)
+        await advance(5)
         assert not connecting.done()
         await nodes[0].start(port)
         await (await connecting).close()
@@ -189,7 +189,7 @@ async def test_one_good_node_is_enough_and_later_all_may_be_away_for_a_while() -
             await bus.publish("c", "x")
             await nodes[1].stop()
             publishing = asyncio.create_task(bus.publish("c", "y"))
-            await asyncio.sleep(5)
+            await advance(5)
             assert not publishing.done()
             await nodes[1].start(port)
             await publishing

@@ -18,6 +18,7 @@ from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.limits import CLIENT_BUFFER_HIGH_BYTES, HUB_READS_MAX
 from tests.client.fake_server import Node, fake_cluster, served, until, url_of
 from tests.kit.deadlines import deadline, within
+from tests.kit.virtual_time import advance
 
 DEADLINE_S = 3.0
 COMMANDS = (b"BUS.PUBLISHRUN", b"BUS.PUBLISH", b"BUS.SUBSCRIBE", b"PSUBSCRIBE", b"XLEN", b"BUS.LEN", b"XRANGE", b"PING")
@@ -97,7 +98,7 @@ async def test_without_a_majority_a_call_is_refused_and_says_so(call: str) -> No
     async with EmbeddedCluster(3) as cluster:
         for node in (2, 3):
             await cluster.kill(node)
-        await asyncio.sleep(5)  # until node 1 has noticed
+        await advance(5)  # until node 1 has noticed
         for ends_at in range(1, 16):
             bus = cluster.connect(1, deadline=ends_at)
             with pytest.raises(NotAccepted, match="the cluster has no majority"):
@@ -120,7 +121,7 @@ async def test_a_subscription_that_holds_outlasts_any_outage_and_a_new_channel_d
         with pytest.raises(Unreachable, match="no node took the channel"):
             await messages.add("d")
         assert asyncio.get_running_loop().time() - started_at < DEADLINE_S + 0.01
-        await asyncio.sleep(20 * DEADLINE_S)
+        await advance(20 * DEADLINE_S)
         assert [record.message[:36] for record in caplog.records] == ["no node serves the subscription to c"]
         nodes[0].cluster.publish(b"c", b"while away")
         await nodes[0].start(port)

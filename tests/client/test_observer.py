@@ -13,6 +13,7 @@ from riverbus import Failover, Gap, Message, NotAccepted, Observer
 from tests.client.contract import take
 from tests.client.fake_server import fake_cluster, push, until, url_of
 from tests.kit.deadlines import within
+from tests.kit.virtual_time import advance
 
 
 class Recorder(Observer):
@@ -79,7 +80,7 @@ async def test_failovers_are_logged_once_another_node_serves(caplog: pytest.LogC
             port = before.port
             await before.stop()
             await bus.publish("c", "2")
-            await asyncio.sleep(5)
+            await advance(5)
             await before.start(port)
     commands = [each for each in recorder.failovers if each.what == "commands"]
     assert [each.before == commands[at - 1].after for at, each in enumerate(commands)][1:] == [True]

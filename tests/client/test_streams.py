@@ -9,6 +9,7 @@ from riverbus import Refused, StreamFailed, StreamGone
 from riverbus.client.connection import Connection
 from riverbus.client.embedded_cluster import EmbeddedCluster
 from riverbus.contrib.pusher import App
+from tests.kit.virtual_time import advance
 
 virtual = pytest.mark.virtual_time
 
@@ -32,9 +33,9 @@ async def test_a_reader_outlasts_pauses_and_the_writer_its_ttl(bus):
     reading = asyncio.create_task(payloads(stream))
     async with stream.writer() as answer:
         first = await answer.write({"text": "Hel"})
-        await asyncio.sleep(66)
+        await advance(66)
         await answer.write("lo")
-        await asyncio.sleep(20)
+        await advance(20)
     assert await reading == [{"text": "Hel"}, "lo"]
     assert await payloads(stream, since=first) == await payloads(stream, last=1) == ["lo"]
     assert not answer.is_stopped
@@ -49,7 +50,7 @@ async def test_a_long_answer_is_read_whole_also_under_a_used_name(bus):
         await bus.execute("DEL", stream.key)
         async with stream.writer() as answer:
             reading = asyncio.create_task(payloads(stream))
-            await asyncio.sleep(0.1)
+            await advance(0.1)
             await asyncio.gather(*map(answer.write, texts))
         assert await reading == await payloads(stream) == texts
 
@@ -75,7 +76,7 @@ async def test_readers_learn_that_the_writer_did_not_finish(bus, how):
     async def write():
         async with stream.writer() as answer:
             await answer.write(1)
-            await asyncio.sleep(1)
+            await advance(1)
             raise KeyError("a secret")
 
     stream = bus.stream("a")
@@ -89,7 +90,7 @@ async def test_readers_learn_that_the_writer_did_not_finish(bus, how):
         await writing
     with pytest.raises(StreamFailed, match=how):
         await anext(messages)
-    await asyncio.sleep(1)
+    await advance(1)
     assert await bus.execute("BUS.CLOSE", stream.key) == 0
 
 

@@ -19,6 +19,7 @@ from riverbus.client.values import error_from_reply
 from riverbus.client.writing import leases, writer
 from tests.client.test_streams import payloads
 from tests.kit.deadlines import deadline
+from tests.kit.virtual_time import advance
 
 virtual = pytest.mark.virtual_time
 
@@ -45,7 +46,7 @@ def wire(monkeypatch):
             raise error_from_reply(wire.refused[name])
         reply = await real(commander, command, retry)
         if name in wire.delayed:
-            await asyncio.sleep(wire.delayed[name])
+            await advance(wire.delayed[name])
         if name == wire.lost:
             wire.lost = None
             raise OutcomeUnknown("lost")
@@ -80,7 +81,7 @@ async def fail_after(stream, messages, **options):
 async def slowly(messages, pause_s):
     for message in messages:
         yield message
-        await asyncio.sleep(pause_s)
+        await advance(pause_s)
 
 
 async def shown(stream):
@@ -108,9 +109,9 @@ async def test_a_job_that_has_failed_is_refused_or_restarts_or_continues(stream,
 @pytest.mark.parametrize(("again", "whole"), [("restart", ["lo"]), ("continue", ["Hel", "lo"])])
 async def test_a_living_attempt_is_superseded_and_no_reader_joins_two(stream, again, whole):
     first = asyncio.create_task(answer_with(stream, slowly(["Hel", "late"], 60)))
-    await asyncio.sleep(1)
+    await advance(1)
     readers = asyncio.gather(shown(stream), payloads(stream), return_exceptions=True)
-    await asyncio.sleep(1)
+    await advance(1)
     with pytest.raises(StreamTaken, match="still open"):
         await answer_with(stream, ["no"])
     await answer_with(stream, ["lo"], again=again)
@@ -151,13 +152,13 @@ async def test_a_silent_model_outlasts_lease_and_ttl_and_is_cancelled_by_a_stop(
     await bus.execute("PING")
     tasks = asyncio.all_tasks()
     writing = asyncio.create_task(answer_with(stream, model, lease=10))
-    await asyncio.sleep(25)
+    await advance(25)
     assert await stream.how_ended() is None
     await stream.stop()
     answer = await asyncio.wait_for(writing, 0.5)
     assert answer.end == await stream.how_ended() == "stopped"
     assert model.ag_frame is None
-    await asyncio.sleep(3)
+    await advance(3)
     assert asyncio.all_tasks() <= tasks
     assert len((await bus.execute("CLIENT", "LIST")).splitlines()) == 1
 
@@ -168,7 +169,7 @@ async def test_a_late_reply_to_a_take_loses_neither_the_lease_nor_a_stop(bus, st
     assert (await answer_with(bus.stream("alone"), [1], lease=2)).end == "complete"
     async with bus.stream("other").writer():
         writing = asyncio.create_task(answer_with(stream, silent()))
-        await asyncio.sleep(4.5)
+        await advance(4.5)
         await stream.stop()
         assert (await asyncio.wait_for(writing, 1)).is_stopped
 
@@ -304,7 +305,7 @@ async def test_tokens_and_lease_outlast_an_outage_beyond_the_deadline():
             with pytest.raises(riverbus.NotAccepted):
                 await answer.write("refused")
             await cluster.restart(1)
-            await asyncio.sleep(8)
+            await advance(8)
         assert await payloads(stream) == list(range(8))
 
 
@@ -339,7 +340,7 @@ async def test_a_repeated_step_is_a_restart_for_readers(stream, wire):
             wire.lost = "BUS.STEP"
             await answer.step("reply")
             half = await answer.write("half")
-            await asyncio.sleep(2)
+            await advance(2)
             raise ZeroDivisionError
     assert (await answer_with(stream, ["whole"], again="continue", from_step="reply")).earlier == ["plan"]
     assert await page == await follow(since=half) == ["plan", "whole"]
@@ -448,7 +449,7 @@ async def test_a_silent_writer_keeps_its_stream_whichever_node_is_cut_off():
             await answer.write("Hel")
             for node in cluster.numbers:
                 async with cluster.partition(node):
-                    await asyncio.sleep(10)
+                    await advance(10)
             await answer.write("lo")
         assert answer.end == "complete"
 
@@ -459,7 +460,7 @@ async def test_an_answer_is_written_while_keys_fill_the_memory(storage, shards):
     settings = {"limits": {"retained": "1MiB"}, "history": {"storage": storage}, "node": {"shards": shards}}
     async with EmbeddedCluster(1, settings) as cluster:
         bus = cluster.connect()
-        await asyncio.sleep(2)  # the leaders set the budgets
+        await advance(2)  # the leaders set the budgets
         for bits in range(19, 0, -1):
             await asyncio.gather(bus.execute("APPEND", "cache", bytes(1 << bits)), return_exceptions=True)
         with pytest.raises(riverbus.BusError, match="OOM"):
@@ -467,4 +468,4 @@ async def test_an_answer_is_written_while_keys_fill_the_memory(storage, shards):
         for stream in map(bus.stream, "abcd"):
             await answer_with(stream, [1, 2])
             assert (await payloads(stream), await stream.how_ended()) == ([1, 2], "complete")
-            await asyncio.sleep(1)
+            await advance(1)

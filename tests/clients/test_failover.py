@@ -27,6 +27,7 @@ from tests.kit.cluster import Cluster, running, until
 from tests.kit.haproxy import HAPROXY, haproxy
 from tests.kit.launcher import die_with_parent
 from tests.kit.plugin import variation
+from tests.kit.waiting import keep_up, pace
 
 KILLS = 6
 PERIOD_S, DOWN_S = 10.0, 4.0
@@ -207,10 +208,10 @@ async def test_the_table(at: int, tmp_path: Path) -> None:
         for number in range(KILLS):
             begun, node = now(), cluster.nodes[number % 3]
             await node.kill()
-            await asyncio.sleep(DOWN_S)
+            await keep_up("the outage", DOWN_S)
             await node.start()
             await node.wait_ready()
-            await asyncio.sleep(max(0.0, begun + PERIOD_S - now()))
+            await pace(max(0.0, begun + PERIOD_S - now()))
     for client in clients:
         print(
             "\n" + client.row(), *sorted({error.split(" ", 2)[-1][:100] for error in client.errors})[:5], sep="\n    "

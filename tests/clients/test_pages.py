@@ -25,6 +25,7 @@ from tests.kit.deadlines import deadline
 from tests.kit.edges import with_edges
 from tests.kit.js import install_scripts
 from tests.kit.plugin import variation
+from tests.kit.waiting import pace
 from tests.runtime.pusher.edges import serving
 
 HERE = Path(__file__).parent
@@ -146,7 +147,7 @@ async def publish_numbers(cluster: Cluster, is_cut: asyncio.Event) -> int:
             events = [json.dumps({"event": "number", "data": [number]}) for number in range(count, max(due, count + 1))]
             await asyncio.gather(*[bus.publish_many(channel, events) for channel in NUMBERS])
             count += len(events)
-            await asyncio.sleep(began + len(NUMBERS) * count / EVENTS_PER_SECOND - loop.time())
+            await pace(began + len(NUMBERS) * count / EVENTS_PER_SECOND - loop.time())
         print(f"{len(NUMBERS) * count / (loop.time() - began):.0f} events a second")
         for channel in NUMBERS:
             await bus.publish(channel, json.dumps({"event": "number", "data": [None]}))

@@ -10,6 +10,7 @@ import riverbus
 from riverbus.contrib.buses import Buses
 from riverbus.contrib.socketio import RiverbusManager
 from tests.client.fake_server import fake_cluster, url_of
+from tests.kit.virtual_time import advance
 
 
 @pytest.mark.virtual_time
@@ -37,7 +38,7 @@ async def test_a_socketio_server_says_why_it_does_not_hear_the_others_and_tries_
         manager = RiverbusManager(url_of(nodes))
         emits = manager._listen()
         first = asyncio.ensure_future(anext(emits))
-        await asyncio.sleep(5)
+        await advance(5)
         assert 4 <= len(caplog.messages) <= 7
         assert caplog.messages[0].endswith(f"127.0.0.1:{port}: Connection refused")
         await nodes[0].start(port)

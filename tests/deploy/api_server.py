@@ -82,7 +82,6 @@ def api_server(home):
     kubernetes = Kubernetes(home)
 
     async def is_ready():
-        await asyncio.sleep(1)  # each try starts a large program
         assert process.poll() is None, (home / "kube-apiserver.log").read_text()
         try:
             return kubernetes.kubectl("get", "--raw=/readyz") == "ok"
@@ -90,7 +89,7 @@ def api_server(home):
             return False
 
     with _running(home, "etcd", etcd), _running(home, "kube-apiserver", server) as process:
-        asyncio.run(until(is_ready, "the API server is ready", 60))
+        asyncio.run(until(is_ready, "the API server is ready", 60), every_s=1)  # each try starts a large program
         yield kubernetes
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import hmac
 import json
@@ -13,6 +12,7 @@ import httpx
 
 from tests.browser.chromium import chromium
 from tests.kit.proxies import ROOT
+from tests.kit.waiting import pace
 
 MODULES = ROOT / ".venv-clients/node/node_modules"
 PUSHER_JS = MODULES / "pusher-js/dist/web/pusher.js"
@@ -49,7 +49,7 @@ async def request(backend, method, url, **options):
             response = await backend.request(method, url, **options)
             if response.status_code not in (502, 503, 504):
                 return response
-        await asyncio.sleep(PAUSE_S)
+        await pace(PAUSE_S)
     raise AssertionError(f"no node answers {method} {url}")
 
 

@@ -7,6 +7,7 @@ from collections import Counter, deque
 
 from riverbus.client.connection import encode_command
 from tests.kit.cluster import Node
+from tests.kit.waiting import pace
 
 STEP_S = 0.1
 
@@ -39,7 +40,7 @@ class Churn:
                 while self.made["connections"] < 9 * due:
                     await self._meet()
                 next_at += STEP_S
-                await asyncio.sleep(max(0.0, next_at - loop.time()))
+                await pace(max(0.0, next_at - loop.time()))
         finally:
             writer.close()
             for guest in self._guests:

@@ -22,6 +22,7 @@ from riverbus.messages import ID_MIN, MessageId
 from riverbus.sim.checkers import Event, Result
 from tests.faults.workload import History, Publisher, client_of, impatient_client_of, is_refusal, result_of, value_of
 from tests.kit.cluster import POLL_S, Cluster, Node, until
+from tests.kit.waiting import pace
 
 PATIENCE_S = 3.0
 CONNECT_S = 2.0
@@ -79,7 +80,7 @@ class RawPublisher:
                 async with asyncio.timeout(CONNECT_S):
                     reader, writer = await asyncio.open_connection("127.0.0.1", place.port)
             except (OSError, TimeoutError):
-                await asyncio.sleep(POLL_S)
+                await pace(POLL_S)
                 continue
             self._reader = hiredis.Reader()
             self._is_leaving = False
@@ -90,7 +91,7 @@ class RawPublisher:
             finally:
                 writer.transport.abort()
                 self._give_up(place)
-            await asyncio.sleep(POLL_S)
+            await pace(POLL_S)
 
     async def _converse(self, place: Place, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         loop = asyncio.get_running_loop()
@@ -277,7 +278,7 @@ async def probe(history: History, node: Node, name: str) -> None:
             if is_sent:
                 history.add(Event(invoked, loop.time(), name, "publish", channel, value, result, None, node.id))
             if result != "ok":
-                await asyncio.sleep(POLL_S)
+                await pace(POLL_S)
 
 
 def _id_of(text: bytes) -> MessageId:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from base64 import b64decode
 from collections.abc import AsyncIterator
@@ -11,8 +10,8 @@ from pathlib import Path
 
 from riverbus import __version__
 from tests.faults.preload import Control, built
-from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Cluster, Node, make_cluster, supervised
-from tests.kit.deadlines import deadline
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, supervised
+from tests.kit.waiting import until
 
 
 @asynccontextmanager
@@ -33,10 +32,9 @@ async def with_disks(path: Path, config: str = KEEP_EVERYTHING) -> AsyncIterator
 
 async def wait_members_written(node: Node) -> None:
     """Who belongs to the cluster is written by the event loop, which a stuck disk holds: so let that be over."""
-    ends_at = asyncio.get_running_loop().time() + deadline(READY_S)
-    while True:
+
+    def are_written() -> bool:
         written = b64decode(json.loads((node.data / "identity.json").read_text())["roster"])
-        if written.count(__version__.encode()) == 3:  # the last that is known of each is its release
-            return
-        assert asyncio.get_running_loop().time() < ends_at, written
-        await asyncio.sleep(POLL_S)
+        return written.count(__version__.encode()) == 3  # the last that is known of each is its release
+
+    await until(are_written, "identity.json has all members")

@@ -33,8 +33,9 @@ from tests.faults.injections import Fault
 from tests.faults.preload import Control, built
 from tests.faults.proxy import CLIENTS, Network
 from tests.faults.workload import History, assert_nothing_lost, reading, subscribing, wait_delivered, watching_hashes
-from tests.kit.cluster import POLL_S, READY_S, Cluster, Node, make_cluster, until
+from tests.kit.cluster import READY_S, Cluster, Node, make_cluster, until
 from tests.kit.deadlines import deadline
+from tests.kit.waiting import NO_ANSWER, keep_up
 
 SEED = int(os.environ.get("RIVERBUS_FAULTS_SEED", "1"))
 LONG_S, SHORT_S = 60.0, 7.0
@@ -284,7 +285,7 @@ async def _disturb(run: Run) -> None:
     async with asyncio.TaskGroup() as group:
         for number in range(run.scenario.tracks):
             group.create_task(track(number))
-        await asyncio.sleep(run.seconds)
+        await keep_up("the faults", run.seconds)
         arena.is_over.set()
     assert not arena.failures, "\n".join(arena.failures)
 
@@ -312,14 +313,7 @@ async def _wait_healed(run: Run, waits: list[Any]) -> None:
 
 async def until_alive(cluster: Cluster) -> None:
     for node in cluster.nodes:
-        ends_at = asyncio.get_running_loop().time() + deadline(READY_S)
-        while True:
-            try:
-                await node.get("/livez")
-                break
-            except (OSError, TimeoutError):
-                assert asyncio.get_running_loop().time() < ends_at, f"node {node.id} is not alive\n{node.log_tail()}"
-                await asyncio.sleep(POLL_S)
+        await until(lambda node=node: node.get("/livez"), f"node {node.id} is alive", ignoring=NO_ANSWER)
 
 
 async def _state(node: Node) -> str:

@@ -20,6 +20,7 @@ from riverbus.limits import MIB
 from tests.faults.churn import Churn
 from tests.faults.watched_node import POLL_S
 from tests.kit.cluster import Node, make_cluster, supervised
+from tests.kit.waiting import pace
 
 MINUTES = 15.0
 CONFIG = """
@@ -55,7 +56,7 @@ async def measure(minutes: float, path: Path) -> list[Line]:
 
 async def _look(node: Node, looks: list[dict[str, int]]) -> None:
     while True:
-        await asyncio.sleep(POLL_S)
+        await pace(POLL_S)
         looks.append({"memory": node.rss_bytes(), "descriptors": node.descriptors()})
 
 

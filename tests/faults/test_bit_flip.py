@@ -4,7 +4,6 @@ the damage later; in no case does it serve a message that was not published, or 
 
 from __future__ import annotations
 
-import asyncio
 import random
 import shutil
 from pathlib import Path
@@ -13,8 +12,8 @@ import pytest
 
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from tests.faults.workload import History, assert_nothing_lost, publishing
-from tests.kit.cluster import POLL_S, Node, running
-from tests.kit.deadlines import deadline
+from tests.kit.cluster import Node, running
+from tests.kit.waiting import keep_up, until
 
 pytestmark = pytest.mark.full
 
@@ -40,15 +39,13 @@ def flip_bit(path: Path, place: float, rng: random.Random) -> str:
 
 async def wait_verdict(node: Node) -> str:
     """Either the process ends with an error, or it becomes ready."""
-    ends_at = asyncio.get_running_loop().time() + deadline(20)
-    while asyncio.get_running_loop().time() < ends_at:
-        assert node.process is not None
+
+    async def verdict() -> str | None:
         if node.process.returncode is not None:
             return "refused" if await node.wait_exit() != 0 else "ended without an error"
-        if await node.is_ready():
-            return "ready"
-        await asyncio.sleep(POLL_S)
-    return "neither"
+        return "ready" if await node.is_ready() else None
+
+    return await until(verdict, "the node ends or is ready", 20)
 
 
 @pytest.mark.timeout(180)
@@ -58,7 +55,7 @@ async def test_a_flipped_bit_is_found_and_never_served(tmp_path: Path) -> None:
     verdicts: list[str] = []
     async with running(tmp_path, shards=2) as cluster:
         async with publishing(history, cluster, burst=50):
-            await asyncio.sleep(3)
+            await keep_up("the load", 3)
         await assert_nothing_lost(history, cluster)
         damaged = cluster.nodes[2]
         await damaged.kill()

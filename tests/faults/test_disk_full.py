@@ -20,6 +20,7 @@ from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_clust
 from tests.kit.deadlines import deadline
 from tests.kit.disks import fill, small_disk
 from tests.kit.plugin import variation
+from tests.kit.waiting import keep_up, pace
 
 pytestmark = pytest.mark.full
 
@@ -52,7 +53,7 @@ async def publish_until(node: Node, is_wanted: bool) -> str:
             text = str(error)
         finally:
             await client.aclose()
-        await asyncio.sleep(POLL_S)
+        await pace(POLL_S)
     raise AssertionError(f"publishes are not {'accepted' if is_wanted else 'refused'}: {text}\n{node.log_tail()}")
 
 
@@ -76,7 +77,7 @@ async def test_a_node_whose_disk_is_full_refuses_and_recovers(disk: Path, tmp_pa
     async with supervised(cluster):
         for leave_bytes in (RESERVE_BYTES // 2, 0):  # below the reserve, and not a byte left
             async with publishing(history, cluster, count=4):
-                await asyncio.sleep(1)
+                await history.wait_acknowledged(500)
                 fill(disk / "ballast", leave_bytes)
                 refusal = await publish_until(node, is_wanted=False)
                 assert refusal.startswith("MISCONF"), refusal
@@ -86,7 +87,7 @@ async def test_a_node_whose_disk_is_full_refuses_and_recovers(disk: Path, tmp_pa
                 (disk / "ballast").unlink()
                 await publish_until(node, is_wanted=True)
                 await node.wait_ready()
-                await asyncio.sleep(1)
+                await history.wait_acknowledged(500)
             await assert_nothing_lost(history, cluster)
         await node.kill()
         await node.start()
@@ -106,9 +107,9 @@ async def test_a_cluster_with_one_full_disk_goes_on(shards: int, disk: Path, tmp
     full.put_data_at(disk / "node")
     async with supervised(cluster):
         async with publishing(history, cluster):
-            await asyncio.sleep(1)
+            await history.wait_acknowledged(500)
             fill(disk / "ballast", RESERVE_BYTES // 2)
-            await asyncio.sleep(3)
+            await keep_up("the full disk", 3)
             await history.wait_acknowledged(500)
             (disk / "ballast").unlink()
             await publish_until(full, is_wanted=True)
@@ -135,7 +136,7 @@ async def test_no_answer_fails_when_the_leaders_disk_fills(leave_bytes: int, dis
                     if number == 0 and word == words[20]:
                         fill(disk / "ballast", leave_bytes)
                     await writer.write(word)
-                    await asyncio.sleep(0.01)
+                    await pace(0.01)
             assert [message.payload async for message in stream.read()] == words
 
     async with supervised(cluster):
@@ -156,7 +157,7 @@ async def test_a_node_restarted_on_a_full_disk_starts_and_serves_once_there_is_r
     node.environment = control.environment
     async with supervised(cluster):
         async with publishing(history, cluster, count=2):
-            await asyncio.sleep(1)
+            await history.wait_acknowledged(500)
         await node.kill()
         control.set_disk(is_full=True)
         await node.start()

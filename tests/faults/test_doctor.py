@@ -28,6 +28,7 @@ from tests.faults.scenarios import put_behind_proxies
 from tests.faults.troubled_node import MINUTE_S
 from tests.faults.workload import come_too_late
 from tests.kit.cluster import Cluster, Node, make_cluster, supervised, until
+from tests.kit.waiting import pace
 from tests.runtime.certificates import Authority
 
 pytestmark = pytest.mark.full
@@ -77,7 +78,7 @@ async def until_named(asked: Node, troubles: dict[str, str]) -> None:
 
 async def publish_on(bus: riverbus.Bus) -> None:
     while True:
-        await asyncio.gather(bus.publish("busy", bytes(100_000)), asyncio.sleep(0.02))
+        await asyncio.gather(bus.publish("busy", bytes(100_000)), pace(0.02))
 
 
 async def plant_by_clients(cluster: Cluster, bus: riverbus.Bus, sleeper: socket.socket) -> None:

@@ -24,6 +24,7 @@ import riverbus
 from tests.kit.cluster import READY_S, Cluster, Node, make_cluster, supervised, until
 from tests.kit.plugin import variation
 from tests.kit.ports import free_ports
+from tests.kit.waiting import keep_up, pace
 
 pytestmark = pytest.mark.full
 
@@ -121,7 +122,7 @@ async def publish(url: str, is_over: asyncio.Event) -> int:
             unanswered.add(burst)
             burst.add_done_callback(unanswered.discard)
             count += BURST
-            await asyncio.sleep(max(0.0, begun + count / RATE - loop.time()))
+            await pace(max(0.0, begun + count / RATE - loop.time()))
     return count
 
 
@@ -140,16 +141,16 @@ async def break_things(plan: Plan, cluster: Cluster, port: int, subscriber: Subs
     draw = random.Random(1)
     every = plan.disconnects // plan.kills
     for number in range(plan.disconnects):
-        await asyncio.sleep(plan.pause_s * draw.uniform(0.3, 1.0))
+        await pace(plan.pause_s * draw.uniform(0.3, 1.0))
         if number % 2:
             subscriber.cut()
         else:
             await asyncio.gather(*(kill_clients(node, port) for node in cluster.nodes if node.process is not None))
         if number % every == every - 1:
             victim = await _node_of(cluster, subscriber)
-            await asyncio.sleep(plan.pause_s)
+            await pace(plan.pause_s)
             await victim.kill()
-            await asyncio.sleep(2 * plan.pause_s)
+            await keep_up("the outage", 2 * plan.pause_s)
             await victim.start()
             await victim.wait_ready()
         assert subscriber.failure is None, subscriber.failure

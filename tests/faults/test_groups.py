@@ -22,6 +22,7 @@ from tests.faults.workload import client_of, impatient_client_of, result_of
 from tests.kit.cluster import POLL_S, Cluster, Node, running, until
 from tests.kit.deadlines import deadline
 from tests.kit.plugin import variation
+from tests.kit.waiting import keep_up, pace
 
 pytestmark = pytest.mark.full
 
@@ -86,9 +87,9 @@ async def produce(work: Work, name: str) -> None:
                 id_: Any = await client.xadd(STREAM, {"message": value})
                 done = time.monotonic()
                 work.added.append(Event(invoked, done, name, "publish", STREAM, value, "ok", id_of(id_), node.id))
-                await asyncio.sleep(0.005)
+                await pace(0.005)
         except (RedisError, OSError):
-            await asyncio.sleep(POLL_S)
+            await pace(POLL_S)
         finally:
             await client.aclose()
 
@@ -114,17 +115,17 @@ async def consume(work: Work, member: str, *, drains: bool = False) -> None:
                     ids = [id_.to_bytes() for id_, _ in named]
                     await work.ask(client, node, member, "ack", client.xack(STREAM, GROUP, *ids), named)
         except (RedisError, OSError):
-            await asyncio.sleep(POLL_S)
+            await pace(POLL_S)
         finally:
             await client.aclose()
 
 
 async def kill_in_turn(cluster: Cluster) -> None:
     for kill in range(KILLS):
-        await asyncio.sleep(1.0)
+        await pace(1.0)
         node = await cluster.busiest_leader() if kill % 2 == 0 else cluster.nodes[kill]
         await node.kill()
-        await asyncio.sleep(1.0)
+        await keep_up("the outage", 1.0)
         await node.start()
         await node.wait_ready()
 

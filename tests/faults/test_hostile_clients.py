@@ -21,6 +21,7 @@ from tests.faults.workload import client_of
 from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, running, supervised, until
 from tests.kit.deadlines import deadline, within
 from tests.kit.plugin import variation
+from tests.kit.waiting import pace
 
 pytestmark = pytest.mark.full
 
@@ -90,7 +91,7 @@ class _Publisher:
                     raise
                 self.unknown += 1
             self.worst_s, self.count, begun = max(self.worst_s, loop.time() - begun), self.count + 1, loop.time()
-            await asyncio.sleep(0.005)  # counts, too: a stall of this process must show in each of its clients
+            await pace(0.005)  # counts, too: a stall of this process must show in each of its clients
         await self._client.aclose()
 
     async def wait_served(self) -> None:
@@ -188,10 +189,7 @@ async def test_two_thousand_idle_and_half_open_connections_cost_little(is_long: 
             assert grown < 100 * MIB, f"{grown // 2000} bytes a connection"
             for writer in writers:
                 writer.transport.abort()
-            ends_at = asyncio.get_running_loop().time() + deadline(READY_S)
-            while node.descriptors() > descriptors + 20:
-                assert asyncio.get_running_loop().time() < ends_at, "descriptors leak"
-                await asyncio.sleep(POLL_S)
+            await until(lambda: node.descriptors() <= descriptors + 20, "the descriptors are closed")
 
 
 async def test_strangers_on_all_ports_leave_files_for_the_log(tmp_path: Path) -> None:
@@ -345,7 +343,7 @@ async def test_clients_that_together_hold_too_much_are_held_back_and_the_others_
             ends_at = asyncio.get_running_loop().time() + deadline(READY_S)
             while not status["sessions"]["held_back"] or not status["warnings"]:
                 assert asyncio.get_running_loop().time() < ends_at, "nobody is held back"
-                await asyncio.sleep(POLL_S)
+                await pace(POLL_S)
                 status = await node.status()
                 peak = max(peak, node.rss_bytes())
             assert status["sessions"]["memory_bytes"] <= 64 * MIB

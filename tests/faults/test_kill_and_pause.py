@@ -19,6 +19,7 @@ from tests.faults.workload import (
     watching_hashes,
 )
 from tests.kit.cluster import Cluster, running
+from tests.kit.waiting import keep_up, pace
 
 pytestmark = pytest.mark.full
 
@@ -34,16 +35,16 @@ async def disturb(cluster: Cluster, until_s: float) -> int:
     faults = 0
     while loop.time() < until_s:
         for node in cluster.nodes:
-            await asyncio.sleep(BETWEEN_FAULTS_S)
+            await pace(BETWEEN_FAULTS_S)
             await node.kill()
-            await asyncio.sleep(BETWEEN_FAULTS_S)
+            await keep_up("the outage", BETWEEN_FAULTS_S)
             await node.start()
             await node.wait_ready()
             faults += 1
-        await asyncio.sleep(BETWEEN_FAULTS_S)
+        await pace(BETWEEN_FAULTS_S)
         leader = await cluster.busiest_leader()
         leader.pause()
-        await asyncio.sleep(PAUSE_S)
+        await keep_up("the freeze", PAUSE_S)
         leader.resume()
         await cluster.wait_ready()
         faults += 1

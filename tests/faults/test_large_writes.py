@@ -11,6 +11,7 @@ import redis
 from riverbus.limits import VALUE_BYTES_MAX
 from tests.kit.cluster import Node, operate, running
 from tests.kit.deadlines import deadline
+from tests.kit.waiting import pace
 
 pytestmark = [pytest.mark.full, pytest.mark.long]
 
@@ -57,7 +58,7 @@ async def test_200000_commands_with_64_mib_are_one_transaction(tmp_path: Path) -
         executed, seen = asyncio.create_task(asyncio.to_thread(pipeline.execute)), set()
         while not executed.done():
             seen.add(await asyncio.to_thread(onlooker.exists, "key:0", "key:199999"))
-            await asyncio.sleep(0.05)
+            await pace(0.05)
         assert await executed == [True] * 200_000
         assert seen <= {0, 2}
         await cluster.wait_converged(60)

@@ -19,6 +19,7 @@ import riverbus
 from riverbus.client.connection import encode_command
 from tests.kit.cluster import Cluster, running
 from tests.kit.plugin import variation
+from tests.kit.waiting import keep_up
 
 pytestmark = pytest.mark.full
 
@@ -146,7 +147,7 @@ async def _send_all(port: int, numbers: range) -> int:
 async def kill_one(cluster: Cluster) -> None:
     leader = await cluster.busiest_leader()
     await leader.kill()
-    await asyncio.sleep(0.5)
+    await keep_up("the outage", 0.5)
     await leader.start()
     await leader.wait_ready()
 

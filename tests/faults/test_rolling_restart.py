@@ -20,6 +20,7 @@ import redis.asyncio as redis
 import riverbus
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, supervised, until
 from tests.kit.plugin import variation
+from tests.kit.waiting import pace
 
 CHANNELS = [f"orders.{number}" for number in range(8)]
 PERIOD_S = 0.01
@@ -46,7 +47,7 @@ class Publisher:
             values = [f"{self.name}:{first + at}" for at in range(self._burst)]
             await asyncio.gather(*(self._publish(self.channel, value) for value in values))
             self.acknowledged += values
-            await asyncio.sleep(began + PERIOD_S - loop.time())
+            await pace(began + PERIOD_S - loop.time())
 
 
 @asynccontextmanager

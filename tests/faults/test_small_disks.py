@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 from contextlib import ExitStack, asynccontextmanager
 
@@ -172,10 +171,9 @@ async def test_when_all_disks_are_full_clients_can_still_read_and_delete_at_node
 
             async def edge_stays():
                 homes.append((await edge.status())["home"])
-                await asyncio.sleep(TICK_S)
                 return homes[-1] and homes[-25:] == [homes[-1]] * 25  # it leaves an unfit home after 10 ticks
 
-            await until(edge_stays, "the edge keeps its home")
+            await until(edge_stays, "the edge keeps its home", every_s=TICK_S)
             for server in (cluster.nodes[0], edge):
                 async with client_of(server) as client:
                     assert await client.get(str(server.id)) == b"kept"

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tests.faults.workload import History, assert_nothing_lost, publishing, subscribing, wait_delivered
-from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Cluster, Node, running
-from tests.kit.deadlines import deadline
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, running
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 
@@ -20,25 +20,23 @@ SMALL_LOG = '[limits]\nsnapshot_log = "64KiB"\n' + KEEP_EVERYTHING
 
 async def wait_compacted_past(cluster: Cluster, behind: dict[int, int], alive: list[Node]) -> None:
     """Until, in every shard, the log of the living begins after what the dead node had applied."""
-    ends_at = asyncio.get_running_loop().time() + deadline(READY_S)
-    while True:
+
+    async def is_compacted() -> bool:
         statuses = [await node.status() for node in alive]
         firsts = {s["shard"]: min(_of(each, s["shard"])["first"] for each in statuses) for s in statuses[0]["shards"]}
-        if all(first > behind[shard] + 1 for shard, first in firsts.items()):
-            return
-        assert asyncio.get_running_loop().time() < ends_at, f"not compacted: {firsts} against {behind}"
-        await asyncio.sleep(POLL_S)
+        return all(first > behind[shard] + 1 for shard, first in firsts.items())
+
+    await until(is_compacted, f"the logs are compacted past {behind}")
 
 
 async def wait_installed(node: Node) -> None:
     """Until a shard of the node got a snapshot. That it is ready says only that it can serve, by asking its leader."""
-    ends_at = asyncio.get_running_loop().time() + deadline(READY_S)
-    while True:
+
+    async def is_installed() -> bool:
         shards = (await node.status())["shards"]
-        if any(shard["snapshots_installed"] for shard in shards):
-            return
-        assert asyncio.get_running_loop().time() < ends_at, f"no snapshot was installed: {shards}"
-        await asyncio.sleep(POLL_S)
+        return any(shard["snapshots_installed"] for shard in shards)
+
+    await until(is_installed, "a snapshot is installed")
 
 
 def _of(status: dict[str, Any], shard: int) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from tests.faults.proxy import Network, Weather
 from tests.faults.test_backup import acknowledged, assert_torn, contents
 from tests.faults.workload import History, publishing
 from tests.kit.cluster import Cluster, make_cluster, operate, until
+from tests.kit.waiting import keep_up
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(240)]
 
@@ -101,7 +102,7 @@ async def test_writers_do_not_wait_for_a_distant_standby(tmp_path):
             history = History(["a"])
             with network.under(WAYS, weather):
                 async with publishing(history, voters, burst=1):
-                    await asyncio.sleep(period_s)
+                    await keep_up("the load", period_s)
                 lag_s = await lag_of(standby)
             assert set(history.results) == {"ok"}
             times_ms = [(each.done - each.invoked) * 1000 for each in history.events["a"]]

@@ -2,26 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
 
 from riverbus import __version__
-from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster
-from tests.kit.deadlines import deadline
+from tests.kit.cluster import KEEP_EVERYTHING, Node, make_cluster
+from tests.kit.waiting import NO_ANSWER, until
 
 pytestmark = pytest.mark.full
 
 
 async def first_status(node: Node) -> dict[str, object]:
-    ends_at = asyncio.get_running_loop().time() + deadline(READY_S)
-    while True:
-        try:
-            return await node.status()
-        except (OSError, TimeoutError):
-            assert asyncio.get_running_loop().time() < ends_at, node.log_tail()
-            await asyncio.sleep(POLL_S)
+    return await until(node.status, "the node answers", ignoring=NO_ANSWER)
 
 
 @pytest.mark.timeout(60)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 from pathlib import Path
 
@@ -22,7 +21,7 @@ async def test_a_wiped_follower_is_refused_and_the_others_go_on(shards: int, tmp
     history = History(["c0", "c1"])
     async with running(tmp_path, shards=shards) as cluster:
         async with publishing(history, cluster):
-            await asyncio.sleep(1)
+            await history.wait_acknowledged(500)
             leader = await cluster.busiest_leader()
             wiped = next(node for node in cluster.nodes if node is not leader)
             await wiped.kill()

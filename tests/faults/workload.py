@@ -26,6 +26,7 @@ from riverbus.sim.checkers import Event, Result, check
 from tests.faults.hashes import HashAt, check_hashes
 from tests.kit.cluster import POLL_S, Cluster, Node, until
 from tests.kit.deadlines import deadline
+from tests.kit.waiting import pace
 
 SOCKET_TIMEOUT_S = 3.0
 PAGE_COUNT = 5000
@@ -119,7 +120,7 @@ class Publisher:
                 await client.initialize()
                 await self._publish_to(node, client)
             except (RedisError, OSError):
-                await asyncio.sleep(POLL_S)
+                await pace(POLL_S)
             finally:
                 await client.aclose()
 
@@ -128,7 +129,7 @@ class Publisher:
         while not self.is_stopping:
             replies = await self._publish_burst(node, client)
             if any(isinstance(reply, BaseException) for reply in replies):
-                await asyncio.sleep(POLL_S)
+                await pace(POLL_S)
                 return
 
     async def _publish_burst(self, node: Node, client: redis.Redis) -> list[object]:
@@ -191,7 +192,7 @@ async def watching_hashes(history: History, cluster: Cluster) -> AsyncIterator[N
                     history.observe_status(await node.status())
                 except (OSError, TimeoutError):
                     pass
-            await asyncio.sleep(10 * POLL_S)
+            await pace(10 * POLL_S)
 
     async with _background(watch()):
         yield
@@ -215,7 +216,7 @@ async def reading(
                     history.add(event)
             except (RedisError, OSError):
                 pass  # the node is down, or cut off and says so
-            await asyncio.sleep(every_s)
+            await pace(every_s)
 
     async with asyncio.TaskGroup() as group:
         group.create_task(read())

@@ -17,7 +17,7 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from http.client import HTTPResponse, IncompleteRead
@@ -33,6 +33,7 @@ from tests.kit.ports import free_ports
 from tests.kit.processes import POLL_S
 from tests.kit.programs import need_linux
 from tests.kit.tunnels import put_behind_tunnels
+from tests.kit.waiting import pace, until
 
 READY_S = 30.0
 LOG_TAIL_BYTES = 6000
@@ -101,10 +102,7 @@ class Node:
 
     async def wait_says(self, words: str, after: int = 0) -> None:
         """Until these words are in its log, behind so many characters."""
-        give_up_at = asyncio.get_running_loop().time() + deadlines.deadline(READY_S)
-        while words not in self.log_text()[after:]:
-            assert asyncio.get_running_loop().time() < give_up_at, f"node {self.id} does not say so\n{self.log_tail()}"
-            await asyncio.sleep(POLL_S)
+        await until(lambda: words in self.log_text()[after:], lambda: f"node {self.id} says so\n{self.log_tail()}")
 
     async def wait_exit(self, timeout_s: float = READY_S) -> int:
         """The exit code of a process that should end by itself."""
@@ -145,10 +143,10 @@ class Node:
 
     async def wait_ready(self, timeout_s: float = READY_S) -> None:
         give_up_at = time.monotonic() + deadlines.deadline(timeout_s)
-        while await asyncio.to_thread(  # noqa: ASYNC110 - another process can only be polled
+        while await asyncio.to_thread(
             processes.is_starting, self.admin_port, self.process and self.process.returncode, self.log_tail, give_up_at
         ):
-            await asyncio.sleep(POLL_S)
+            await pace(POLL_S)
 
     def log_text(self) -> str:
         return self.log.read_text(errors="replace") if self.log.exists() else ""
@@ -216,20 +214,14 @@ class Cluster:
 
     async def wait_converged(self, timeout_s: float = READY_S) -> list[dict[str, Any]]:
         """All replicas of each shard at the same entry with the same hash, nothing being written. Their statuses."""
+        states = []
 
-        def is_converged(statuses: list[dict[str, Any]]) -> bool:
-            states = [[(s["shard"], s["applied"], s["hash"]) for s in each["shards"]] for each in statuses]
-            return all(state == states[0] for state in states)
-
-        give_up_at = asyncio.get_running_loop().time() + deadlines.deadline(timeout_s)
-        while True:
+        async def converged_statuses() -> list[dict[str, Any]] | None:
             statuses = await self.statuses()
-            if is_converged(statuses):
-                return statuses
-            if asyncio.get_running_loop().time() > give_up_at:
-                lines = [str([(s["applied"], s["hash"][:8]) for s in each["shards"]]) for each in statuses]
-                raise AssertionError("replicas have not converged:\n" + "\n".join(lines))
-            await asyncio.sleep(POLL_S)
+            states[:] = [[(s["shard"], s["applied"], s["hash"]) for s in each["shards"]] for each in statuses]
+            return statuses if all(state == states[0] for state in states) else None
+
+        return await until(converged_statuses, lambda: f"the replicas converge: {states}", timeout_s)
 
     def newcomer(self, node_id: int) -> Node:
         """A node with an empty disk that joins the others. It is not started yet."""
@@ -313,14 +305,6 @@ async def operate(asked: Node, *words: str, code: int = 0) -> str:
     said, problems = await process.communicate()
     assert process.returncode == code, (words, said.decode(), problems.decode())
     return said.decode() if code == 0 else problems.decode()
-
-
-async def until(condition: Callable[[], bool | Awaitable[bool]], what: str, timeout_s: float = READY_S) -> None:
-    give_up_at = asyncio.get_running_loop().time() + deadlines.deadline(timeout_s)
-    while not (await found if isinstance(found := condition(), Awaitable) else found):
-        if asyncio.get_running_loop().time() > give_up_at:
-            raise AssertionError(f"not within {timeout_s} s: {what}")
-        await asyncio.sleep(POLL_S)
 
 
 def parse_response(answer: bytes) -> tuple[int, bytes]:

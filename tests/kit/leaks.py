@@ -24,6 +24,7 @@ import uvloop
 from riverbus.client import background
 from tests.kit.deadlines import deadline
 from tests.kit.ports import free_ports
+from tests.kit.waiting import pace
 
 PROC = Path("/proc")
 HAS_PROC = (PROC / "self/task").exists()
@@ -110,7 +111,7 @@ def _settled_holdings(patience_s: float) -> set[Held]:
     pause_s = FIRST_PAUSE_S
     held = holdings()
     while held - _accounted_for and time.monotonic() < ends_at:
-        background.run(asyncio.sleep(pause_s))  # nothing reports that a descriptor was closed
+        background.run(pace(pause_s))  # nothing reports that a descriptor was closed
         pause_s *= 2
         gc.collect()
         held = holdings()

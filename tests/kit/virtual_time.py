@@ -50,6 +50,12 @@ def wait_for_threads(awaited: Callable[[], list[int]]) -> None:
     loop._virtual.awaited = awaited
 
 
+async def advance(seconds: float) -> None:
+    """Lets virtual time pass. All that is due before its end has then happened, on every machine."""
+    assert isinstance(asyncio.get_running_loop(), Loop), "the test must have the marker virtual_time"
+    await asyncio.sleep(seconds)
+
+
 def hold_up(seconds: float) -> None:
     """Time passes within this turn, as in a program that computes."""
     loop = asyncio.get_running_loop()

@@ -6,6 +6,7 @@ import pytest
 
 from tests.kit.cluster import running
 from tests.kit.plugin import variation
+from tests.kit.waiting import keep_up
 from tests.programs.seven_queues import needs_queues, working_queues
 
 AWAY_S = 2.5
@@ -20,5 +21,5 @@ async def test_job_queues_do_each_job_once_and_see_no_error(tmp_path, fault):
         follower = next(node for node in cluster.nodes if node is not leader)
         async with working_queues(follower, tmp_path) as progress:
             leader.pause() if fault == "frozen" else await leader.kill()
-            await asyncio.gather(asyncio.sleep(AWAY_S), progress())
+            await asyncio.gather(keep_up("the outage", AWAY_S), progress())
             leader.resume() if fault == "frozen" else await leader.start()

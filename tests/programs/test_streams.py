@@ -17,6 +17,7 @@ from tests.kit.deadlines import deadline
 from tests.kit.haproxy import HAPROXY
 from tests.kit.js import PACKAGE
 from tests.kit.proxies import HTTP_SAMPLES, http_proxy
+from tests.kit.waiting import keep_up
 from tests.programs.scenario import CLIENTS, HERE, PATIENCE_S, node_script, started
 
 NODE, PYTHON = CLIENTS / "node", CLIENTS / "bin/python"
@@ -64,7 +65,7 @@ async def scenarios(tmp_path_factory):
         }
         await progress(by_name)
         leader.pause()
-        await asyncio.sleep(FROZEN_S)
+        await keep_up("the freeze", FROZEN_S)
         await serving.kill()
         leader.resume()
         await serving.start()

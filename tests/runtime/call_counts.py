@@ -34,6 +34,7 @@ from riverbus.runtime.config.config import load
 from riverbus.runtime.node import Node
 from tests.kit import virtual_time
 from tests.kit.ports import free_ports
+from tests.kit.virtual_time import advance
 
 BUDGETS = Path(__file__).with_name("call_budgets.json")
 CLIENTS = 50
@@ -78,7 +79,7 @@ class Clients:
         """Runs the node until each client has received this, and nothing else."""
         received = dict.fromkeys(self.sockets, "")
         for _ in range(_STEPS_MAX):
-            await asyncio.sleep(_STEP_S)
+            await advance(_STEP_S)
             for each in self.sockets:
                 with suppress(BlockingIOError):
                     received[each] += each.recv(65536).decode()
@@ -106,7 +107,7 @@ class Ports:
             each.connect(("127.0.0.1", port))
             each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             each.setblocking(False)
-        await asyncio.sleep(_STEP_S)
+        await advance(_STEP_S)
         if self.is_restricted:
             await clients.ask(f"AUTH {USER} {PASSWORD}", _OK)
         return clients
@@ -151,7 +152,7 @@ async def _wait_for_leader(nodes: list[Node]) -> None:
     for _ in range(_STEPS_MAX):
         if nodes[0].engine.leads(0) and not any(node.unready() for node in nodes):
             return
-        await asyncio.sleep(limits.TICK_S)
+        await advance(limits.TICK_S)
     raise AssertionError("the first node does not lead a ready cluster")
 
 
@@ -346,7 +347,7 @@ async def _lone_publish() -> Counted:
         for _ in range(ROUNDS):
             writer.send(*loads.ROOMS.commands)
             with _recording(lambda: len(both.poll(0)) == 2) as calls:
-                await asyncio.sleep(limits.COMMIT_WAIT_S)
+                await advance(limits.COMMIT_WAIT_S)
             assert len(both.poll(0)) == 2, "the count ended before the publish did"
             await writer.expect(_ONE)
             await reader.expect(_MESSAGE)

@@ -21,6 +21,7 @@ from riverbus.runtime.disk.identity import open_identity, open_log
 from riverbus.runtime.node import Node
 from tests.kit.deadlines import within
 from tests.kit.ports import free_port_range
+from tests.kit.waiting import until
 
 ANY_PORT = {"listen": "127.0.0.1:0"}
 
@@ -92,8 +93,7 @@ async def test_a_node_below_the_served_level_refuses_everybody_and_logs_its_rais
     try:
         async with within(30):
             starting = asyncio.ensure_future(node.start())
-            while not log.info.called:  # noqa: ASYNC110 - it tells nobody
-                await asyncio.sleep(0.01)
+            await until(lambda: log.info.called, "the node logs", every_s=0.01)
             with pytest.raises(ConnectionRefusedError):
                 await asyncio.open_connection("127.0.0.1", port)
             with pytest.raises(NotAccepted, match=r"the data is at level 5.*node 3 is not in reach"):

@@ -17,6 +17,7 @@ from structlog.testing import capture_logs
 
 from riverbus.runtime.stalls import StallWatch, was_held
 from tests.kit.deadlines import deadline, within
+from tests.kit.waiting import keep_up, pace
 
 LONG = [f"{number * 7919 % 1_000_003}" for number in range(500_000)]
 
@@ -48,9 +49,9 @@ async def test_what_holds_the_loop_is_logged_once_with_its_stack(hold: Callable[
             watch.begin()
             async with within(60):
                 while sum(bool(stall.stack) for stall in watch.recent) < 2:
-                    await asyncio.sleep(0.05)
+                    await pace(0.05)
                     hold()
-            await asyncio.sleep(0.05)
+            await keep_up("an idle loop", 0.05)
         finally:
             watch.stop()
     seen = [stall for stall in watch.recent if stall.stack]

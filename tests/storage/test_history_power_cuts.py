@@ -4,7 +4,6 @@ One client adds, deletes and trims, a command at a time. After a cut, the stream
 acknowledged command or the next: nothing is lost, and nothing comes back.
 """
 
-import asyncio
 import copy
 import random
 from collections import Counter
@@ -12,6 +11,7 @@ from collections import Counter
 import pytest
 import redis
 
+from tests.kit.waiting import pace
 from tests.storage.mounted import cuts, memory_directory, mounted, needs_fuse, write_image
 from tests.storage.node_life import content_of, node_on
 
@@ -66,7 +66,7 @@ async def live(directory, shards, draw):
                     states.append(copy.deepcopy(states[-1]))
                     change(client, states[-1], number, draw)
                     disk.note(b"acknowledged")
-                    await asyncio.sleep(0.04)  # upkeep goes by the clock
+                    await pace(0.04)  # upkeep goes by the clock
                     if number % 10 == 0 and min((removed := removed_kinds(disk.trace()))[0], removed[1]) >= 4:
                         return disk.trace(), states
     pytest.fail(f"too few trees were compacted: {removed}")

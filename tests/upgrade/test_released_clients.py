@@ -17,6 +17,7 @@ import pytest
 
 from tests.kit.cluster import running
 from tests.kit.js import ROOT
+from tests.kit.waiting import keep_up
 
 OFFICIAL_CLIENT = ROOT / ".venv-clients/node/node_modules/@durable-streams"  # the package 0.4 depends on it
 pytestmark = [pytest.mark.long, pytest.mark.needs("node", "git", OFFICIAL_CLIENT), pytest.mark.timeout(300)]
@@ -134,7 +135,7 @@ async def test_a_frozen_writer_fails_only_if_it_has_a_lease_that_is_shorter_than
         patient.append(await start(without_lease, "write", "old"))
         for writer in brief + patient:
             writer.send_signal(signal.SIGSTOP)
-        await asyncio.sleep(26)
+        await keep_up("the freeze", 26)
         for writer in brief + patient:
             writer.send_signal(signal.SIGCONT)
         assert [await finish(writer) for writer in brief] == ["abandoned"] * len(brief)

@@ -26,6 +26,7 @@ from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, supervised
 from tests.kit.plugin import variation
 from tests.kit.programs import need
+from tests.kit.waiting import pace
 from tests.runtime.certificates import Authority
 from tests.upgrade import next_release
 
@@ -147,7 +148,7 @@ async def at_rate(bus: riverbus.Bus) -> AsyncIterator[Load]:
             heard_at = loop.time()
 
         while not is_stopping:
-            await asyncio.sleep(PERIOD_S)
+            await pace(PERIOD_S)
             due = int((loop.time() - began) * RATE / len(CHANNELS))  # a burst makes up for a slow one before it
             due = min(due, count + RUN_MESSAGES)
             await asyncio.gather(*map(one, range(count, due)))

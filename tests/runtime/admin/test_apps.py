@@ -28,6 +28,7 @@ from riverbus.runtime.config.config import ConfigError, load
 from riverbus.runtime.node import Node
 from tests.kit.deadlines import within
 from tests.kit.ports import free_ports
+from tests.kit.waiting import until
 from tests.kit.work import Work
 from tests.runtime.pusher.serving import Backend
 
@@ -134,8 +135,7 @@ async def test_apps_keep_their_channels_apart_and_their_cache_channels_long(tmp_
             assert [await site.publish(other, data="theirs"), await site.publish(data="ours")] == [200, 200]
             assert json.loads(await page.recv())["data"] == "ours"
         view = site.node.engine.view
-        while not all(rules.has_apps for rules in view.rules):  # noqa: ASYNC110 - the leader of each shard follows
-            await asyncio.sleep(0.01)
+        await until(lambda: all(rules.has_apps for rules in view.rules), "each shard has the rules")
         ages = [view.rule_of(name).age_ms for name in (b"7:cache-a", b"77:private-cache-b", b"7:news", b"cache-a")]
         assert ages == [1_800_000] * 2 + [limits.HISTORY_AGE_MS_DEFAULT] * 2
         assert not view.rules[0].commanded
@@ -309,8 +309,7 @@ async def test_a_node_that_is_behind_catches_up_before_it_refuses_an_app(tmp_pat
         asked = asyncio.gather(
             site.greeting("shop-key"), site.publish(data="x" * 10_000), site.web.get("/streams/shop-key/a")
         )
-        while len(waiting) < 3:  # noqa: ASYNC110 - it tells nobody
-            await asyncio.sleep(0.01)
+        await until(lambda: len(waiting) >= 3, "all three requests wait", every_s=0.01)
         await site.node.turn.call(submit_one, engine, 0, AppSet("7", "shop-key", 0, json.dumps(SHOP).encode()))
         for done in waiting:
             done(None)

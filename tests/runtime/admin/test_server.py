@@ -31,6 +31,7 @@ from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.turn import Histogram
 from tests.core.churn import Node
 from tests.kit.deadlines import deadline, within
+from tests.kit.virtual_time import advance
 from tests.runtime.certificates import Authority
 
 pytestmark = pytest.mark.uvloop
@@ -169,7 +170,7 @@ async def test_a_connection_that_is_used_lives_on_after_the_deadline_for_a_reque
         while loop.time() < until:
             writer.write(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
             assert (await reader.readuntil(b'{"live":true}')).startswith(b"HTTP/1.1 200 OK\r\n")
-            await asyncio.sleep(0.007)  # virtual time passes only while somebody waits
+            await advance(0.007)  # virtual time passes only while somebody waits
         writer.write(b"GET /livez HTTP/1.1\r\nHost:")  # and this one never ends
         begun_at = loop.time()
         assert (await reader.read()).startswith(b"HTTP/1.1 408 ")

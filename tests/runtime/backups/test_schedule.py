@@ -11,6 +11,7 @@ import pytest
 from riverbus.runtime.backups.record import BackupFailed, Record
 from riverbus.runtime.backups.schedule import Schedule
 from riverbus.runtime.config.sections import Backup
+from tests.kit.virtual_time import advance
 
 pytestmark = pytest.mark.virtual_time
 
@@ -33,10 +34,10 @@ class Member:
         self.schedule = Schedule(self.record, self, self.ask, rank=0)  # equal ranks collide
 
     async def ask(self):
-        await asyncio.sleep(0.01)
+        await advance(0.01)
         others = [each for each in self.world.members if each is not self and not each.is_silent]
         answers = {each.number: copy(each.schedule.standing) for each in others}
-        await asyncio.sleep(0.01)
+        await advance(0.01)
         return answers
 
     async def times(self, settings):
@@ -47,7 +48,7 @@ class Member:
 
     async def store(self, settings):
         begun_at = int(self.world.clock())
-        await asyncio.sleep(60)
+        await advance(60)
         self.stored.append(begun_at)
         self.world.hours.append((begun_at - MIDNIGHT) // HOUR)
         return begun_at
@@ -75,7 +76,7 @@ async def test_a_cluster_takes_one_backup_for_each_due_time(is_shared):
     async with World() as world:
         unset = world.start(Backup())
         members = [world.start(is_shared=is_shared) for _ in range(3)]
-        await asyncio.sleep(28 * HOUR)
+        await advance(28 * HOUR)
         assert world.hours == [0, 3, 27]
         assert {(each.record.status.good_at - MIDNIGHT) // HOUR for each in members} == {27}
         assert unset.listings == []
@@ -85,7 +86,7 @@ async def test_a_cluster_takes_one_backup_for_each_due_time(is_shared):
 async def test_a_start_makes_up_for_missed_backups_once(age, hours):
     async with World(MIDNIGHT - age) as world:
         member = world.start()
-        await asyncio.sleep(HOUR)
+        await advance(HOUR)
         assert world.hours == hours
         assert member.record.status.good_at == world.stored[-1]
 
@@ -94,15 +95,15 @@ async def test_a_start_makes_up_for_missed_backups_once(age, hours):
 async def test_a_node_takes_over_from_a_dead_one_but_not_from_a_slow_one(dies):
     async with World() as world:
         first = world.start()
-        await asyncio.sleep(1)
+        await advance(1)
         world.start()
-        await asyncio.sleep(5)
+        await advance(5)
         first.is_silent = True
         if dies:
             await first.schedule.close()
-        await asyncio.sleep(5)
+        await advance(5)
         first.is_silent = dies
-        await asyncio.sleep(HOUR)
+        await advance(HOUR)
         assert world.hours == [0]
 
 
@@ -110,13 +111,13 @@ async def test_a_failure_shows_while_nothing_is_due_and_is_retried_ever_later():
     async with World(MIDNIGHT) as world:
         member = world.start()
         member.error = "wrong key"
-        await asyncio.sleep(2 * HOUR)
+        await advance(2 * HOUR)
         assert member.record.status.why_failed == "wrong key"
         waits = [round(later - earlier) for earlier, later in pairwise(member.listings)]
         assert waits == [10, 20, 40, 80, 160, 320, 640, 1280, 1800, 1800]
         member.error = None
         member.schedule.configure(NIGHTLY)
-        await asyncio.sleep(1)
+        await advance(1)
         assert not member.record.status.failed_at
 
 
@@ -124,7 +125,7 @@ async def test_a_failing_node_leaves_the_backup_to_another():
     async with World() as world:
         world.start().error = "wrong key"
         world.start()
-        await asyncio.sleep(4 * HOUR)
+        await advance(4 * HOUR)
         assert world.hours == [0, 3]
 
 
@@ -132,9 +133,9 @@ async def test_a_reload_changes_or_ends_the_schedule():
     async with World(MIDNIGHT) as world:
         member = world.start()
         member.schedule.configure(Backup(to="/backups", every="2h", at="13:30"))
-        await asyncio.sleep(6 * HOUR)
+        await advance(6 * HOUR)
         member.schedule.configure(Backup())
-        await asyncio.sleep(6 * HOUR)
+        await advance(6 * HOUR)
         assert world.hours == [1, 3, 5]
         assert member.record.status.every_s == 0
 
@@ -143,8 +144,8 @@ async def test_backups_go_on_after_a_clock_was_far_ahead():
     async with World() as world:
         world.offset += 100 * DAY
         member = world.start()
-        await asyncio.sleep(HOUR + 60)
+        await advance(HOUR + 60)
         world.offset -= 100 * DAY
-        await asyncio.sleep(3 * HOUR)
+        await advance(3 * HOUR)
         assert world.hours == [2400, 1, 3]
         assert member.record.status.good_at < world.clock()

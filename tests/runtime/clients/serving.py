@@ -18,6 +18,7 @@ from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.turn import Turn
 from tests.core.fakes import RESP2, RESP3, FakeNode
 from tests.kit.deadlines import within
+from tests.kit.waiting import until
 
 DEADLINE_S = 20
 LOOPBACK = Address("127.0.0.1", 0)
@@ -57,11 +58,7 @@ class Front:
         return client
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        async with within(DEADLINE_S):
-            while True:
-                if condition():
-                    return
-                await asyncio.sleep(0.005)
+        await until(condition, "the server gets there", DEADLINE_S, every_s=0.005)
 
 
 class Client:

@@ -17,6 +17,7 @@ from tests.core.state.test_mending import flip, messages_of
 from tests.faults.test_backup import files_of
 from tests.kit.cluster import until
 from tests.kit.ports import free_ports
+from tests.kit.waiting import pace
 from tests.runtime.disk.test_online_backup import drain, read, started_node
 from tests.runtime.disk.test_salvage import kept, salvaged
 
@@ -90,6 +91,9 @@ async def test_a_damaged_tree_fails_the_backup_and_is_named(tmp_path):
 async def test_a_reader_that_stalls_loses_its_backup(tmp_path, monkeypatch):
     monkeypatch.setattr(online_backup, "BACKUP_STALL_S", 0)
     async with started_node(tmp_path) as node:
-        parts = [await asyncio.sleep(0.01, part) async for part in await node.backup()]
+        parts = []
+        async for part in await node.backup():
+            parts.append(part)
+            await pace(0.01)
     with pytest.raises(BadBackup, match="its reader took nothing"):
         drain(b"".join(parts))

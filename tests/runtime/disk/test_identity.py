@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import hashlib
 import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from threading import Event
 
@@ -21,7 +19,8 @@ from riverbus.core.model.membership import Membership, NodeFacts, founded
 from riverbus.runtime.disk import files
 from riverbus.runtime.disk import identity as identity_module
 from riverbus.runtime.disk.identity import FILE_NAME, Identity, IdentityError, cluster_id_of, open_identity
-from tests.kit.deadlines import deadline, within
+from tests.kit.deadlines import deadline
+from tests.kit.waiting import until
 from tests.runtime.peers.linked import WAIT_S
 
 A, B, C = "aa" * 16, "bb" * 16, "cc" * 16
@@ -209,7 +208,7 @@ async def test_a_node_that_joins_has_its_cluster_and_its_life_on_disk(tmp_path: 
     fresh.close()
     again = open_identity(tmp_path, 3, 8, (1, 2, 3, 4))  # the configuration names them no more
     again.invariants()
-    assert (again.peer, again.others, again.is_caught_up) == (2**32 + 3, (1, 2), False)
+    assert (again.peer, again.others, again.is_caught_up, "it has caught up") == (2**32 + 3, (1, 2), False)
     again.seat()
     again.adopt(membership.invite(4).enter(4, "dd" * 16, NodeFacts("d:1")))
     assert not again.is_caught_up, "that is not on the disk yet"
@@ -279,7 +278,7 @@ async def test_a_membership_that_a_full_disk_refuses_holds_and_is_written_when_t
         for _ in range(2):
             identity.adopt(membership)
             assert identity.membership == membership
-            await until(lambda: identity.is_behind)
+            await until(lambda: identity.is_behind, "it is behind")
             assert identity.failure == "No space left on device"
     await adopt_and_close(identity, membership)
     again = open_fresh(tmp_path)
@@ -334,9 +333,3 @@ def test_an_error_of_the_disk_names_the_file(tmp_path: Path, monkeypatch: pytest
 async def adopt_and_close(identity: Identity, membership: Membership) -> None:
     identity.adopt(membership)
     identity.close()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with within(WAIT_S):
-        while not condition():  # noqa: ASYNC110 - a thread tells nobody
-            await asyncio.sleep(0.001)

@@ -26,7 +26,7 @@ async def listening():
     port.configure((OLD, NEW))
     await port.start("ours", None)
     async with AsyncExitStack() as stack:
-        stack.push_async_callback(asyncio.sleep, 0)
+        stack.push_async_callback(lambda: asyncio.sleep(0))
         stack.callback(port.close)
 
         async def connect():

@@ -17,6 +17,7 @@ from riverbus.core.engine import Engine
 from riverbus.messages import NotAccepted, OutcomeUnknown
 from riverbus.messages.pusher import App
 from tests.kit.deadlines import within
+from tests.kit.virtual_time import advance
 from tests.runtime.pusher.serving import Backend, serving
 
 pytestmark = pytest.mark.uvloop
@@ -220,7 +221,7 @@ async def test_the_slow_bodies_of_one_app_leave_room_for_another(monkeypatch: py
     async with http_api() as (_, backend):
         monkeypatch.setattr(limits, "API_BODY_S", 1.0)
         slow = asyncio.create_task(backend.post_a_part("/events", bytes(99_000)))
-        await asyncio.sleep(0.2)
+        await advance(0.2)
         assert (await backend.post("/events", event)).status_code == 503
         for _ in range(12):  # more than the budget, unless each gives its part back
             assert (await Backend(backend.client, OTHER).post("/events", event)).status_code == 200

@@ -13,6 +13,7 @@ from tests.kit.deadlines import within
 from tests.kit.haproxy import HAPROXY, running_haproxy
 from tests.kit.js import ROOT, link_modules
 from tests.kit.ports import free_ports
+from tests.kit.virtual_time import advance
 from tests.runtime.pusher.serving import serving
 from tests.runtime.streams.streaming import APP, URL, WRITER
 
@@ -60,7 +61,7 @@ async def test_the_first_failure_closes_the_idle_connections_too():
             await reader.readuntil(b"\r\n\r\nOK")
             served.cluster.cut_off([1])
             await client.put(URL, headers=WRITER)
-            await asyncio.sleep(1)
+            await advance(1)
             assert reader.at_eof()
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import time
 
@@ -21,6 +20,7 @@ from tests.kit import processes
 from tests.kit.deadlines import within
 from tests.kit.ports import free_ports
 from tests.kit.processes import riverbus
+from tests.kit.waiting import until
 from tests.runtime.pusher import serving as cluster
 from tests.runtime.pusher.edges import serving
 
@@ -80,9 +80,12 @@ async def test_a_revocation_at_one_node_holds_at_all_and_a_bad_one_is_refused(mo
         assert (await first.client.post(path)).status_code == 401
         assert (await first.client.head(f"{PATH}?token={token}")).status_code == 200
         assert (await first.client.post(path, params=first.signed("POST", path, {}, b""))).json() == {}
-        for backend in backends:
-            while (await backend.client.head(f"{PATH}?token={token}")).status_code != 401:  # noqa: ASYNC110
-                await asyncio.sleep(0.02)
+
+        async def is_refused_everywhere():
+            answers = [await backend.client.head(f"{PATH}?token={token}") for backend in backends]
+            return all(answer.status_code == 401 for answer in answers)
+
+        await until(is_refused_everywhere, "every node refuses the token")
         with pytest.raises(NotAccepted, match="507"):
             await BACKEND.revoke_tokens(url, "one too many")
         with pytest.raises(ValueError, match="128 characters"):

@@ -6,6 +6,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import RevokeTokens, SAdd
+from tests.kit.virtual_time import advance
 from tests.runtime.pusher.edges import serving
 from tests.runtime.streams.streaming import APP, SECRET, URL, WRITER, append, events, streaming, submit, token
 
@@ -138,7 +139,7 @@ async def test_the_quotas_of_an_app_count_writes_and_live_readers():
         assert [(await append(front, 1)).status_code for _ in range(2)] == [204, 429]
         poll = asyncio.create_task(front.client.get(f"{URL}?offset=now&live=long-poll", headers=SECRET))
         async with events(front):
-            await asyncio.sleep(1)
+            await advance(1)
             for live in ("sse", "long-poll"):
                 assert (await front.client.get(f"{URL}?offset=-1&live={live}", headers=SECRET)).status_code == 429
             accepts = SECRET | {"accept": "text/event-stream"}  # as PyPI's client, which does not reconnect
@@ -148,5 +149,5 @@ async def test_the_quotas_of_an_app_count_writes_and_live_readers():
             assert (told.status_code, "retry: " in told.text, "data:" in told.text) == (200, True, False)
             assert (await front.client.get(URL, headers=SECRET)).json() == [1]
             poll.cancel()
-        await asyncio.sleep(1)
+        await advance(1)
         assert (front.server.pusher.traffic["1"].connected, front.server.pusher.registry.blocked.count) == (0, 0)

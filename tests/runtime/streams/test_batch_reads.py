@@ -8,6 +8,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import RevokeTokens
+from tests.kit.virtual_time import advance
 from tests.runtime.streams.streaming import KEY, SECRET, WRITER, append, streaming, submit, token
 
 pytestmark = pytest.mark.virtual_time
@@ -27,7 +28,7 @@ async def results(front, url, *reads, tokens=(), headers=SECRET):
 
 async def waiting(front, *reads, **options):
     task = asyncio.create_task(results(front, LIVE, *reads, **options))
-    await asyncio.sleep(0.5)
+    await advance(0.5)
     assert not task.done()
     return task
 
@@ -87,7 +88,7 @@ async def test_readers_count_for_their_app_until_their_client_leaves():
         task = await waiting(front, read(), read())
         assert statuses(await results(front, LIVE, read(), read())) == [204, 429]
         task.cancel()
-        await asyncio.sleep(0.5)
+        await advance(0.5)
         assert live_readers(front) == 0
 
 

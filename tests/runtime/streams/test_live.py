@@ -13,6 +13,7 @@ from riverbus.commands import BusClose, XAdd
 from riverbus.commands.http_streams import stream_entry
 from riverbus.core.streams.reading import PageReader
 from riverbus.wire.streams import pages
+from tests.kit.virtual_time import advance
 from tests.runtime.pusher.serving import serving
 from tests.runtime.streams.streaming import APP, KEY, SECRET, URL, WRITER, append, events, streaming, submit
 
@@ -22,7 +23,7 @@ POLL = f"{URL}?offset=now&live=long-poll"
 
 async def polling(front, count=1):
     polls = [asyncio.create_task(front.client.get(POLL, headers=SECRET)) for _ in range(count)]
-    await asyncio.sleep(0.5)
+    await advance(0.5)
     return polls
 
 
@@ -33,7 +34,7 @@ async def not_reading(front, query):
     client.connect(front.address)
     client.sendall(f"GET {URL}?{query} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {APP.secret}\r\n\r\n".encode())
     client.setblocking(False)
-    await asyncio.sleep(0.1)
+    await advance(0.1)
     return client
 
 
@@ -71,7 +72,7 @@ async def test_readers_of_one_stream_share_the_encoding_and_leave_no_garbage():
                 assert [(await each).json() for each in polls] == [["a"]] * 5
                 for read in (one, two):
                     assert [data async for data, _ in read][1] == ["a"]
-            await asyncio.sleep(1)
+            await advance(1)
             assert readers() == of_other_tests
         finally:
             gc.enable()
@@ -91,10 +92,10 @@ async def test_a_reader_does_not_go_on_in_a_later_stream_of_its_name():
 async def test_a_stream_does_not_expire_under_a_live_reader():
     async with streaming(stream_ttl_s=2) as front:
         async with events(front):
-            await asyncio.sleep(15)
+            await advance(15)
         assert (await front.client.get(POLL, headers=SECRET)).status_code == 204
         assert (await front.client.head(URL, headers=SECRET)).headers["stream-ttl"] == "2"
-        await asyncio.sleep(3)
+        await advance(3)
         assert (await front.client.head(URL, headers=SECRET)).status_code == 404
 
 
@@ -102,7 +103,7 @@ async def test_a_waiting_long_poll_is_neither_evicted_nor_timed_out():
     async with streaming() as front:
         front.server.http.connections_max = 2
         polls = [(await polling(front))[0] for _ in range(6)]
-        await asyncio.sleep(limits.STREAM_LONG_POLL_S - 4)
+        await advance(limits.STREAM_LONG_POLL_S - 4)
         await append(front, "late")
         assert [(await each).json() for each in polls] == [["late"]] * 6
 
@@ -163,11 +164,11 @@ async def test_requests_wait_for_a_majority_and_only_then_fail():
         client.timeout = None
         await client.put(URL, headers=WRITER)
         served.cluster.cut_off([1])
-        await asyncio.sleep(5)
+        await advance(5)
         asked = [client.post(URL, headers=WRITER, content=b"1"), client.get(URL, headers=SECRET)]
         assert [each.status_code for each in await asyncio.gather(*asked)] == [503, 503]
         waiting = asyncio.gather(client.post(URL, headers=WRITER, content=b"2"), client.head(URL, headers=SECRET))
-        await asyncio.sleep(4)
+        await advance(4)
         served.cluster.mend()
         assert [each.status_code for each in await waiting] == [204, 200]
         assert (await client.get(URL, headers=SECRET)).json() == [2]

@@ -19,6 +19,7 @@ from riverbus.runtime import driver
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.streams import routes
 from tests.kit.edges import with_edges
+from tests.kit.virtual_time import advance
 from tests.runtime.pusher.edges import serving
 from tests.runtime.streams.streaming import APP, submit
 
@@ -83,7 +84,7 @@ def _seed_and_disk(monkeypatch):
 async def small_node(*apps, storage="disk", **more):
     settings = {"limits": {"retained": BUDGET}, "history": {"storage": storage}}
     async with serving(*apps, settings=settings, **more) as front:
-        await asyncio.sleep(2)  # the leader sets the budgets
+        await advance(2)  # the leader sets the budgets
         yield front
 
 
@@ -111,7 +112,7 @@ async def test_a_user_gets_a_fifth_of_a_budget(write, storage, budget, user):
         assert "this user has its share" in refusal
         assert "stream_shares = false" in refusal
         assert 0.15 < used(front, budget) < 0.25
-        await asyncio.sleep(3)
+        await advance(3)
         with_new_token = Caller(front.client, user=user)
         assert 507 in [(await write(with_new_token, count + more)).status_code for more in range(10)]
         for other in (Caller(front.client, user="bob"), Caller(front.client)):
@@ -126,7 +127,7 @@ async def test_a_user_gets_a_share_of_the_reserve_when_keys_fill_the_memory(stor
         assert used(front, "retained") > 0.99
         ann = Caller(front.client, user="ann")
         assert (await ann.take(0)).is_success
-        await asyncio.sleep(3)
+        await advance(3)
         append = TAKE | {"stream-writer": "append", "producer-epoch": "1"}
         assert (await ann.post(0, append | {"producer-seq": "1"}, b"1")).json()["outcome"] == "ok"
         assert (await ann.take(1)).is_success
@@ -168,7 +169,7 @@ async def test_a_user_gets_its_share_back_when_its_streams_end(release):
         for number in range(count):
             await submit(front, release(b"1:stream:ann-%d" % number))
         await Caller(front.client, user="bob").fill(Caller.take)  # so the fill alone does not show who holds it
-        await asyncio.sleep(3)
+        await advance(3)
         again, _ = await ann.fill(lambda caller, number: caller.take(count + number))
         assert again > 0.6 * count
 
@@ -183,7 +184,7 @@ async def test_neither_refused_writes_nor_those_of_a_replaced_stream_count():
         assert count > 8
         await front.client.delete(f"{ann.url}0", headers=ann.headers)
         await front.client.put(f"{ann.url}0", headers=Caller(front.client).headers)
-        await asyncio.sleep(3)
+        await advance(3)
         assert (await ann.fill(Caller.append))[0] == count
 
 
@@ -197,7 +198,7 @@ async def test_live_readers_leave_connections_to_the_others(monkeypatch, user, s
             async with AsyncExitStack() as stack:
                 assert [await greedy.follow(stack) for _ in range(share + 1)] == [200] * share + [429]
                 assert await Caller(front.client, OTHER, "ann").follow(stack) == 200
-            await asyncio.sleep(1)
+            await advance(1)
 
 
 @in_virtual_time

@@ -6,6 +6,7 @@ import json
 import pytest
 
 from riverbus.commands import BusClose, Del, FlushAll
+from tests.kit.virtual_time import advance
 from tests.runtime.streams.streaming import KEY, SECRET, URL, WRITER, events, streaming, submit, token
 
 pytestmark = pytest.mark.virtual_time
@@ -74,7 +75,7 @@ async def test_a_waiting_renewal_ends_when_its_writer_loses_the_stream(command, 
         news = await renew(front)
         assert news["writers"] == ["w1"]
         waiting = asyncio.create_task(renew(front, writer_after=news["index"], writer_wait=15000))
-        await asyncio.sleep(1)
+        await advance(1)
         assert not waiting.done()
         await submit(front, command)
         async with asyncio.timeout(0.2):
@@ -169,5 +170,5 @@ async def test_only_readers_that_may_be_of_the_package_0_4_get_a_failure_behind_
 async def test_a_writer_that_is_frozen_for_26_s_needs_a_longer_lease(fields, outcome):
     async with streaming() as front:
         await take(front, **fields)
-        await asyncio.sleep(26)
+        await advance(26)
         assert await write(front, 1, "late") == outcome

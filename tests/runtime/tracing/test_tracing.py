@@ -19,6 +19,7 @@ from riverbus.runtime.node import Node
 from riverbus.runtime.tracing.recorder import Recorder
 from riverbus.runtime.tracing.records import PACKED, Record, Step
 from tests.kit.deadlines import within
+from tests.kit.waiting import until
 
 ANY_PORT = {"listen": "127.0.0.1:0"}
 
@@ -30,8 +31,7 @@ async def started_node(data):
     try:
         await node.start()
         async with within(30):
-            while node.engine is None:  # noqa: ASYNC110 - it tells nobody
-                await asyncio.sleep(0.01)
+            await until(lambda: node.engine is not None, "the node has its engine")
             yield node
     finally:
         await node.close()
@@ -98,8 +98,7 @@ async def test_a_trace_ends_when_who_asked_is_gone_and_when_it_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def until_over() -> None:
-        while Recorder.is_on():  # noqa: ASYNC110 - it tells nobody
-            await asyncio.sleep(0.01)
+        await until(lambda: not Recorder.is_on(), "the trace ends")
 
     async with started_node(tmp_path / "data") as node:
         monkeypatch.setattr(limits, "TRACE_SILENCE_S", 0.1)
