@@ -15,8 +15,8 @@ from tests.kit.programs import MISSING, need, need_linux
 pytest_plugins = ("tests.kit.deadlines", "tests.kit.durations", "tests.kit.launcher", "tests.kit.leaks")
 
 MARKERS = (
-    "full: runs in `make test-full`, not in `make test`",
-    "sampled: `make test` runs every tenth case of this test, and `make test-full` the others",
+    "full: runs in `make test-full`, not in the quick tier",
+    "sampled: the quick tier runs every tenth case of this test, and `make test-full` the others",
     "variation: repeats another test with other parameters, or tests a tool; only `make test-variations` runs it",
     "seeded_bug: searches for a seed that shows a planted bug; only `make seeded-bugs` runs it",
     "long: a long form, which only `pytest -m long` runs",
