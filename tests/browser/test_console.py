@@ -444,7 +444,7 @@ async def search_keys(tab: Tab) -> None:
     await choose(tab, "Type", "stream")
     await tab.until(shows("No key fits."))
     await choose(tab, "Search keys", "?" * 2000, "input")
-    await tab.until(shows("A pattern has at most"))
+    await tab.until(shows("A pattern must have at most"))
     await choose(tab, "Search keys", "", "input")
     await tab.until(f"{rows}.join() === 'orders'")
     await tab.run(click("orders", ".keys"))

@@ -65,8 +65,8 @@ def test_a_subscriber_learns_where_its_message_went(tmp_path: Path) -> None:
         assert "billing got 1 of 3 messages" in explain("--missing", "billing")
         assert "no client of this name or id has subscribed" in explain("--missing", "nobody")
         assert "no message has this id" in explain("1-1")
-        assert b"is no id of a message" in riverbus("explain", "chat", "first", *data, code=1).stderr
-        assert b"name a subscriber" in riverbus("explain", "chat", "--missing", "", *data, code=1).stderr
+        assert b"id must look like" in riverbus("explain", "chat", "first", *data, code=1).stderr
+        assert b"the subscriber must be" in riverbus("explain", "chat", "--missing", "", *data, code=1).stderr
 
 
 def test_a_subscriber_learns_that_a_message_was_of_another_kind(tmp_path: Path) -> None:

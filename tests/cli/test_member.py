@@ -49,7 +49,7 @@ def facts(data: Path) -> tuple[Any, Any]:
         ("drain all", 2, "'all' is no node's number"),
         ("drain 1,2", 2, "drain one node after the other"),
         ("upgrade finalize --without two", 2, "'two' is no node's number"),
-        ("member add 4294967296", 1, "a node's number is from 1 to 4294967295"),
+        ("member add 4294967296", 1, "a node's number must be from 1 to 4294967295"),
         ("member add 4 --wait soon", 2, "--wait"),
         ("member ad 4", 2, "'ad' is not one of 'list', 'add'"),
         ("member list 1", 2, "it takes none"),

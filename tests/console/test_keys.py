@@ -177,11 +177,11 @@ def test_keys_on_disk_are_found_and_read_without_blocking(monkeypatch: pytest.Mo
     [
         ("keys", {"database": "16"}, "below 16"),
         ("keys", {"type": "tree"}, "type is one of"),
-        ("keys", {"limit": "0"}, "limit is a number"),
+        ("keys", {"limit": "0"}, "limit must be a number"),
         ("keys", {"match": "?" * 2000}, "at most 1024"),
         *(("keys", {"cursor": it}, "cursor is") for it in ("7", "3-0-", "0-1024-", "0-0-f", "0-0-" + "ff" * 20_000)),
         ("key", {}, "name the key"),
-        ("key", {"key": "__riverbus__:db03:other"}, "the bus's own"),
+        ("key", {"key": "__riverbus__:db03:other"}, "must not begin with the reserved"),
         ("key", {"key": "list", "cursor": "-1"}, "cursor is a number"),
         ("key", {"key": "stream", "cursor": "x"}, "an id is like"),
     ],

@@ -114,7 +114,7 @@ def command(
         elif keys is not None:
             subjects_of = lambda it: Subjects(tuple([(key, keys) for key in keys_of(it)]))  # noqa: E731
         else:
-            assert keys_of is _no_keys, f"{kind.__name__} names keys: how does it touch them?"
+            assert keys_of is _no_keys, f"{kind.__name__} names keys, so it must declare how it touches them"
             subjects_of = nothing
         FACTS[kind] = Facts(name, order, keys_of, subjects_of, work or _work_by_items(kind), **facts)
         return kind

@@ -24,7 +24,7 @@ def encode_fields(fields: Sequence[bytes]) -> bytes:
     """Packs alternating names and values into an entry's body. Raises ValueError unless they are one or more pairs."""
     count = len(fields)
     if count == 0 or count % 2:
-        raise ValueError(f"{count} items aren't pairs of a name and a value")
+        raise ValueError(f"fields must be pairs of a name and a value, got {count} items")
     return pack(f"<{count + 1}I", count, *map(len, fields)) + b"".join(fields)
 
 
@@ -37,14 +37,14 @@ def field_count(body: bytes | memoryview) -> int:
 def decode_fields(body: bytes) -> list[bytes]:
     """Returns the alternating names and values of a body. Raises DamagedFields, after work bounded by len(body)."""
     if len(body) < _COUNT.size:
-        raise DamagedFields(f"{len(body)} bytes hold no count")
+        raise DamagedFields(f"packed fields must begin with their count, got only {len(body)} bytes")
     (count,) = _COUNT.unpack_from(body)
     at = _COUNT.size * (count + 1)
     if count == 0 or count % 2 or at > len(body):
-        raise DamagedFields(f"{count} lengths in {len(body)} bytes")
+        raise DamagedFields(f"packed fields must hold their {count} lengths, got only {len(body)} bytes")
     lengths = unpack_from(f"<{count}I", body, _COUNT.size)
     if at + sum(lengths) != len(body):
-        raise DamagedFields(f"lengths sum to {sum(lengths)}, {len(body) - at} bytes follow them")
+        raise DamagedFields(f"packed fields must have the {sum(lengths)} bytes of their lengths, got {len(body) - at}")
     fields = []
     for length in lengths:
         fields.append(body[at : at + length])

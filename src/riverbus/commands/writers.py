@@ -36,7 +36,7 @@ WRITER_OUTCOMES = {
     StreamVerdict.ABANDONED: "abandoned",
 }
 WRITER_REFUSALS = {
-    StreamVerdict.LEASE_FULL: f"a lease may hold {limits.LEASE_STREAMS_MAX} streams",
+    StreamVerdict.LEASE_FULL: f"a lease must hold at most {limits.LEASE_STREAMS_MAX} streams: use another lease",
     StreamVerdict.STEP_EXISTS: (
         "a step must have a name of its own, and the answer has this one already: "
         "number the rounds of a loop, or begin the attempt from this step to repeat it"

@@ -21,13 +21,13 @@ _ENDS: dict[bytes, OwnEnd] = {b"complete": "complete", b"failed": "failed", b"ca
 
 def read_id(value: bytes, of: str) -> bytes:
     if _ID.fullmatch(value) is None:
-        raise ValueError(f"the id of a {of} must have 1 to {limits.WRITER_ID_BYTES_MAX} letters, digits, - or _")
+        raise _invalid(f"the id of a {of} must have 1 to {limits.WRITER_ID_BYTES_MAX} letters, digits, - or _", value)
     return value
 
 
 def read_number(value: bytes, name: str, least: int = 0, most: int = NUMBER_MAX) -> int:
     if _NUMBER.fullmatch(value) is None or not least <= int(value) <= most:
-        raise ValueError(f"{name} must be a whole number from {least} to {most}")
+        raise _invalid(f"{name} must be a whole number from {least} to {most}", value)
     return int(value)
 
 
@@ -43,7 +43,9 @@ def read_producer(writer: bytes, attempt: bytes, number: bytes) -> StreamProduce
 def read_terms(lease: bytes, fields: Fields, default_ttl_ms: int = limits.WRITER_TTL_MS_DEFAULT) -> WriterTerms:
     name = fields.get("name", b"")
     if _NAME.fullmatch(name) is None:
-        raise ValueError(f"a writer's name has at most {limits.STREAM_HEADER_BYTES_MAX} printable ASCII characters")
+        raise _invalid(
+            f"a writer's name must have at most {limits.STREAM_HEADER_BYTES_MAX} printable ASCII characters", name
+        )
     return WriterTerms(
         lease=read_id(lease, "lease"),
         lease_ms=_milliseconds(fields, "lease", limits.LEASE_MS_DEFAULT, limits.LEASE_MS_MIN, limits.LEASE_MS_MAX),
@@ -56,7 +58,7 @@ def read_terms(lease: bytes, fields: Fields, default_ttl_ms: int = limits.WRITER
 def read_again(fields: Fields) -> Again:
     again = _AGAIN.get(fields.get("again", b"").lower())
     if again is None:
-        raise ValueError("again must be restart or continue, or step")
+        raise _invalid("again must be restart or continue, or step", fields["again"])
     return again
 
 
@@ -70,23 +72,25 @@ def read_from_step(fields: Fields) -> bytes:
 
 def read_step(name: bytes) -> bytes:
     if not name or _NAME.fullmatch(name) is None:
-        raise ValueError(f"a step's name must have 1 to {limits.STREAM_HEADER_BYTES_MAX} printable ASCII characters")
+        raise _invalid(
+            f"a step's name must have 1 to {limits.STREAM_HEADER_BYTES_MAX} printable ASCII characters", name
+        )
     return name
 
 
 def read_end(value: bytes, has_messages: bool) -> OwnEnd:
     end = _ENDS.get(value.lower())
     if end is None:
-        raise ValueError("the end must be complete, failed or cancelled")
+        raise _invalid("the end must be complete, failed or cancelled", value)
     if has_messages and end != "complete":
-        raise ValueError("only the end complete may come with messages")
+        raise _invalid("an end that comes with messages must be complete", value)
     return end
 
 
 def read_lease_request(lease: bytes, fields: Fields) -> LeaseRequest:
     released = fields["release"].split(b",") if fields.get("release") else []
     if len(released) > limits.LEASE_RELEASES_MAX:
-        raise ValueError(f"a request may release {limits.LEASE_RELEASES_MAX} writers")
+        raise ValueError(f"a request must release at most {limits.LEASE_RELEASES_MAX} writers, got {len(released)}")
     return LeaseRequest(
         lease=read_id(lease, "lease"),
         after=read_number(fields.get("after", b"0"), "after"),
@@ -97,3 +101,7 @@ def read_lease_request(lease: bytes, fields: Fields) -> LeaseRequest:
 
 def _milliseconds(fields: Fields, name: str, default: int, least: int, most: int) -> int:
     return read_number(fields[name], f"{name}, in milliseconds,", least, most) if name in fields else default
+
+
+def _invalid(rule: str, value: bytes) -> ValueError:
+    return ValueError(f"{rule}, got {value[:60].decode(errors='replace')!r}")

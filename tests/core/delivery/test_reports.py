@@ -52,7 +52,7 @@ def test_a_topic_may_take_steps_refuse_and_be_unknown() -> None:
 def test_a_mistake_in_a_topic_ends_no_node() -> None:
     reports = Reports()
     reports.add("wrong", lambda given: given["not there"])
-    assert told(reports, "wrong", {}).refusal.startswith("a mistake in Riverbus: KeyError('not there') at <lambda>:")
+    assert told(reports, "wrong", {}).refusal.startswith("a bug in Riverbus: KeyError('not there') at <lambda>:")
 
 
 def test_answers_are_joined_and_silent_nodes_named() -> None:

@@ -21,16 +21,16 @@ BATCH = encode_batch(77, OF_GATEWAY | 1, [Publish(b"a", 0, [b"x"])])
     [
         ([feed.Attach(feed.VERSION + 1, 77)], f"speaks version {feed.VERSION + 1} of the feed"),
         ([feed.Attach(feed.VERSION, 77)], "the edge is too old: it offers levels up to 9"),
-        ([feed.Sync(1)], "Sync before Attach"),
+        ([feed.Sync(1)], "must be Attach, got Sync"),
         ([ATTACH, ATTACH], "Attach is out of place"),
         ([ATTACH, feed.Welcome("x", 1, 1)], "a bad frame"),
-        ([ATTACH, feed.Submit(1, 1, True, BATCH)], "for no shard"),
-        ([feed.Attach(feed.VERSION, 78, LEVEL), feed.Submit(0, 1, True, BATCH)], "another origin"),
-        ([ATTACH, feed.Submit(0, 1, True, b"short")], "a batch of 5 bytes"),
+        ([ATTACH, feed.Submit(1, 1, True, BATCH)], "name a shard that exists"),
+        ([feed.Attach(feed.VERSION, 78, LEVEL), feed.Submit(0, 1, True, BATCH)], "the gateway's origin"),
+        ([ATTACH, feed.Submit(0, 1, True, b"short")], "invalid size, got 5 bytes"),
         ([ATTACH, feed.Commands(5, [[b"PING"]])], "client 5 has no proxy"),
         ([ATTACH, feed.Resume([feed.Position(3, 0, 0, 0)])], "other shards"),
         ([ATTACH, feed.Interest([("pattern", b"*" * (limits.PATTERN_BYTES_MAX + 1), 1)])], "too long"),
-        ([ATTACH, feed.ReadIndex(1, [4])], "no shard"),
+        ([ATTACH, feed.ReadIndex(1, [4])], "a read index must name a shard"),
     ],
 )
 def test_the_home_says_why(records, words):

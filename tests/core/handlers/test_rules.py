@@ -165,11 +165,11 @@ def test_a_rule_that_is_set_holds_in_every_shard_before_it_is_answered(node: Fak
 @pytest.mark.parametrize(
     ("text", "refusal"),
     [
-        ("SET a DURABILITY often", "ERR durability is quorum, memory or none, not 'often'"),
-        ("SET a COUNT -1", "ERR COUNT is a number of 0 or more, not '-1'"),
-        ("SET a AGE 5y", "ERR AGE is a number of 0 or more, with or without a unit (ms s m h d), not '5y'"),
-        ("SET a WINDOW 1ms", "ERR WINDOW is from 1000 to 86400000, not 1"),
-        ("SET a PAYLOAD 9MiB", "ERR PAYLOAD is from 0 to 8388608, not 9437184"),
+        ("SET a DURABILITY often", "ERR durability must be quorum, memory or none, got 'often'"),
+        ("SET a COUNT -1", "ERR COUNT must be a number of 0 or more, got '-1'"),
+        ("SET a AGE 5y", "ERR AGE must be a number of 0 or more, with or without a unit (ms s m h d), got '5y'"),
+        ("SET a WINDOW 1ms", "ERR WINDOW must be from 1000 to 86400000, got 1"),
+        ("SET a PAYLOAD 9MiB", "ERR PAYLOAD must be from 0 to 8388608, got 9437184"),
         ("SET a COUNT", "ERR syntax error"),
         ("SET a COUNT 1 COUNT 2", "ERR syntax error"),
         ("SET a SPEED 2", "ERR syntax error"),

@@ -310,7 +310,7 @@ def test_a_command_is_the_same_for_the_protocol_and_for_the_node(row: CommandRow
 
 
 def test_a_command_that_names_keys_must_say_how_it_touches_them() -> None:
-    with pytest.raises(AssertionError, match="how does it touch them"):
+    with pytest.raises(AssertionError, match="must declare how it touches them"):
 
         @command("novel")
         class Novel(NamedTuple):

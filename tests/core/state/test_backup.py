@@ -92,7 +92,7 @@ def test_other_files_and_newer_formats_are_named() -> None:
         read(writer.begin(Header(CLUSTER, "7.0", 1, 0)) + next(writer.shard(Section(0, 9, 1, 99), ())))
     for wrong in ({"cluster": "\x1b[2J"}, {"release": "1\n2"}, {"begun_ms": 10**18}, {"begun_ms": -1}):
         header = msgspec.structs.replace(Header(CLUSTER, "0.1.0", 1, 0), **wrong)
-        with pytest.raises(BadBackup, match="not as it should be"):
+        with pytest.raises(BadBackup, match="a part of the backup is damaged"):
             read(BackupWriter().begin(header))
     for shards in (0, -1, 10**9):
         with pytest.raises(BadBackup, match=f"a backup of {shards} shards"):

@@ -86,7 +86,7 @@ def test_no_command_is_carried_out_by_two_functions(monkeypatch: pytest.MonkeyPa
         return 0
 
     monkeypatch.setattr(execute, "_MODULES", (deliveries, SimpleNamespace(another_xack=another_xack)))
-    with pytest.raises(AssertionError, match="XAck is carried out twice"):
+    with pytest.raises(AssertionError, match="XAck must have one handler"):
         execute._by_type(2)
 
 

@@ -27,7 +27,7 @@ def test_rules_choose_the_storage():
     node.do("BUS.RULE SET d* storage DISK STREAMS shared", "BUS.RULE SET i* COUNT 1")
     assert [rule[b"storage"] for rule in node.do("BUS.RULE LIST")] == [b"disk", b"memory", b"memory"]
     assert node.do("BUS.RULE GET d*")[b"streams"] == b"shared"
-    assert "storage is memory or disk, not 'tape'" in str(node.do("BUS.RULE SET a STORAGE tape"))
+    assert "storage must be memory or disk, got 'tape'" in str(node.do("BUS.RULE SET a STORAGE tape"))
     node.do("XADD is * f v", "XADD ds * f v", "PUBLISH dc x")
     assert node.on_disk() == [b"dc", b"ds"]
 

@@ -273,7 +273,7 @@ async def test_the_socket_needs_no_token_and_only_its_user_can_open_it(tmp_path:
         ("/members/demote", {"nodes": [1]}, 409, "start it again or remove it first"),
         ("/members/remove", {"nodes": []}, 400, 'name the nodes: {"nodes": [4, 5]}'),
         ("/members/remove", {"nodes": ["1"]}, 400, 'name the nodes: {"nodes": [4, 5]}'),
-        ("/members/add", {"nodes": [0]}, 409, "a node's number is from 1 to 4294967295, not 0"),
+        ("/members/add", {"nodes": [0]}, 409, "a node's number must be from 1 to 4294967295, got 0"),
         ("/members/add", {"nodes": [True]}, 400, 'name the nodes: {"nodes": [4, 5]}'),
         ("/members/burn", {"nodes": [1]}, 400, "there is no change 'burn'; there are add, remove"),
         ("/shards/x/leader", {"node": 3}, 400, "name the node that is to lead"),

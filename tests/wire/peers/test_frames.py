@@ -235,7 +235,7 @@ def test_before_the_handshake_only_small_handshake_frames_are_understood() -> No
     for stream in (encode(RaftMessage(0, b"x")), encode(Ping(1)), encode(BulkRequest(0, 1))):
         with pytest.raises(FrameError, match="not allowed here"):
             decode(HANDSHAKE, stream, [])
-    with pytest.raises(FrameError, match="is the most"):
+    with pytest.raises(FrameError, match="a frame must have at most"):
         decode(HANDSHAKE, struct.pack("<IB", HANDSHAKE_FRAME_BYTES_MAX + 1, 1), [])
 
 
@@ -246,7 +246,7 @@ def test_after_the_handshake_its_frames_have_no_place() -> None:
 
 @pytest.mark.parametrize("length", [0, PEER_FRAME_BYTES_MAX + 1, 2**32 - 1])
 def test_a_length_out_of_bounds_is_refused_at_the_head(length: int) -> None:
-    with pytest.raises(FrameError, match="is the most"):
+    with pytest.raises(FrameError, match="a frame must have at most"):
         decode(LINK, struct.pack("<IB", length, 16), [])
 
 

@@ -193,7 +193,7 @@ class CountWatcher:
 
 def _decode(data: bytes) -> list[Count]:
     if len(data) > limits.COUNTS_FRAME_BYTES_MAX:
-        raise BadMessage(f"subscriber counts of {len(data)} bytes")
+        raise BadMessage(f"its subscriber counts are too long, got {len(data)} bytes")
     try:
         counts = _decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

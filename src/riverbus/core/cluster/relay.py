@@ -93,7 +93,7 @@ class Relayer:
             raise DamagedEntry(str(unknown)) from unknown
         for run in runs:
             if not isinstance(run, Run) or run.kind not in _KINDS:
-                raise DamagedEntry("a relay holds messages and nothing else")
+                raise DamagedEntry("a relay must hold only messages, got another command")
         for run in runs:
             self._fanout.traffic.tally.add(run.channel, run.count, run.body_bytes)
             self._fanout.deliver_now(run.channel, run.kind, run.payloads())

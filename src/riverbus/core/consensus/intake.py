@@ -103,7 +103,7 @@ class Intake:
 def header_of(batch: bytes) -> tuple[int, int]:
     """Returns the origin and the sequence number of an encoded batch. Raises DamagedEntry."""
     if len(batch) < BATCH.size:
-        raise DamagedEntry(f"a batch of {len(batch)} bytes")
+        raise DamagedEntry(f"its batch of writes has an invalid size, got {len(batch)} bytes")
     return BATCH.unpack_from(batch)[:2]
 
 

@@ -80,7 +80,7 @@ class MemoryAcks:
         if not replica.is_leader or term != replica.term:
             return  # the message is of an earlier term
         if index > self._log.last_index(replica.shard):
-            raise BadMessage("has received what was never sent")
+            raise BadMessage("it acknowledges entries that were never sent")
         self._begin_term()
         self._received[peer] = max(index, self._received.get(peer, 0))
 

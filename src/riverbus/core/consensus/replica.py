@@ -588,7 +588,9 @@ class Replica:
         """
         old = self.replace_machine(self.state_at(index))
         if self.early and self.machine.catalog.quarantine is None:
-            assert self.machine.running_hash == self.early[0].hash_before, "the disk gives the state that there was"
+            assert self.machine.running_hash == self.early[0].hash_before, (
+                "the state from the disk must equal the one that it replaces"
+            )
         self.early.clear()
         self._host.on_rewound(self, old)
 

@@ -213,7 +213,7 @@ class Shard:
     def section(self) -> Section:
         """Returns the section that describes the newest snapshot in a backup."""
         last = self.keeper.last
-        assert last is not None, "a snapshot was taken"
+        assert last is not None, "a snapshot must have been taken"
         return Section(self.number, last.index, last.term, self.replica.machine.level)
 
     def invariants(self) -> None:

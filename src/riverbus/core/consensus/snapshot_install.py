@@ -233,8 +233,8 @@ class SnapshotInstall:
 
     def take_restored(self, index: int) -> StateMachine:
         restored, self._restored = self._restored, None
-        assert restored is not None, "Raft installs only what was restored"
-        assert restored.applied_index == index, "what was restored is the snapshot that Raft installs"
+        assert restored is not None, "Raft must install only what was restored"
+        assert restored.applied_index == index, "what was restored must be the snapshot that Raft installs"
         self._on_new_trees()
         return restored
 

@@ -258,7 +258,7 @@ class SnapshotKeeper:
             self._fail(f"only the log has the writes that need a damaged file ({damage.replace(': ', ', ')})")
             return False
         term = replica.raft.term_of(replica.applied_index)
-        assert term is not None, "the applied entry's term is known until its log is compacted"
+        assert term is not None, "the applied entry's term must be known until its log is compacted"
         self._taking = Descriptor(replica.applied_index, term, conf_state)
         self.writer = machine.begin_snapshot(self._start_flush)
         self._file = self._snapshots.create(replica.shard, replica.applied_index)
@@ -290,8 +290,8 @@ class SnapshotKeeper:
         self._marks.clear()
         raft = self._replica.raft
         term, conf_state = raft.term_of(index), raft.conf_state(index)
-        assert term is not None, "an installed snapshot's term is the log's truncated term"
-        assert conf_state is not None, "the membership is the snapshot's"
+        assert term is not None, "an installed snapshot's term must be the log's truncated term"
+        assert conf_state is not None, "the membership must be the snapshot's"
         self.archives[index] = self._replica.machine.catalog.archive.frozen()
         self._record(Descriptor(index, term, conf_state))
 

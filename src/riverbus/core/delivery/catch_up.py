@@ -108,7 +108,7 @@ class CatchUp:
 
     def restart(self, key: Key, after: MessageId) -> None:
         """Sets the channel's cursor to `after`, even if it has one (a second BUS.SUBSCRIBE to the channel)."""
-        assert key[2] is None, "a pattern has no offset to start from"
+        assert key[2] is None, "a pattern must have no offset to start from"
         self._sleeping.pop(key, None)
         self._cursors[key] = after
 

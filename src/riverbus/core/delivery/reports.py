@@ -105,7 +105,7 @@ class Reports:
             return NodeReport(node, refusal=shown(f"this node can't read its history: {error}"))
         except Exception as error:  # noqa: BLE001 - all nodes are asked at once: a mistake must not end them all
             at = extract_tb(error.__traceback__)[-1]
-            return NodeReport(node, refusal=f"a mistake in Riverbus: {error!r} at {at.name}:{at.lineno}")
+            return NodeReport(node, refusal=f"a bug in Riverbus: {error!r} at {at.name}:{at.lineno}")
         if len(json) > ANSWER_BYTES_MAX:
             return NodeReport(node, refusal="the answer is too long")
         return NodeReport(node, json, unheard=unheard)
@@ -161,7 +161,7 @@ def limit_of(given: Given) -> int:
     """Returns how many rows are asked for by `limit`. Raises ValueError."""
     limit = given.get("limit", str(ROWS_DEFAULT))
     if not limit.isdecimal() or not 0 < int(limit) <= ROWS_MAX:
-        raise ValueError(f"limit is a number from 1 to {ROWS_MAX}")
+        raise ValueError(f"limit must be a number from 1 to {ROWS_MAX}, got {limit[:60]!r}")
     return int(limit)
 
 

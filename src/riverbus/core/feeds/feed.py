@@ -187,13 +187,13 @@ class Feed:
     def _on_attach(self, record: records.ToHome) -> None:
         """Accepts or refuses a gateway by its first record. Raises BadMessage."""
         if not isinstance(record, records.Attach):
-            raise BadMessage(f"{type(record).__name__} before Attach")
+            raise BadMessage(f"the first record must be Attach, got {type(record).__name__}")
         if record.version != records.VERSION:
             self.close(
                 f"the gateway speaks version {record.version} of the feed, and this node version {records.VERSION}"
             )
         elif not record.origin:
-            raise BadMessage("a gateway needs an origin")
+            raise BadMessage("Attach must have an origin")
         elif reason := too_old("the edge", record.level):
             self.close(reason)
         else:
@@ -322,7 +322,7 @@ class Feed:
                 ask = self._registry.ask_node if is_for_home else self._registry.ask_cluster
                 ask(question, partial(self._on_cluster_answers, request))
             case _:
-                raise BadMessage("a read index of no shard")
+                raise BadMessage("a read index must name a shard that exists")
 
     def _read_members(self, request: records.ReadMembers) -> None:
         room = room_of(self._backend, request.channel, request.start, request.count)
@@ -351,7 +351,7 @@ class Feed:
                 self._answer(request, None, error.reason)
 
         if max(request.shards, default=0) >= len(self._backend.view.shards):
-            raise BadMessage("a read index of no shard")
+            raise BadMessage("a read index must name a shard that exists")
         self._check_tails()
         if request.shards:
             self._backend.await_read_index(request.shards, on_read_index)

@@ -147,7 +147,7 @@ class Feeds:
         """Passes a gateway's batch on to its leader, unless it has to wait for a reservation. Raises BadMessage."""
         origin, seq = header_of(submit.batch)
         if submit.shard >= len(self._node.shards) or origin != feed.origin or not seq & OF_GATEWAY:
-            raise BadMessage("a batch of another origin, or for no shard")
+            raise BadMessage("a batch must have the gateway's origin, and name a shard that exists")
         if not (self._reservations.is_active and self._parks(feed, submit, seq)):
             self._pass_on(feed, submit, seq)
 

@@ -193,9 +193,9 @@ class Gateway(CoreBase):
                 if link is None or self._home.link is not link:
                     return
                 if not self.home and type(record) not in (feed.Welcome, feed.Dismissal):
-                    raise BadMessage(f"{type(record).__name__} before Welcome")
+                    raise BadMessage(f"the first record must be Welcome, got {type(record).__name__}")
                 if getattr(record, "shard", 0) >= len(self.routes) > 0:
-                    raise BadMessage(f"{type(record).__name__} of a shard that there is not")
+                    raise BadMessage(f"{type(record).__name__} must name a shard that exists")
                 self._handlers[type(record)](record)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, BadMessage) as error:
             self._leave(f"a bad frame: {error}")
@@ -285,7 +285,7 @@ class Gateway(CoreBase):
 
     def _on_pulse(self, pulse: feed.Pulse) -> None:
         if not len(pulse.terms) == len(pulse.times_ms) == len(self.routes) or not pulse.nodes:
-            raise BadMessage("a pulse of other shards")
+            raise BadMessage("a pulse must have one row for each shard")
         self._pulse, self._pulse_at, self.deadline.wait_s = pulse, self.timers.now, pulse.wait_s
         self.registry.request_budget.follow(pulse.request_bytes)
         for route, term in zip(self.routes, pulse.terms, strict=True) if self._home.is_attached else ():

@@ -76,7 +76,7 @@ def _listed(session: Session, command: BusChannels, answers: list[bytes]) -> Ste
         some = yield from page
         rows = nsmallest(command.limit, rows + some)
         if len(rows) > CHANNELS_LISTED_MAX:
-            return ErrorReply(f"ERR a reply lists at most {CHANNELS_LISTED_MAX} channels: lower LIMIT or use MATCH")
+            return ErrorReply(f"ERR a reply must list at most {CHANNELS_LISTED_MAX} channels: lower LIMIT or use MATCH")
         yield len(some) + len(rows) // 8
     return [row.shown() for row in rows]
 

@@ -62,7 +62,7 @@ def _own() -> dict[type, Handler]:
         for function in vars(family).values():
             if isinstance(function, FunctionType) and function.__module__ == family.__name__:
                 for command in _carried_out_by(function):
-                    assert command not in found, f"{command.__name__} is carried out twice"
+                    assert command not in found, f"{command.__name__} must have one handler, got two"
                     found[command] = function
     return found
 

@@ -106,7 +106,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     def invite(self, node: int, role: TargetRole = "voter") -> Membership:
         """Returns a membership that allows this node to join with an empty disk. Raises Refusal."""
         if not 0 < node < 1 << NODE_BITS:
-            raise Refusal(f"a node's number is from 1 to {(1 << NODE_BITS) - 1}, not {node}")
+            raise Refusal(f"a node's number must be from 1 to {(1 << NODE_BITS) - 1}, got {node}")
         member = self.member_of(node)
         if member is not None:
             if member.role == role:
@@ -114,7 +114,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
             verb = "promote" if role == "voter" else "demote"
             raise Refusal(f"node {node} is a {member.role} already: `riverbus member {verb} {node}` changes that")
         if sum(member.role != "gone" for member in self.listed) >= NODES_MAX:
-            raise Refusal(f"a cluster has {NODES_MAX} nodes at most")
+            raise Refusal(f"a cluster must have {NODES_MAX} nodes at most: remove one first")
         return self._next(listed=(*self.listed, Member(self._next_peer(node), role)))
 
     def remove(self, node: int) -> Membership:

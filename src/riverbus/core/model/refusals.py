@@ -100,7 +100,7 @@ TOO_MANY_MASTERS = ErrorReply(
     f"ERR a node announces failovers for at most {limits.MASTER_NAMES_MAX} master names: add this one with CONFIG SET "
     "sentinel-masters"
 )
-TOO_MANY_TARGETS = ErrorReply(f"ERR a durable name has at most {limits.DURABLE_TARGETS_MAX} subscriptions")
+TOO_MANY_TARGETS = ErrorReply(f"ERR a durable name must have at most {limits.DURABLE_TARGETS_MAX} subscriptions")
 SUBSCRIPTIONS_FULL = ErrorReply(
     "OOM the subscriptions of this node's clients take as much memory as they may (limits.client_memory)"
 )

@@ -38,7 +38,7 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.streams.stream import MIXED, mixed_warnings
 
 _ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
-assert LEADER == 2, "the names of roles are in the order of raft-rs' StateRole"
+assert LEADER == 2, "the names of roles must be in the order of raft-rs' StateRole"
 _LAG_ENTRIES_MAX = 10_000  # committed and not yet applied here: with more a node is not ready
 
 

@@ -212,7 +212,7 @@ class Clients:
         """
         limit, sort, match = limit_of(given), given.get("sort", "delivered_bytes"), given.get("match", "")
         if sort not in _SORTS:
-            raise ValueError(f"sort is one of {', '.join(_SORTS)}")
+            raise ValueError(f"sort must be one of {', '.join(_SORTS)}, got {sort[:60]!r}")
         if "late" in given:
             [found] = yield from self._find(_Wanted(["late"], ROWS_MAX, match))
             late = [client for client in (yield from self._shown(found.rows)) if client.late is not None]

@@ -153,7 +153,7 @@ class BackupReader:
             raise BadBackup(f"this backup has format {known.format}, and this version of Riverbus knows {FORMAT}")
         self.header = _decode(payload, Header)
         if not 1 <= self.header.shards <= SHARDS_MAX:
-            raise BadBackup(f"a backup of {self.header.shards} shards")
+            raise BadBackup(f"the header is damaged: it names {self.header.shards} shards")
 
     def sections(self) -> Iterator[tuple[Section, Iterator[bytes]]]:
         """Yields each shard with its slices, which have to be read before the next shard.
@@ -164,7 +164,7 @@ class BackupReader:
         for number in range(self.header.shards):
             section = self._next
             if not isinstance(section, Section) or section.shard != number:
-                raise BadBackup(f"shard {number} is missing")
+                raise BadBackup(f"the backup is damaged: shard {number} is missing")
             if fault := fault_of(section.level, f"Riverbus {self.header.release}"):
                 raise BadBackup(f"this release can't read the backup: {fault}")
             yield section, self._slices()
@@ -216,7 +216,7 @@ class BackupReader:
         return data
 
 
-def _decode(payload: bytes, part: Any, complaint: str = "a part of the backup is not as it should be") -> Any:
+def _decode(payload: bytes, part: Any, complaint: str = "a part of the backup is damaged") -> Any:
     try:
         return msgspec.json.decode(payload, type=part)
     except msgspec.MsgspecError as error:

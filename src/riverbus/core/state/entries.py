@@ -30,7 +30,7 @@ from riverbus.core.state.operations import DamagedEntry as DamagedEntry
 from riverbus.core.state.operations import UnknownEntry as UnknownEntry
 from riverbus.messages import XADD
 
-assert sys.byteorder == "little", "lengths are read and written in place, as little-endian machine words"
+assert sys.byteorder == "little", "the processor must be little-endian: lengths are read and written in place"
 
 ENTRY_VERSION = 1
 ENTRY = Struct("<BQI")

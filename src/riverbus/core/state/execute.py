@@ -66,7 +66,9 @@ def _by_type(parameter_count: int) -> dict[type[AnyCommand], Any]:
             continue
         for command in types_taken_by(function):
             if command in CODES:
-                assert table.setdefault(command, function) is function, f"{command.__name__} is carried out twice"
+                assert table.setdefault(command, function) is function, (
+                    f"{command.__name__} must have one handler, got two"
+                )
     return table
 
 

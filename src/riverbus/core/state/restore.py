@@ -49,7 +49,7 @@ class Restore:
     def feed(self, framed: bytes) -> None:
         """Takes one slice. Raises DamagedSnapshot."""
         if len(framed) < FRAME.size:
-            raise DamagedSnapshot(f"slice of {len(framed)} bytes")
+            raise DamagedSnapshot(f"a slice has an invalid size, got {len(framed)} bytes")
         if not is_intact(framed):
             raise DamagedSnapshot(f"checksum of a slice of {FRAME.unpack_from(framed)[0]} bytes does not hold")
         try:
@@ -142,7 +142,7 @@ class Restore:
         elif kind in RECORDS and self._has_keys:
             self._keys.take(kind, record[RECORD.size :])
         else:
-            raise ValueError(f"record of type {kind}")
+            raise ValueError(f"a record has the unknown type {kind}")
 
     def _take_head(self, record: bytes) -> None:
         magic, index, time_ms, running_hash, ms, seq, *counters, dropped, size = writer.HEAD.unpack_from(

@@ -77,12 +77,12 @@ def _text(data: bytes) -> str:
 
 
 def _flag(value: int) -> bool:
-    _require(value <= 1, "a flag is 0 or 1")
+    _require(value <= 1, "a flag must be 0 or 1")
     return value == 1
 
 
 def _node_ids(nodes: Sequence[int]) -> tuple[int, ...]:
-    _require(len(nodes) <= NODES_MAX, f"a cluster of {len(nodes)} nodes")
+    _require(len(nodes) <= NODES_MAX, f"a cluster must have at most {NODES_MAX} nodes, got {len(nodes)}")
     _require(all(first < second for first, second in pairwise(nodes)), "node ids are not rising")
     return tuple(nodes)
 
@@ -121,11 +121,11 @@ def _hello(magic: bytes, tail: bytes) -> Hello | OtherVersion:
     role, node_id, to, shards, incarnation, process, nonce, cluster_id = _HELLO.unpack_from(tail, 1)
     _require(role in tuple(Role), f"there is no role {role}")
     rows, tail = _counted(_NODE, tail[1 + _HELLO.size :])
-    _require(rows, "a cluster of 0 nodes")
+    _require(rows, "a cluster must have a node, got none")
     members = _node_ids([node for (node,) in rows])
     known, tail = _known(tail)
-    _require(bool(known) == (cluster_id != _NO_CLUSTER), "a cluster's id and its record come together")
-    _require(tail != _HELLO_END.pack(*_HELLO_DEFAULTS), "a HELLO has one encoding")
+    _require(bool(known) == (cluster_id != _NO_CLUSTER), "a cluster's id and its record must come together")
+    _require(tail != _HELLO_END.pack(*_HELLO_DEFAULTS), "a HELLO must leave out an end that has only defaults")
     end: tuple[Any, ...] = (*_HELLO_END.unpack_from(tail), tail[_HELLO_END.size :]) if tail else ()
     cluster_hex = cluster_id.hex() if known else ""
     return Hello(role, node_id, to, shards, incarnation.hex(), process.hex(), nonce, cluster_hex, members, known, *end)
@@ -141,7 +141,10 @@ def _health(is_writable: int, tail: bytes) -> Health:
     stage = tail[0] if tail else Stage.SERVES
     origin, *linked = [number for (number,) in _U64.iter_unpack(tail[1:])] or [0]
     health = Health(_flag(is_writable), stage, origin, _node_ids(linked))
-    _require(stage in tuple(Stage) and _pack_health(health)[1] == tail, f"health of stage {stage} and origin {origin}")
+    _require(
+        stage in tuple(Stage) and _pack_health(health)[1] == tail,
+        f"a health frame is invalid, got stage {stage} and origin {origin}",
+    )
     return health
 
 
@@ -178,7 +181,7 @@ def _founded(cluster_id: bytes, tail: bytes) -> Founded:
 
 def _join_request(tail: bytes) -> JoinRequest:
     lines = _text(tail).split("\n")
-    _require(len(lines) == len(JoinRequest._fields), "a JOINER has three lines")
+    _require(len(lines) == len(JoinRequest._fields), "a JOINER must have three lines")
     return JoinRequest(*lines)
 
 
@@ -309,7 +312,7 @@ class FrameDecoder:
             if (layout := _BY_KIND.get(kind)) is None or layout.phase is not phase:
                 raise FrameError(f"a frame of kind {kind} is not allowed here")
             if not 1 <= length <= phase.bytes_max:
-                raise FrameError(f"a frame of {length} bytes; {phase.bytes_max} is the most")
+                raise FrameError(f"a frame must have at most {phase.bytes_max} bytes, got {length}")
             if (end := at + 4 + length) > size:
                 break
             if (tail_at := at + layout.tail_at) > end:

@@ -30,7 +30,7 @@ def parse_app(args: list[bytes]) -> commands.BusApp:
 def parse_erase(args: list[bytes]) -> commands.Erase:
     """BUS.ERASE channel [id ...]"""
     if len(args) - 2 > WRITE_ITEMS_MAX:
-        raise LimitError(f"ERR {len(args) - 2} ids, the limit is {WRITE_ITEMS_MAX}")
+        raise LimitError(f"ERR the command must have at most {WRITE_ITEMS_MAX} ids, got {len(args) - 2}")
     return commands.Erase((checked_channel(args[1]),), stream_ids(args[2:]))
 
 

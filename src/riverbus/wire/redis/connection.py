@@ -108,7 +108,7 @@ def parse_client_tracking(args: list[bytes]) -> commands.ClientTracking:
         return commands.ClientTracking(False)
     options = {arg.upper() for arg in args[3:]} - {b"NOLOOP"}
     if options - {b"OPTIN", b"OPTOUT"}:
-        raise CommandError("ERR CLIENT TRACKING knows only OPTIN, OPTOUT and NOLOOP here")
+        raise CommandError("ERR the options of CLIENT TRACKING must be OPTIN, OPTOUT or NOLOOP: Riverbus has no others")
     if len(options) > 1:
         raise CommandError("ERR You can't specify both OPTIN mode and OPTOUT mode")
     return commands.ClientTracking(True, options.pop().decode().lower() if options else "")

@@ -140,7 +140,7 @@ def _keys_asked(rows: Rows, args: list[bytes]) -> tuple[CommandRow, list[bytes]]
 def _bounded(names: list[bytes]) -> list[bytes]:
     """Each name costs a large reply. Without a limit, one command could stop the event loop for seconds."""
     if len(names) > NAMES_MAX:
-        raise CommandError(f"ERR {len(names)} names, the limit is {NAMES_MAX}")
+        raise CommandError(f"ERR the command must have at most {NAMES_MAX} names, got {len(names)}")
     return names
 
 

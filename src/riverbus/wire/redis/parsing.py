@@ -147,21 +147,23 @@ def checked_channel(name: bytes) -> bytes:
     if len(name) > CHANNEL_BYTES_MAX:
         raise LimitError(f"ERR a key or channel of {len(name)} bytes: the limit is {CHANNEL_BYTES_MAX}")
     if name.startswith(OTHERS):
-        raise CommandError(f"ERR names that begin with {OTHERS.decode()} are the bus's own")
+        raise CommandError(f"ERR a name must not begin with the reserved {OTHERS.decode()}, got '{text_of(name)}'")
     return name
 
 
 def writable_key(name: bytes) -> bytes:
     """A key that a command may create: none of the names reserved for the bus. Raises CommandError."""
     if name.startswith(RESERVED_PREFIX):
-        raise CommandError(f"ERR channels that begin with {RESERVED_PREFIX.decode()} are the bus's own")
+        raise CommandError(
+            f"ERR a name must not begin with the reserved {RESERVED_PREFIX.decode()}, got '{text_of(name)}'"
+        )
     return checked_channel(name)
 
 
 def source_keys(names: list[bytes]) -> tuple[bytes, ...]:
     """The keys that a command combines. Raises CommandError."""
     if len(names) > SOURCE_KEYS_MAX:
-        raise LimitError(f"ERR {len(names)} source keys, the limit is {SOURCE_KEYS_MAX}")
+        raise LimitError(f"ERR the command must have at most {SOURCE_KEYS_MAX} source keys, got {len(names)}")
     return tuple(map(checked_channel, names))
 
 
@@ -176,5 +178,5 @@ def checked_pattern(pattern: bytes) -> bytes:
     if len(pattern) > PATTERN_BYTES_MAX:
         raise LimitError(f"ERR pattern of {len(pattern)} bytes, the limit is {PATTERN_BYTES_MAX}")
     if sum(map(pattern.count, b"*?[")) > PATTERN_WILDCARDS_MAX:
-        raise LimitError(f"ERR a pattern has at most {PATTERN_WILDCARDS_MAX} of the characters *, ? and [")
+        raise LimitError(f"ERR a pattern must have at most {PATTERN_WILDCARDS_MAX} of the characters *, ? and [")
     return pattern

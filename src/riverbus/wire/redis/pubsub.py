@@ -19,7 +19,7 @@ from riverbus.wire.redis.parsing import (
 )
 from riverbus.wire.redis.row import CommandRow, container, row
 
-_SEQUENCE_ERROR = "ERR sequence is not an integer of 0 or more"
+_SEQUENCE_ERROR = "ERR sequence must be an integer of 0 or more"
 _PUBLISH = Options(Option("KEY <key>", is_once=True))
 _SINCE = Options(Option("SINCE <id>", is_once=True))
 
@@ -38,7 +38,7 @@ def parse_bus_publish(args: list[bytes]) -> commands.Publish | commands.PublishO
         return commands.Publish(channel, PUBLISH, [args[2]], "id")
     key = _PUBLISH.read(args, 3)["key"]
     if not 0 < len(key) <= IDEMPOTENCY_KEY_BYTES_MAX:
-        raise LimitError(f"ERR idempotency key of {len(key)} bytes, 1 to {IDEMPOTENCY_KEY_BYTES_MAX} are allowed")
+        raise LimitError(f"ERR idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes, got {len(key)}")
     return commands.PublishOnce(channel, PUBLISH, args[2], key)
 
 
@@ -48,7 +48,7 @@ def parse_bus_publishrun(args: list[bytes]) -> commands.PublishRun:
     payloads = tuple(args[4:])
     writable_key(channel)
     if not 0 < len(producer) <= IDEMPOTENCY_KEY_BYTES_MAX:
-        raise LimitError(f"ERR producer of {len(producer)} bytes, 1 to {IDEMPOTENCY_KEY_BYTES_MAX} are allowed")
+        raise LimitError(f"ERR producer must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes, got {len(producer)}")
     if len(payloads) > PUBLISH_RUN_MESSAGES_MAX:
         raise LimitError(f"ERR run of {len(payloads)} messages, the limit is {PUBLISH_RUN_MESSAGES_MAX}")
     if (size := sum(map(len, payloads))) > MESSAGE_BYTES_MAX:

@@ -100,7 +100,7 @@ def _choice(option: str, argument: bytes, words: tuple[str, ...]) -> str:
     word = text_of(argument).lower()
     if word not in words:
         known = f"{', '.join(words[:-1])} or {words[-1]}"
-        raise CommandError(f"ERR {option} is {known}, not '{text_of(argument)}'")
+        raise CommandError(f"ERR {option} must be {known}, got '{text_of(argument)}'")
     return word
 
 
@@ -115,9 +115,9 @@ def _amount(given: dict[str, bytes], option: str, units: _Units | None, least: i
             value = units.parse(text_of(argument))
     if value is None:
         hint = f", with or without a unit ({units.examples})" if units else ""
-        raise CommandError(f"ERR {option.upper()} is a number of 0 or more{hint}, not '{text_of(argument)}'")
+        raise CommandError(f"ERR {option.upper()} must be a number of 0 or more{hint}, got '{text_of(argument)}'")
     if not least <= value <= most:
-        raise CommandError(f"ERR {option.upper()} is from {least} to {most}, not {value}")
+        raise CommandError(f"ERR {option.upper()} must be from {least} to {most}, got {value}")
     return value
 
 

@@ -78,7 +78,9 @@ def _producer(args: list[bytes]) -> commands.StreamProducer:
 
 def _entries(messages: list[bytes]) -> tuple[bytes, ...]:
     if len(messages) > limits.STREAM_MESSAGES_MAX:
-        raise LimitError(f"ERR {len(messages)} messages, the limit is {limits.STREAM_MESSAGES_MAX}")
+        raise LimitError(
+            f"ERR the command must have at most {limits.STREAM_MESSAGES_MAX} messages, got {len(messages)}"
+        )
     entries = tuple(map(commands.stream_entry, messages))
     if (size := sum(map(len, entries))) > limits.VALUE_BYTES_MAX:
         raise LimitError(f"ERR messages of {size} bytes, the limit is {limits.VALUE_BYTES_MAX}")

@@ -243,8 +243,8 @@ def test_a_connection_that_ends_saves_what_could_not_be_saved_before(make_node) 
 @pytest.mark.parametrize("name", [b"durable:", b"durable:" + b"x" * 129])
 def test_a_bad_durable_name_is_refused(make_node, name: bytes) -> None:
     client = make_node().connect()
-    assert "a durable name is" in error_text(client.do(ClientSetName(name)))
-    assert "a durable name is" in error_text(client.do(Hello(3, None, None, name)))
+    assert "a durable name must be" in error_text(client.do(ClientSetName(name)))
+    assert "a durable name must be" in error_text(client.do(Hello(3, None, None, name)))
     assert client.session.name == b""
 
 

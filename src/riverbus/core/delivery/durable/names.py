@@ -32,7 +32,7 @@ from riverbus.limits import (
 from riverbus.messages import ID_MIN, ErrorReply
 
 PREFIX = b"durable:"
-BAD_NAME = ErrorReply(f"ERR a durable name is 'durable:' and 1 to {DURABLE_NAME_BYTES_MAX} characters")
+BAD_NAME = ErrorReply(f"ERR a durable name must be 'durable:' followed by 1 to {DURABLE_NAME_BYTES_MAX} characters")
 NAME_IN_USE = ErrorReply("ERR the name of a connection with subscriptions cannot become, or cease to be, a durable one")
 
 _REFRESHES = 4  # a cursor that does not move is saved so many times within its lifetime

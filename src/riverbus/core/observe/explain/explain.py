@@ -61,9 +61,9 @@ class Explain(Witness):
         if not self._journal.is_on:
             raise ValueError("this node keeps no journal: journal.size is 0")
         if not given.get("channel"):
-            raise ValueError("name a channel")
+            raise ValueError("channel must be the name of a channel, got nothing")
         if given.get("subscriber") == "":
-            raise ValueError("name a subscriber: a client's name, its id or address in CLIENT LIST, or a socket id")
+            raise ValueError("the subscriber must be a client's name, its id or address in CLIENT LIST, or a socket id")
         channel = name_of_text(given["channel"])
         if "id" in given:
             return self._trip(channel, id_of(given["id"]))

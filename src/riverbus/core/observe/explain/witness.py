@@ -29,7 +29,7 @@ def id_of(text: str) -> MessageId:
     ms, _, seq = text.partition("-")
     has_numbers = ms.isdecimal() and ms.isascii() and (seq or "0").isdecimal()
     if not has_numbers or len(text) > _ID_LENGTH_MAX:
-        raise ValueError(f"{text[:60]!r} is no id of a message: it looks like 1700000000000-0")
+        raise ValueError(f"a message's id must look like 1700000000000-0, got {text[:60]!r}")
     return MessageId(int(ms), int(seq or 0))
 
 

@@ -253,7 +253,7 @@ class Catalog:
 
     def begin_flush(self, with_pinned: bool = True) -> None:
         """Starts a flush of the dirty channels. A snapshot needs `with_pinned`, which adds all pinned ones."""
-        assert self._flush is None, "one flush at a time"
+        assert self._flush is None, "flushes must not overlap"
         store = self.store
         pinned = self.pinned.copy() if with_pinned else {}
         store.epoch += 1

@@ -222,7 +222,7 @@ def combine_store(space: BaseKeyspace, command: CombineStore) -> Reply:
         return replies.STORE_TOO_LARGE
     space.work += len(names) + visited.work()
     result = whole(_combined(command, sources))
-    assert not isinstance(result, ErrorReply), "limits.py lets a read hold more than a write can make"
+    assert not isinstance(result, ErrorReply), "limits.py must let a read hold more than a write can make"
     return common.store(space, name, SortedSetKey if command.is_sorted else SetKey, result, name_of(command))
 
 

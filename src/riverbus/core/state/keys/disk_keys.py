@@ -146,7 +146,7 @@ class DiskKeys:
             key = self._store.cataloged_key(name)
             if key is not None and key.expire_ms == due_ms:  # otherwise the index is out of date
                 count -= 1
-        assert not self.absent_expiring, "every key that expires is in the index"
+        assert not self.absent_expiring, "every key that expires must be in the index"
         self.next_due = _NEVER
 
     def due_names(self, time_ms: int, count: int, changing: Container[bytes]) -> Iterator[bytes]:

@@ -442,7 +442,7 @@ class KeyspaceRestore:
             self._close_stream()
             self._take_stream(payload)
         elif self._stream is None:
-            raise ValueError("part of a stream without it")
+            raise ValueError("a part of a stream comes before the stream")
         elif kind == GROUP:
             self._take_group(payload, self._stream)
         elif kind == PRODUCER:
@@ -450,7 +450,7 @@ class KeyspaceRestore:
         elif kind == HTTP_TABLE:
             self._take_http_producers(payload, self._stream)
         elif self._group is None:
-            raise ValueError("part of a group without it")
+            raise ValueError("a part of a group comes before the group")
         elif kind == CONSUMERS:
             self._take_consumers(payload, self._group)
         else:
@@ -470,7 +470,7 @@ class KeyspaceRestore:
         self._announced = decode(payload, type=_Keyspace)
         for number, index in self._announced.forgotten:
             if not 0 <= number < PARTITIONS:
-                raise ValueError(f"partition {number}")
+                raise ValueError(f"partition {number} is out of range")
             self._space.deletions.forgotten[number] = index
 
     def _take_code(self, kind: int, payload: bytes) -> None:
@@ -503,7 +503,7 @@ class KeyspaceRestore:
 
     def _take_collection(self, head: _Collection) -> None:
         if (kind := _KINDS.get(head.type_name)) is None or head.length < 1:
-            raise ValueError(f"a {head.type_name!r} of {head.length} elements")
+            raise ValueError(f"a collection has an invalid type or length, got {head.type_name!r} and {head.length}")
         key = kind(head.name, 0, head.version, kind.new_items(head.encoding), expire_ms=head.expire_ms)
         self._collection = key, head
 
@@ -562,7 +562,7 @@ class KeyspaceRestore:
         if self._groups_left or len(stream.producers.by_name) != self._producers_left:
             raise ValueError(f"groups or producers of {stream.name!r} are missing")
         if stream.counted() != stream.memory:
-            raise ValueError(f"stream {stream.name!r} holds not what was announced")
+            raise ValueError(f"stream {stream.name!r} does not hold what was announced")
         self._stream = None
         self._adopt(stream)
 
@@ -596,7 +596,7 @@ class KeyspaceRestore:
     def _take_pending(self, payload: bytes, group: Group) -> None:
         counts = group.pending.restore(payload)
         if any(number not in group.numbers for number in counts):
-            raise ValueError("pending entries of nobody")
+            raise ValueError("pending entries have no consumer")
         self._pending_left -= sum(counts.values())
 
     def _take_http_producers(self, payload: bytes, stream: StreamKey) -> None:

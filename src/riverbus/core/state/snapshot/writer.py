@@ -100,8 +100,8 @@ class SnapshotWriter:
         `start` runs the job of the flush, at once or on another thread.
         """
         store = keyspace.store
-        assert store.snapshot is None, "one snapshot at a time"
-        assert not keyspace.flushed, "what is flushed goes first"
+        assert store.snapshot is None, "snapshots must not overlap"
+        assert not keyspace.flushed, "the flush must come first"
         self.applied_index = applied_index
         store.snapshot = self
         store.catalog.begin_flush()

@@ -140,7 +140,7 @@ def _read_in_steps(space: Keyspace, command: XReadGroup) -> Steps:
         yield _STREAM_US
         part = xreadgroup(space, command._replace(keys=(name,), after=(after,)), shares=len(command.keys))
         if part is not NULL_ARRAY:
-            assert type(part) is Deferred, "its groups and consumers were checked"
+            assert type(part) is Deferred, "its groups and consumers must have been checked"
             parts.append(part)
             effect += part.effect[1:]
             size += part.size

@@ -53,7 +53,7 @@ def find_group(space: BaseKeyspace, name: bytes, group_name: bytes) -> FoundGrou
         return None if key is None else replies.WRONG_TYPE
     group = key.groups.get(group_name)
     channel = space.store.get(key.log_name)
-    assert channel is not None, "a stream has a channel"
+    assert channel is not None, "a stream must have a channel"
     return None if group is None else FoundGroup(key, channel, group)
 
 
