@@ -234,7 +234,10 @@ def test_the_cases_above_cover_the_table() -> None:
          "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified."),
         ("GEOPOS a b",
          "ERR unknown command 'GEOPOS', with args beginning with: 'a' 'b' (Riverbus does not support geo indexes)"),
-        ("PUBLISH __riverbus__:gap x", "ERR a name must not begin with the reserved __riverbus__:, got '__riverbus__:gap'"),
+        (
+            "PUBLISH __riverbus__:gap x",
+            "ERR a name must not begin with the reserved __riverbus__:, got '__riverbus__:gap'",
+        ),
         ("BUS.SUBSCRIBE c FROM 5", "ERR syntax error"),
         ("BUS.SUBSCRIBE c SINCE", "ERR syntax error"),
         ("BUS.SUBSCRIBE c SINCE x", "ERR Invalid stream ID specified as stream command argument"),

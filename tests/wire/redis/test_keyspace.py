@@ -188,7 +188,10 @@ def test_the_cases_above_cover_the_table() -> None:
         ("XADD c MAXLEN 5 MAXLEN 5 5", STRATEGIES),
         ("XADD c IDMP p i 1-1 f v", "ERR IDMP/IDMPAUTO can be used only with auto-generated IDs"),
         ("XADD c IDMPAUTO p IDMPAUTO p * f v", "ERR IDMP/IDMPAUTO specified multiple times"),
-        ("XADD __riverbus__:x 1-1 f v", "ERR a name must not begin with the reserved __riverbus__:, got '__riverbus__:x'"),
+        (
+            "XADD __riverbus__:x 1-1 f v",
+            "ERR a name must not begin with the reserved __riverbus__:, got '__riverbus__:x'",
+        ),
         ("SET __riverbus__:x v", "ERR a name must not begin with the reserved __riverbus__:, got '__riverbus__:x'"),
         ("RENAME a __riverbus__:x", "ERR a name must not begin with the reserved __riverbus__:, got '__riverbus__:x'"),
         ("BUS.PUBLISH c m NO k", "ERR syntax error"),
