@@ -10,6 +10,28 @@ from collections.abc import Container
 _PLAIN = re.compile(r"(?:[\w.:/-]|\{[\w:-]+\})+", re.ASCII)
 _EXPANDED = frozenset("$`!")  # by a shell, even between double quotes
 _NAMED = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "\t": "\\t"}
+_ECHOED_MAX = 80  # characters of a value in an error
+
+
+def echoed(value: object) -> str:
+    """Writes a wrong value for the "got" of an error: quoted, escaped and short. Never pass it a secret.
+
+    It hides what may have a secret in it by mistake: a table, a login, and a URL with a query.
+    """
+    if isinstance(value, list | tuple):
+        text = f"[{', '.join(map(_echoed_item, value[:_ECHOED_MAX]))}]"
+    else:
+        text = _echoed_item(value)
+    return text if len(text) <= _ECHOED_MAX else f"{text[:_ECHOED_MAX]}..."
+
+
+def _echoed_item(value: object) -> str:
+    if value is None:
+        return "nothing"
+    if isinstance(value, str):
+        may_have_secret = "@" in value or "?" in value.partition("://")[2]
+        return "text that may have a password in it" if may_have_secret else repr(value)
+    return repr(value) if isinstance(value, int | float) else type(value).__name__
 
 
 def escaped(text: str, keep: Container[str] = "") -> str:

@@ -45,7 +45,7 @@ def filled_lines(text: str) -> list[str]:
 def decode_text(data: bytes, errors: str = "strict", name: str | None = None) -> str:
     """Decodes a file's content, as `read_text` does. Raises OSError."""
     if len(data) > FILE_BYTES_MAX:
-        raise OSError(errno.EFBIG, f"a text file may have up to {FILE_BYTES_MAX // MIB} MiB", name)
+        raise OSError(errno.EFBIG, f"a text file must have at most {FILE_BYTES_MAX // MIB} MiB, got more", name)
     encoding = detect_encoding(data)
     try:
         return _normalized(data.decode(encoding, errors))

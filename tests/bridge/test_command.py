@@ -21,13 +21,13 @@ OLD, NEW = "redis://old.example", "redis://new.example"
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (["http://old.example", NEW], "the address of a Redis starts with redis://"),
-        (["redis://:secret/word@old.example", NEW], "a / in a password is written %2F"),
+        (["http://old.example", NEW], "the URL must begin with redis://"),
+        (["redis://:secret/word@old.example", NEW], "write a / in a password as %2F"),
         ([OLD, "redis://new.example:port"], "not a host and port"),
-        ([OLD, NEW, "--every", "0s"], "the time between two reports is above 0"),
+        ([OLD, NEW, "--every", "0s"], "--every must be more than 0, got '0s'"),
         ([OLD, NEW, "--quiet", "long"], "is not a duration"),
-        ([OLD, NEW, "--name", "a/b"], "a bridge's name has"),
-        ([OLD, NEW, "--prepare", "billing=orders"], "is not durable:NAME=CHANNEL"),
+        ([OLD, NEW, "--name", "a/b"], "--name must have 1 to 64 letters, digits or _.-, got 'a/b'"),
+        ([OLD, NEW, "--prepare", "billing=orders"], "must be durable:NAME=CHANNEL"),
     ],
 )
 def test_wrong_arguments_are_named_without_a_password(arguments: list[str], words: str) -> None:

@@ -37,5 +37,5 @@ def test_a_place_is_a_durable_name_and_a_channel_or_pattern() -> None:
     assert parse_mover("durable:a=b=c") == Mover("durable:a", "b=c")
     assert [parse_mover(f"durable:a={target}").is_pattern for target in ("orders", "orders.*", "[ab]")] == [0, 1, 1]
     for text in ("billing=orders", "durable:billing", "durable:=orders", "durable:billing=", "durable:a b=c"):
-        with pytest.raises(ValueError, match="is not durable:NAME=CHANNEL"):
+        with pytest.raises(ValueError, match="must be durable:NAME=CHANNEL"):
             parse_mover(text)

@@ -48,7 +48,7 @@ def test_a_command_shows_its_certificate(authority: Authority, places: tuple[Add
     found = riverbus("status", "--admin", str(places[1]), *files, "--tls-key", str(key), "--json")
     assert b'"state":"running"' in found.stdout
     assert b"has no private key" in riverbus("status", "--admin", str(places[1]), *files, code=2).stderr
-    assert b"--tls-key goes with" in riverbus("status", "--tls-key", str(key), code=2).stderr
+    assert b"--tls-key must come with" in riverbus("status", "--tls-key", str(key), code=2).stderr
 
 
 def test_a_command_says_what_it_lacks(authority: Authority, places: tuple[Address, Address]) -> None:

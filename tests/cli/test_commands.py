@@ -195,14 +195,14 @@ def test_bench_at_a_rate_keeps_it(is_long: bool, url: str) -> None:
     ("arguments", "code", "words"),
     [
         (["pub"], 2, "Missing argument"),
-        (["sub", "a*", "--pattern", "--since", "0-0"], 2, "a pattern is live only"),
+        (["sub", "a*", "--pattern", "--since", "0-0"], 2, "--since must come without --pattern"),
         (["log", "a", "--url", "http://x"], 1, "redis://"),
         (["log", "a", "--first", "nonsense"], 1, "nonsense"),
-        (["status", "--admin", "nowhere"], 2, "is not HOST:PORT"),
+        (["status", "--admin", "nowhere"], 2, "must be HOST:PORT, got 'nowhere'"),
         (["status", "--admin", "127.0.0.1:1"], 1, "no node answers at 127.0.0.1:1"),
         (["erase", "chat", "notanid"], 1, "not a message id, such as 1766500000000-0: 'notanid'"),
         (["sim", "--scenario", "nowhere.txt"], 1, "nowhere.txt: No such file or directory"),
-        (["sim", "--only-faults", "1,b"], 2, "--only-faults 1,b: write numbers"),
+        (["sim", "--only-faults", "1,b"], 2, "--only-faults must be numbers with commas between them, got '1,b'"),
         (["serve", "--data", "/dev/null"], 1, "/dev/null: File exists"),
         (["bench", "--url", "redis://127.0.0.1:1"], 1, "cannot be reached"),
         (["nonsense"], 2, "No such command"),
@@ -235,7 +235,10 @@ def test_a_port_where_nobody_listens_is_named_at_once(words: list[str]) -> None:
 def test_a_redis_is_told_from_a_node(tmp_path: Path) -> None:
     with redis_server(tmp_path) as port:
         done = riverbus("pub", "a", "x", "--url", f"redis://127.0.0.1:{port}", code=1)
-    assert done.stderr == b"riverbus: the server at this URL is not a Riverbus node, but perhaps a Redis\n"
+    assert (
+        done.stderr == b"riverbus: the server at this URL is not a Riverbus node, but perhaps a Redis: "
+        b"check the URL's host and port\n"
+    )
 
 
 def test_version() -> None:

@@ -49,13 +49,15 @@ def test_what_holds_is_listed_and_nothing_is_left_behind(tmp_path: Path) -> None
         assert riverbus("channels", "--url", url).stdout == b""
         assert b"\tkeyspace events\t" in riverbus("conformance", url, "--only", "keyspace events").stdout
         strict = riverbus("conformance", url, "--only", "nothing of this name", code=2)
-        assert b"no such check" in strict.stderr
+        assert b"--only must match the group or the name of a check" in strict.stderr
 
 
 def test_a_wrong_answer_is_shown_and_is_a_failure() -> None:
     with server(b"+PONG\r\n") as url:
         said = riverbus("conformance", url, "--only", "ping", code=1)
-    assert said.stdout.startswith(b'differs\tconnection\tping\t["PONG", "PONG"], and not ["PONG", "hello"]\n')
+    assert said.stdout.startswith(
+        b'differs\tconnection\tping\tthe server must answer ["PONG", "hello"], got ["PONG", "PONG"]\n'
+    )
     assert b"differs" in said.stderr
 
 

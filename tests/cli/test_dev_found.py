@@ -152,7 +152,7 @@ def test_a_prefix_is_no_pattern():
 @pytest.mark.parametrize("command", ["pub", "sub", "log", "explain"])
 def test_a_wrong_app_is_named(cluster, command):
     assert "there is no app 99" in run(command, "a", "--app", "99", code=1)
-    assert "goes with --app" in run(command, "a", "--stream", code=2)
+    assert "must come with --app" in run(command, "a", "--stream", code=2)
 
 
 def test_only_a_running_cluster_is_found_and_a_lone_node_goes_first(tmp_path, monkeypatch):

@@ -119,7 +119,7 @@ def test_a_missing_right_and_the_redis_of_a_bridge_name_their_logins(guarded):
 
 
 def test_a_node_is_not_asked_for_a_token_of_no_app():
-    assert "--admin needs --app" in refusal("token", "--admin", "127.0.0.1:1", code=2)
+    assert "--admin must come with --app" in refusal("token", "--admin", "127.0.0.1:1", code=2)
 
 
 @pytest.mark.full

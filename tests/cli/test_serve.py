@@ -190,8 +190,8 @@ def test_dev_asks_its_nodes_with_the_token_that_the_configuration_gives_them(tmp
 def test_a_wrong_flag_is_named_as_it_was_written(tmp_path: Path) -> None:
     done = riverbus("serve", "--data", str(tmp_path), "--resp", "nowhere", "--node-id", "0", code=2)
     assert done.stderr.splitlines() == [
-        b"riverbus: --node-id (node.id): input should be greater than or equal to 1",
-        b"riverbus: --resp (resp.listen): 'nowhere' is not HOST:PORT",
+        b"riverbus: --node-id (node.id): must be at least 1, got 0",
+        b"riverbus: --resp (resp.listen): must be HOST:PORT, got 'nowhere'",
     ]
 
 

@@ -104,5 +104,5 @@ def test_a_channel_without_messages_has_an_empty_history(node: FakeNode) -> None
 
 @pytest.mark.parametrize("wrong", ["x", "1-x", "-1", "1" * 30])
 def test_what_is_no_id_is_refused(node: FakeNode, wrong: str) -> None:
-    with pytest.raises(ValueError, match="an id is like"):
+    with pytest.raises(ValueError, match="an id must be like"):
         told(node, "history", channel="c", before=wrong)

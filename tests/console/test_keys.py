@@ -176,14 +176,17 @@ def test_keys_on_disk_are_found_and_read_without_blocking(monkeypatch: pytest.Mo
     ("report", "given", "said"),
     [
         ("keys", {"database": "16"}, "below 16"),
-        ("keys", {"type": "tree"}, "type is one of"),
+        ("keys", {"type": "tree"}, "type must be one of"),
         ("keys", {"limit": "0"}, "limit is a number"),
         ("keys", {"match": "?" * 2000}, "at most 1024"),
-        *(("keys", {"cursor": it}, "cursor is") for it in ("7", "3-0-", "0-1024-", "0-0-f", "0-0-" + "ff" * 20_000)),
-        ("key", {}, "name the key"),
+        *(
+            ("keys", {"cursor": it}, "be the `next`")
+            for it in ("7", "3-0-", "0-1024-", "0-0-f", "0-0-" + "ff" * 20_000)
+        ),
+        ("key", {}, "key must be given"),
         ("key", {"key": "__riverbus__:db03:other"}, "the bus's own"),
-        ("key", {"key": "list", "cursor": "-1"}, "cursor is a number"),
-        ("key", {"key": "stream", "cursor": "x"}, "an id is like"),
+        ("key", {"key": "list", "cursor": "-1"}, "cursor must be a whole number, got '-1'"),
+        ("key", {"key": "stream", "cursor": "x"}, "an id must be like"),
     ],
     ids=lambda value: str(value)[:30],
 )

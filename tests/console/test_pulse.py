@@ -33,7 +33,7 @@ def test_each_second_has_its_messages_and_how_long_they_took() -> None:
         Second(node.wall_ms(), 0.0, 0.0, 0.0, None, None),
     ]
     assert pulse.report({"seconds": "1"}) == told[1:]
-    with pytest.raises(ValueError, match="seconds is a number"):
+    with pytest.raises(ValueError, match="seconds must be a whole number, got 'x'"):
         pulse.report({"seconds": "x"})
 
 

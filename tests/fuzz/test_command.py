@@ -83,7 +83,7 @@ def test_with_run_and_no_difference_it_says_how_much_was_tried() -> None:
     ("arguments", "said"),
     [
         (["nowhere:X", "--reference", "x:y", "--test", "x:y"], "nowhere:X: the module cannot be imported"),
-        (["tests.fuzz.stores", *STORE[1:], "--test", "x:y"], "tests.fuzz.stores: write it as module:Name"),
+        (["tests.fuzz.stores", *STORE[1:], "--test", "x:y"], "as module:Name, got 'tests.fuzz.stores'"),
         ([*STORE, "--test", "tests.fuzz.stores:Nothing"], "there is no 'Nothing' in tests.fuzz.stores"),
         ([*STORE, "--test", "tests.fuzz.stores:Entry"], "Entry has no put(), which Store asks for"),
         (STORE, "Missing option '--test'"),

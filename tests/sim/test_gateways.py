@@ -48,7 +48,7 @@ def test_the_command_lets_each_gateway_stand_for_a_crowd() -> None:
 @pytest.mark.parametrize("text", ["some", "4-1"])
 def test_a_wrong_number_of_gateways_is_refused(text: str) -> None:
     done = riverbus("sim", "--gateways", text, code=2)
-    assert b"a range as 1-4" in done.stderr
+    assert b"a range such as 1-4" in done.stderr
 
 
 def test_the_bounds_of_feeds_are_as_usual_after_a_world_with_tight_ones() -> None:

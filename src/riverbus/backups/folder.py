@@ -80,7 +80,10 @@ class Folder(Destination):
             give_up_at = time.monotonic() + BACKUP_TURN_WAIT_S
             while not _try_lock(lock.fileno()):
                 if time.monotonic() >= give_up_at:
-                    raise BackupError(f"another backup of this cluster is still being written to {self._path}")
+                    raise BackupError(
+                        f"another backup of this cluster is still being written to {self._path}: "
+                        "try again when it is done"
+                    )
                 time.sleep(_POLL_S)
             self._delete_parts(cluster)
             yield

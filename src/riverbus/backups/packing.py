@@ -90,7 +90,7 @@ def _decompressed(chunks: Iterable[bytes]) -> Iterator[bytes]:
     try:
         yield from chunks_of(zstandard.ZstdDecompressor().stream_reader(source, read_across_frames=True))
     except zstandard.ZstdError as error:
-        raise BadBackup(f"the backup is damaged: {error}") from None
+        raise BadBackup(f"the backup is damaged: {error}. Use another backup") from None
 
 
 def _key_of(passphrase: str, salt: bytes) -> bytes:
@@ -117,7 +117,7 @@ def _decrypted(file: Joined, passphrase: str) -> Iterator[bytes]:
         try:
             message, tag = _pull(state, sealed)
         except CryptoError:
-            raise BadBackup("the encrypted backup is damaged or cut off") from None
+            raise BadBackup("the encrypted backup is damaged or cut off: use another backup") from None
         yield message
 
 
@@ -129,7 +129,7 @@ def _unlock(file: Joined, passphrase: str) -> _State:
     header = file.read(sodium.crypto_secretstream_xchacha20poly1305_HEADERBYTES)
     empty = file.read(_OVERHEAD_BYTES)
     if len(empty) < _OVERHEAD_BYTES:
-        raise BadBackup("the encrypted backup is cut off")
+        raise BadBackup("the encrypted backup is cut off: copy it again, or use another backup")
     state = _State()
     sodium.crypto_secretstream_xchacha20poly1305_init_pull(state, header, _key_of(passphrase, salt))
     try:

@@ -105,7 +105,10 @@ def _read_back(destination: Destination, backup: Backup, passphrase: str, writte
             for _slice in slices:
                 pass
     if read.hash.digest() != written.hash.digest():
-        raise BadBackup(f"{destination.address(backup.name)} is damaged: it differs from what was written")
+        raise BadBackup(
+            f"{destination.address(backup.name)} is damaged: it differs from what was written. Check that storage, "
+            "and take a new backup"
+        )
     return reader.bytes
 
 

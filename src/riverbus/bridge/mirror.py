@@ -232,7 +232,10 @@ class Mirror:
                     is_holder = await self.lock.take()
         except Unavailable as error:
             if isinstance(error, Refused) and not self._has_published:
-                raise ValueError(f"Riverbus refuses the key {self.lock.key.decode()}: {error}") from None
+                raise ValueError(
+                    f"Riverbus refuses the key {self.lock.key.decode()}: {error}. "
+                    "The bridge's user must be allowed to write it"
+                ) from None
             is_holder = self._is_publishing and not self.lock.is_stale
         connection = self.redis.connection
         if not is_holder or connection is None:
@@ -271,7 +274,7 @@ class Mirror:
             record = await connection.call(encode_command(b"GET", self.lock.key))
             self._clients.key_use.on_own_call(connection.node, "get")
             if self.lock.id.encode() in (record or b""):
-                raise ValueError("both addresses lead to the same server")
+                raise ValueError("both addresses lead to the same server: name Redis first, then Riverbus")
         with suppress(*Unavailable):
             for name in sorted(await bridges(connection) - {self._plan.name}):
                 if await self.lock.is_held(name):

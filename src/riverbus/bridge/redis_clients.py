@@ -117,7 +117,9 @@ class RedisServers:
         self._replicas.discard(host)
         try:
             if not all(host):
-                raise NotKnown("a server has no address")
+                raise NotKnown(
+                    "a server has no address in Redis' list of its nodes: check CLUSTER NODES or INFO replication there"
+                )
             connection = await SocketDialer(replace(self._address, hosts=(host,))).dial(lambda _: None)
             if not self._is_cluster:
                 if (await connection.call(encode_command(b"HELLO")))[b"role"] == b"master":
@@ -175,7 +177,9 @@ def cluster_nodes(text: str) -> list[Host]:
     for line in text.splitlines():
         fields = re.match(r"\S+ ([^\s@]*):(\d+)(?:@\d+)?,?([^\s,]*)\S* (\S+)", line)
         if fields is None:
-            raise NotKnown(f"CLUSTER NODES has an unknown form: {line!r}")
+            raise NotKnown(
+                f"CLUSTER NODES has an unknown form: {line!r}. Check each node's clients yourself, with CLIENT LIST"
+            )
         ip, port, hostname, flags = fields.groups()
         if "myself" not in flags:
             hosts.append((hostname or ip, int(port)))

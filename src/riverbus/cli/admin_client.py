@@ -26,6 +26,7 @@ from riverbus.cli import output
 from riverbus.cli.dev_record import DATA_DEFAULT, running_dev
 from riverbus.cli.options import TlsFiles, secret_from_environment, secret_in, with_options
 from riverbus.messages.credentials import trim_secret
+from riverbus.quoting import echoed
 from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_in
 from riverbus.runtime.config.units import Address, parse_addresses, parse_duration
@@ -106,7 +107,7 @@ class Cluster:
         with output.usage_errors("--admin: "):
             self.endpoints = parse_addresses(admin)
         if not self.endpoints:
-            output.fail("--admin: names no node", code=output.USAGE)
+            output.fail(f"--admin must name at least one node as HOST:PORT, got {echoed(admin)}", code=output.USAGE)
         token, token_file = credentials.token, credentials.token_file
         self.tls = credentials.tls_files.context()
         if token_file is not None:
@@ -180,7 +181,10 @@ class Cluster:
             try:
                 found = shaped(answer, kind)
             except msgspec.ValidationError as error:
-                problems.append(f"{endpoint} gives an answer that this release can't read: {error}")
+                problems.append(
+                    f"{endpoint} gives an answer that this release can't read: {error}. "
+                    "Use the node's release of this command"
+                )
                 break  # it may have carried the request out
             if method == "GET" and isinstance(answer, dict) and answer.get("trouble"):
                 lonely = lonely or found
@@ -292,7 +296,10 @@ def requested(
             request = httpx.Request(method, origin + path, headers=headers, content=body, extensions=extensions)
             response = stack.enter_context(closing(transport.handle_request(request)))
         except httpx.LocalProtocolError:  # its text would show the token
-            raise OSError("the token has characters that an HTTP header cannot hold") from None
+            raise OSError(
+                "the token has characters that an HTTP header cannot hold: "
+                "check it for line breaks and invisible characters"
+            ) from None
         except (httpx.RemoteProtocolError, httpx.ReadError, httpx.WriteError) as error:
             raise OSError(_why_closed(error, endpoint, tls)) from error
         except (httpx.TransportError, httpx.InvalidURL) as error:
@@ -300,7 +307,7 @@ def requested(
         try:
             yield response
         except httpx.TransportError as error:
-            raise OSError(f"{endpoint} did not finish its answer") from error
+            raise OSError(f"{endpoint} did not finish its answer: see that node's log, and try again") from error
 
 
 def _why_unanswered(error: BaseException, endpoint: Endpoint, tls: ssl.SSLContext | None) -> str:

@@ -38,7 +38,7 @@ class Naming:
 
     def __post_init__(self) -> None:
         if self.has_only_streams and self.app is None:
-            output.fail("--stream goes with --app", code=output.USAGE)
+            output.fail("--stream must come with --app", code=output.USAGE)
 
     async def ask_bus(self, bus: Bus) -> None:
         """Asks a node for the app's prefixes, by BUS.APP. Ends the command if there is no such app."""

@@ -18,6 +18,7 @@ from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, with_cluster
 from riverbus.cli.options import Json, required, secret_from_environment, secret_in
 from riverbus.messages.credentials import trim_secret
+from riverbus.quoting import echoed
 from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer
 
 T = TypeVar("T")
@@ -41,7 +42,7 @@ SecretVariable = Annotated[str | None, typer.Option(metavar="NAME", help="Instea
 def path_of(app_id: str) -> str:
     """The app's path in the admin API. Ends the command if no app can have this id."""
     if not app_id.strip(".") or "/" in app_id:
-        output.fail(f"{app_id!r} is no id of an app: see `riverbus app list`", code=output.USAGE)
+        output.fail(f"the app's id must be one that `riverbus app list` shows, got {echoed(app_id)}", code=output.USAGE)
     return f"/api/apps/{quote(app_id, errors='replace')}"
 
 
@@ -103,9 +104,9 @@ def set_(
         given["drop_old_secret"] = True
     for name in ("id", "key", "secret"):
         if name in given and given[name] is None:
-            output.fail(f"{name}: has no default, so it needs a value", code=output.USAGE)
+            output.fail(f"{name}: must have a value, because it has no default", code=output.USAGE)
     if not given:
-        output.fail("say what to change: FIELD=VALUE, --rotate or --drop-old-secret", code=output.USAGE)
+        output.fail("a change must be given: FIELD=VALUE, --rotate or --drop-old-secret", code=output.USAGE)
     unknown = f"`riverbus app show {app_id}` says whether it has changed"
     if rotate:
         unknown += ". If it has an old secret now, that is the one you know: set a new one with --secret-file"
@@ -168,7 +169,7 @@ def _given(fields: list[str] | None, secret_file: Path | None, secret_variable: 
     for number, field in enumerate(fields or (), 1):
         name, equals, value = field.partition("=")
         if not equals or not name.replace("-", "_").isidentifier():  # it is not quoted: it may be a secret
-            output.fail(f"field {number} is not FIELD=VALUE, such as name=Shop", code=output.USAGE)
+            output.fail(f"field {number} must be FIELD=VALUE, such as name=Shop", code=output.USAGE)
         given[name.replace("-", "_")] = value or None
     for name in ("secret", "old_secret"):
         if given.get(name) is not None:
@@ -195,7 +196,10 @@ def _change(cluster: Cluster, path: str, kind: type[T], given: Mapping[str, obje
     try:
         answer, problems = cluster.first_answer("POST", path, kind, given)
     except UnicodeEncodeError:
-        output.fail("a field is not UTF-8", code=output.USAGE)
+        output.fail(
+            "all fields must be UTF-8, got other bytes: check the encoding of your terminal or script",
+            code=output.USAGE,
+        )
     if answer is None:
         is_lost = any(problem.startswith("no node answers") for problem in problems)
         output.fail(*problems, *[unknown] * is_lost)

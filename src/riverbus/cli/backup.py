@@ -192,7 +192,9 @@ def save(cluster: Cluster, file: File, json: Json = False, progress: Progress = 
     from riverbus.runtime.disk.files import new_file
 
     if file == "-" and sys.stdout.isatty():
-        output.fail("a backup is no text: send standard output to a file or a program", code=output.USAGE)
+        output.fail(
+            "a backup is binary, so standard output must be a file or a pipe, got a terminal", code=output.USAGE
+        )
     clean_up_when_ended()
     os.nice(_NICENESS)
     begun_at = time.monotonic()
@@ -431,7 +433,10 @@ def _print_missing(salvaged: Salvage) -> None:
 def _check(salvaged: Salvage, missing: int) -> None:
     """Ends the command if the operator expects something else."""
     if missing != len(salvaged.missing):
-        output.fail(f"{len(salvaged.missing)} voters are missing, not {missing}: nothing was written")
+        output.fail(
+            f"{len(salvaged.missing)} voters are missing, not {missing}: nothing was written. Check the directories, "
+            "and confirm the right number"
+        )
 
 
 def _print_found(salvaged: Salvage) -> None:

@@ -87,7 +87,9 @@ def _measure(name: str, target: Target, work: Work, is_quiet: bool) -> dict[str,
     except BenchError as error:
         raise BenchError(target.explained(str(error))) from error
     except OSError as error:
-        raise BenchError(f"{name} cannot be reached: {output.reason(error)}") from error
+        raise BenchError(
+            f"{name} cannot be reached: {output.reason(error)}. Check its URL, and that it runs"
+        ) from error
 
 
 def _is_listening(host: tuple[str, int]) -> bool:
@@ -265,9 +267,9 @@ async def _connect(target: Address, number: int, protocol: asyncio.Protocol) -> 
             await login.call(encode_command(b"AUTH", (target.user or "default").encode(), target.password.encode()))
         except BusError as error:
             transport.abort()
-            raise BenchError(f"-{error.code} {error.reason}") from None
+            raise BenchError(f"the server refused a command of the benchmark: -{error.code} {error.reason}") from None
         except ConnectionLost as lost:
-            raise BenchError(f"the target closed a connection: {lost}") from None
+            raise BenchError(f"the target closed a connection: {lost}. See its log, or try less load") from None
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
     return transport
@@ -298,5 +300,8 @@ async def _until_done(run: _Run, expected_bytes: int) -> None:
         if run.answered + run.received_bytes != moved:
             moved, moved_at = run.answered + run.received_bytes, perf_counter()
         elif perf_counter() - moved_at > STALL_S:
-            raise BenchError(f"{run.answered} of {run.work.messages} publishes were answered, then nothing came")
+            raise BenchError(
+                f"{run.answered} of {run.work.messages} publishes were answered, then nothing came for {STALL_S:g} s: "
+                "see the server's log, or try less load"
+            )
         await asyncio.sleep(PACE_S)

@@ -34,6 +34,7 @@ from riverbus.client.address import Address, parse_url
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import AnyNodeDialer
 from riverbus.client.values import Unreachable
+from riverbus.quoting import echoed
 from riverbus.runtime.config.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
@@ -101,9 +102,9 @@ def bridge(
         plan = Plan(redis, parse_url(ours.url), name, patterns, keys, database or 0, quiet_s, leave_keys)
         movers = [parse_mover(each) for each in prepare or []]
         if not re.fullmatch(r"[\w.-]{1,64}", name, re.ASCII):
-            raise ValueError("a bridge's name has 1 to 64 letters, digits and _.-")
+            raise ValueError(f"--name must have 1 to 64 letters, digits or _.-, got {echoed(name)}")
         if not every_s:
-            raise ValueError("the time between two reports is above 0")
+            raise ValueError(f"--every must be more than 0, got {echoed(every)}")
     run(ours, _prepare(plan, movers) if movers else _mirror(plan, ours, theirs, every_s, json))
 
 
@@ -249,7 +250,7 @@ def parse_mover(text: str) -> Mover:
     """Parses a durable name with its channel or pattern, such as `durable:billing=orders.*`. Raises ValueError."""
     name, equals, target = text.partition("=")
     if not (equals and target and re.fullmatch(r"durable:[!-~]{1,128}", name)):  # as Redis' names: no spaces
-        raise ValueError(f"{text!r} is not durable:NAME=CHANNEL or durable:NAME=PATTERN")
+        raise ValueError(f"--prepare must be durable:NAME=CHANNEL or durable:NAME=PATTERN, got {echoed(text)}")
     return Mover(name, target)
 
 

@@ -15,6 +15,7 @@ import typer
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, with_cluster
+from riverbus.quoting import echoed
 from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode, Upgrade
 
 _COLUMNS = ("node", "wants", "shards", "leads", "link", "address", "release")
@@ -55,14 +56,17 @@ def member(
     You may repeat a command. Repeat replace only while the node runs: otherwise its new disk counts as lost, too.
     """
     if change is Change.LIST and nodes:
-        output.fail("`riverbus member list` names all nodes: it takes none", code=output.USAGE)
+        output.fail(f"`riverbus member list` must have no further arguments, got {echoed(nodes)}", code=output.USAGE)
     if learner and change is not Change.ADD:
-        output.fail("--learner goes with add: a member becomes one by `riverbus member demote 4`", code=output.USAGE)
+        output.fail(
+            f"--learner must come with add, got {change}: to make a member a learner, run `riverbus member demote 4`",
+            code=output.USAGE,
+        )
     if change is Change.LIST:
         _show(cluster.ask("GET", "/members", MembersAnswer), json)
         return
     if not nodes:
-        output.fail(f"name the nodes: riverbus member {change} 4", code=output.USAGE)
+        output.fail(f"at least one node must be given, as in: riverbus member {change} 4", code=output.USAGE)
     numbers = _node_numbers(nodes)
     given = {"nodes": numbers, "learner": learner} if change is Change.ADD else {"nodes": numbers}
     found, left = cluster.change(
@@ -152,7 +156,7 @@ def drain(
     """Let a node lead no shard, for work on its machine. It stays a member and serves clients."""
     numbers = _node_numbers([name])
     if len(numbers) != 1:
-        output.fail("drain one node after the other", code=output.USAGE)
+        output.fail(f"`riverbus drain` must be given exactly one node, got {echoed(name)}", code=output.USAGE)
     [node] = numbers
 
     def progress(found: MembersAnswer) -> str:
@@ -176,7 +180,7 @@ def transfer(
 ) -> None:
     """Choose the node that leads a shard, or with `auto` leave it to the cluster again."""
     if node.lower() != "auto" and not node.isdecimal():
-        output.fail(f"{node!r} is neither a node's number nor auto", code=output.USAGE)
+        output.fail(f"the node must be a number or auto, got {echoed(node)}", code=output.USAGE)
     wanted = None if node.lower() == "auto" else int(node)
 
     def progress(found: MembersAnswer) -> str:
@@ -213,7 +217,7 @@ def upgrade(
     finalize: use what only the new release has. All nodes must run it, and none can go back to the old one any more.
     """
     if without and step is Step.STATUS:
-        output.fail("--without goes with finalize", code=output.USAGE)
+        output.fail("--without must come with finalize, got status", code=output.USAGE)
     if step is Step.STATUS:
         _show_upgrade(cluster.ask("GET", "/upgrade", Upgrade), json)
         return
@@ -251,7 +255,7 @@ def _node_numbers(words: Sequence[str]) -> list[int]:
         if not word.isdecimal() or not word.isascii():
             is_disk = f"{node}{disk}".isdecimal() and disk
             hint = f"this is a disk of node {node}: say {node}" if is_disk else "name nodes as in: 2 3"
-            output.fail(f"{word!r} is no node's number; {hint}", code=output.USAGE)
+            output.fail(f"a node must be a number, got {echoed(word)}; {hint}", code=output.USAGE)
         found.append(int(word))
     return found
 

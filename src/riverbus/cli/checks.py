@@ -27,6 +27,7 @@ from rich.text import Text
 from riverbus.cli import output
 from riverbus.cli.options import Json, Login, with_login
 from riverbus.client.address import parse_url
+from riverbus.quoting import echoed
 
 if TYPE_CHECKING:
     from riverbus.conformance.verdicts import Result
@@ -75,7 +76,7 @@ def conformance(
     except Unreachable as error:
         output.fail(target.explained(str(error)), code=output.USAGE)
     if not counts:
-        output.fail("there is no such check", code=output.USAGE)
+        output.fail(f"--only must match the group or the name of a check, got {echoed(only)}", code=output.USAGE)
     output.errors.print("\n" * (not json) + ", ".join(f"{counts[each]} {each}" for each in Verdict if counts[each]))
     if counts[Verdict.DIFFERS] or (strict and counts[Verdict.NOT_SUPPORTED]):
         raise typer.Exit(output.FAILED)
@@ -177,7 +178,7 @@ def _loaded(target: str) -> Any:
     """The object of `package.module:Name` or `package.module:Outer.Inner`. Ends the command if there is none."""
     module, _, path = target.partition(":")
     if not module or not path:
-        output.fail(f"{target}: write it as module:Name", code=output.USAGE)
+        output.fail(f"a class or function must be given as module:Name, got {echoed(target)}", code=output.USAGE)
     try:
         found = import_module(module)
     except Exception as error:  # noqa: BLE001 - a user's module may raise anything

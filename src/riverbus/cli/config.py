@@ -54,7 +54,7 @@ def password() -> None:
     else:
         text = read_first_line(sys.stdin.buffer)
     if not text:
-        output.fail("the password is empty", code=output.USAGE)
+        output.fail("the password must not be empty", code=output.USAGE)
     if trim_secret(text) != text:
         output.complain("the password begins or ends with a blank or an invisible character, which is part of it")
     output.say(hash_slowly(text.encode(errors="surrogateescape")))

@@ -18,6 +18,7 @@ from starlette.routing import Route
 from riverbus.cli import output
 from riverbus.cli.dev_node import CHANGES, Node
 from riverbus.console import static_files
+from riverbus.quoting import echoed
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.operating import BODY_BYTES_MAX
 from riverbus.runtime.asgi import asgi_server
@@ -72,7 +73,7 @@ class ConsoleServer:
         async for part in request.stream():
             body += part
             if len(body) > BODY_BYTES_MAX:
-                return _refused(413, f"the request is longer than {BODY_BYTES_MAX} bytes")
+                return _refused(413, f"the request's body must have at most {BODY_BYTES_MAX} bytes, got more")
         for client, url, token in sorted(self._upstreams(), key=lambda each: each.url != self._last):
             said = request.headers.get("authorization") if token is None else token and f"Bearer {token}"
             try:
@@ -87,7 +88,9 @@ class ConsoleServer:
             except httpx.HTTPError:  # it may have carried the request out
                 if request.method == "GET":
                     continue
-                return _refused(503, "the node ended before it answered: this may be done, or not")
+                return _refused(
+                    503, "the node ended before it answered: check whether the request took effect before you repeat it"
+                )
             self._last = url
             kept = {name: value for name, value in answer.headers.items() if name in _PASSED_ON}
             return Response(answer.content, answer.status_code, kept)
@@ -138,7 +141,11 @@ class DevConsole(ConsoleServer):
             name = None
         node = next((node for node in self._nodes if str(node.id) == name), None)
         if node is None or change not in CHANGES:
-            return _refused(400, f'name a node, {{"node": "1"}}, and what to do with it: {", ".join(CHANGES)}')
+            return _refused(
+                400,
+                'the body must name a node of this cluster, as in {"node": "1"}, '
+                f"and the path one of {', '.join(CHANGES)}, got {echoed(name)} and {echoed(change)}",
+            )
         output.errors.print(f"node {node.id}: {change}, as somebody at the console wants it", style="dim")
         node.change(change)
         return self._state()

@@ -19,6 +19,7 @@ from riverbus.copying.keys import CHANGED
 from riverbus.copying.report import CONFLICTS, EXTRA, MISSING, Findings, Plan, Report
 from riverbus.copying.server import Stopped
 from riverbus.limits import KIB, MIB
+from riverbus.quoting import echoed
 
 SOURCE_VARIABLE = "COPY_SOURCE_URL"
 TARGET_VARIABLE = "COPY_TARGET_URL"
@@ -91,7 +92,7 @@ def _parse_databases(texts: list[str]) -> dict[int, int]:
     for text in texts:
         numbers = re.fullmatch(r"([0-9]{1,9})(?::([0-9]{1,9}))?", text)
         if numbers is None:
-            raise ValueError(f"--database must be a number, or two as in 20:3, not {text!r}")
+            raise ValueError(f"--database must be a number, or two as in 20:3, got {echoed(text)}")
         number, new_number = int(numbers[1]), int(numbers[2] or numbers[1])
         if number in databases or new_number in databases.values():
             raise ValueError(f"--database must name each side's database once, and {text} repeats one")

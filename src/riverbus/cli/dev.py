@@ -93,7 +93,10 @@ def dev(
     last = base_port + 3 * stride
     of_edges = range(last + stride, last + 5 * stride) if edges else range(0)
     if (highest := max([last + 1, *of_edges])) > 65_535:
-        output.fail(f"--base-port {base_port}: {nodes} nodes need the ports up to {highest}", code=output.USAGE)
+        output.fail(
+            f"--base-port {base_port}: {nodes} nodes need the ports up to {highest}: choose a lower one",
+            code=output.USAGE,
+        )
     configured_by = [] if config is None else ["--config", str(config)]
     more = [*configured_by] if shards is None else ["--shards", str(shards), *configured_by]
     settings = _settings(config)
@@ -108,10 +111,13 @@ def dev(
     os.environ[TOKEN_VARIABLE] = token  # for the nodes
     if http_port is not None and base_port <= http_port < last:
         output.fail(
-            f"--http-port {http_port}: the nodes use the ports from {base_port} to {last - 1}", code=output.USAGE
+            f"--http-port {http_port}: the nodes use the ports from {base_port} to {last - 1}: choose another one",
+            code=output.USAGE,
         )
     if http_port in of_edges:
-        output.fail(f"--http-port {http_port}: edges use {of_edges[0]} to {of_edges[-1]}", code=output.USAGE)
+        output.fail(
+            f"--http-port {http_port}: edges use {of_edges[0]} to {of_edges[-1]}: choose another one", code=output.USAGE
+        )
     http = Address("127.0.0.1", http_port or (HTTP_PORT if base_port == BASE_PORT else last))
     more += ["--secret-file", str(secret_file), "--http", str(http)]
     members = _plan(nodes, base_port, stride, data, more, settings.admin)

@@ -92,7 +92,7 @@ class Node:
         try:
             _, state = self.ask("/status")
             if not isinstance(state, dict) or state.get("process") != self.pid:
-                return f"another process answers at {self.admin}"
+                return f"another process answers at {self.admin}: stop it, or choose another --base-port"
             code, answer = self.ask("/readyz")
         except OSError as error:
             return output.reason(error)

@@ -42,7 +42,7 @@ def explain(
     All nodes are asked. They remember some minutes to hours: see journal.size.
     """
     if id_ is not None and missing is not None:
-        output.fail("ask about a message or about a subscriber: ID or --missing", code=output.USAGE)
+        output.fail("only one of ID and --missing must be given, got both", code=output.USAGE)
     naming = Naming(app, stream)
     naming.ask_cluster(cluster)
     path = f"/api/explain?{urlencode({'channel': shown(naming.on_bus(channel))})}"

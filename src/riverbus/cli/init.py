@@ -49,11 +49,15 @@ def init(
     if from_env and (add or renew):
         output.fail("--from-env must go without --add and --renew, which keep the settings in --dir", code=output.USAGE)
     if renew and (hosts or edge or add or listen or base_port):
-        output.fail("--renew is for all nodes, and takes only --dir, --name and --days", code=output.USAGE)
+        output.fail(
+            "--renew is for all nodes, so it must come with nothing but --dir, --name and --days", code=output.USAGE
+        )
     if not renew and not hosts and not (add and edge):
-        output.fail("name the nodes, as in: riverbus init 10.0.0.1 10.0.0.2 10.0.0.3", code=output.USAGE)
+        output.fail(
+            "the nodes' hosts must be given, as in: riverbus init 10.0.0.1 10.0.0.2 10.0.0.3", code=output.USAGE
+        )
     if learner and not (add and hosts):
-        output.fail("--learner is for further nodes, as in: riverbus init --add --learner 10.0.0.4", code=output.USAGE)
+        output.fail("--learner must come with --add, as in: riverbus init --add --learner 10.0.0.4", code=output.USAGE)
     with output.usage_errors():
         inherited = inherit(os.environ) if from_env else None
         layout = files.read_layout(directory) if add or renew else Layout()

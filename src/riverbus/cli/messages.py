@@ -33,7 +33,7 @@ from riverbus.client.values import Gap, Message, id_from, name_from_bytes
 from riverbus.limits import WEB_EVENT_LENGTH_MAX
 from riverbus.messages import MessageId
 from riverbus.messages.pusher import RESERVED_EVENTS, Event
-from riverbus.quoting import shell_word
+from riverbus.quoting import echoed, shell_word
 from riverbus.runtime.config.units import format_bytes
 
 IN_FLIGHT = 256  # messages published together; the input may be larger than memory
@@ -85,9 +85,13 @@ async def pub(
 
 def _check_event(event: str, is_stream: bool) -> None:
     if is_stream:
-        output.fail("--event is for channels: a stream has no events", code=output.USAGE)
+        output.fail("--event must be left out for a stream: only channels have events", code=output.USAGE)
     if not 0 < len(event) <= WEB_EVENT_LENGTH_MAX or event.startswith(RESERVED_EVENTS):
-        output.fail(f"--event: {event!r} is no name for an event", code=output.USAGE)
+        output.fail(
+            f"--event must have 1 to {WEB_EVENT_LENGTH_MAX} characters and not begin with "
+            f"{' or '.join(RESERVED_EVENTS)}, got {echoed(event)}",
+            code=output.USAGE,
+        )
 
 
 def _as_event(event: str, data: bytes) -> bytes:
@@ -132,11 +136,11 @@ def sub(
 ) -> None:
     """Subscribe, and print each message until Ctrl-C. If the node dies, it goes on at another one, without a gap."""
     if pattern and since is not None:
-        output.fail("a pattern is live only: --since needs channels", code=output.USAGE)
+        output.fail("--since must come without --pattern: a pattern gets only new messages", code=output.USAGE)
     naming = Naming(app, stream)
     if any(map(naming.is_stream, channels)):
         if pattern or len(channels) > 1:
-            output.fail("a stream is followed alone, without --pattern or other names", code=output.USAGE)
+            output.fail("a stream must be followed alone, without --pattern or other names", code=output.USAGE)
         work = _follow_stream(target, naming, channels[0], since, count, json)
     else:
         work = _subscribe(target, naming, channels, since, pattern, count, json)
@@ -337,7 +341,7 @@ async def erase(
     Nobody gets them from the first printed line on. Backups that were made before still have them.
     """
     if bool(ids) == everything:
-        output.fail("name the messages by their ids, or say --all", code=output.USAGE)
+        output.fail("either the ids of messages or --all must be given, and not both", code=output.USAGE)
     encoded, patience_s = [id_from(each).to_bytes() for each in ids or []], patience_of(wait)
     async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
         count = await bus.execute("BUS.ERASE", channel, *encoded)

@@ -95,7 +95,7 @@ class TlsFiles:
     def check(self) -> None:
         """Ends the command if the options don't go together."""
         if self.tls_key is not None and self.tls_cert is None:
-            output.fail("--tls-key goes with --tls-cert", code=output.USAGE)
+            output.fail("--tls-key must come with --tls-cert", code=output.USAGE)
 
     def context(self) -> ssl.SSLContext | None:
         """Returns a client's TLS context, or None if no file is given.
@@ -122,7 +122,7 @@ def secret_in(path: Path, flag: str, trim: Callable[[str], str] = trim_secret) -
     except OSError as error:
         output.fail(f"{flag} {path}: {error.strerror}", code=output.USAGE)
     if len(lines) > 1:
-        output.fail(f"{flag} {path}: has {len(lines)} lines, and should have one", code=output.USAGE)
+        output.fail(f"{flag} {path}: must have one line, got {len(lines)}", code=output.USAGE)
     return trim("".join(lines))
 
 
@@ -141,7 +141,7 @@ def secret_from_environment(*variables: str) -> tuple[str, str]:
 
 def required(secret: str, source: str) -> str:
     """Returns the secret. Ends the command if it is empty."""
-    return secret or output.fail(f"{source}: is empty, so it has no secret", code=output.USAGE)
+    return secret or output.fail(f"{source}: must hold a secret, but is empty", code=output.USAGE)
 
 
 def _parser(parse: Callable[[str], float]) -> Callable[[str], float]:
@@ -156,7 +156,7 @@ def _parser(parse: Callable[[str], float]) -> Callable[[str], float]:
         except ValueError as error:
             raise typer.BadParameter(str(error)) from None
         if not value >= 0:
-            raise typer.BadParameter(f"{text} is not 0 or more")
+            raise typer.BadParameter(f"must be 0 or more, got {text}")
         return value
 
     return amount
@@ -310,9 +310,12 @@ def parse_redis(url: str) -> tuple[Address, int | None]:
     scheme, separator, rest = base.partition("://")
     location, _, database = rest.partition("/")
     if scheme not in ("redis", "rediss") or not separator:
-        raise ValueError("the address of a Redis starts with redis:// or rediss://")
+        raise ValueError("the URL must begin with redis:// or rediss://, as in redis://HOST:6379")
     if database and not (database.isascii() and database.isdigit()):
-        raise ValueError("behind the host's / stands the number of a database; a / in a password is written %2F")
+        raise ValueError(
+            "the URL's path must be a database number, as in redis://HOST:6379/0, got other text; "
+            "write a / in a password as %2F"
+        )
     return parse_url(f"{scheme}://{location}{question}{options}", port=REDIS_PORT), int(database) if database else None
 
 
@@ -335,7 +338,9 @@ def run(target: Target, work: Coroutine[Any, Any, None], *, interrupted_code: in
         output.fail(str(error.args[0] if error.args else error))
     except Refused as error:
         if "unknown command 'BUS." in error.reason:
-            output.fail("the server at this URL is not a Riverbus node, but perhaps a Redis")
+            output.fail(
+                "the server at this URL is not a Riverbus node, but perhaps a Redis: check the URL's host and port"
+            )
         if error.code in ("NOAUTH", "WRONGPASS", "NOPERM"):
             output.fail(target.explained(f"{error.code} {error.reason}"))
         raise

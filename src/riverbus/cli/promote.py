@@ -72,7 +72,10 @@ def _check_node(known: Known, settings: Config) -> None:
 
     node = settings.node
     if "id" in node.model_fields_set and node.id != node_of(known.peer):
-        output.fail(f"{node.data} belongs to node {node_of(known.peer)}, and the configuration to node {node.id}")
+        output.fail(
+            f"{node.data} belongs to node {node_of(known.peer)}, and the configuration to node {node.id}: "
+            "use that node's own configuration"
+        )
 
 
 def _check_voters_are_down(known: Known, settings: Config) -> None:

@@ -18,6 +18,7 @@ import typer
 
 from riverbus.cli import output
 from riverbus.cli.options import as_minutes, as_seconds
+from riverbus.quoting import echoed
 from riverbus.text_files import read_text
 
 if TYPE_CHECKING:
@@ -128,13 +129,16 @@ def _numbers(text: str) -> tuple[int, ...]:
     try:
         return tuple(int(number) for number in text.split(",") if number)
     except ValueError:
-        output.fail(f"--only-faults {text}: write numbers, with commas between them", code=output.USAGE)
+        output.fail(f"--only-faults must be numbers with commas between them, got {echoed(text)}", code=output.USAGE)
 
 
 def _range(text: str) -> tuple[int, int]:
     found = re.fullmatch(r"([0-9]{1,4})(?:-([0-9]{1,4}))?", text)
     if found is None or not int(found[1]) <= int(found[2] or found[1]) <= _GATEWAYS_MAX:
-        output.fail(f"--gateways {text}: write a number up to {_GATEWAYS_MAX}, or a range as 1-4", code=output.USAGE)
+        output.fail(
+            f"--gateways must be a number up to {_GATEWAYS_MAX}, or a range such as 1-4, got {echoed(text)}",
+            code=output.USAGE,
+        )
     return int(found[1]), int(found[2] or found[1])
 
 

@@ -43,9 +43,9 @@ def token(
     from riverbus.runtime.config.apps import BUILT_IN
 
     if secret_file and (config or app):
-        output.fail("--secret-file goes with neither --config nor --app", code=output.USAGE)
+        output.fail("--secret-file must come without --config and --app", code=output.USAGE)
     if cluster.is_remote and app is None:
-        output.fail("--admin needs --app: for which app shall the node sign?", code=output.USAGE)
+        output.fail("--admin must come with --app, which names the app to sign for", code=output.USAGE)
     with output.usage_errors("--info: "):
         about = None if info is None else msgspec.json.decode(info, type=msgspec.Raw)
     rights = Rights(tuple(read or ()), tuple(write or ()), tuple(subscribe or ()), tuple(stop or ()))
@@ -61,7 +61,11 @@ def token(
         stated = secret_of(_SECRET_VARIABLE, os.environ)
         secret = trim_secret(stated) if stated or _SECRET_VARIABLE in os.environ else BUILT_IN.secret
     if secret != BUILT_IN.secret and len(secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
-        output.fail(f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes or more", code=output.USAGE)
+        output.fail(
+            f"the secret must have at least {limits.TOKEN_SECRET_BYTES_MIN} bytes to sign tokens, "
+            f"got {len(secret.encode())}",
+            code=output.USAGE,
+        )
     with output.usage_errors():
         output.say(issue(secret, rights, user, about, time.time(), ttl))
 

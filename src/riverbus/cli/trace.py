@@ -74,7 +74,9 @@ def trace(
     ui.perfetto.dev and speedscope open the file. Ctrl-C ends the recording early.
     """
     if not 0 < seconds <= limits.TRACE_S_MAX:
-        output.fail(f"--seconds: more than 0, and up to {limits.TRACE_S_MAX:.0f}", code=output.USAGE)
+        output.fail(
+            f"--seconds must be more than 0 and at most {limits.TRACE_S_MAX:.0f}, got {seconds:g}", code=output.USAGE
+        )
     given = {"name": secrets.token_hex(8)}
     begun = cluster.ask("POST", PATH, ByNode[Begun], {**given, "seconds": seconds})
     try:
@@ -91,7 +93,7 @@ def trace(
     for node, reason in begun["silent"].items():
         output.errors.print(f"node {node} is not in the trace: {reason}")
     if not traces:
-        output.fail("no node has handed out its records")
+        output.fail("no node returned a trace: check them with `riverbus status`, and try again")
     align(traces)
     count = write(file, traces)
     output.say(f"{file}: {count} events of {len(traces)} nodes, for ui.perfetto.dev", "")

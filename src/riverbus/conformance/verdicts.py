@@ -45,7 +45,7 @@ class Unreachable(Exception):
 
 def same(seen: object, wanted: object) -> None:
     if seen != wanted:
-        raise Differs(f"{shown(seen)}, and not {shown(wanted)}")
+        raise Differs(f"the server must answer {shown(wanted)}, got {shown(seen)}")
 
 
 def holds(condition: bool, seen: object) -> None:

@@ -23,6 +23,7 @@ from riverbus.core.sessions.clients import listeners_of
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.scanning import Scanner
 from riverbus.limits import CHANNELS_FOUND_MAX, DATABASES
+from riverbus.quoting import echoed
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
@@ -54,14 +55,14 @@ def number_of(given: Given, name: str, default: int, most: int) -> int:
     """Reads the parameter `name` as a whole number, capped at `most`. Raises ValueError if it is no number."""
     text = given.get(name, str(default))
     if not text.isdecimal():
-        raise ValueError(f"{name} is a number, and not {text[:50]!r}")
+        raise ValueError(f"{name} must be a whole number, got {echoed(text)}")
     return min(int(text), most)
 
 
 def database_of(given: Given) -> int:
     """Reads the parameter `database`, which is 0 by default. Raises ValueError if there is no such database."""
     if (database := number_of(given, "database", 0, DATABASES)) == DATABASES:
-        raise ValueError(f"database is a number below {DATABASES}")
+        raise ValueError(f"database must be below {DATABASES}, got {echoed(given['database'])}")
     return database
 
 
@@ -147,7 +148,7 @@ def _matcher(given: Given) -> Callable[[bytes], bool] | None:
 def _order_of(given: Given) -> str:
     order = given.get("order", "latest")
     if order not in _RANKS:
-        raise ValueError(f"order is {', '.join(_RANKS)}, and not {order[:50]!r}")
+        raise ValueError(f"order must be one of {', '.join(_RANKS)}, got {echoed(order)}")
     return order
 
 

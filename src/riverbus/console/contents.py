@@ -86,7 +86,7 @@ def read(registry: Registry, given: Given) -> Task[object]:
 def _name_of(given: Given) -> bytes:
     """Reads the parameter `key` as a name. Raises ValueError if it is missing or invalid."""
     if "key" not in given:
-        raise ValueError("name the key, as in key=user:7")
+        raise ValueError("key must be given, as in key=user:7")
     try:
         return checked_channel(name_of_text(given["key"]))
     except CommandError as error:

@@ -28,6 +28,7 @@ from riverbus.limits import (
     TEXT_WHOLE_BYTES,
 )
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Kind, Message, MessageId
+from riverbus.quoting import echoed
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
@@ -90,7 +91,7 @@ def id_of(text: str) -> MessageId:
     """Parses a message's id: `ms-seq`, or `ms` for the first id of this millisecond. Raises ValueError."""
     ms, _, seq = text.partition("-")
     if not ms.isdecimal() or not (seq or "0").isdecimal() or max(int(ms), int(seq or "0")) > SEQ_MAX:
-        raise ValueError(f"an id is like 1700000000000-0, and not like {text[:50]!r}")
+        raise ValueError(f"an id must be like 1700000000000-0, got {echoed(text)}")
     return MessageId(int(ms), int(seq or "0"))
 
 

@@ -28,6 +28,7 @@ from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey, Key, StreamKe
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.scanning import Selection, position_after
 from riverbus.limits import BYTES_PER_US, CHANNEL_BYTES_MAX, KEY_PAGE_BYTES, KEY_SEARCH_US, STORED_PREFIX_BYTES
+from riverbus.quoting import echoed
 from riverbus.wire.redis.parsing import CommandError, checked_pattern
 
 if TYPE_CHECKING:
@@ -160,7 +161,7 @@ def _pattern_of(given: Given) -> bytes:
 
 def _type_of(given: Given) -> str:
     if (wanted := given.get("type", "")) and wanted not in TYPES:
-        raise ValueError(f"type is one of {', '.join(TYPES)}, and not {wanted[:50]!r}")
+        raise ValueError(f"type must be one of {', '.join(TYPES)}, got {echoed(wanted)}")
     return wanted
 
 
@@ -169,4 +170,4 @@ def _cursor_of(given: Given, shards: int) -> _Cursor:
         cursor = _Cursor(int(found[1]), int(found[2]), bytes.fromhex(found[3]))
         if cursor.shard <= shards and cursor.partition < PARTITIONS and len(cursor.name) <= _CURSOR_NAME_BYTES_MAX:
             return cursor
-    raise ValueError("cursor is the `next` of an earlier page of keys")
+    raise ValueError(f"cursor must be the `next` of an earlier page of keys, got {echoed(given.get('cursor'))}")

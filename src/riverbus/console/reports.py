@@ -74,7 +74,7 @@ def _group_of(given: Given) -> tuple[bytes, bytes]:
 def claim_of(given: Given) -> XClaim:
     """Gives the pending entry `id` to the `consumer`. Raises ValueError."""
     if not all(given.get(name) for name in ("stream", "group", "consumer", "id")):
-        raise ValueError("name the stream, the group, the id of a pending entry, and the consumer that gets it")
+        raise ValueError("stream, group, id (of a pending entry) and consumer (who gets it) must all be given")
     return XClaim(*_group_of(given), name_of_text(given["consumer"]), 0, (id_of(given["id"]),), just_id=True)
 
 

@@ -83,7 +83,7 @@ class Server:
         try:
             await self._connected()
         except _TEMPORARY as error:
-            raise Stopped(f"{self} is out of reach: {error}") from None
+            raise Stopped(f"{self} is out of reach: {error}. Check its URL, and that it runs") from None
         [probe] = await self.ask([(b"HPTTL", self.client_name.encode(), b"FIELDS", b"1", b"field")])
         self.has_field_deadlines = "unknown command" not in str(probe) and self.version >= (7, 2)
 
@@ -151,7 +151,9 @@ class Server:
                 return await self.ask_once(commands)
             except Interrupted as error:
                 if monotonic() > gives_up_at:
-                    raise Stopped(f"{self} has not answered for {COPY_RETRY_S:.0f} s: {error}") from None
+                    raise Stopped(
+                        f"{self} has not answered for {COPY_RETRY_S:.0f} s: {error}. Run the copy again when it is back"
+                    ) from None
             await backoff.wait()
 
     async def call(self, *command: bytes) -> Any:

@@ -98,7 +98,7 @@ async def _measure_stream(holder: Server, key: Key, target: Server, cost: Cost) 
     is_crowded = any(len(group.consumers) > CONSUMERS_PER_GROUP_MAX for group in groups)
     if target.is_riverbus and (is_crowded or len(groups) > GROUPS_PER_STREAM_MAX):
         limits = f"{GROUPS_PER_STREAM_MAX:,} groups with {CONSUMERS_PER_GROUP_MAX:,} consumers each"
-        raise NotCopied(f"has more than Riverbus' limit of {limits}")
+        raise NotCopied(f"has more than Riverbus' limit of {limits}: delete some at the source")
     memory = cost.key + len(key.name)
     memory += sum(_GROUP_COST + len(each.consumers) * _CONSUMER_COST + each.pending * _PENDING_COST for each in groups)
     size = key.length * cost.element

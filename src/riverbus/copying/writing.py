@@ -107,7 +107,9 @@ async def write_large(source: Server, key: Key, target: Server, replaces: bool) 
             with suppress(Interrupted):
                 await target.ask_once([(b"UNLINK", staging)])
             raise
-    raise NotCopied(f"was interrupted {COPY_ATTEMPTS_MAX} times")
+    raise NotCopied(
+        f"was interrupted {COPY_ATTEMPTS_MAX} times: check the connection to the target, and run the copy again"
+    )
 
 
 async def _stage(source: Server, key: Key, target: Server, staging: bytes) -> None:

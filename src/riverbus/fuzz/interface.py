@@ -86,7 +86,7 @@ def read_interface(interface: Any, more: Mapping[str, Hint]) -> Interface:
     """`interface` may be generic with its arguments given, as Store[int]. Raises Unusable."""
     origin = typing.get_origin(interface) or interface
     if not isinstance(origin, type):
-        raise Unusable(f"{interface!r} is not a class")
+        raise Unusable(f"the interface must be a class, got {interface!r}")
     variables = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(interface), strict=False))
     members: dict[str, Member] = {}
     invariants: dict[str, Callable[[Any], Any]] = {}
@@ -118,7 +118,9 @@ def read_interface(interface: Any, more: Mapping[str, Hint]) -> Interface:
         _check(origin.__name__, member)
     kept = {key: member for key, member in members.items() if not member.hint.skip}
     if not kept:
-        raise Unusable(f"{origin.__name__} has no public member to call")
+        raise Unusable(
+            f"{origin.__name__} has no public member to call: give an interface with a public method or property"
+        )
     return Interface(origin.__name__, kept, constructor, constructor_hint, tuple(invariants.values()))
 
 
@@ -126,7 +128,7 @@ def _check(interface: str, member: Member) -> None:
     names = {parameter.name for parameter in member.parameters}
     for name in member.hint.arguments:
         if name not in names:
-            raise Unusable(f"{interface}.{member.name} has no parameter {name!r}")
+            raise Unusable(f"{interface}.{member.name} has no parameter {name!r}: correct the name in its hint")
 
 
 def _members(name: str, value: Any, variables: Mapping[Any, object]) -> Iterator[tuple[str, Member]]:
@@ -160,7 +162,9 @@ def parameters_of(function: Any, variables: Mapping[Any, object], skip_self: boo
     try:
         given = list(inspect.signature(function).parameters.values())[int(skip_self) :]
     except (TypeError, ValueError) as error:
-        raise Unusable(f"the parameters of {name} cannot be read: {error}") from error
+        raise Unusable(
+            f"the parameters of {name} cannot be read: {error}. Wrap it in a Python function with type hints"
+        ) from error
     return tuple(
         Parameter(
             each.name,
@@ -197,7 +201,9 @@ def _hints_of(subject: Any, name: str) -> dict[str, Any]:
     try:
         return typing.get_type_hints(subject, include_extras=True)
     except (NameError, TypeError) as error:
-        raise Unusable(f"the type hints of {name} cannot be resolved: {error}") from error
+        raise Unusable(
+            f"the type hints of {name} cannot be resolved: {error}. Their names must exist in its module at run time"
+        ) from error
 
 
 def substituted(hint: Any, variables: Mapping[Any, object]) -> object:
@@ -238,7 +244,9 @@ class Contract:
         for name, parameters in ((self.reference_name, reference), (self.test_name, test)):
             for each in parameters:
                 if each.name not in common and not each.has_default:
-                    raise Unusable(f"{name} needs the argument {each.name!r}, which the other one does not take")
+                    raise Unusable(
+                        f"{name} needs the argument {each.name!r}, which the other one does not take: give it a default"
+                    )
         return tuple(each for each in reference if each.name in common)
 
 

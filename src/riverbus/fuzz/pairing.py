@@ -49,7 +49,7 @@ class Both:
     def __getattr__(self, name: str) -> Any:
         members = object.__getattribute__(self, "_members")
         if name not in members:
-            raise AttributeError(f"the interface has no {name!r}")
+            raise AttributeError(f"the interface has no {name!r}: use only its public members")
         member = members[name]
         if member.action == "get":
             return _perform(self, Call(name, "get"))

@@ -221,7 +221,7 @@ class Session:
         def change(leaf: object) -> object:
             if isinstance(leaf, Earlier):
                 paired = self.results.get(leaf.call)
-                assert paired is not None, "a call whose result is needed raised"
+                assert paired is not None, "a bug in Riverbus: the fuzzer needs the result of a call that raised"
                 return part_of(paired.of(side), leaf.path)
             if isinstance(leaf, Paired):
                 return leaf.of(side)

@@ -147,7 +147,7 @@ class LocalMember:
     def membership(self) -> Membership:
         """The membership that the node knows when its engine starts."""
         membership = self._identity.membership
-        assert membership is not None, "it belongs to a cluster"
+        assert membership is not None, "a bug in Riverbus: a node of a founded cluster has no membership"
         if membership.version:
             return membership
         return founded(self._identity.incarnations, {node: str(each) for node, each in self._config.members.items()})

@@ -353,7 +353,13 @@ class Node(OperatedNode):
         """Read certificates and configuration again. Raises ConfigError: the old settings then go on."""
         self.certificates.poll(True)
         if self._reread is None or self.engine is None or self.clients is None:
-            raise ConfigError(["this node is still starting" if self._reread else "there is nothing to read it from"])
+            raise ConfigError(
+                [
+                    "this node is still starting: try again when it is ready"
+                    if self._reread
+                    else "this node has no configuration to read again: restart it to change its settings"
+                ]
+            )
         try:
             new = completed(self._reread(), self.config.node.data)
             config = merged(self.config, new, self._shards)

@@ -94,7 +94,7 @@ class OperatedNode(Driver, Service):
     async def backup(self) -> AsyncGenerator[bytes, None]:
         """The content of a backup file. Raises BusError if this node can't know now what was acknowledged."""
         if self.engine is None or self.links is None or self._snapshot_store is None:
-            raise NotAccepted("this node is starting")
+            raise NotAccepted("this node is starting: try again when it is ready")
         engine = self.serving_engine()
         backup = OnlineBackup(
             self.turn, self.take, engine, self._snapshot_store, self.links.identity.cluster_id, guards_of(self.config)

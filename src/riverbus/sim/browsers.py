@@ -255,7 +255,7 @@ class PusherJs:
             self._lose(0.0 if 4200 <= self._code < 4300 else 1.0)
 
     def on_code(self, code: int) -> None:
-        assert code >= 4100, f"a web client got a close code that forbids reconnecting: {code}"
+        assert code >= 4100, f"a bug in Riverbus: a web client got a close code that forbids reconnecting: {code}"
         self._code = code
 
     def _lose(self, away_s: float) -> None:

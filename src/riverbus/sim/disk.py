@@ -40,7 +40,9 @@ class SimIdentity:
         return bool(self.record)
 
     def found(self, others: list[SimIdentity]) -> None:
-        assert not any(each.is_founded for each in (self, *others)), "a cluster is founded once"
+        assert not any(each.is_founded for each in (self, *others)), (
+            "a bug in Riverbus' simulator: the cluster is founded a second time"
+        )
         self.record = {each.node: each.incarnation for each in (self, *others)}
 
 

@@ -25,7 +25,9 @@ class DraftChecker:
     def on_effects(self, node: int, machine: StateMachine, applied: AppliedEntry) -> None:
         """Compares the keys that an entry's scripts have written with those of the first replica that applied it."""
         effects = applied.results[0].ops[0]
-        assert isinstance(effects, Transaction), "the effects are the first operation of their entry"
+        assert isinstance(effects, Transaction), (
+            "a bug in Riverbus: a script's effects are not the first operation of their entry"
+        )
         for name in dict.fromkeys(name for command in effects.commands for name in touched_by(command)):
             found = _facts_of(machine.keyspace, name)
             first = self._first.setdefault((machine.running_hash, name), found)

@@ -268,7 +268,9 @@ class LinkEnd:
     # --- the core's side ----------------------------------------------------------------------------------------------
 
     def send(self, frame: bytes) -> None:
-        assert len(frame) <= limits.FEED_FRAME_BYTES_MAX, f"a frame of {len(frame)} bytes"
+        assert len(frame) <= limits.FEED_FRAME_BYTES_MAX, (
+            f"a bug in Riverbus: a feed's frame of {len(frame)} bytes is above the limit"
+        )
         if self.is_open:
             self._flying_bytes += len(frame)
             self._put(frame)

@@ -78,7 +78,7 @@ class Watcher(AtGateway, Subscribing):
     def on_reply(self, reply: object) -> None:
         if self.is_unreadable(reply):
             return
-        assert isinstance(reply, list), f"a subscriber got {reply!r}"
+        assert isinstance(reply, list), f"a bug in Riverbus: a subscriber got {reply!r}"
         kind, *_, name, body = reply
         if name == COUNTED:
             self.is_confirmed = True

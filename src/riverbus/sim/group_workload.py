@@ -86,7 +86,7 @@ class GroupClient(Asking):
                 return self._record("ok", _entries_of(entries), 0)
             case b"XCLAIM", list(entries):
                 return self._record("ok", _entries_of(entries), 0)
-        raise AssertionError(f"a member was answered with {reply!r}")
+        raise AssertionError(f"a bug in Riverbus: a group's consumer was answered with {reply!r}")
 
     def _record(self, result: Result, entries: Entries, counted: int) -> GroupEvent:
         event, self._event = self._event, None
@@ -103,7 +103,7 @@ def _entries_of(reply: list[list[bytes | list[bytes]]]) -> Entries:
     found = []
     for id_, fields in reply:
         assert isinstance(id_, bytes)
-        assert isinstance(fields, list), f"nothing is deleted, and {id_!r} is gone"
+        assert isinstance(fields, list), f"a bug in Riverbus: entry {id_!r} is gone, though nothing was deleted"
         found.append((parse_id(id_), value_of(fields[1])))
     return tuple(found)
 

@@ -89,7 +89,7 @@ class EventListener(PusherJs):
             case "client-hello":
                 self.web_clients.checker.hooks.on_heard(self.app.id, data)
             case "pusher:subscription_error":
-                raise AssertionError(f"a web client was refused: {data}")
+                raise AssertionError(f"a bug in Riverbus: a web client was refused: {data}")
 
     def _join(self, socket: WebSocketClient, channel: str) -> None:
         more: dict[str, Any] = {"since": self._last.get(channel, "now"), "was": self.sockets[:-1][-8:]}

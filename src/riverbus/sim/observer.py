@@ -110,7 +110,9 @@ class Reference:
         machine = self.machines[shard]
         if index <= machine.applied_index:
             return None
-        assert index == machine.applied_index + 1, f"no node has applied entry {index - 1} of shard {shard}"
+        assert index == machine.applied_index + 1, (
+            f"a bug in Riverbus: no node has applied entry {index - 1} of shard {shard}"
+        )
         _, kind, data = log.entry(shard, index)
         before = machine.catalog.unwritten_bytes
         applied = machine.apply(index, data if kind == ENTRY_NORMAL else b"")

@@ -102,10 +102,10 @@ class Operator:
         def careful(membership: Membership) -> Membership:
             edited = edit(membership)
             if not _is_outlived(edited.voters, self._world.casualties):
-                raise Refusal("too many of these voters have lost their disks")
+                raise Refusal("the simulator skips this change: too many of these voters have lost their disks")
             wrong_clocks = {node.id for node in self._nodes if node.wall_offset_ms}
             if not _is_outlived([member.peer for member in edited.members], wrong_clocks):
-                raise Refusal("too many of these members have a wrong clock")
+                raise Refusal("the simulator skips this change: too many of these members have a wrong clock")
             return edited
 
         for node in self._nodes:

@@ -120,7 +120,7 @@ class SimSnapshots:
     def read(self, shard: int, index: int) -> Iterator[bytes]:
         slices = self._node.disk.snapshots.get((shard, index))
         if slices is None:
-            raise FileNotFoundError(f"snapshot {index} of shard {shard}")
+            raise FileNotFoundError(f"snapshot {index} of shard {shard} is not on the simulated disk")
         return iter(list(slices))
 
     def delete(self, shard: int, index: int) -> None:

@@ -171,7 +171,7 @@ class Asking(Reconnecting):
     def on_idle(self) -> None: ...
 
     def on_reply(self, reply: object) -> None:
-        assert self.awaited, f"a reply that nobody asked for: {reply!r}"
+        assert self.awaited, f"a bug in Riverbus: a client got a reply that it did not ask for: {reply!r}"
         self.check_reply(reply, self._sent_at.popleft(), self._blocks_s, not_before=self._asked_at)
         self.awaited.popleft()(reply)
 

@@ -58,7 +58,7 @@ def _commands_of(block: str) -> list[str]:
     """Returns a block's lines of commands and comments, without its old outcome. Raises ScenarioError."""
     lines = block.splitlines()
     if _END not in lines:
-        raise ScenarioError(f"{_END} is missing after {lines[-1]!r}")
+        raise ScenarioError(f"a block's commands must end with a line {_END}, got none after {lines[-1]!r}")
     return lines[: lines.index(_END)]
 
 
@@ -80,7 +80,7 @@ class Story:
     @property
     def world(self) -> World:
         if self._world is None:
-            raise ScenarioError("a scenario begins with `cluster`")
+            raise ScenarioError("a scenario must begin with the command `cluster`")
         return self._world
 
     def carry_out(self, text: str) -> list[str]:
@@ -134,7 +134,9 @@ class Story:
             case [_, _, *_]:
                 return self._act(words)
             case _:
-                raise ScenarioError(f"what does {text!r} mean?")
+                raise ScenarioError(
+                    f"a scenario's command must be one of those in docs/develop/testing.md, got {text!r}"
+                )
         return []
 
     def end(self) -> None:
@@ -209,7 +211,7 @@ class Story:
             case "well":
                 pass
             case other:
-                raise ScenarioError(f"a disk cannot be {other!r}")
+                raise ScenarioError(f"a disk's state must be full, stuck, failing, slow or well, got {other!r}")
         self.world.clock.run_for(0.2)  # a tick: the node checks its disk
 
     # --- what is seen -----------------------------------------------------------------------------------------------
@@ -261,7 +263,7 @@ class Story:
             return self._connect(actor, words[0], self._node(words[1][1:]))
         connection = actor.connection
         if connection is None:
-            raise ScenarioError(f"{words[0]} is not connected")
+            raise ScenarioError(f"{words[0]} is not connected: the scenario must connect this client first")
         match verb:
             case "hangs up":
                 connection.hang_up()
@@ -275,7 +277,9 @@ class Story:
                 connection.read_again()
                 self.world.clock.run_for(0.3)
             case _:
-                raise ScenarioError(f"what does {' '.join(words)!r} mean?")
+                raise ScenarioError(
+                    f"a scenario's command must be one of those in docs/develop/testing.md, got {' '.join(words)!r}"
+                )
         self.world.clock.run_for(0.01)
         return []
 

@@ -117,7 +117,7 @@ class LoggedStream:
     def _write(self, op: Any, outcome: Any, appended: list[tuple[MessageId, bytes]]) -> None:
         written = written_of(outcome) if type(op) is commands.StreamWrite else None
         if written is not None and written.verdict is StreamVerdict.CREATED:
-            assert self.incarnation is None, f"{self.name} was created twice"
+            assert self.incarnation is None, f"a bug in Riverbus: {self.name} was created twice"
         if self.incarnation is None and (appended or written is not None):
             self.incarnations.append(Incarnation(len(self.incarnations)))
         if (incarnation := self.incarnation) is not None:

@@ -81,7 +81,9 @@ class Exchange(SimSocket):
             if fields.get(b"event") == b" data":
                 self._values = msgspec.json.decode(fields[b"data"])
             elif b"event" in fields and self.is_open:
-                assert fields[b"event"] == b" control", f"a reader got {event!r}"
+                assert fields[b"event"] == b" control", (
+                    f"a bug in Riverbus: a stream's reader got the unknown event {event!r}"
+                )
                 control, values, self._values = msgspec.json.decode(fields[b"data"]), self._values, []
                 offset = control["streamNextOffset"]
                 self._on_response(_page(values, offset, "upToDate" in control, "streamClosed" in control))
@@ -89,7 +91,7 @@ class Exchange(SimSocket):
     # --- the server's side --------------------------------------------------------------------------------------------
 
     def on_sent(self, data: bytes) -> None:
-        raise AssertionError("a request crosses as an object")
+        raise AssertionError("a bug in Riverbus' simulator: a stream request was sent as bytes, not as an object")
 
     def _change(self, command: Change) -> None:
         writes = Writes[None](self.node.input().registry, self._on_written)

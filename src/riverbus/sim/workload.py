@@ -160,7 +160,7 @@ class Publisher(Reconnecting):
                 if self.world.swarm.retries:
                     self._again.append((channel, value))
             case _:
-                raise AssertionError(f"a publish was answered with {reply!r}")
+                raise AssertionError(f"a bug in Riverbus: a publish was answered with {reply!r}")
         # A publish that is held back for lack of room is answered in its turn. Some publishes of a connection are
         # always in time.
         self.check_reply(reply, invoked, is_forwarded=self.is_forwarded, not_before=self._answered_at)
@@ -200,7 +200,7 @@ class Listener(Subscribing):
     def on_reply(self, reply: object) -> None:
         if self.is_unreadable(reply):
             return
-        assert isinstance(reply, list), f"a subscriber got {reply!r}"
+        assert isinstance(reply, list), f"a bug in Riverbus: a subscriber got {reply!r}"
         if not reply[0].endswith(b"message"):
             return
         *_, channel, payload = reply
@@ -247,7 +247,7 @@ class Follower(Listener):
         self.must_stay = True
         if not isinstance(reply, list):
             if isinstance(reply, Exception) and not self.is_unreadable(reply):
-                raise AssertionError(f"a subscriber got {reply!r}")
+                raise AssertionError(f"a bug in Riverbus: a subscriber got {reply!r}")
             return
         if reply[0] == b"bus.message":
             _, _, id_, payload = reply
@@ -291,7 +291,7 @@ class DurableSubscriber(Listener):
 
     def on_reply(self, reply: object) -> None:
         if not isinstance(reply, list):
-            assert reply == b"OK", f"a subscriber got {reply!r}"
+            assert reply == b"OK", f"a bug in Riverbus: a subscriber got {reply!r}"
         elif reply[0].endswith(b"message"):
             self.received += 1
             super().on_reply(reply)

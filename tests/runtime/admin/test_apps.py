@@ -237,16 +237,16 @@ async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp
     wrong = (
         ({"secret": "too-short-pw"}, "secret: must have 16"),
         ({"old_secret": "too-short-pw"}, "old_secret: must have 16"),
-        ({"secret": [SECRET]}, "secret: Input"),
+        ({"secret": [SECRET]}, "secret: must be a string, got list"),
         ({"webhooks": HOOK.replace("http:", "ftp:")}, "webhooks.0.url"),
         ({"webhooks": [{"url": HOOK, "batch": 0}]}, "webhooks.0.batch"),
         ({"webhooks": "http://***@127.0.0.1:9/other"}, "in full"),
         ({"webhooks": "[" * 50_000}, "too deeply|webhooks: .*Expecting value"),  # Python 3.14 reaches the end
         ({"origins": ["https://" + "a" * 100] * 100}, "8192 bytes"),
-        ({"connections": 10**30}, "too large"),
+        ({"connections": 10**30}, "must fit in 64 bits"),
         ({"prefix": ""}, "id and a colon"),
-        ({"stream_prefix": "8:"}, "begins with its prefix"),
-        ({"key": "other"}, "keeps its id and its key"),
+        ({"stream_prefix": "8:"}, "must begin with '7:' for an added app, got '8:'"),
+        ({"key": "other"}, "key: must stay as it is"),
         ({"rotate": "yes"}, "true or false"),
         ({"colour": "red"}, "there is no field"),
     )
@@ -286,9 +286,9 @@ async def test_the_commands_take_a_secret_from_input_or_a_variable(tmp_path) -> 
         await site.command("app", "remove", made["id"])
         assert await site.command("app", "list") == "7\tShop\tshop-key\tcommand\tyes\t0\n"
         assert SECRET not in await site.command("app", "set", "7", SECRET, code=2)
-        assert "has no secret" in await site.command("app", "add", "--secret-variable", "UNSET", code=2)
-        assert "needs a value" in await site.command("app", "set", "7", "secret=", code=2)
-        assert "members: Input should be" in await site.command("app", "set", "7", "members=many", code=1)
+        assert "must hold a secret" in await site.command("app", "add", "--secret-variable", "UNSET", code=2)
+        assert "must have a value" in await site.command("app", "set", "7", "secret=", code=2)
+        assert "members: must be a whole number" in await site.command("app", "set", "7", "members=many", code=1)
 
 
 async def test_a_node_that_is_behind_catches_up_before_it_refuses_an_app(tmp_path, monkeypatch) -> None:

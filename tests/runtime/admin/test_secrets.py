@@ -167,11 +167,11 @@ async def test_an_operator_gives_a_pending_entry_to_another_consumer_in_any_data
         claim = {**group, "id": "5-0", "consumer": "two"}
         for wrong, status, said in (
             ({"id": "6-0"}, 409, "is not pending"),
-            ({"id": "x"}, 400, "an id is like"),
+            ({"id": "x"}, 400, "an id must be like"),
             ({"database": "0"}, 400, "No such key"),
-            ({"database": "99"}, 400, "database is a number below"),
+            ({"database": "99"}, 400, "database must be below 16, got '99'"),
             ({"consumer": "x" * 60_000}, 400, "the limit is"),
-            ({"consumer": ""}, 400, "the consumer that gets it"),
+            ({"consumer": ""}, 400, "consumer (who gets it) must all be given"),
         ):
             answer = await client.post("/api/claim", json=claim | wrong)
             assert (answer.status_code, said in answer.text) == (status, True), answer.text

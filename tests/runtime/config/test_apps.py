@@ -81,7 +81,7 @@ def test_a_connection_s_channels_and_a_member_s_size_have_settings_with_bounds()
     for wrong, problem in (
         ({"channels_per_connection": 4097}, "channels_per_connection"),
         ({"member_bytes": "17KiB"}, "member_bytes"),
-        ({"member_bytes": "3KiB", "members": 10_000}, "members times member_bytes may be 20 MiB"),
+        ({"member_bytes": "3KiB", "members": 10_000}, "members times member_bytes must be at most 20 MiB"),
     ):
         with pytest.raises(ConfigError, match=problem):
             configured({**ONE, **wrong})

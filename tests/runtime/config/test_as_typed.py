@@ -53,7 +53,7 @@ def test_an_encoding_is_not_guessed_beyond_the_locale(tmp_path, monkeypatch):
 
 def test_a_file_beyond_the_limit_is_refused(monkeypatch):
     monkeypatch.setattr(text_files, "FILE_BYTES_MAX", 10)
-    with pytest.raises(OSError, match="a text file may have up to"):
+    with pytest.raises(OSError, match="a text file must have at most"):
         text_files.read_text(__file__)
 
 

@@ -81,7 +81,7 @@ def test_a_channel_rule_says_durability_window_and_payload(tmp_path: Path) -> No
     assert (rule.durability, rule.window_ms, rule.payload) == ("none", 600_000, 65_536)
     file.write_text('[[channel]]\nmatch = "a"\ndurability = "memory"\n')
     assert load(file, environ={}).channel[0].durability == "memory"
-    for value, why in (("often", "choose quorum, memory or none"),):
+    for value, why in (("often", "must be quorum, memory or none, got 'often'"),):
         file.write_text(f'[[channel]]\nmatch = "a"\ndurability = "{value}"\n')
         with pytest.raises(ConfigError, match=f"channel.0.durability: {why}"):
             load(file, environ={})
@@ -141,7 +141,10 @@ def test_tables_are_printed_with_all_their_keys_and_those_that_may_be_left_out_w
             ["FILE channel.0.histori: unknown key; did you mean 'channel.0.history'?"],
         ),
         ("[[user]]\nname = 'x'", ["FILE user.0: give a password, or the rule nopass if the user needs none"]),
-        ("[[user]]\npassword = 'sha256:12'", ["FILE user.0: sha256: needs 64 hex digits"]),
+        (
+            "[[user]]\npassword = 'sha256:12'",
+            ["FILE user.0: sha256: must be followed by 64 hex digits, got 2 characters"],
+        ),
         (
             "[history]\nage = 300",
             ["FILE history.age: 300 is not a duration: write a number and ms, s, m, h or d, such as 10m"],
@@ -152,19 +155,19 @@ def test_tables_are_printed_with_all_their_keys_and_those_that_may_be_left_out_w
             "[[app]]\nid = '1'\nkey = 'k'\nsecret = 's'\nwebhooks = 5",
             ["FILE app.0.webhooks: write [[app.webhooks]]"],
         ),
-        ("[node]\njoin = 5", ["FILE node.join: input should be a valid tuple"]),
-        ('[resp]\nlisten = "6380"', ["FILE resp.listen: '6380' is not HOST:PORT"]),
+        ("[node]\njoin = 5", ["FILE node.join: must be a list, got int"]),
+        ('[resp]\nlisten = "6380"', ["FILE resp.listen: must be HOST:PORT, got '6380'"]),
         ("[node", ["FILE is not TOML: Expected ']' at the end of a table declaration (at end of document)"]),
         (
             '[node]\nid = 3\ncluster = "1=127.0.0.1:1,2=127.0.0.1:2"',
-            ["node.cluster: node 3 is missing, which is this node by node.id; or set node.join"],
+            ["node.cluster: must include this node (3) unless node.join is set, got nodes [1, 2]"],
         ),
         (
             '[node]\ncluster = "1=127.0.0.1:7,2=127.0.0.1:8,3=127.0.0.1:7"',
-            ["node.cluster: nodes 1 and 3 have the same address, 127.0.0.1:7"],
+            ["node.cluster: nodes 1 and 3 must have different addresses, got 127.0.0.1:7 for both"],
         ),
-        ('[tls]\ncert = "x"', ["tls: cert and key go together"]),
-        ("[node]\nshards = 65", ["FILE node.shards: input should be less than or equal to 64"]),
+        ('[tls]\ncert = "x"', ["tls: cert and key must be set together, got only one"]),
+        ("[node]\nshards = 65", ["FILE node.shards: must be at most 64, got 65"]),
     ],
 )
 def test_what_is_wrong_is_said_by_its_place(text: str, expected: list[str], tmp_path: Path) -> None:
@@ -175,7 +178,7 @@ def test_all_problems_are_said_at_once_each_with_its_source(tmp_path: Path) -> N
     found = problems("[node]\nidd = 1\n", tmp_path, RIVERBUS_NODE_SHADS="3", RIVERBUS_LOG_LEVEL="loud")
     assert sorted(found) == [
         "FILE node.idd: unknown key; did you mean 'node.id'?",
-        "RIVERBUS_LOG_LEVEL: input should be 'debug', 'info', 'warning' or 'error'",
+        "RIVERBUS_LOG_LEVEL: must be 'debug', 'info', 'warning' or 'error', got 'loud'",
         "RIVERBUS_NODE_SHADS: unknown key; did you mean 'node.shards'?",
     ]
 
@@ -282,8 +285,8 @@ def test_units() -> None:
         with pytest.raises(ValueError, match="is not a size"):
             parse_bytes(wrong)
     for text in ("", "host", ":1", "host:", "host:70000", "::1:1", "host:x", "host:-1"):
-        with pytest.raises(ValueError, match="is not HOST:PORT"):
+        with pytest.raises(ValueError, match="must be HOST:PORT"):
             parse_address(text)
     for text in ("1", "a=b:1", "1=a:1,1=b:1"):
-        with pytest.raises(ValueError, match=r"is not ID=HOST:PORT|appears twice"):
+        with pytest.raises(ValueError, match=r"must be ID=HOST:PORT|must be unique, got 1 twice"):
             parse_cluster(text)

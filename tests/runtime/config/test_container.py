@@ -138,13 +138,13 @@ def test_a_flag_for_the_secrets_file_overrides_the_variable():
         ({"NODE_CLUSTER": CLUSTER, "NODE_SECRET": SECRET}, "(RIVERBUS_RESP_PASSWORD)"),
         ({"NODE_CLUSTER": CLUSTER, "PASSWORD": SECRET}, "(RIVERBUS_NODE_SECRET)"),
         ({"NODE_JOIN": "one:7380", "NODE_SECRET": SECRET}, "(RIVERBUS_PEER_ADVERTISE)"),
-        ({"NODE_SECRET": SECRET[:15]}, "(RIVERBUS_NODE_SECRET): must have at least 16 bytes"),
+        ({"NODE_SECRET": SECRET[:15]}, "(RIVERBUS_NODE_SECRET): must have at least 16 bytes, got 15"),
         ({"NODE_SECRET": SECRET, "NODE_SECRET_FILE": "file"}, "keep one"),
         ({"PASSWORD": SECRET, "PASSWORD_FILE": "file"}, "keep one"),
-        ({"PASSWORD_FILE": os.devnull}, "has 0 lines"),
+        ({"PASSWORD_FILE": os.devnull}, "must have one line, got 0"),
         ({"PASSWORD": f"sha256:{SECRET}"}, "64 hex digits"),
         ({"SENTINEL_PASSWORD": ""}, "RIVERBUS_SENTINEL_PASSWORD"),
-        ({"PORT": "http"}, "PORT: 'http' is not"),
+        ({"PORT": "http"}, "PORT: must be a port number, got 'http'"),
     ],
 )
 def test_a_refusal_has_advice_and_no_secret(start, given, advice):

@@ -85,9 +85,9 @@ def config(user: str) -> str:
 @pytest.mark.parametrize(
     ("user", "problem"),
     [
-        ('password = "p"\nrules = ">x ~*"', "a password belongs in password or passwords, not in rules"),
+        ('password = "p"\nrules = ">x ~*"', "rules must hold no password .*: use password or passwords"),
         ('password = "p"\nrules = "on ~*"', "on, off, reset and resetpass are not allowed in rules"),
-        ('password = "p"\nrules = "nopass ~*"', "a user has a password or the rule nopass, not both"),
+        ('password = "p"\nrules = "nopass ~*"', "must have either a password or the rule nopass, got both"),
         ('password = "scrypt:1"', "COST:SALT:DIGEST"),
         ('name = "x"', "give a password"),
     ],

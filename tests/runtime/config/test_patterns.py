@@ -88,5 +88,5 @@ def test_a_network_may_be_written_as_an_ipv6_socket_shows_it():
     ],
 )
 def test_a_network_or_token_that_no_client_can_have_is_refused(name, value):
-    with pytest.raises(ConfigError, match=r"no connection comes|no request can"):
+    with pytest.raises(ConfigError, match=r"no connection comes|must not be empty|must have no line break"):
         load(environ={f"RIVERBUS_{name}": value})

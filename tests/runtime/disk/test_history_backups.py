@@ -91,5 +91,5 @@ async def test_a_reader_that_stalls_loses_its_backup(tmp_path, monkeypatch):
     monkeypatch.setattr(online_backup, "BACKUP_STALL_S", 0)
     async with started_node(tmp_path) as node:
         parts = [await asyncio.sleep(0.01, part) async for part in await node.backup()]
-    with pytest.raises(BadBackup, match="its reader took nothing"):
+    with pytest.raises(BadBackup, match="the backup's reader took nothing"):
         drain(b"".join(parts))

@@ -66,7 +66,7 @@ def test_a_bootstrapped_directory_remembers_every_member(tmp_path: Path) -> None
 
 def test_a_record_without_this_incarnation_is_not_taken(tmp_path: Path) -> None:
     fresh = open_fresh(tmp_path)
-    with pytest.raises(IdentityError, match="another incarnation of node 1"):
+    with pytest.raises(IdentityError, match="knows node 1 with another data directory"):
         fresh.bootstrap({1: B, 2: B, 3: C})
     with pytest.raises(IdentityError, match="has nodes 1, 2, the configuration 1, 2, 3"):
         fresh.bootstrap({1: A, 2: B})
@@ -201,7 +201,7 @@ def test_a_file_of_the_first_format_is_read(tmp_path: Path) -> None:
 async def test_a_node_that_joins_has_its_cluster_and_its_life_on_disk(tmp_path: Path) -> None:
     before = founded({1: A, 2: B, 3: C}, {}).replace(3)
     fresh = open_identity(tmp_path, 3, 8, (3,))
-    with pytest.raises(IdentityError, match="another incarnation of node 3"):
+    with pytest.raises(IdentityError, match="knows node 3 with another data directory"):
         fresh.join(before.enter(3, A, NodeFacts("c:1")), fresh.shards)
     membership = before.enter(3, fresh.incarnation, NodeFacts("c:1"))
     fresh.join(membership, fresh.shards)

@@ -235,7 +235,9 @@ def test_without_a_log_the_snapshots_are_left_and_without_snapshots_the_log(tmp_
     assert sorted(counts) == [0, 20]
     assert "only snapshots are left" in faults[1]
     shutil.rmtree(data / "snapshots")
-    with pytest.raises(SalvageError, match=r"no data can be read; .*copy: the log is damaged: it is missing"):
+    with pytest.raises(
+        SalvageError, match=r"no data can be read; .*copy: the log is damaged: its .raftlog files are missing"
+    ):
         kept(tmp_path, data)
 
 

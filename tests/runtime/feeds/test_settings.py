@@ -32,7 +32,7 @@ def test_auto_leaves_two_cores_and_most_memory_to_the_node(monkeypatch, setting,
 
 @pytest.mark.parametrize("value", [-1, 65, 1.5, True, "many"])
 def test_a_bad_number_of_workers_names_the_choices(value):
-    with pytest.raises(ConfigError, match=r"--workers .*: write auto, or a number from 0 to 64"):
+    with pytest.raises(ConfigError, match=r"--workers .*: must be auto, or a number from 0 to 64"):
         load(flags={"node": {"workers": value}}, environ={})
 
 
@@ -78,9 +78,9 @@ def test_an_edge_uses_tls_beyond_loopback_unless_told_otherwise(gateway, home, i
     ("flags", "problem"),
     [
         ({}, r"(?s)--homes.*--secret-file"),
-        ({"gateway": EDGE | {"homes": "0.0.0.0:7480"}}, "no address to connect to"),
+        ({"gateway": EDGE | {"homes": "0.0.0.0:7480"}}, "own host and port, got 0.0.0.0:7480"),
         ({"gateway": EDGE | {"listen": "127.0.0.1:1"}}, "only a node takes edges"),
-        ({"gateway": EDGE | {"tls": {"cert": "a"}}}, "cert and key go together"),
+        ({"gateway": EDGE | {"tls": {"cert": "a"}}}, "cert and key must be set together"),
         ({"gateway": EDGE, "admin": {"listen": "0.0.0.0:9601"}}, "admin.token"),
     ],
 )

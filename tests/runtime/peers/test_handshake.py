@@ -170,7 +170,9 @@ def test_a_node_that_answers_for_another_is_told_apart() -> None:
 def test_another_version_is_refused_by_name() -> None:
     acceptor = side(identity_of(2), 1, 2, False)
     (refused,) = acceptor.receive(OtherVersion(9))
-    assert refused == Refused(Refusal.VERSION, "it speaks protocol version 9, this node 1")
+    assert refused == Refused(
+        Refusal.VERSION, "it speaks protocol version 9, this node 1: install the same release on both"
+    )
 
 
 @pytest.mark.parametrize("frame", [Ping(1), Accepted(), Proof(bytes(32)), Refused(Refusal.SECRET, "no")])

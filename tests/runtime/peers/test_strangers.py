@@ -27,10 +27,14 @@ async def test_another_secret_is_refused_and_both_say_so(tmp_path: Path) -> None
         await cluster.until(lambda: cluster.said("refused a node it has another cluster secret"))
         [visitor] = cluster[2].links.visitors.report()
         assert (visitor["node"], visitor["host"]) == (1, "127.0.0.1")
-        assert visitor["reason"] == "it has another cluster secret"
-        assert cluster[1].links.refused_members() == ["node 2: it has another cluster secret"]
-        assert cluster[2].links.refused_members() == ["node 1: it has another cluster secret"]
-        assert ("refused", "it has another cluster secret", False) in cluster[1].heard
+        assert visitor["reason"] == "it has another cluster secret: all nodes must have the same"
+        assert cluster[1].links.refused_members() == [
+            "node 2: it has another cluster secret: all nodes must have the same"
+        ]
+        assert cluster[2].links.refused_members() == [
+            "node 1: it has another cluster secret: all nodes must have the same"
+        ]
+        assert ("refused", "it has another cluster secret: all nodes must have the same", False) in cluster[1].heard
         assert not cluster[1].is_bootstrapped
         (awaited,) = cluster[1].links.awaited()  # for /readyz
         assert awaited.startswith("the cluster is not founded: waiting for node 2 (")

@@ -158,7 +158,9 @@ async def test_a_client_whose_signature_is_not_of_its_certificate_is_refused(
         with capture_logs() as logs:
             assert not await is_let_in(front, client_of(own[0], own, TLS13))
             await front.until(lambda: front.node.registry.counters.dropped[TLS_FAILED] == 1)
-        assert reasons(list(map(dict, logs))) == ["its certificate is refused: bad signature"]
+        assert reasons(list(map(dict, logs))) == [
+            "its certificate is refused: bad signature: the client must sign with its certificate's key"
+        ]
 
 
 async def test_a_client_that_does_not_trust_the_server_is_logged_with_its_alert(tmp_path: Path) -> None:

@@ -181,7 +181,9 @@ async def _ask(site: Site) -> dict[str, str]:
     try:
         async with connected(site) as client:
             if not client.socket_id:
-                raise Unreachable(f"{site.address} does not let a client in: {in_words(client.first)}")
+                raise Unreachable(
+                    f"{site.address} does not let a client in: {in_words(client.first)}. Check the app's key in the URL"
+                )
         async with site.http(10) as http:
             answer = await Backend(http, site.app).get("/channels")
     except UNREADABLE as error:

@@ -61,10 +61,10 @@ def site_of(url: str, tls: ssl.SSLContext | None = None) -> Site:
     parts = urlsplit(url)
     scheme = {"ws": "http", "wss": "https"}.get(parts.scheme, parts.scheme)
     if scheme not in ("http", "https") or not parts.hostname:
-        raise ValueError("the address of a Pusher server is http://KEY:SECRET@HOST:PORT/apps/ID")
+        raise ValueError("the URL of a Pusher server must have the form http://KEY:SECRET@HOST:PORT/apps/ID")
     named = re.fullmatch(r"/apps/([^/]+)/?", parts.path)
     if (named is None and parts.path not in ("", "/")) or (parts.username is None) != (parts.password is None):
-        raise ValueError("an app is written as KEY:SECRET@ before the host, and /apps/ID behind it")
+        raise ValueError("the URL must name its app by KEY:SECRET@ before the host, and /apps/ID after it")
     app = App(
         id=named[1] if named else "1",
         key=unquote(parts.username or "app-key"),

@@ -119,7 +119,7 @@ class Client:
             reply = self(*words) if words else self.next()
         except Refused as refused:
             return str(refused)
-        raise Differs(f"{shown(reply)}, and no error")
+        raise Differs(f"the server must answer with an error, got {shown(reply)}")
 
     def send(self, *commands: Sequence[object]) -> None:
         self.wire.let_wait(self._ends_at - time.monotonic())
@@ -305,7 +305,9 @@ def facts_of(address: Address) -> Facts:
             kind = Kind.CLUSTER if lines.get("redis_mode") == "cluster" else Kind.ALONE
             return Facts(_name(lines), _tag(client), Kind.BUS if "riverbus_version" in lines else kind)
     except (OSError, Refused) as error:
-        raise Unreachable(f"this is no server that lets us ask: {error}") from None
+        raise Unreachable(
+            f"the server refuses the suite's first commands, so check the URL and its login: {error}"
+        ) from None
 
 
 def _name(lines: dict[str, str]) -> str:
@@ -328,7 +330,7 @@ def _tag(client: Client) -> str:
                 raise
         else:
             return tag
-    raise AssertionError
+    raise AssertionError("a bug in Riverbus: the endless search for a hash tag has ended")
 
 
 # --- checks -----------------------------------------------------------------------------------------------------------

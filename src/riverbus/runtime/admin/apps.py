@@ -96,7 +96,10 @@ async def make_token(node: OperatedNode, given: Given) -> object:
     if (app := engine.pusher.by_id.get(given["app"])) is None:
         raise _no_app(engine, given["app"])
     if not app.is_local and len(app.secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
-        raise Refusal(f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes or more")
+        raise Refusal(
+            f"the app's secret must have at least {limits.TOKEN_SECRET_BYTES_MIN} bytes to sign tokens, "
+            f"got {len(app.secret.encode())}"
+        )
     with refusing():
         asked = decode_json(_token_requests, msgspec.json.encode(given))
         return {"token": issue(app.secret, asked.rights, asked.user, asked.info, time.time(), asked.ttl_s)}
@@ -132,7 +135,7 @@ async def set_app(node: OperatedNode, given: Given) -> AppChange:
     app_id, changes = given["app"], {name: value for name, value in given.items() if name in ADD_FIELDS}
     rotates, drops = _flag(given, "rotate"), _flag(given, "drop_old_secret")
     if (rotates or drops) and changes.pop("old_secret", None) is not None:
-        raise Refusal("old_secret goes with neither rotate nor drop_old_secret", status=400)
+        raise Refusal("old_secret must come without rotate and drop_old_secret", status=400)
     if rotates and changes.get("secret") is None:
         changes["secret"] = new_secret()
     engine, until = await _current(node), node.loop.time() + limits.CHANGE_DEADLINE_S
@@ -147,13 +150,13 @@ async def set_app(node: OperatedNode, given: Given) -> AppChange:
         stored = fields_of(row.settings)
         for name in ("id", "key"):
             if str(changes.get(name, stored[name])) != stored[name]:
-                raise Refusal(f"{name}: an app keeps its id and its key: add another app", status=400)
+                raise Refusal(f"{name}: must stay as it is: for a new id or key, add another app", status=400)
         with _checked():
             settings = added_apps.changed(stored, changes | _old_secret(stored, changes, rotates, drops))
         if settings == row.settings or await _write(node, AppSet(row.id, row.key, row.version, settings), unknown):
             return await _changed(node, added_apps.section_of(fields_of(settings)), has_secret=rotates)
         if node.loop.time() >= until:
-            raise Refusal(f"nothing was changed: others keep changing app {app_id}")
+            raise Refusal(f"nothing was changed: others keep changing app {app_id}. Try again")
 
 
 async def remove_app(node: OperatedNode, given: Given) -> AppRemoval:
@@ -180,7 +183,7 @@ def _old_secret(stored: Fields, changes: Fields, rotates: bool, drops: bool) -> 
 
 def _flag(given: Given, name: str) -> bool:
     if not isinstance(value := given.get(name, False), bool):
-        raise Refusal(f"{name}: is true or false", status=400)
+        raise Refusal(f"{name}: must be true or false, got {type(value).__name__}", status=400)
     return value
 
 
@@ -260,7 +263,12 @@ def _row_of(engine: Engine, app_id: str) -> AppRow:
 
 def _no_app(engine: Engine, app_id: str) -> Refusal:
     is_removed = app_id in engine.view.apps.rows
-    return Refusal(f"app {app_id} was removed" if is_removed else f"there is no app {app_id[:64]}", status=404)
+    return Refusal(
+        f"app {app_id} was removed: see `riverbus app list`"
+        if is_removed
+        else f"there is no app {app_id[:64]}: see `riverbus app list`",
+        status=404,
+    )
 
 
 def _not_added(node: OperatedNode, app_id: str) -> Refusal:

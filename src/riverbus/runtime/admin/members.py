@@ -17,6 +17,7 @@ from riverbus.core.engine import Engine
 from riverbus.core.model.levels import features_above
 from riverbus.core.model.membership import Member, Membership, disk_number_of, name_of, node_of
 from riverbus.limits import NODES_MAX
+from riverbus.quoting import echoed
 from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode, Upgrade
 
 Given = Mapping[str, Any]
@@ -207,7 +208,7 @@ def edit_of(given: Given) -> Edit:
     """The change that a request names. Raises ValueError for what makes no sense."""
     change = str(given.get("change"))
     if change not in _CHANGES:
-        raise ValueError(f"there is no change {change!r}; there are {', '.join(_CHANGES)}")
+        raise ValueError(f"the change must be one of {', '.join(_CHANGES)}, got {echoed(change)}")
     return _CHANGES[change](given)
 
 
@@ -217,7 +218,9 @@ def _each(edit: Callable[[Membership, int, Given], Membership]) -> Callable[[Giv
     def edit_of_all(given: Given) -> Edit:
         nodes = given.get("nodes")
         if not isinstance(nodes, list) or not 0 < len(nodes) <= NODES_MAX or not all(map(is_number, nodes)):
-            raise ValueError('name the nodes: {"nodes": [4, 5]}')
+            raise ValueError(
+                f'nodes must be a list of 1 to {NODES_MAX} node numbers, as in {{"nodes": [4, 5]}}, got {echoed(nodes)}'
+            )
 
         def edit_all(membership: Membership) -> Membership:
             for node in nodes:
@@ -232,7 +235,10 @@ def _each(edit: Callable[[Membership, int, Given], Membership]) -> Callable[[Giv
 def _lead(given: Given) -> Edit:
     shard, node = str(given.get("shard")), given.get("node")
     if not shard.isdecimal() or not (node is None or is_number(node)):
-        raise ValueError('name the node that is to lead: {"node": 3}, or null for the one that is preferred')
+        raise ValueError(
+            'the shard must be a number, and node a number or null (automatic), as in {"node": 3}, '
+            f"got shard {echoed(shard)} and node {echoed(node)}"
+        )
     return lambda membership: membership.pin(int(shard), node)
 
 

@@ -25,6 +25,7 @@ from riverbus.core.observe.explain.joining import Answers, counts_of, timeline_o
 from riverbus.core.observe.health import alarming
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown
+from riverbus.quoting import echoed
 from riverbus.runtime.admin import apps, debug
 from riverbus.runtime.admin.answers import Reload
 from riverbus.runtime.admin.guards import Guard
@@ -109,7 +110,11 @@ async def _upgrade(node: OperatedNode, given: Given) -> object:
 async def _finalize(node: OperatedNode, given: Given) -> object:
     without = given.get("without", [])
     if not isinstance(without, list) or not all(map(is_number, without)):
-        raise Refusal('name the nodes that are down: {"without": [3]}', status=400)
+        raise Refusal(
+            'without must list the numbers of the nodes that are down, as in {"without": [3]}, '
+            f"got {echoed(without)}",
+            status=400,
+        )
     await _change(node, lambda membership: node.finalized(membership, without))
     return node.upgrade()
 
@@ -173,7 +178,11 @@ def _first(answers: list[Any], _: Mapping[str, str]) -> object:
 async def _publish(node: OperatedNode, given: Given) -> object:
     texts = [given.get("channel"), given.get("text"), given.get("key", "")]
     if not all(isinstance(text, str) for text in texts) or not texts[0]:
-        raise Refusal('say what to publish where: {"channel": "news", "text": "hello"}', status=400)
+        raise Refusal(
+            "channel, text and the optional key must be strings, and channel not empty, as in "
+            f'{{"channel": "news", "text": "hello"}}, got {", ".join(type(text).__name__ for text in texts)}',
+            status=400,
+        )
     name, text, key = texts
     try:
         channel = writable_key(name_of_text(name))
@@ -324,10 +333,10 @@ async def _body_of(request: Request) -> dict[str, Any]:
     async for part in request.stream():
         body += part
         if len(body) > BODY_BYTES_MAX:
-            raise Refusal(f"the request is longer than {BODY_BYTES_MAX} bytes", status=413)
+            raise Refusal(f"the request's body must have at most {BODY_BYTES_MAX} bytes, got more", status=413)
     try:
         return _decode(body) if body else {}
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         if reason := unread_encoding(dict(request.headers.raw), body):
             raise Refusal(reason, status=415) from None
-        raise Refusal(f"the request is not a JSON object: {error}", status=400) from None
+        raise Refusal(f"the request's body must be a JSON object: {error}", status=400) from None

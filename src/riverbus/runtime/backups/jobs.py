@@ -80,7 +80,9 @@ async def _carry_out(job: Job, content: Content | None) -> list[int]:
             output, errors = await _attend(process, ours, job, content)
     except TimeoutError:
         work = "storing a backup in" if job.stores else "listing"
-        raise BackupFailed("timeout", f"{work} {job.settings.to} has stalled, and was ended") from None
+        raise BackupFailed(
+            "timeout", f"{work} {job.settings.to} has stalled, and was ended: check that the destination answers"
+        ) from None
     except OSError as error:
         raise BackupFailed("process", f"the backup's process can't run: {error}") from None
     try:

@@ -9,24 +9,25 @@ No error quotes a secret or a webhook's URL.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any, get_args
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
-from pydantic import BaseModel, BeforeValidator, HttpUrl, SecretStr, ValidationError
+from pydantic import BaseModel, HttpUrl, SecretStr, ValidationError
 
 from riverbus import limits
 from riverbus.core.access.apps import prefix_of
 from riverbus.messages.credentials import trim_secret
 from riverbus.messages.pusher import App
+from riverbus.quoting import echoed
 from riverbus.runtime.config.apps import BUILT_IN, SECRET_LENGTH_MIN, AppSection, contradictions
-from riverbus.units import format_bytes, format_duration, parse_bytes, parse_duration
+from riverbus.runtime.config.complaints import complaint
+from riverbus.runtime.config.fields import format_of
 
 Fields = dict[str, Any]
 FIELDS = tuple(AppSection.model_fields)
 SECRETS = tuple(name for name, it in AppSection.model_fields.items() if it.annotation in (SecretStr, SecretStr | None))
 _HIDDEN = "***"
-_FORMATS: dict[object, Any] = {parse_duration: format_duration, parse_bytes: format_bytes}
 
 fields_of = msgspec.json.Decoder(Fields).decode  # raises ValueError
 
@@ -49,10 +50,12 @@ def section_of(fields: Mapping[str, Any], new: Collection[str] = ()) -> AppSecti
     try:
         return AppSection.model_validate(known, context=known.keys() - new)
     except ValidationError as error:
-        found = error.errors(include_url=False, include_input=False)
+        found = error.errors(include_url=False)
     except RecursionError:
-        raise BadSettings("a list is nested too deeply") from None
-    raise BadSettings(*(f"{'.'.join(map(str, it['loc']))}: {it['msg'].removeprefix('Value error, ')}" for it in found))
+        raise BadSettings(
+            "the settings must be plain values, lists and tables, got a list that is nested too deeply"
+        ) from None
+    raise BadSettings(*(f"{'.'.join(map(str, it['loc']))}: {complaint(it, AppSection)}" for it in found))
 
 
 def changed(stored: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
@@ -69,10 +72,11 @@ def changed(stored: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
         settings = msgspec.json.encode(fields | stated, order="sorted")
         for_gateways = msgspec.msgpack.encode(read_app(settings))
     except (OverflowError, UnicodeError):
-        raise BadSettings("a number is too large, or a text is not Unicode") from None
+        raise BadSettings("numbers in the settings must fit in 64 bits, and texts must be valid Unicode") from None
     problems = list(_problems(section))
-    if max(len(settings), len(for_gateways)) > limits.APP_BYTES_MAX:
-        problems.append(f"an app's settings may have {limits.APP_BYTES_MAX} bytes in all")
+    size = max(len(settings), len(for_gateways))
+    if size > limits.APP_BYTES_MAX:
+        problems.append(f"an app's settings must have at most {limits.APP_BYTES_MAX} bytes in all, got {size}")
     if problems:
         raise BadSettings(*problems)
     return settings
@@ -96,13 +100,13 @@ def _problems(section: AppSection) -> Iterator[str]:
         if secret is not None and len(trim_secret(secret.get_secret_value())) < SECRET_LENGTH_MIN:
             yield f"{name}: must have {SECRET_LENGTH_MIN} characters or more"
     if app.key == BUILT_IN.key:
-        yield "key: this is the built-in app's, whose clients would connect to this app"
+        yield "key: must differ from the built-in app's, whose clients would connect to this app"
     if app.prefix != prefix.encode():
-        yield f"prefix: that of an added app is its id and a colon, {prefix}"
+        yield f"prefix: must be {prefix!r} (the id and a colon) for an added app, got {echoed(section.prefix)}"
     elif not app.stream_prefix.startswith(app.prefix):
-        yield f"stream_prefix: that of an added app begins with its prefix, {prefix}"
+        yield f"stream_prefix: must begin with {prefix!r} for an added app, got {echoed(section.stream_prefix)}"
     elif contradictions((section,)):
-        yield "id: this is the prefix of the bus's own channels"
+        yield f"id: must not begin like the bus's own channels, got {echoed(section.id)}"
 
 
 def _written(section: BaseModel, is_stored: bool) -> Fields:
@@ -110,15 +114,9 @@ def _written(section: BaseModel, is_stored: bool) -> Fields:
     found = {}
     for name, field in type(section).model_fields.items():
         if name in section.model_fields_set if is_stored else name not in SECRETS:
-            value, parsers = getattr(section, name), _parsers_in([*field.metadata, field.annotation])
-            format_ = next((_FORMATS[each] for each in parsers if each in _FORMATS), None)
+            value, format_ = getattr(section, name), format_of(field)
             found[name] = _plain(value, is_stored) if format_ is None or value is None else format_(value)
     return found
-
-
-def _parsers_in(annotations: Any) -> Iterator[object]:
-    for each in annotations:
-        yield from [each.func] if isinstance(each, BeforeValidator) else _parsers_in(get_args(each))
 
 
 def _plain(value: object, is_stored: bool) -> object:

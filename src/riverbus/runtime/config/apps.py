@@ -48,7 +48,7 @@ def _askable(url: HttpUrl) -> HttpUrl:
         if url.host is not None and url.host.startswith("xn--"):
             idna.decode(url.host)
     except ValueError as error:
-        raise ValueError(f"no host can have this name: {error}") from error
+        raise ValueError(f"must have a valid host name, got invalid Punycode: {error}") from error
     return url
 
 
@@ -138,7 +138,10 @@ class AppSection(Section):
     def _list_fits(self) -> Self:
         if self.members * self.member_bytes > limits.WEB_LIST_BYTES_MAX:
             most = limits.WEB_LIST_BYTES_MAX // limits.MIB
-            raise ValueError(f"members times member_bytes may be {most} MiB: each member gets the whole list")
+            raise ValueError(
+                f"members times member_bytes must be at most {most} MiB, as each member gets the whole list, "
+                f"got {self.members} times {self.member_bytes}"
+            )
         return self
 
     def app(self) -> App:
@@ -220,11 +223,17 @@ def contradictions(sections: tuple[AppSection, ...]) -> list[str]:
     for first, second in sorted(_colliding(apps)):
         other, app = apps[first], apps[second]
         if app.id == other.id or app.key == other.key:
-            found.append(f"app: {other.id!r} and {app.id!r} need ids and keys of their own")
+            found.append(f"app: {other.id!r} and {app.id!r} must have ids and keys of their own")
         elif app.prefix.startswith(other.prefix) or other.prefix.startswith(app.prefix):
-            found.append(f"app: the prefixes of {other.id!r} and {app.id!r} begin alike: each would hear the other")
+            found.append(
+                f"app: the prefixes of {other.id!r} and {app.id!r} begin alike: each would hear the other. "
+                "Change one prefix"
+            )
         else:
-            found.append(f"app: a stream_prefix of {other.id!r} or {app.id!r} begins like a prefix of the other app")
+            found.append(
+                f"app: a stream_prefix of {other.id!r} or {app.id!r} begins like a prefix of the other app: "
+                "change one of them"
+            )
     return found
 
 
@@ -249,13 +258,18 @@ def exposures(sections: tuple[AppSection, ...], listen: Address) -> list[str]:
     found = []
     for app in [section.app() for section in sections]:
         if min(map(len, app.stated_secrets)) < SECRET_LENGTH_MIN:
-            found.append(f"{reached}, and the secret of app {app.id!r} is shorter than {SECRET_LENGTH_MIN} characters")
+            found.append(
+                f"{reached}, and the secret of app {app.id!r} is shorter than {SECRET_LENGTH_MIN} characters: "
+                "set a longer one"
+            )
         if not app.prefix:
             found.append(
-                f"{reached}, and app {app.id!r} has no prefix: who knows its key could hear all Redis channels"
+                f"{reached}, and app {app.id!r} has no prefix: set one, "
+                "or anyone with its key could hear all Redis channels"
             )
         if not app.stream_prefix:
             found.append(
-                f"{reached}, and app {app.id!r} has an empty stream_prefix: its tokens could reach all streams"
+                f"{reached}, and app {app.id!r} has an empty stream_prefix: set one, "
+                "or its tokens could reach all streams"
             )
     return found

@@ -19,6 +19,7 @@ from pydantic import BaseModel, ValidationError
 
 from riverbus.runtime.config import apps, container
 from riverbus.runtime.config.apps import AppSection, with_variables
+from riverbus.runtime.config.complaints import complaint
 from riverbus.runtime.config.sections import LAYERS, Backup
 from riverbus.runtime.config.sections import Config as Config
 from riverbus.runtime.config.units import Address, reached_text
@@ -77,26 +78,34 @@ def contradictions(config: Config) -> list[str]:
     node = config.node
     problems = []
     if node.cluster and node.id not in node.cluster and not node.join:
-        problems.append(f"node.cluster: node {node.id} is missing, which is this node by node.id; or set node.join")
+        problems.append(
+            f"node.cluster: must include this node ({node.id}) unless node.join is set, "
+            f"got nodes {sorted(node.cluster)}"
+        )
     if node.may_found and node.cluster:
         problems.append("node.may_found: must be false with node.cluster, whose nodes found the cluster together")
     if node.join and not node.has_secret:
         problems.append("node.join: needs node.secret_file (--secret-file) or node.secret, the secret of that cluster")
     if node.join and config.peer.advertise is None and config.peer_listen.is_everywhere and not node.cluster:
         problems.append(
-            f"peer.advertise: say where the others reach this node: {config.peer_listen} is no address for them"
+            "peer.advertise: must be set to where the others reach this node, "
+            f"as they can't connect to {config.peer_listen}"
         )
     addresses: dict[Address, int] = {}
     for member, address in node.cluster.items():
         if address.port and (first := addresses.setdefault(address, member)) != member:
-            problems.append(f"node.cluster: nodes {first} and {member} have the same address, {address}")
+            problems.append(
+                f"node.cluster: nodes {first} and {member} must have different addresses, got {address} for both"
+            )
     problems += _incomplete_tls(config)
     if config.gateway.listen is not None and not config.gateway.has_secret:
         problems.append("gateway.listen: needs gateway.secret_file or gateway.secret, for edges, and not the cluster's")
     if config.peer.tls.is_on and config.peer.tls.ca is None:
         problems.append("peer.tls: needs ca, so that nodes can check each other's certificates")
     names = [user.name for user in config.user]
-    problems += [f"user: {name!r} appears twice" for name in sorted({n for n in names if names.count(n) > 1})]
+    problems += [
+        f"user: names must be unique, got {name!r} twice" for name in sorted({n for n in names if names.count(n) > 1})
+    ]
     ids = [app.id for app in apps.apps_of(config.app)]
     problems += [
         f"channel.{number}.app: there is no app {channel.app!r}; there is {', '.join(map(repr, ids))}"
@@ -110,7 +119,7 @@ def _incomplete_tls(config: Config) -> list[str]:
     problems = []
     for name, tls in config.tls_sections.items():
         if (tls.cert is None) != (tls.key is None):
-            problems.append(f"{name}: cert and key go together")
+            problems.append(f"{name}: cert and key must be set together, got only one")
         if tls.ca is not None and tls.cert is None:
             problems.append(f"{name}: ca needs cert and key")
     return problems
@@ -166,7 +175,7 @@ def edge_problems(config: Config) -> list[str]:
     if not gateway.homes:
         problems.append("gateway.homes: name the gateway.listen of some nodes (--homes HOST:PORT,...)")
     problems += [
-        f"gateway.homes: {home} is no address to connect to"
+        f"gateway.homes: must have a node's own host and port, got {home}"
         for home in gateway.homes
         if home.is_everywhere or not home.port
     ]
@@ -176,9 +185,9 @@ def edge_problems(config: Config) -> list[str]:
             "gateway.secret"
         )
     if gateway.listen is not None:
-        problems.append("gateway.listen: only a node takes edges")
+        problems.append("gateway.listen: must not be set at an edge: only a node takes edges")
     elif (gateway.tls.cert is None) != (gateway.tls.key is None):
-        problems.append("gateway.tls: cert and key go together")
+        problems.append("gateway.tls: cert and key must be set together, got only one")
     return [*problems, *_admin_exposures(config)]
 
 
@@ -291,7 +300,9 @@ def _with_acl_file(config: Config) -> Config:
     except ValueError as error:
         raise ConfigError([f"acl.file: {path}: {error}"]) from None
     if not users:
-        raise ConfigError([f"acl.file: {path}: has no users, so everybody could connect"])
+        raise ConfigError(
+            [f"acl.file: {path}: has no users, so everybody could connect: add a line `user NAME RULE...`"]
+        )
     return config.model_copy(update={"user": users})
 
 
@@ -434,8 +445,7 @@ def _problem(item: Any, layers: Mapping[str, Any], path: Path | None, variables:
         is_one = item["type"] == "model_type" and isinstance(location[-1], str)
         text = f"write [{section}], and its keys below: {', '.join(keys)}" if is_one else f"write [[{section}]]"
     else:
-        text = str(item["msg"]).removeprefix("Value error, ")
-        text = text[:1].lower() + text[1:] if item["type"] != "value_error" else text
+        text = complaint(item, Config)
     return f"{name}: {text}"
 
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from riverbus.quoting import echoed
 from riverbus.runtime.config import variables
 from riverbus.runtime.config.sections import Config
 from riverbus.runtime.config.units import EVERYWHERE, Address, parse_address
@@ -116,7 +117,7 @@ def _http_port(stated: Config, environ: Mapping[str, str]) -> int:
     try:
         port = parse_address(f"localhost:{text}").port
     except ValueError:
-        raise ValueError(f"PORT: {text!r} is not the number of a port") from None
+        raise ValueError(f"PORT: must be a port number, got {echoed(text)}") from None
     is_taken = port in (stated.resp.listen.port, stated.admin.listen.port)
     return stated.http.listen.port if is_taken else port
 

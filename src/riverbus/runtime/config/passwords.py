@@ -76,7 +76,7 @@ def canonical(password: str) -> str:
         return f"sha256:{digest[1].lower()}"
     if scheme := _SCHEME.fullmatch(text):
         if scheme[1].lower() == "sha256":
-            raise ValueError("sha256: needs 64 hex digits")
+            raise ValueError(f"sha256: must be followed by 64 hex digits, got {len(scheme[2])} characters")
         return f"scrypt:{scheme[2]}"
     if _OTHER_HASH.fullmatch(text):
         raise ValueError("this hash is not supported: use sha256: with 64 hex digits, or `riverbus config password`")
@@ -89,11 +89,16 @@ def read_slow(text: str) -> Slow:
         name, cost, salt, digest = text.split(":")
         slow = Slow(int(cost), b64decode(salt, validate=True), b64decode(digest, validate=True))
     except ValueError:
-        raise ValueError("scrypt: needs COST:SALT:DIGEST, as `riverbus config password` prints them") from None
+        raise ValueError(
+            "scrypt: must be followed by COST:SALT:DIGEST, as `riverbus config password` prints them"
+        ) from None
     if name != "scrypt" or not 2 <= slow.cost <= _COST_MAX or slow.cost & (slow.cost - 1):
-        raise ValueError(f"scrypt's cost is a power of two, at most {_COST_MAX}")
+        raise ValueError(f"scrypt's cost must be a power of two from 2 to {_COST_MAX}, got {slow.cost}")
     if len(slow.salt) < _SALT_BYTES or len(slow.digest) != _DIGEST_BYTES:
-        raise ValueError(f"scrypt's salt has at least {_SALT_BYTES} bytes and its digest {_DIGEST_BYTES}")
+        raise ValueError(
+            f"scrypt's salt must have at least {_SALT_BYTES} bytes and its digest {_DIGEST_BYTES}, "
+            f"got {len(slow.salt)} and {len(slow.digest)}"
+        )
     return slow
 
 

@@ -8,6 +8,7 @@ from pydantic import HttpUrl, ValidationError
 
 from riverbus.core.pusher.hooks import EVENTS, is_event
 from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL
+from riverbus.quoting import echoed
 
 _ORIGIN = re.compile(
     r"""
@@ -48,7 +49,7 @@ def _serialized(pattern: str) -> str:
         host = host.replace("[", _LITERAL_BRACKET)
     if port.isdigit():
         if not 0 < int(port) <= _PORT_MAX:
-            raise ValueError(f"a port is a number from 1 to {_PORT_MAX}")
+            raise ValueError(f"the port must be from 1 to {_PORT_MAX}, got {port}")
         implied = _SCHEME_BY_PORT.get(int(port))
         if implied and (has_any_scheme or scheme.lower() == implied):
             return f"{implied}://{host}"
@@ -70,7 +71,7 @@ def _web_host(host: str) -> str:
     except ValidationError:
         if _GLOB_SYNTAX.search(host):
             return host  # such as 10.0.*.1 or app[12].example.com
-        raise ValueError("no host can have this name") from None
+        raise ValueError(f"the host must be a valid domain name or IP address, got {echoed(host)}") from None
     return host if sent == host.lower() else sent
 
 

@@ -23,11 +23,15 @@ def _key_source(text: str, known: ValidationInfo) -> str:
     try:
         url = HttpUrl(text)
     except ValidationError:
-        raise ValueError("must be a URL that begins with https://, or the absolute path of a file") from None
+        raise ValueError(
+            "must be a URL that begins with https://, or the absolute path of a file, got other text"
+        ) from None
     is_loopback = Address((url.host or "").strip("[]"), 0).is_loopback
     is_trusted = is_loopback or known.data.get("allow_http")
     if url.scheme != "https" and not is_trusted:
-        raise ValueError("must begin with https://, unless its host is loopback or allow_http is set")
+        raise ValueError(
+            f"must begin with https://, unless its host is loopback or allow_http is set, got {url.scheme}://"
+        )
     if url.username or url.password:
         raise ValueError("must have no login: the keys are public, and so is this setting")
     return str(url)
@@ -49,7 +53,7 @@ def _table(value: object) -> object:
         try:
             value = json.loads(value)
         except (ValueError, RecursionError):
-            raise ValueError("must be a table, or a JSON object") from None
+            raise ValueError("must be a table, or a JSON object, got text that is not JSON") from None
     return {name: each for name, each in value.items() if each is not None} if isinstance(value, dict) else value
 
 

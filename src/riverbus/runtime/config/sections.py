@@ -20,6 +20,7 @@ from riverbus.core.model.eviction import NO_EVICTION, POLICIES, Policy
 from riverbus.core.model.glob import literal
 from riverbus.core.model.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
 from riverbus.messages.credentials import trim_secret
+from riverbus.quoting import echoed
 from riverbus.runtime.config.apps import AppSection, apps_of
 from riverbus.runtime.config.passwords import canonical, read_slow
 from riverbus.runtime.config.units import (
@@ -43,7 +44,7 @@ def _address(value: object) -> Address:
     if isinstance(value, Address):
         return value
     if not isinstance(value, str):
-        raise ValueError(f"{value!r} is not HOST:PORT")
+        raise ValueError(f"must be HOST:PORT, got {echoed(value)}")
     return parse_address(value)
 
 
@@ -64,7 +65,7 @@ def _workers(value: object) -> object:
     if text == "auto":
         return text
     if not (text.isascii() and text.isdigit() and int(text) <= WORKERS_MAX):
-        raise ValueError(f"write auto, or a number from 0 to {WORKERS_MAX}")
+        raise ValueError(f"must be auto, or a number from 0 to {WORKERS_MAX}, got {echoed(value)}")
     return int(text)
 
 
@@ -72,9 +73,9 @@ def _bearer_token(stated: SecretStr) -> SecretStr:
     """Trims a token, as HTTP does with the header that carries it. Raises ValueError if no request could have it."""
     token = trim_secret(stated.get_secret_value())
     if not token:
-        raise ValueError("is empty, so no request can have it: give a token, or leave the setting out")
+        raise ValueError("must not be empty: give a token, or leave the setting out")
     if any(character < " " and character != "\t" for character in token):
-        raise ValueError("has a line break or a control character, so no request can have it")
+        raise ValueError("must have no line break or control character, because an HTTP header can't hold one")
     return SecretStr(token)
 
 
@@ -82,7 +83,7 @@ def _password(stated: SecretStr) -> SecretStr:
     """Returns a password or its hash as it is. Raises ValueError if nobody could log in with it."""
     text = canonical(stated.get_secret_value())
     if not text:
-        raise ValueError("is empty: give a password, or leave the setting out")
+        raise ValueError("must not be empty: give a password, or leave the setting out")
     if text.startswith("scrypt:"):
         read_slow(text)
     return stated
@@ -215,7 +216,7 @@ class Sentinel(Section):
     @model_validator(mode="after")
     def _is_whole(self) -> Self:
         if not self.users and self.user != "default":
-            raise ValueError("a user needs a password")
+            raise ValueError(f"password must be set if user is, got only the user {self.user!r}")
         return self
 
     @property
@@ -307,7 +308,7 @@ class Gateway(Section):
 def _one_of(*words: str) -> BeforeValidator:
     def parse(value: Any) -> Any:
         if (word := parse_choice(value)) not in words:
-            raise ValueError(f"choose {', '.join(words[:-1])} or {words[-1]}")
+            raise ValueError(f"must be {', '.join(words[:-1])} or {words[-1]}, got {echoed(value)}")
         return word
 
     return BeforeValidator(parse)
@@ -603,7 +604,7 @@ class Config(BaseSettings):
         """
         assert isinstance(init_settings, InitSettingsSource)
         layers = init_settings.init_kwargs
-        assert set(layers) <= set(LAYERS), f"layers are {LAYERS}"
+        assert set(layers) <= set(LAYERS), f"the keywords of Config must be among {LAYERS}, got {sorted(layers)}"
         return tuple(InitSettingsSource(settings_cls, layers.get(layer, {})) for layer in LAYERS)
 
     @cached_property

@@ -9,6 +9,7 @@ import ipaddress
 import os
 from typing import NamedTuple, TypeAlias
 
+from riverbus.quoting import echoed
 from riverbus.units import format_bytes as format_bytes
 from riverbus.units import format_duration as format_duration
 from riverbus.units import parse_bytes as parse_bytes
@@ -110,7 +111,7 @@ def parse_address(text: str) -> Address:
     elif ":" in host:
         colon = ""  # an IPv6 address without brackets
     if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 65_535:
-        raise ValueError(f"{text!r} is not HOST:PORT")
+        raise ValueError(f"must be HOST:PORT, got {echoed(text)}")
     return Address(host, int(port))
 
 
@@ -124,8 +125,8 @@ def parse_cluster(text: str) -> dict[int, str]:
     for part in filter(None, (part.strip() for part in text.split(","))):
         node, equals, address = part.partition("=")
         if not equals or not node.strip().isdigit():
-            raise ValueError(f"{part!r} is not ID=HOST:PORT")
+            raise ValueError(f"each node must be ID=HOST:PORT, got {echoed(part)}")
         if int(node) in members:
-            raise ValueError(f"node {int(node)} appears twice")
+            raise ValueError(f"node ids must be unique, got {int(node)} twice")
         members[int(node)] = address.strip()
     return members

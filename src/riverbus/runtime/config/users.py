@@ -64,15 +64,17 @@ class User(Section):
     def _is_whole(self) -> Self:
         words = self.rules.split()
         if any(word[:1] in (">", "<", "#", "!") for word in words):
-            raise ValueError("a password belongs in password or passwords, not in rules")
+            raise ValueError(
+                "rules must hold no password (a word that begins with >, <, # or !): use password or passwords"
+            )
         if {word.lower() for word in words} & {"on", "off", "reset", "resetpass"}:
             raise ValueError("on, off, reset and resetpass are not allowed in rules: use enabled and password")
         if not self._texts() and not self.is_nopass and self.enabled:
             raise ValueError("give a password, or the rule nopass if the user needs none")
         if self._texts() and self.is_nopass:
-            raise ValueError("a user has a password or the rule nopass, not both")
+            raise ValueError("a user must have either a password or the rule nopass, got both")
         if len([text for text in self._texts() if text.startswith("scrypt:")]) > 1:
-            raise ValueError("a user can have one scrypt: password")
+            raise ValueError("a user must have at most one scrypt: password, got several")
         self.slow()
         return self
 
@@ -108,7 +110,7 @@ def read_acl_file(path: Path) -> list[User]:
         if not words or words[0].startswith(b"#"):
             continue
         if words[0] != b"user" or len(words) < 2:
-            raise ValueError(f"line {number}: write `user NAME RULE...`")
+            raise ValueError(f"line {number}: must have the form `user NAME RULE...`")
         try:
             users.append(_user_of(words[1], words[2:]))
         except RuleError as error:

@@ -73,5 +73,5 @@ def read_line(path: Path) -> str:
     except OSError as error:
         raise ValueError(f"{path}: cannot be read: {error.strerror}") from None
     if len(lines) != 1:
-        raise ValueError(f"{path}: has {len(lines)} lines, and should have one")
+        raise ValueError(f"{path}: must have one line, got {len(lines)}")
     return trim_password(lines[0])

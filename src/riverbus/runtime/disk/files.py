@@ -47,7 +47,9 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
     """
     _refuse_existing(path)
     if not path.parent.is_dir():
-        raise FileNotFoundError(errno.ENOENT, "there is no such directory", str(path.parent))
+        raise FileNotFoundError(
+            errno.ENOENT, "there is no such directory: create it, or choose another path", str(path.parent)
+        )
     with naming_full_disk(path), ExitStack() as cleanup:
         descriptor, part = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".part", dir=path.parent)
         cleanup.callback(Path(part).unlink, missing_ok=True)

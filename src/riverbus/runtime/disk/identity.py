@@ -47,6 +47,7 @@ PROMOTING_NAME = "promoting"  # the folder in which promotion.py works
 _PROCESS_WIDTH = 20  # width of the process id in the lock file
 _FORMAT = 2
 NOT_OURS = frozenset(("lost+found",))  # the root of a file system has this folder
+_WITHOUT_IDENTITY = "Without it, the node must be replaced (`riverbus member replace`) or its data salvaged"
 
 
 class IdentityError(Exception):
@@ -151,19 +152,28 @@ class Identity:
 
         `level` is the one that the cluster begins with.
         """
-        assert not self.is_bootstrapped, "a cluster is founded once"
+        assert not self.is_bootstrapped, "a bug in Riverbus: the cluster is founded a second time"
         if tuple(sorted(incarnations)) != self.members:
-            raise IdentityError(f"the cluster has nodes {_ids(incarnations)}, the configuration {_ids(self.members)}")
+            raise IdentityError(
+                f"the cluster has nodes {_ids(incarnations)}, the configuration {_ids(self.members)}: "
+                "node.cluster must be the same on all nodes"
+            )
         if incarnations[self.node_id] != self.incarnation:
-            raise IdentityError(f"the cluster knows another incarnation of node {self.node_id}")
+            raise IdentityError(
+                f"the cluster knows node {self.node_id} with another data directory: start it with that one, "
+                f"or if that is lost, run `riverbus member replace {self.node_id}`"
+            )
         self._change(self._record(incarnations, founded(incarnations, {}, level)))
 
     def join(self, membership: Membership, shards: int) -> None:
         """A member has let this node in: write that down. The log must be empty. Raises OSError, IdentityError."""
-        assert not self.is_bootstrapped, "a directory belongs to one cluster"
+        assert not self.is_bootstrapped, "a bug in Riverbus: a data directory joins a second cluster"
         member = membership.member_of(self.node_id)
         if member is None or member.incarnation != self.incarnation:
-            raise IdentityError(f"the cluster knows another incarnation of node {self.node_id}")
+            raise IdentityError(
+                f"the cluster knows node {self.node_id} with another data directory: start it with that one, "
+                f"or if that is lost, run `riverbus member replace {self.node_id}`"
+            )
         self.shards = shards
         self._change(
             replace(
@@ -262,12 +272,13 @@ class Identity:
     def _adopt_file(self, record: _File, shards: int | None) -> None:
         if record.node_id != self.node_id:
             raise IdentityError(
-                f"data directory {self.path} belongs to node {record.node_id}, this is node {self.node_id}"
+                f"data directory {self.path} belongs to node {record.node_id}, this is node {self.node_id}: "
+                "correct node.id or node.data"
             )
         if shards not in (None, record.shards):
             raise IdentityError(
-                f"data directory {self.path} was made for {record.shards} shards, the configuration says "
-                f"{shards}; the number of shards is fixed when a cluster is created"
+                f"data directory {self.path} was made for {record.shards} shards, the configuration says {shards}; "
+                "the number of shards is fixed when a cluster is created, so leave node.shards out"
             )
         self.incarnation, self.shards = record.incarnation, record.shards
         self._take(record)
@@ -275,8 +286,8 @@ class Identity:
             raise IdentityError(f"data directory {self.path} can't be used: {fault}")
         if self.is_bootstrapped and not record.membership and tuple(self.incarnations) != self.members:
             raise IdentityError(
-                f"data directory {self.path} belongs to a cluster of nodes {_ids(self.incarnations)}, "
-                f"the configuration names {_ids(self.members)}"
+                f"data directory {self.path} belongs to a cluster of nodes {_ids(self.incarnations)}, the "
+                f"configuration names {_ids(self.members)}: correct node.cluster or node.data"
             )
         self.invariants()
 
@@ -295,9 +306,9 @@ def open_identity(
     """
     all_members = tuple(sorted({node_id, *members}))
     if not all(0 < node < 2**32 for node in all_members) or len(all_members) > NODES_MAX:
-        raise IdentityError(f"a cluster has 1 to {NODES_MAX} nodes with ids from 1 on, not {_ids(all_members)}")
+        raise IdentityError(f"a cluster must have 1 to {NODES_MAX} nodes with ids from 1 on, got {_ids(all_members)}")
     if shards is not None and not 1 <= shards <= SHARDS_MAX:
-        raise IdentityError(f"a cluster has 1 to {SHARDS_MAX} shards, not {shards}")
+        raise IdentityError(f"a cluster must have 1 to {SHARDS_MAX} shards, got {shards}")
     make_directory(path)
     lock = _lock(path)
     try:
@@ -328,9 +339,9 @@ def read_identity(path: Path) -> Known:
     """Reads the identity of a stopped node's directory, and changes nothing. Raises IdentityError, OSError."""
     record = _read(path)
     if record is None and any((path / name).is_dir() for name in DATA_NAMES):
-        raise DamagedIdentity(f"{FILE_NAME} is missing")
+        raise DamagedIdentity(f"{FILE_NAME} is missing. {_WITHOUT_IDENTITY}")
     if record is None or not record.founders:
-        raise IdentityError(f"{path} is no data directory of a node that belongs to a cluster")
+        raise IdentityError(f"{path} is no data directory of a node that belongs to a cluster: check the path")
     return Known(record.cluster_id, peer_of(record.node_id, record.disk_number), record.shards, _membership_of(record))
 
 
@@ -342,7 +353,10 @@ def _lock(path: Path) -> int:
         owner = os.pread(descriptor, _PROCESS_WIDTH, 0).decode(errors="replace").strip() or "unknown"
         os.close(descriptor)
         if isinstance(error, BlockingIOError):
-            raise IdentityError(f"data directory {path} is in use by another node (process {owner})") from None
+            raise IdentityError(
+                f"data directory {path} is in use by another node (process {owner}): stop that one, "
+                "or choose another directory"
+            ) from None
         raise
     try:
         os.pwrite(descriptor, f"{os.getpid():<{_PROCESS_WIDTH}}\n".encode(), 0)  # in place, which needs no room
@@ -374,11 +388,11 @@ def _read(path: Path) -> _File | None:
         if record.membership:
             from_bytes(record.membership)
     except ValueError as error:
-        raise DamagedIdentity(f"{file} is damaged: {error}") from None
+        raise DamagedIdentity(f"{file} is damaged: {error}. {_WITHOUT_IDENTITY}") from None
     if written.check != _check_of(written) or record.cluster_id != (
         cluster_id_of(record.founders) if record.founders else ""
     ):
-        raise DamagedIdentity(f"{file} is damaged: its checksum does not match what it says")
+        raise DamagedIdentity(f"{file} is damaged: its checksum does not match what it says. {_WITHOUT_IDENTITY}")
     return record
 
 

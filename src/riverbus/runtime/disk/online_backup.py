@@ -99,7 +99,10 @@ class OnlineBackup:
                 finally:
                     timer.cancel()
                 if stalled.is_set():
-                    raise OSError(f"its reader took nothing for {BACKUP_STALL_S:g} s")
+                    raise OSError(
+                        f"the backup's reader took nothing for {BACKUP_STALL_S:g} s: check its destination, "
+                        "and try again"
+                    )
                 data = await thread.run(lambda: next(parts, None))
         finally:
             thread.submit(parts.close)

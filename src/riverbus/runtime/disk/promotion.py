@@ -185,4 +185,4 @@ def _read_record(directory: Path) -> Promotion:
     try:
         return msgspec.json.decode(path.read_bytes(), type=Promotion)
     except msgspec.DecodeError as error:
-        raise PromotionError(f"{path} is damaged: {error}") from None
+        raise PromotionError(f"{path} is damaged: {error}. `riverbus salvage` can recover the data") from None

@@ -158,7 +158,7 @@ def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch, aside:
             continue
         try:
             if (found := log.read(index)) is None:
-                raise DamagedEntry("it can't be read")
+                raise DamagedEntry("the log entry is damaged or missing")
             term, data = found
             if first_lost is not None:
                 time_ms = decode_entry(data).time_ms if data else 0
@@ -233,8 +233,13 @@ class Salvage:
         for source in sources[1:]:
             if (source.cluster, len(source.lasts)) != (first.cluster, len(first.lasts)):
                 if nameless := [each.path for each in (source, first) if not each.cluster]:
-                    raise SalvageError(f"nothing says any more of which cluster {nameless[0]} is: salvage it alone")
-                raise SalvageError(f"{source.path} is of another cluster than {first.path}")
+                    raise SalvageError(
+                        f"the cluster of {nameless[0]} is unknown, as its identity is lost: salvage it alone"
+                    )
+                raise SalvageError(
+                    f"{source.path} is of another cluster than {first.path}: "
+                    "give only the directories and backups of one cluster"
+                )
         self.shards = len(first.lasts)
         self._lost: list[str] = []
         newest = max(sources, key=lambda source: (source.membership_version, source.voters))

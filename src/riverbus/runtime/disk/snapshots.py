@@ -56,7 +56,7 @@ def read_snapshot(path: Path, at: int = 0) -> Iterator[bytes]:
             uncache(file.fileno(), at)
             yield framed
         if at != size:
-            raise OSError(errno.EIO, "a slice is damaged or cut short", file.name)
+            raise OSError(errno.EIO, "a slice is damaged or cut short in this snapshot file: check the disk", file.name)
 
 
 def uncache(descriptor: int, size: int) -> None:
@@ -76,7 +76,7 @@ def read_footer(descriptor: int) -> tuple[int, bytes]:
         magic, slices, digest = FOOTER.unpack(data)
         if magic == FOOTER_MAGIC and slices == size:
             return slices, digest
-    raise OSError(errno.EIO, "a snapshot file is cut short or damaged")
+    raise OSError(errno.EIO, "a snapshot file is cut short or damaged: check the disk")
 
 
 def read_slices(descriptor: int, at: int, size: int) -> Iterator[bytes]:
@@ -234,7 +234,11 @@ class SnapshotFile:
             if self._is_aborted:
                 raise OSError(errno.ECANCELED, "aborted")
             if expected is not None and expected != (self.size, self._hash.digest()):
-                raise OSError(errno.EIO, "what was fetched is not what was offered: size or digest differ")
+                raise OSError(
+                    errno.EIO,
+                    "the fetched snapshot is damaged, as its size or digest differ from the offer: "
+                    "if this repeats, check the sender's disk",
+                )
             if self._descriptor < 0:
                 self._open()
             size = self.size
@@ -328,7 +332,7 @@ class SnapshotStore:
         self.writer.submit(lambda: remove_file(path))
 
     def fetch(self, peer: int, shard: int, index: int, done: Done) -> Iterator[bytes]:
-        assert self.fetcher is not None, "a node alone has nowhere to fetch from"
+        assert self.fetcher is not None, "a bug in Riverbus: a node without peers tries to fetch a snapshot"
         is_over = False
 
         def on_over(failure: str | None) -> None:

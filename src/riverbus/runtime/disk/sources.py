@@ -281,7 +281,7 @@ class BackupSource(Source):
                         return None
                 for _ in slices:
                     pass
-        raise AssertionError("the shard was there when this began")
+        raise AssertionError(f"shard {shard} is no longer in the backup: its file must not change during a salvage")
 
 
 def _incarnation_in(identity: Path) -> str:
@@ -304,7 +304,7 @@ def _open_copy(files: Sequence[Path], room: Path, opened: ExitStack, is_salvaged
             Log.open(str(copy.with_name("new"))).close()
             copy.with_name("new").joinpath(_MARKER).replace(copy / _MARKER)
         if not any(copy.glob("*.raftlog")):
-            raise LogDamaged("it is missing")
+            raise LogDamaged("its .raftlog files are missing")
         log = Log.open(str(copy), is_salvaged=is_salvaged)
         stack.callback(log.close)
         opened.push(stack.pop_all())

@@ -183,7 +183,7 @@ class EmbeddedCluster:
         give_up_at = self.loop.time() + READY_S
         while reasons := [f"node {number}: {each}" for number in numbers for each in self.nodes[number].unready()]:
             if self.loop.time() > give_up_at:
-                raise TimeoutError(f"not ready after {READY_S:g} s: {'; '.join(reasons)}")
+                raise TimeoutError(f"the embedded cluster is not ready after {READY_S:g} s: {'; '.join(reasons)}")
             await asyncio.sleep(POLL_S)
 
     def leader(self, channel: bytes) -> int:

@@ -30,7 +30,7 @@ class NoLinks:
     """Implements `Links` of core/ports/interfaces.py for a node without peers."""
 
     def send(self, peer: int, message: PeerMessage) -> None:
-        raise AssertionError("a cluster of one has no peers")
+        raise AssertionError("a bug in Riverbus: a cluster of one node sends to a peer")
 
     def flush(self) -> None:
         return None
@@ -106,7 +106,7 @@ class EmbeddedNode(Driver):
     """
 
     def __init__(self, config: Config, data: Path | None, membership: Membership | None = None) -> None:
-        assert data is None or membership is None, "several nodes in a process are in memory"
+        assert data is None or membership is None, "an embedded node with peers must be in memory, got a data directory"
         super().__init__(config, data)
         self._membership = membership
         self._end_reason = "the embedded bus was closed"

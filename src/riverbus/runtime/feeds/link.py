@@ -62,7 +62,10 @@ class Frames:
         while at < end:
             size = _LENGTH.unpack_from(data, at)[0] if end - at >= _LENGTH.size else 0
             if size > limits.FEED_FRAME_BYTES_MAX:
-                raise FrameTooLarge(f"a frame has {size} bytes, and at most {limits.FEED_FRAME_BYTES_MAX} are allowed")
+                raise FrameTooLarge(
+                    f"a frame between a node and its gateway must have at most {limits.FEED_FRAME_BYTES_MAX} bytes, "
+                    f"got {size}"
+                )
             if (after := at + _LENGTH.size + size) > end:
                 held += memoryview(data)[at:]
                 self._wanted = _LENGTH.size + size

@@ -28,6 +28,7 @@ MAGIC = b"RIVERBUS-FEED "
 LINE_BYTES_MAX = 4096  # all that a stranger can make the other side hold
 NAME_LENGTH_MAX = 128
 NONCE_BYTES = 16
+_SAME_RELEASE = "Check that both ends run the same release of Riverbus"
 _REASON_LENGTH_MAX = 600  # it fits into a line, whatever JSON has to escape
 _EDGE, _HOME = b"riverbus feed: edge\n", b"riverbus feed: home\n"
 
@@ -146,14 +147,18 @@ class Login(ABC):
         size = self.rest.find(b"\n", 0, LINE_BYTES_MAX) + 1
         if not size:
             if len(self.rest) >= LINE_BYTES_MAX:
-                raise LoginError(f"the {self.other} sent a bad frame: it has more than {LINE_BYTES_MAX} bytes")
+                raise LoginError(
+                    f"the {self.other} sent a bad frame: it has more than {LINE_BYTES_MAX} bytes. {_SAME_RELEASE}"
+                )
             return None
         line, self.rest = self.rest[:size], self.rest[size:]
         frame = self._decoded(line[len(MAGIC) :])
         if isinstance(frame, Refused):
             raise LoginError(frame.reason, is_theirs=True)
         if type(frame) is not self._expected:
-            raise LoginError(f"the {self.other} sent a bad frame: a {type(frame).__name__} out of turn")
+            raise LoginError(
+                f"the {self.other} sent a bad frame: a {type(frame).__name__} out of turn. {_SAME_RELEASE}"
+            )
         if isinstance(frame, Hello):
             self.theirs, self._hellos[self.other] = frame, line
         return frame
@@ -165,7 +170,7 @@ class Login(ABC):
                 raise LoginError(f"the edge speaks version {edge} of the feed, the home {home}: install one release")
             frame: Frame = msgspec.json.decode(text, type=Frame)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise LoginError(f"the {self.other} sent a bad frame: {error}") from None
+            raise LoginError(f"the {self.other} sent a bad frame: {error}. {_SAME_RELEASE}") from None
         return frame
 
     def _transcript(self) -> Transcript:
@@ -194,7 +199,10 @@ class EdgeLogin(Login):
             return Proof
         if isinstance(frame, Proof):
             if self._transcript().proven_secret(_HOME, frame.digest, [self._secret]) is None:
-                raise LoginError("the home does not know the edge's secret")
+                raise LoginError(
+                    "the home does not know the edge's secret: check gateway.homes, "
+                    "and gateway.secret_file or gateway.secret at both"
+                )
             return Welcome
         assert isinstance(frame, Welcome)
         self.cluster_id = frame.cluster_id
@@ -232,7 +240,10 @@ class HomeLogin(Login):
 
     def _on_proof(self, digest: bytes) -> None:
         if (secret := self._transcript().proven_secret(_EDGE, digest, self._secrets)) is None:
-            raise LoginError("the edge's secret is not in the home's gateway.secret_file or gateway.secret")
+            raise LoginError(
+                "the edge's secret is not in the home's gateway.secret_file or gateway.secret: add it there, "
+                "or correct the edge's"
+            )
         self.secret, theirs = secret, self.theirs
         if theirs.cluster_id not in ("", self._cluster_id):
             raise LoginError(
@@ -240,7 +251,7 @@ class HomeLogin(Login):
                 "correct gateway.homes, or restart the edge"
             )
         if theirs.client_ports is None or not theirs.name:
-            raise LoginError("the edge sent a bad frame: its HELLO lacks its name or its ports")
+            raise LoginError(f"the edge sent a bad frame: its HELLO lacks its name or its ports. {_SAME_RELEASE}")
         self.client_ports = theirs.client_ports
         if reason := self._judge(self.client_ports):
             raise LoginError(reason)

@@ -112,7 +112,10 @@ class Handshake:
             case State.HELLO, Hello() as hello:
                 return self._on_hello(hello)
             case State.HELLO, OtherVersion(version):
-                reason = f"it speaks protocol version {version}, this node {PROTOCOL_VERSION}"
+                reason = (
+                    f"it speaks protocol version {version}, this node {PROTOCOL_VERSION}: "
+                    "install the same release on both"
+                )
                 return self._refuse(Refused(Refusal.VERSION, reason))
             case State.PROOF, Proof(digest):
                 return self._on_proof(digest)
@@ -120,13 +123,18 @@ class Handshake:
                 return self._on_accepted()
             case _, Refused() as refused if not self.is_over and (self.dials or self.state is not State.HELLO):
                 return self._refuse(refused, by_us=False)
-        raise FrameError(f"a {type(frame).__name__} while waiting for {self.state.name}")
+        raise FrameError(
+            f"a {type(frame).__name__} while waiting for {self.state.name}: "
+            "check that the peer is a node of a compatible release"
+        )
 
     def _on_hello(self, frame: Hello) -> list[Frame]:
         self.theirs = frame
         if frame.newest < OURS.low or frame.oldest > OURS.high:
             able = f"{frame.oldest} to {frame.newest}, this node at {OURS.low} to {OURS.high}"
-            return self._refuse(Refused(Refusal.VERSION, f"its release can work at levels {able}"))
+            return self._refuse(
+                Refused(Refusal.VERSION, f"its release can work at levels {able}: upgrade the older one")
+            )
         if (reason := too_old(f"node {frame.node_id}", frame.newest)) is not None:
             return self._refuse(Refused(Refusal.VERSION, reason))
         if self.dials:
@@ -140,7 +148,7 @@ class Handshake:
         assert self.theirs is not None
         forms = [form or self._secret for form in forms_of(self._secret)]
         if (form := self._transcript().proven_secret(_SIDES[not self.dials], digest, forms)) is None:
-            return self._refuse(Refused(Refusal.SECRET, "it has another cluster secret"))
+            return self._refuse(Refused(Refusal.SECRET, "it has another cluster secret: all nodes must have the same"))
         self.state = State.VERDICT
         if self.dials:
             return []
@@ -151,7 +159,10 @@ class Handshake:
     def _on_accepted(self) -> list[Frame]:
         assert self.theirs is not None
         if self.theirs.role != self.mine.role:
-            raise FrameError(f"it answers a {Role(self.mine.role).name} with a {Role(self.theirs.role).name}")
+            raise FrameError(
+                f"it answers a {Role(self.mine.role).name} with a {Role(self.theirs.role).name}: "
+                "check that the peer is a node of a compatible release"
+            )
         refused = self._judge(self.theirs) if self.dials else None
         if refused is not None:
             return self._refuse(refused)
@@ -210,9 +221,16 @@ def judge(
     if theirs.role == Role.JOINER:
         return _judge_joiner(identity, theirs)
     if theirs.peer == identity.peer:
-        return Refused(Refusal.DUPLICATE, f"node id {here} is used twice, or a node's address leads back to itself")
+        return Refused(
+            Refusal.DUPLICATE,
+            f"node id {here} is used twice, or a node's address leads back to itself: check node.id and node.cluster",
+        )
     if identity.membership is None and node not in identity.members:
-        return Refused(Refusal.UNKNOWN_NODE, f"node {node} is not one of this cluster's ({_ids(identity.members)})")
+        return Refused(
+            Refusal.UNKNOWN_NODE,
+            f"node {node} is not one of this cluster's ({_ids(identity.members)}): "
+            "node.cluster must be the same on all nodes",
+        )
     if theirs.to != here or (expected is not None and theirs.peer != expected):
         called, answered = (theirs.to, here) if expected is None else (name_of(expected), name_of(theirs.peer))
         return Refused(
@@ -221,7 +239,11 @@ def judge(
     if theirs.shards != identity.shards:
         # A new node learns the cluster's number from its join request, or is refused there.
         code = Refusal.SHARDS if theirs.is_bootstrapped == identity.is_bootstrapped else Refusal.NOT_READY
-        return Refused(code, f"node {node} has {theirs.shards} shards, node {here} has {identity.shards}")
+        return Refused(
+            code,
+            f"node {node} has {theirs.shards} shards, node {here} has {identity.shards}: "
+            "node.shards must be the same on all nodes",
+        )
     if theirs.role == Role.BULK and not (identity.is_bootstrapped and theirs.is_bootstrapped):
         return Refused(Refusal.NOT_READY, "there are no snapshots before the cluster is founded")
     if identity.membership is None:
@@ -318,7 +340,11 @@ def _removed(identity: Identity, theirs: Hello) -> Refused:
 
 
 def _of_another_cluster(theirs: Hello) -> Refused:
-    return Refused(Refusal.OTHER_CLUSTER, f"node {theirs.node_id} belongs to another cluster ({theirs.cluster_id})")
+    return Refused(
+        Refusal.OTHER_CLUSTER,
+        f"node {theirs.node_id} belongs to another cluster ({theirs.cluster_id}): "
+        "check its address and its data directory",
+    )
 
 
 def _judge_fresh(identity: Identity, theirs: Hello) -> Refused | None:
@@ -326,7 +352,9 @@ def _judge_fresh(identity: Identity, theirs: Hello) -> Refused | None:
     members = tuple(node for node, _ in theirs.known) if theirs.is_bootstrapped else theirs.members
     if members != identity.members:
         both = f"node {theirs.node_id} has {_ids(members)}, node {identity.node_id} has {_ids(identity.members)}"
-        return Refused(Refusal.MEMBERS, f"two configurations name different nodes: {both}")
+        return Refused(
+            Refusal.MEMBERS, f"two configurations name different nodes: {both}. Give all nodes the same node.cluster"
+        )
     return None
 
 

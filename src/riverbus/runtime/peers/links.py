@@ -296,7 +296,7 @@ class PeerLinks(Owner):
         If the peer isn't there, the next try goes to its other address.
         """
         if (address := self.addresses.get(peer)) is None:
-            raise OSError(f"the address of node {name_of(peer)} is not known")
+            raise OSError(f"the address of node {name_of(peer)} is not known: check that `riverbus member list` has it")
         handshake = self._handshake(role, node_of(peer), True, partial(self._judge, peer))
         connection = PeerConnection(self._loop, handshake, owner, self._connections)
 
@@ -353,11 +353,14 @@ class PeerLinks(Owner):
             has_room = expected is not None or (self.bulk is not None and self.bulk.has_room)
             return None if has_room else Refused(Refusal.BUSY, "too many snapshots are being sent")
         if expected is None and theirs.peer > self.identity.peer:
-            return Refused(Refusal.WRONG_NODE, "of two nodes, the one of the lower id dials")
+            return Refused(
+                Refusal.WRONG_NODE, "the node with the lower id must open the link, got a call from the higher one"
+            )
         link = self._links.get(theirs.peer)
         if link is not None and link.process != theirs.process and link.connection.is_open:
             return Refused(
-                Refusal.DUPLICATE, f"node id {theirs.node_id} is used twice: another process is linked under it"
+                Refusal.DUPLICATE,
+                f"node id {theirs.node_id} is used twice: another process is linked under it. Stop one of them",
             )
         return None
 
@@ -530,7 +533,9 @@ class PeerLinks(Owner):
         known = dict(founded.known)
         try:
             if cluster_id_of(known) != founded.cluster_id:
-                raise IdentityError("the cluster's id is not its members'")
+                raise IdentityError(
+                    "its cluster id does not match its founders: check that node's data directory for damage"
+                )
             self.identity.bootstrap(known, link.level)  # the full membership comes later
         except IdentityError as error:
             self._leave(link, f"the cluster of node {link.peer} is not this node's: {error}")

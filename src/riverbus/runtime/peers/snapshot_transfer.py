@@ -207,7 +207,9 @@ class Bulk:
     async def _next_chunk(self, talk: _Talk, at: int) -> bytes:
         chunk = _expect(await _answer(talk), BulkChunk)
         if chunk.offset != at or xxhash.xxh3_64_intdigest(chunk.data) != chunk.checksum:
-            raise BulkError(f"a chunk was damaged on its way, at {at}")
+            raise BulkError(
+                f"a chunk was damaged on its way, at byte {at} of the snapshot: if this repeats, check the network"
+            )
         self.bytes_in += len(chunk.data)
         return chunk.data
 
@@ -231,7 +233,7 @@ class Bulk:
         connection.send(BulkStart(at))
         while at < offer.size:
             if not (data := await self._next_chunk(talk, at)):
-                raise BulkError(f"a chunk was damaged on its way, at {at}")
+                raise BulkError(f"the snapshot's sender stopped early, at byte {at}: see that node's log")
             file.write(data)
             at += len(data)
             progress.report(at - start)
@@ -328,7 +330,9 @@ class Bulk:
             except TimeoutError:
                 if connection.backlog_bytes() < unsent:
                     continue
-                raise BulkError("the other end reads nothing") from None
+                raise BulkError(
+                    "the other end reads nothing of the snapshot: check that node and the network"
+                ) from None
             if not connection.is_open:
                 raise BulkError(connection.reason or "closed")
             return
@@ -374,7 +378,10 @@ class _Talk(Owner):
                 await self._wait(patience_s)
             except TimeoutError:
                 if connection.bytes_in == heard:
-                    raise BulkError(f"nothing came for {patience_s:g} s") from None
+                    raise BulkError(
+                        f"nothing came for {patience_s:g} s during a snapshot transfer: "
+                        "check the other node and the network"
+                    ) from None
         frame = self._frames.popleft()
         if not self._is_reading and not self._frames:
             self._is_reading = True
@@ -397,7 +404,10 @@ async def _answer(talk: _Talk) -> Frame:
 
 def _expect(frame: Frame, kind: type[F]) -> F:
     if not isinstance(frame, kind):
-        raise BulkError(f"a {type(frame).__name__} came instead of a {kind.__name__}")
+        raise BulkError(
+            f"a {type(frame).__name__} came instead of a {kind.__name__} during a snapshot transfer: "
+            "check that both nodes run compatible releases"
+        )
     return frame
 
 
@@ -409,6 +419,6 @@ def _blocks_of(tree: Tree) -> Generator[bytes, None, None]:
 def _read_chunk(descriptor: int, count: int, at: int, sent_to_all: int) -> tuple[bytes, int]:
     data = os.pread(descriptor, count, at)
     if len(data) < count:
-        raise BulkError("the file is shorter than it was")
+        raise BulkError("the snapshot file is shorter than it was when its transfer began: check this node's disk")
     uncache(descriptor, sent_to_all)
     return data, xxhash.xxh3_64_intdigest(data)

@@ -31,7 +31,7 @@ class TreeIntake:
         """Holds the offered trees that this node has, and no others. Returns the rest. Raises OSError."""
 
         def poll() -> None:
-            assert self._volume is not None, "a node with peers has a disk"
+            assert self._volume is not None, "a bug in Riverbus: a node without a disk receives history from a peer"
             for unwanted in self._held.keys() - {each.id for each in offered}:
                 del self._held[unwanted]
             for each in offered:
@@ -66,7 +66,10 @@ class TreeIntake:
                 self._loop.call_soon_threadsafe(room.release)
                 yield block
             if block is None:
-                raise OSError("it was cut short")
+                raise OSError(
+                    "the transfer of a history file was cut short: "
+                    "if this repeats, check the sending node and the network"
+                )
 
         writing = self._loop.run_in_executor(None, self._write, offered, blocks())
         writing.add_done_callback(lambda _: room.release())
@@ -79,7 +82,7 @@ class TreeIntake:
             waiting.put(None)
             failure = await writing
         if failure is not None:
-            raise OSError(f"cannot write tree {offered.id:016x}: {failure}")
+            raise OSError(f"cannot write tree {offered.id:016x}: {failure}. Check this node's disk")
 
     def _write(self, offered: BulkTree, blocks: Iterator[bytes]) -> str | None:
         """Writes a tree, and holds it. Returns why that failed, or None. Runs on a thread."""

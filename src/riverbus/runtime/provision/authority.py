@@ -41,7 +41,9 @@ def read_key(path: Path) -> Key:
     except (TypeError, ValueError):  # TypeError: it has a passphrase
         key = None
     if not isinstance(key, Key):
-        raise ValueError(f"{path} is not an elliptic curve key in PEM format without a passphrase")
+        raise ValueError(
+            f"{path} must be an elliptic curve key in PEM format without a passphrase, as `riverbus init` wrote it"
+        )
     return key
 
 
@@ -66,11 +68,15 @@ class CertificateAuthority:
         try:
             certificates = x509.load_pem_x509_certificates(read_text(certificate_file).encode())
         except ValueError:
-            raise ValueError(f"{certificate_file} has no certificate in PEM format") from None
+            raise ValueError(
+                f"{certificate_file} has no certificate in PEM format: restore the file that `riverbus init` wrote"
+            ) from None
         for certificate in certificates:
             if certificate.public_key() == key.public_key():
                 return cls(certificate, key)
-        raise ValueError(f"{key_file} is not the key of {certificate_file}")
+        raise ValueError(
+            f"{key_file} is not the key of {certificate_file}: restore the pair that `riverbus init` wrote"
+        )
 
     @property
     def pem(self) -> bytes:
@@ -86,7 +92,9 @@ class CertificateAuthority:
     ) -> bytes:
         """A certificate in PEM format. Raises ValueError if it would outlive the authority."""
         if datetime.now(UTC) + timedelta(days=days) > (end := self.certificate.not_valid_after_utc):
-            raise ValueError(f"a certificate for {days} days would outlive its authority, which ends on {end:%Y-%m-%d}")
+            raise ValueError(
+                f"a certificate for {days} days would outlive its authority, which ends on {end:%Y-%m-%d}: lower --days"
+            )
         names = [x509.IPAddress(ip) if (ip := ip_address(host)) else x509.DNSName(host) for host in hosts]
         return (
             _builder(name, key, days, is_authority=False)

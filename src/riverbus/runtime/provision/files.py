@@ -51,7 +51,7 @@ def read_layout(directory: Path) -> Layout:
     except FileNotFoundError:
         raise ValueError(f"{path} is missing: --dir must name a directory that `riverbus init` wrote") from None
     except msgspec.DecodeError as error:
-        raise ValueError(f"{path} is damaged: {error}") from None
+        raise ValueError(f"{path} is damaged: {error}. Restore the file that `riverbus init` wrote") from None
 
 
 def create(directory: Path, layout: Layout, days: int, inherited: Inherited | None = None) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 import msgspec
 
 from riverbus.limits import NODES_MAX
+from riverbus.quoting import echoed
 from riverbus.runtime.config.units import Address, ip_address
 
 USUAL_PORTS = {"resp": 6380, "http": 6001, "admin": 9601, "peer": 7380}  # by section of the configuration
@@ -57,12 +58,12 @@ class Layout(msgspec.Struct):
         self.base_port = base_port or self.base_port
         if listen is not None:
             if (address := ip_address(_without_brackets(listen))) is None:
-                raise ValueError(f"--listen: {listen!r} is not an IP address, such as 0.0.0.0 or ::")
+                raise ValueError(f"--listen must be an IP address, such as 0.0.0.0 or ::, got {echoed(listen)}")
             self.listen = str(address)
 
     def add(self, hosts: Sequence[str]) -> list[Member]:
         if len(hosts) > NODES_MAX:
-            raise ValueError(f"a cluster has at most {NODES_MAX} nodes")
+            raise ValueError(f"a cluster must have at most {NODES_MAX} nodes, got {len(hosts)}")
         before = len(self.members)
         self._assign_ports(self.members, hosts, list(USUAL_PORTS))
         by_reach = {member.is_local: member.host for member in self.members}
@@ -79,7 +80,10 @@ class Layout(msgspec.Struct):
         self._assign_ports(self.edges, hosts, _EDGE_SECTIONS)
         for edge in self.edges[before:]:
             if self.members[0].is_local and not edge.is_local:
-                raise ValueError(f"{edge.host} can't reach a node at {self.members[0].host}")
+                raise ValueError(
+                    f"{edge.host} can't reach a node at {self.members[0].host}: "
+                    "the nodes must have names on the network"
+                )
         for member in self.members if self.edges else ():
             if "gateway" not in member.ports:
                 usual = GATEWAY_PORT + member.ports["peer"] - USUAL_PORTS["peer"]
@@ -99,7 +103,9 @@ class Layout(msgspec.Struct):
         free = (port for port in range(self.base_port, 65_536) if port not in taken)
         ports = dict(zip(sections, free, strict=False))
         if len(ports) < len(sections):
-            raise ValueError(f"--base-port {self.base_port}: is too high, since each node needs four ports or five")
+            raise ValueError(
+                f"--base-port must leave room for four or five ports a node below 65536, got {self.base_port}"
+            )
         return ports
 
 
@@ -107,18 +113,18 @@ def parse_host(text: str) -> str:
     """A host name or an IP address, in the form that certificates need."""
     if (address := ip_address(_without_brackets(text))) is not None:
         if address.is_unspecified or address.is_multicast:
-            raise ValueError(f"{text!r} is not the address of one machine")
+            raise ValueError(f"a host must be the address of one machine, got {echoed(text)}")
         if "%" in text:
-            raise ValueError(f"{text!r} has a zone, which a certificate can't name")
+            raise ValueError(f"a host must have no zone (%), which a certificate can't name, got {echoed(text)}")
         return str(address)
     if not text.isascii():
         raise ValueError(f"{text!r} is not ASCII: write an international name in its xn-- form")
     if re.fullmatch(r"(\[.*\]|[^:]+):\d+|.*[/=@].*", text):
-        raise ValueError(f"{text!r} is more than a host: give only its name or address; --base-port sets the ports")
+        raise ValueError(f"a host must be only a name or an address (--base-port sets the ports), got {echoed(text)}")
     name = text.lower().removesuffix(".")
     labels = name.split(".")
     if ":" in name or _NUMBER.fullmatch(labels[-1]):
-        raise ValueError(f"{text!r} is not a valid IP address")
+        raise ValueError(f"a host must be a name or a valid IP address, got {echoed(text)}")
     if len(name) > _NAME_LENGTH_MAX or not all(map(_LABEL.fullmatch, labels)):
         raise ValueError(
             f"{text!r} is not a host name: use up to 63 letters, digits and inner hyphens between dots, "
@@ -132,7 +138,7 @@ def _certificate_name(text: str) -> str:
         return parse_host(text)
     domain = parse_host(text.removeprefix("*."))
     if ip_address(domain) or "." not in domain:
-        raise ValueError(f"{text!r} is not a wildcard such as *.example.com")
+        raise ValueError(f"a wildcard must be like *.example.com, got {echoed(text)}")
     return f"*.{domain}"
 
 

@@ -137,7 +137,9 @@ def cluster_secret_of(config: Config) -> bytes:
         return read_secret(node.secret_file, is_mounted=node.container)
     secret = os.fsencode(node.secret.get_secret_value()).strip()
     if len(secret) < SECRET_BYTES_MIN:
-        raise ConfigError([f"node.secret: must have at least {SECRET_BYTES_MIN} bytes: try `openssl rand -hex 32`"])
+        raise ConfigError(
+            [f"node.secret: must have at least {SECRET_BYTES_MIN} bytes, got {len(secret)}: try `openssl rand -hex 32`"]
+        )
     return secret
 
 
@@ -166,7 +168,7 @@ def read_secret(path: Path | None, name: str = "node.secret_file", is_mounted: b
     if is_open and not is_mounted:
         raise ConfigError([f"{name}: {path} is open to other users: chmod 600 {shell_word(path)}"])
     if len(secret) < SECRET_BYTES_MIN:
-        raise ConfigError([f"{name}: {path} must hold at least {SECRET_BYTES_MIN} bytes"])
+        raise ConfigError([f"{name}: {path} must hold at least {SECRET_BYTES_MIN} bytes, got {len(secret)}"])
     return secret
 
 
@@ -190,7 +192,7 @@ def _edge_secrets_in(data: bytes, source: str, cluster_secret: bytes) -> tuple[b
             raise ConfigError([f"{source}: line {number} must be text of at least {SECRET_BYTES_MIN} characters"])
         found.append(line.encode())
     if not 0 < len(found) <= EDGE_SECRETS_MAX:
-        raise ConfigError([f"{source} must hold 1 to {EDGE_SECRETS_MAX} secrets, one a line"])
+        raise ConfigError([f"{source} must hold 1 to {EDGE_SECRETS_MAX} secrets, one a line, got {len(found)}"])
     return tuple(found)
 
 

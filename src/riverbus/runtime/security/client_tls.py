@@ -62,7 +62,7 @@ def _check_chain(context: ssl.SSLContext, chain: Sequence[bytes], _second: int) 
     except ssl.SSLCertVerificationError as error:
         raise ValueError(error.verify_message) from None
     if incoming.pending:
-        raise ValueError("OpenSSL has not read it")
+        raise ValueError("OpenSSL did not read the whole certificate chain: check the client's certificate file")
 
 
 def _own_chain(context: ssl.SSLContext) -> list[bytes]:

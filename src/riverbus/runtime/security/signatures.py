@@ -44,11 +44,11 @@ def verify(certificate: bytes, number: int, message: bytes, signature: bytes) ->
     loaded, scheme = x509.load_der_x509_certificate(certificate), SCHEMES.get(number)
     key: Any = loaded.public_key()
     if scheme is None or (scheme.kind, scheme.curve) != (loaded.public_key_algorithm_oid, _curve_of(key)):
-        raise ValueError("wrong signature type")
+        raise ValueError("wrong signature type: the client must sign with a scheme that fits its certificate's key")
     try:
         key.verify(signature, message, *scheme.arguments)
     except InvalidSignature:
-        raise ValueError("bad signature") from None
+        raise ValueError("bad signature: the client must sign with its certificate's key") from None
 
 
 def _curve_of(key: object) -> str:

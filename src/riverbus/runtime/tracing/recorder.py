@@ -23,6 +23,7 @@ from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.delivery.reports import Given
 from riverbus.core.engine import Engine
+from riverbus.quoting import echoed
 from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.peers.connection import PeerConnection
 from riverbus.runtime.peers.links import PeerLinks
@@ -395,7 +396,9 @@ class Tracing:
 
     def _known(self, given: Given) -> Recorder:
         if self._recorder is None or given.get("name") != self._name:
-            raise ValueError("there is no such trace at this node: it was ended, or the node has started anew")
+            raise ValueError(
+                "there is no such trace at this node: it was ended, or the node has started anew. Record a new one"
+            )
         return self._recorder
 
     def _poll(self) -> None:
@@ -414,5 +417,5 @@ def _seconds(text: str) -> float:
     except ValueError:
         seconds = 0.0
     if not 0 < seconds <= limits.TRACE_S_MAX:
-        raise ValueError(f"a trace takes up to {limits.TRACE_S_MAX:.0f} seconds, and not {text[:20]!r}")
+        raise ValueError(f"seconds must be more than 0 and at most {limits.TRACE_S_MAX:.0f}, got {echoed(text)}")
     return seconds
