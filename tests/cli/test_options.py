@@ -102,7 +102,9 @@ def test_flags_take_units_and_any_case(line, name, value):
     assert COMMANDS[command].make_context(command, arguments).params[name] == value
 
 
-@pytest.mark.parametrize(("text", "words"), [("\n", "is empty"), ("a\nb\n", "must have one line, got 2")])
+@pytest.mark.parametrize(
+    ("text", "words"), [("\n", "must hold a secret, but is empty"), ("a\nb\n", "must have one line, got 2")]
+)
 def test_a_wrong_password_file_is_named(tmp_path, text, words):
     file = tmp_path / "password"
     file.write_text(text)

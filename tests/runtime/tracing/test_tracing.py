@@ -90,7 +90,7 @@ async def test_two_traces_at_once_are_refused_and_the_end_leaves_nothing_behind(
 def test_a_trace_has_a_longest_time(seconds: str) -> None:
     from riverbus.runtime.tracing.recorder import _seconds
 
-    with pytest.raises(ValueError, match="up to 60 seconds"):
+    with pytest.raises(ValueError, match="seconds must be more than 0 and at most 60, got"):
         _seconds(seconds)
 
 
