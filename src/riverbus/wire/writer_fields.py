@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from riverbus import limits
 from riverbus.commands import Again, OwnEnd, StreamProducer, WriterTerms
 from riverbus.messages.http_streams import LeaseRequest
+from riverbus.quoting import echoed
 
 Fields = Mapping[str, bytes]  # the optional ones, by their names in lower case
 
@@ -104,4 +105,4 @@ def _milliseconds(fields: Fields, name: str, default: int, least: int, most: int
 
 
 def _invalid(rule: str, value: bytes) -> ValueError:
-    return ValueError(f"{rule}, got {value[:60].decode(errors='replace')!r}")
+    return ValueError(f"{rule}, got {echoed(value.decode(errors='replace'))}")

@@ -22,6 +22,7 @@ import msgspec
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.membership import name_of
 from riverbus.limits import ANSWER_BYTES_MAX, BYTES_PER_US, GATEWAY_ANSWER_S
+from riverbus.quoting import echoed
 
 Given = Mapping[str, str]
 MakeReport = Callable[[Given], object]
@@ -161,7 +162,7 @@ def limit_of(given: Given) -> int:
     """Returns how many rows are asked for by `limit`. Raises ValueError."""
     limit = given.get("limit", str(ROWS_DEFAULT))
     if not limit.isdecimal() or not 0 < int(limit) <= ROWS_MAX:
-        raise ValueError(f"limit must be a number from 1 to {ROWS_MAX}, got {limit[:60]!r}")
+        raise ValueError(f"limit must be a number from 1 to {ROWS_MAX}, got {echoed(limit)}")
     return int(limit)
 
 

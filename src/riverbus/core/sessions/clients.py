@@ -39,6 +39,7 @@ from riverbus.core.model.rules import ChannelRule
 from riverbus.core.ports.queries import SubscriberLag
 from riverbus.limits import SUBSCRIBERS_SHOWN_MAX
 from riverbus.messages import MessageId
+from riverbus.quoting import echoed
 
 _RATES_S_MIN, _RATES_S_MAX = 1.0, 60.0  # the shortest and the longest time over which rates are measured
 _CHANNELS_SHOWN = 5
@@ -212,7 +213,7 @@ class Clients:
         """
         limit, sort, match = limit_of(given), given.get("sort", "delivered_bytes"), given.get("match", "")
         if sort not in _SORTS:
-            raise ValueError(f"sort must be one of {', '.join(_SORTS)}, got {sort[:60]!r}")
+            raise ValueError(f"sort must be one of {', '.join(_SORTS)}, got {echoed(sort)}")
         if "late" in given:
             [found] = yield from self._find(_Wanted(["late"], ROWS_MAX, match))
             late = [client for client in (yield from self._shown(found.rows)) if client.late is not None]

@@ -18,6 +18,7 @@ from riverbus.core.observe.explain.outcomes import Standing, Subscription, Subsc
 from riverbus.core.sessions.registry import Registry
 from riverbus.limits import EXPLAINED_MAX
 from riverbus.messages import MessageId
+from riverbus.quoting import echoed
 
 NEWEST = 20
 _ID_LENGTH_MAX = 41  # two numbers of 64 bits, and a hyphen
@@ -29,7 +30,7 @@ def id_of(text: str) -> MessageId:
     ms, _, seq = text.partition("-")
     has_numbers = ms.isdecimal() and ms.isascii() and (seq or "0").isdecimal()
     if not has_numbers or len(text) > _ID_LENGTH_MAX:
-        raise ValueError(f"a message's id must look like 1700000000000-0, got {text[:60]!r}")
+        raise ValueError(f"a message's id must look like 1700000000000-0, got {echoed(text)}")
     return MessageId(int(ms), int(seq or 0))
 
 
