@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from riverbus.messages.pusher import Failure
+from riverbus.messages.refusals import Cause
 from tests.browser.chromium import CHROMIUM, chromium
 from tests.kit.cluster import until
 from tests.runtime.pusher.edges import serving
@@ -42,7 +43,7 @@ async def test_one_event_source_hears_twelve_channels_resumes_by_itself_and_take
         publish(b"1", NAMES[:8])
         await tab.run(f"listen({NAMES}, '?since=-5')")
         await tab.until(f"{COUNT} === 8")
-        front.node.take(next(iter(sessions.values())).fail, Failure(4200, "this node stops"))
+        front.node.take(next(iter(sessions.values())).fail, Failure(4200, Cause.NODE_STOPS()))
         await until(lambda: not sessions, "the stream has ended")
         publish(b"2", NAMES)
         await tab.until(f"{COUNT} >= 20")

@@ -19,6 +19,7 @@ from websockets.exceptions import ConnectionClosedError
 
 from riverbus import limits
 from riverbus.messages.pusher import Failure
+from riverbus.messages.refusals import Cause
 from tests.clients.test_applications import client_urls
 from tests.kit.cluster import Cluster, running
 from tests.kit.deadlines import deadline
@@ -118,7 +119,7 @@ async def test_pusher_js_comes_back_to_a_node_that_was_full_and_from_one_that_st
         assert await process.stdout.readline() == b"stop\n"
         front.node.turn.enter()
         for session in list(front.server.pusher.sessions.values()):
-            session.fail(Failure(4200, "as if this node stopped"))
+            session.fail(Failure(4200, Cause.NODE_STOPS()))
         said, _ = await process.communicate()
         assert json.loads(said) == {"full": 4100, "isBack": True, "delay": 0}
 

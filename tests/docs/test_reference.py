@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import re
 from typing import get_args
 
@@ -13,6 +12,7 @@ from typer.main import get_command
 from riverbus.cli.main import app
 from riverbus.core.model.counters import REASONS
 from riverbus.core.model.levels import RELEASES
+from riverbus.messages.refusals import Cause
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.config.config import Config
 from riverbus.wire.redis.table import ROWS
@@ -47,27 +47,10 @@ def test_every_reason_for_a_drop_is_explained():
     assert sorted(listed) == sorted(REASONS)
 
 
-def pusher_codes(source):
-    """The code of each `Failure(...)` in a module. It must be a number, or a constant of that module."""
-    tree = ast.parse(source)
-    constants = {}
-    for statement in tree.body:
-        match statement:
-            case ast.Assign([ast.Tuple(names)], ast.Tuple(values)):
-                constants |= dict(zip(map(ast.unparse, names), values, strict=True))
-            case ast.Assign([name], value) | ast.AnnAssign(name, _, value):
-                constants[ast.unparse(name)] = value
-    for call in ast.walk(tree):
-        if isinstance(call, ast.Call) and ast.unparse(call.func).rpartition(".")[2] == "Failure":
-            [code] = call.args[:1] or [each.value for each in call.keywords if each.arg == "code"]
-            yield ast.literal_eval(constants.get(ast.unparse(code), code))
-
-
 def test_every_error_code_of_the_pusher_protocol_is_explained():
-    sources = [text for file in ROOT.glob("src/**/*.py") if re.search(r"\bFailure\(", text := file.read_text())]
     listed = re.findall(r"^\| (4\d{3}) \|", (DIRECTORY / "pusher-errors.md").read_text(), re.M)
     assert listed
-    assert set(map(int, listed)) == {code for source in sources for code in pusher_codes(source)}
+    assert set(map(int, listed)) == {cause.socket_code for cause in Cause if cause.socket_code >= 4000}
 
 
 def keys_of(annotation):

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
 from riverbus.messages.event_streams import Position
 from riverbus.messages.pusher import BadRequest, Failure, Notice
+from riverbus.messages.refusals import Cause
 from riverbus.wire.event_stream import EventStreamEncoder, read_start
 from riverbus.wire.pusher.encoder import read_event
 
@@ -85,7 +86,7 @@ def test_what_is_not_kept_has_no_id_and_a_gap_has_the_one_behind_it() -> None:
 def test_what_is_told_to_one_listener_is_no_event() -> None:
     assert read(ENCODER.notice(Notice("pusher_internal:subscription_succeeded", {}, "c", AT))) == ([], "5-7")
     assert read(ENCODER.notice(Notice("pusher:ping", {}))) == ([], "")
-    assert read(ENCODER.fail(Failure(4200, "this node\nstops"))) == ([], "")
+    assert read(ENCODER.fail(Failure(4200, Cause.CLIENT_DROPPED(problem="this node\nstops")))) == ([], "")
 
 
 NUMBERS = st.integers(0, SEQ_MAX) | st.sampled_from([0, 255, 256, 2**48 - 1, 2**48, SEQ_MAX])
@@ -111,5 +112,5 @@ def test_the_text_of_a_position_stays_because_browsers_keep_it_across_upgrades()
 
 @pytest.mark.parametrize("text", ["~", "~~", "~AAGLz-VoAA~", "~AAGLz-VoAA~AAAA", "~_wGLz-VoAA", "~é", "~" + "A" * 16])
 def test_a_broken_position_is_refused(text: str) -> None:
-    with pytest.raises(BadRequest, match="is no id"):
+    with pytest.raises(BadRequest, match="since or Last-Event-ID must be an event's id"):
         read_start(text)

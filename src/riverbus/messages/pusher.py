@@ -26,6 +26,7 @@ from riverbus.limits import (
 from riverbus.messages import MessageId
 from riverbus.messages.credentials import accepted_secrets
 from riverbus.messages.nulls import without_optional_nulls
+from riverbus.messages.refusals import Reason
 from riverbus.messages.tokens import Provider
 
 RESERVED_EVENTS = ("pusher:", "pusher_internal:")  # names that begin like this belong to the server
@@ -63,11 +64,12 @@ def decode_json(decoder: msgspec.json.Decoder[Decoded], text: bytes | bytearray 
 
 
 class BadRequest(Exception):
-    """An HTTP request can't be carried out. `status` is the HTTP status."""
+    """A request of a web client or a backend is refused. `status` is the HTTP status."""
 
-    def __init__(self, status: int, text: str) -> None:
-        super().__init__(text)
-        self.status = status
+    def __init__(self, reason: Reason) -> None:
+        super().__init__(str(reason))
+        self.reason = reason
+        self.status = reason.cause.status
 
 
 class Webhook(msgspec.Struct, frozen=True, kw_only=True):
@@ -224,13 +226,18 @@ class Failure(msgspec.Struct, frozen=True):
     """
 
     code: int
-    message: str
+    message: Reason
     stays: bool = False
     channel: str | None = None
 
     @property
     def is_final(self) -> bool:
         return self.code < 4300 and not self.stays
+
+
+def failure_of(reason: Reason, channel: str | None = None) -> Failure:
+    """Returns the error with the code that the reason's row has."""
+    return Failure(reason.cause.socket_code, reason, channel=channel)
 
 
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -17,11 +17,13 @@ import msgspec
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
 from riverbus.messages.event_streams import ITEM, Events, Position
 from riverbus.messages.pusher import App, BadRequest, Failure, Notice
+from riverbus.messages.refusals import Cause
 from riverbus.wire.pusher.encoder import read_event
 from riverbus.wire.pusher.reading import read_since
 from riverbus.wire.redis.parsing import CommandError
 
 _COMMENT = b":\n\n"
+_STARTS = "an event's id, `now`, or a number of events such as -50"
 _LINE_END = re.compile("\r\n|\r|\n")
 
 
@@ -105,7 +107,7 @@ def read_start(since: str | None) -> Position | MessageId | int | None:
     try:
         return Position.read(since) if since.startswith(ITEM) else read_since(since)
     except (CommandError, ValueError):
-        raise BadRequest(400, f"{since!r} is no id, `now` or number of events such as -50") from None
+        raise BadRequest(Cause.PARAMETER_INVALID(name="since or Last-Event-ID", rule=_STARTS, got=since)) from None
 
 
 def retry(milliseconds: int) -> bytes:

@@ -16,7 +16,6 @@ from riverbus.core.access.revocations import Revocations
 from riverbus.core.access.tokens import Grant, Tokens
 from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.messages.tokens import Rights, issue
-from riverbus.runtime.admin.debug_words import advice_for
 from tests.core.access.signers import PROVIDER, Signer, jwks
 
 NOW = 1_800_000_000
@@ -78,7 +77,7 @@ def test_a_good_token_reads_only_its_users_streams(case) -> None:
 @pytest.mark.parametrize(("cause", "token"), BAD, ids=[cause for cause, _ in BAD])
 def test_a_bad_token_is_refused_with_its_cause_and_advice(cause, token) -> None:
     assert cause in check(token)
-    assert advice_for(check(token))
+    assert check(token).cause.advice
 
 
 def test_only_strong_keys_for_signatures_are_used() -> None:
@@ -89,7 +88,7 @@ def test_only_strong_keys_for_signatures_are_used() -> None:
     assert KeySet(jwks(*useless)).keys == {}
     keys = KeySet(jwks(*useless, RSA.jwk | {"kid": None, "x5c": ["MIIC"], "use": "sig"}, ED.jwk | {"alg": "Ed25519"}))
     assert [check(each.token(NOW), keys).user for each in (RSA, ED)] == ["ann", "ann"]
-    with pytest.raises(ValueError, match="more than 32 keys"):
+    with pytest.raises(ValueError, match="at most 32 keys"):
         KeySet(jwks(*[EC.jwk | {"kid": str(number)} for number in range(33)]))
 
 

@@ -10,7 +10,7 @@ from riverbus.commands import PresenceMember, PresenceUpdate
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import users
 from riverbus.messages.pusher import Quit, Webhook
-from riverbus.runtime.admin.debug_words import advice_for
+from riverbus.messages.refusals import CAUSES
 from tests.core.gateway.test_pages import enter, sign_in, told
 from tests.core.pusher.browser import APP, Browser
 from tests.core.pusher.test_app_limits import Place
@@ -41,10 +41,11 @@ def test_a_member_is_refused_and_a_user_and_a_channel_wait_for_room(full):
     assert json.loads(answers["subscription_error"])["status"] == 413
     assert "offline" in answers["watchlist_events"]
     assert full.pusher.registry.counters.dropped["presence_full"] == 3
-    reasons = {each.channel: each.reason for each in full.pusher.registry.journal.web_refusals}
+    refusals = full.pusher.registry.journal.web_refusals
+    reasons = {each.channel: each.reason for each in refusals}
     assert "offline in watchlists" in reasons["#server-to-user-ann"]
     assert "webhooks" in reasons["news"]
-    assert all("limits.retained" in advice_for(reason) for reason in reasons.values())
+    assert all("limits.retained" in CAUSES[each.error_code].advice for each in refusals)
 
     full.filler.say(Quit("a"), Quit("b"))
     full.home.advance(limits.PRESENCE_RETRY_S + 0.2)

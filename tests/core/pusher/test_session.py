@@ -7,6 +7,7 @@ import msgspec
 from riverbus import commands, limits
 from riverbus.core.model.counters import WEB_SILENT
 from riverbus.messages.pusher import Failure, Malformed, Ping, Pong
+from riverbus.messages.refusals import Cause
 from riverbus.wire.event_stream import EventStreamEncoder
 from tests.core.fakes import FakeNode, FakeOutput
 from tests.core.pusher.browser import APP, SUCCEEDED, Browser, edge_of, say
@@ -30,7 +31,7 @@ def test_a_page_learns_its_socket_id_and_gets_an_answer_to_a_ping(make_node) -> 
         "node": "1",
     }
     assert pong == {"event": "pusher:pong", "data": "{}"}
-    assert error["data"] == {"code": 4302, "message": "it is no JSON"}
+    assert error["data"] == {"code": 4302, "message": "it is no JSON", "error_code": "message_invalid"}
 
 
 def test_a_silent_page_is_asked_and_one_that_does_not_answer_is_sent_away(make_node) -> None:
@@ -87,7 +88,7 @@ def test_nothing_follows_the_end_and_a_closed_page_leaves_nothing_behind(make_no
     pusher = edge_of(node)
     page = Browser(pusher)
     page.subscribe("news")
-    page.session.fail(Failure(4200, "this node stops"))
+    page.session.fail(Failure(4200, Cause.NODE_STOPS()))
     page.say(Ping())
     say(node, "news", 1)
     node.registry.flush()

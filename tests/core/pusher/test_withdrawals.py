@@ -23,7 +23,12 @@ from tests.core.state.shard import limit_table
 TEAM = "private-team"
 REMOVED = (
     "pusher:subscription_error",
-    {"type": "Removed", "error": f"the app has removed this user from {TEAM}", "status": 403},
+    {
+        "type": "Removed",
+        "error": f"the app has removed this user from {TEAM}",
+        "status": 403,
+        "error_code": "user_removed",
+    },
 )
 
 

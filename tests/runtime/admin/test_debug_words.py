@@ -1,21 +1,28 @@
 """The words of an app's debug log: its advice, and what it hides."""
 
 import json
-from pathlib import Path
 
 import pytest
 
-import riverbus
-from riverbus.core.pusher.watches import EVENT, Record, Subject
+from riverbus.core.pusher.watches import EVENT, REFUSAL, Record, Subject
 from riverbus.messages.pusher import App
+from riverbus.messages.refusals import Cause
 from riverbus.runtime.admin import debug_words
 
 
-def test_each_advice_is_for_a_reason_that_the_source_has():
-    """It is found by words, so it would vanish silently if that reason were reworded."""
-    files = set(Path(riverbus.__file__).parent.rglob("*.py")) - {Path(debug_words.__file__)}
-    source = "\n".join(file.read_text() for file in files)
-    assert [words for words, _ in debug_words.ADVICE if words not in source] == []
+@pytest.mark.parametrize(
+    ("more", "ending", "advice"),
+    [
+        ({"error_code": "app_disabled"}, " (app_disabled)", Cause.APP_DISABLED.advice),
+        ({"error_code": "of_a_later_release"}, " (of_a_later_release)", ""),
+        ({}, "", ""),  # as a process of 0.5 records it
+    ],
+)
+def test_advice_is_chosen_by_a_refusals_code_and_not_by_its_words(more, ending, advice):
+    app = App(id="7", key="key", secret="secret", prefix=b"7:")
+    details = {"reason": "the token has expired", "code": 403, "request": "", "count": 1, **more}
+    shown = debug_words.worded(Record(0, REFUSAL, "request", Subject(), details), "1", app, ())
+    assert (shown.text, shown.advice) == (f"request refused with 403: the token has expired{ending}", advice)
 
 
 @pytest.mark.parametrize("field", ["event", "data", "socket"])

@@ -47,11 +47,11 @@ async def test_a_bad_list_is_refused_with_its_cause() -> None:
             ("key/a,b,a", 400, "a is in the list twice"),
             ("key/a,,b", 400, "channel 2 of the list has no name"),
             ("key/a,", 400, "channel 2 of the list has no name"),
-            ("key/a,b%20c", 400, "'b c': a channel's name has"),
-            ("key/a,b/c", 400, "a channel's name has"),
-            ("key/a,b?since=~no", 400, "is no id"),
-            ("key/a,b,c,d", 400, "3 channels: the app's setting is channels_per_connection"),
-            (f"large/{numbered(limits.SSE_CHANNELS_MAX + 1)}", 400, f"may have {limits.SSE_CHANNELS_MAX} channels"),
+            ("key/a,b%20c", 400, "_-=@,.; but got 'b c'"),
+            ("key/a,b/c", 400, "a channel's name must have"),
+            ("key/a,b?since=~no", 400, "since or Last-Event-ID must be"),
+            ("key/a,b,c,d", 400, "3 channels, got 4: raise the app's setting channels_per_connection"),
+            (f"large/{numbered(limits.SSE_CHANNELS_MAX + 1)}", 400, f"at most {limits.SSE_CHANNELS_MAX} channels"),
             (f"large/{numbered(300, 'x' * 30)}", 414, "room for Last-Event-ID"),
         ]:
             answer = await front.client.get(f"/sse/{path}")

@@ -62,7 +62,7 @@ async def test_requests_that_are_refused(monkeypatch):
         for name, values in bad.items():
             for value in values:
                 assert await backend.get("/channels/chat/history", **{name: value}) == 400, value
-        with pytest.raises(ValueError, match="400 'a:b' is no name"):
+        with pytest.raises(ValueError, match=r"400 a channel's name must .* got 'a:b'"):
             await APP.history(url, "a:b")
         with pytest.raises(ValueError, match="401"):
             await App("app-key", "another", prefix="").history(url, "chat")

@@ -123,7 +123,8 @@ async def test_an_event_may_be_in_the_query_as_far_as_that_is_signed() -> None:
         url = target(EVENTS, b"", *fields)
         for forged in (url.replace("?", "?channels[]=more&"), url + "&channel=more", url + "&NAME=more"):
             assert (await front.client.post(forged)).status_code == 401
-        assert (await front.client.post(url, content=b'{"name":"more"}')).text == "the query has no body_md5\n"
+        refused = await front.client.post(url, content=b'{"name":"more"}')
+        assert refused.text == "the query has no body_md5: the request must be signed\n"
         assert (await front.client.post(url)).status_code == 200
         heard = [json.loads(await client.recv()) for _ in range(2)]
         assert {(each["channel"], each["data"]) for each in heard} == {("chat", "a+b & é"), ("other", "a+b & é")}

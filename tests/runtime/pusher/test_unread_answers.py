@@ -38,7 +38,7 @@ async def test_answers_do_not_pile_up_for_a_stranger_who_reads_none() -> None:
 
 async def test_a_stranger_who_does_not_read_his_refusal_makes_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "API_REQUESTS_MAX", 1)
-    request = f"GET /sse/app-key/news?since={'%00' * 5000} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
+    request = f"GET /sse/app-key/private-a?expires={'9' * 15000} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
     async with within(30), serving() as front:
         with socket.socket() as stranger:
             stranger.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)

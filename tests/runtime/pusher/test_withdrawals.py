@@ -47,7 +47,7 @@ async def test_an_event_stream_loses_one_channel_and_then_all_and_cannot_resume_
 
 async def test_a_bad_removal_is_refused_with_its_cause() -> None:
     async with within(30), serving(APP) as front:
-        for channel, user, cause in [("news", 7, "is public"), ("*", 7, "no name"), ("private-a", "x" * 129, "128")]:
+        for channel, user, cause in [("news", 7, "is public"), ("*", 7, "name must"), ("private-a", "x" * 129, "128")]:
             with pytest.raises(ValueError, match=f"400 .*{cause}"):
                 await BACKEND.remove_user(f"http://{front.address}", channel, user)
         assert (await front.client.post("/apps/1/channels/private-a/users/7/remove")).status_code == 401

@@ -110,7 +110,7 @@ async def test_each_limit_of_a_write_holds_and_stores_nothing():
     async with streaming(stream_bytes_max=14 * limits.MIB) as front:
         largest = "x" * (limits.STREAM_BODY_BYTES_MAX - len('[""]'))
         for messages, cause in (
-            ([largest + "x"], "body has at most"),
+            ([largest + "x"], "body must have at most"),
             ([0] * (limits.STREAM_MESSAGES_MAX + 1), "messages"),
         ):
             refused = await append(front, *messages)

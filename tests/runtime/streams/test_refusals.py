@@ -7,7 +7,7 @@ import jwt
 
 from riverbus.commands import StreamWrite
 from riverbus.messages.http_streams import JSON
-from riverbus.runtime.admin.debug_words import advice_for
+from riverbus.messages.refusals import CAUSES
 from tests.runtime.streams.streaming import APP, URL, append, streaming, submit, token
 
 
@@ -29,7 +29,7 @@ def signed(secret=APP.secret, **claims):
     return jwt.encode({"iat": now_s, "exp": now_s + 60, "rights": {"read": ["runs/7"]}} | claims, secret)
 
 
-async def test_each_cause_of_a_tokens_refusal_has_its_own_advice():
+async def test_each_cause_of_a_tokens_refusal_has_its_advice():
     async with streaming() as front:
         causes = {
             "Sign the token": signed("x" * 32),
@@ -48,4 +48,4 @@ async def test_each_cause_of_a_tokens_refusal_has_its_own_advice():
         }
         for advice, credential in causes.items():
             refused = await front.client.get(f"{URL}?token={quote(credential)}" if credential else URL)
-            assert advice in advice_for(refused.text), refused.text
+            assert advice in CAUSES[refused.headers["riverbus-error"]].advice, refused.text

@@ -122,7 +122,7 @@ async def test_the_id_of_the_last_event_is_an_offset_that_gives_the_end(live):
     ("action", "fields", "words"),
     [
         ("steal", {}, "append, step or renew"),
-        ("take", {"body": b"[1]"}, "has a body"),
+        ("take", {"body": b"[1]"}, "take must have no body, got 3 bytes"),
         ("take", {"writer": "a b"}, "id of a writer"),
         ("take", {"writer_lease": 20}, "lease, in milliseconds"),
         ("take", {"writer_again": "yes"}, "restart or continue"),

@@ -17,6 +17,7 @@ from websockets.uri import parse_uri
 
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, Notice, SparingFrames
+from riverbus.messages.refusals import Cause
 from riverbus.wire.pusher.encoder import PusherEncoder
 
 FIRST = MessageId(1_700_000_000_000, 7)
@@ -107,10 +108,13 @@ def test_a_page_gets_all_events_but_those_that_spare_it(sent: list[tuple[str | N
 
 
 def test_a_code_that_ends_the_connection_closes_it_and_another_does_not() -> None:
-    error, close = frames(PAGES.fail(Failure(4001, "é" * 100)))
-    assert json.loads(bytes(error.data)) == {"event": "pusher:error", "data": {"code": 4001, "message": "é" * 100}}
+    error, close = frames(PAGES.fail(Failure(4001, Cause.CLIENT_DROPPED(problem="é" * 100))))
+    assert json.loads(bytes(error.data)) == {
+        "event": "pusher:error",
+        "data": {"code": 4001, "message": "é" * 100, "error_code": "client_dropped"},
+    }
     assert close.opcode is Opcode.CLOSE
-    (error,) = frames(PAGES.fail(Failure(4301, "no")))
+    (error,) = frames(PAGES.fail(Failure(4301, Cause.CLIENT_EVENTS_OFF())))
     assert error.opcode is Opcode.TEXT
 
 

@@ -99,7 +99,7 @@ def test_a_message_may_nest_up_to_the_limit_and_brackets_in_strings_do_not_count
     assert list(map(bytes, json_mode.split(b"[%b,%b]" % (deepest, deepest)))) == [deepest] * 2
     assert body_of(page_of(JSON, stream_entry(deepest))) == b"[%b]" % deepest
     for text in (b"[[%b]]" % deepest, b'{"a":%b}' % deepest, b"[" * 100_000):
-        with pytest.raises(ValueError, match=f"may nest {depth}"):
+        with pytest.raises(ValueError, match=f"must nest at most {depth}"):
             json_mode.split(text)
 
 
@@ -108,7 +108,7 @@ def test_other_entries_are_objects_in_json_and_their_values_elsewhere():
     assert json.loads(body_of(page_of(JSON, *entries))) == [{"a": "1", "b": "�"}, {"date": "2"}, {"data": '"�"'}]
     assert body_of(page_of(b"text/plain", *entries)) == b'1\xff2"\xff"'
     assert body_of(page_of(JSON, b"hi", kind=PUBLISH)) == b'[{"message":"hi"}]'
-    with pytest.raises(ValueError, match="not UTF-8"):
+    with pytest.raises(ValueError, match="must be in UTF-8"):
         json_mode.split(b'["\xff"]')
 
 

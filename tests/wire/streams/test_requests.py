@@ -48,13 +48,13 @@ def test_offsets_sort_as_their_ids_and_are_read_back():
 @pytest.mark.parametrize(
     ("query", "cause"),
     [
-        ("offset=-1&offset=-1", "offset twice"),
-        ("token=a&token=b", "token twice"),
+        ("offset=-1&offset=-1", "offset must be in the query once"),
+        ("token=a&token=b", "token must be in the query once"),
         (f"offset={OFFSET % (1, 1)}%0A", "offset must"),
         *[(f"offset={bad}", "offset must") for bad in ("1", "1-", f"1-{2**64}", "from:now", "last:", "last:-1")],
         (f"offset=last:{'9' * 19}", "last:COUNT"),
         ("offset=-1&live=true", "live must"),
-        ("live=sse", "needs an offset"),
+        ("live=sse", "offset must be given"),
         (f"offset=-1&cursor={'9' * 19}", "cursor must"),
     ],
 )

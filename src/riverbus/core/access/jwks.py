@@ -54,14 +54,16 @@ class KeySet:
         try:
             listed = msgspec.json.decode(document, type=_Jwks).keys
         except (ValueError, RecursionError):
-            raise ValueError('it is not a JWKS, which is a JSON object with a list "keys"') from None
+            raise ValueError('it is not a JWKS: tokens.jwks must lead to a JSON object with a list "keys"') from None
         self.keys: dict[str, ProviderKey] = {}  # by text
         for members in listed:
             with suppress(ValueError, TypeError):
                 key = _read_key(members)
                 self.keys[key.text] = key
             if len(self.keys) > limits.JWKS_KEYS_MAX:
-                raise ValueError(f"it has more than {limits.JWKS_KEYS_MAX} keys for signatures")
+                raise ValueError(
+                    f"a JWKS must have at most {limits.JWKS_KEYS_MAX} keys for signatures, got {len(self.keys)}"
+                )
         self.kids = frozenset(key.kid for key in self.keys.values() if key.kid)
         self.document = f'{{"keys":[{",".join(self.keys)}]}}'.encode()  # with only what was used
 
@@ -79,27 +81,27 @@ def _read_key(members: object) -> ProviderKey:
     import jwt  # it loads `cryptography`, which only servers need. They import it at their start
 
     if not isinstance(members, Mapping):
-        raise TypeError("not an object")
+        raise TypeError(f"a key of a JWKS must be an object, got {type(members).__name__}")
     stated = {name: value for name, value in members.items() if value is not None}
     public = {name: stated[name] for name in _PUBLIC_MEMBERS if isinstance(stated.get(name), str)}
     possible = _BY_TYPE.get((public.get("kty", ""), public.get("crv")))
     if possible is None:
-        raise ValueError("another type")
+        raise ValueError(f"a key's kty and crv must be those of {SUPPORTED}")
     algorithm = ALGORITHMS.get(stated.get("alg", possible[0]), "")
     if algorithm not in possible:
-        raise ValueError("another algorithm")
+        raise ValueError(f"a key's alg must fit its type, got {algorithm!r:.50}")
     if algorithm != possible[0]:
         public["alg"] = algorithm
     if stated.get("use", "sig") != "sig" or "verify" not in stated.get("key_ops", ["verify"]):
-        raise ValueError("not for signatures")
+        raise ValueError("a key's use must be sig, and its key_ops must have verify")
     try:
         jwk = jwt.PyJWK(public, algorithm)
     except jwt.PyJWTError as error:
-        raise ValueError("malformed") from error
+        raise ValueError("a key of a JWKS must be a valid JWK (RFC 7517)") from error
     if public["kty"] == "RSA":
         has_usual_size = limits.JWKS_RSA_BITS_MIN <= jwk.key.key_size <= limits.JWKS_RSA_BITS_MAX
         if not has_usual_size or jwk.key.public_numbers().e.bit_length() > _EXPONENT_BITS_MAX:
-            raise ValueError("weak or slow")
+            raise ValueError(f"an RSA key must have a usual size and exponent, got {jwk.key.key_size} bits")
     return ProviderKey(public.get("kid", ""), algorithm, msgspec.json.encode(public).decode(), jwk)
 
 

@@ -16,7 +16,8 @@ from riverbus import limits
 from riverbus.core.access.jwks import ALGORITHMS, KeySet
 from riverbus.core.access.templates import claim_of, rights_of
 from riverbus.messages.pusher import decode_json
-from riverbus.messages.tokens import ALGORITHM, Provider
+from riverbus.messages.refusals import Cause, Reason
+from riverbus.messages.tokens import Provider
 
 _KEPT_CLAIMS = ("iat", "exp", "nbf", "sub")
 _objects = msgspec.json.Decoder(dict[str, Any])
@@ -33,45 +34,44 @@ class Verified(NamedTuple):
     payload: bytes  # the claims, as a token of the app's own would have them
 
 
-def verify(provider: Provider, keys: KeySet, token: str) -> Verified | UnknownKey | str:
+def verify(provider: Provider, keys: KeySet, token: str) -> Verified | UnknownKey | Reason:
     """Verifies a token of three parts in base64url, and returns what it comes to or why it is refused."""
     try:
         head, payload, signature = (urlsafe_b64decode(part + "==") for part in token.split("."))
         header = decode_json(_objects, head)
         claims = decode_json(_objects, payload)
     except (ValueError, RecursionError):
-        return "a token must be a JWT, whose header and claims are JSON objects"
+        return Cause.TOKEN_MALFORMED(rule="its header and claims must be JSON objects")
     if fault := _header_fault(header, provider.rules.algorithms):
         return fault
     if claims.get("iss") != provider.issuer:  # before the key, so that another provider's token causes no fetch
-        return "the token's iss is not the app's tokens.issuer"
+        return Cause.PROVIDER_ISSUER_WRONG()
     kid = header.get("kid") or ""
     signed = token.rpartition(".")[0].encode()
     candidates = keys.candidates(kid, ALGORITHMS[header["alg"]])
     key = next((each for each in candidates if each.has_signed(signed, signature)), None)
     if key is None:
-        return "the token is not signed with the provider's key that it names" if kid in keys.kids else UnknownKey(kid)
+        return Cause.PROVIDER_SIGNATURE_WRONG() if kid in keys.kids else UnknownKey(kid)
     audiences = _audiences(claims)
     if not audiences and not provider.rules.allows_no_audience:
-        return "the token must have the app's tokens.audience as its aud, unless tokens.allow_no_audience is set"
+        return Cause.PROVIDER_AUDIENCE_MISSING()
     if audiences and not any(each in provider.audiences for each in audiences):
-        return "the token's aud is not the app's tokens.audience"
+        return Cause.PROVIDER_AUDIENCE_WRONG()
     if claims.get("sub") is None:
-        return "the token has no sub, so it could not be revoked"
+        return Cause.PROVIDER_USER_MISSING()
     try:
         return Verified(key.text, _own_claims(provider, claims))
     except RecursionError:
-        return "the token's claims are nested too deeply"
+        return Cause.TOKEN_CLAIM_INVALID(claim="claims", rule="not be nested too deeply")
 
 
-def _header_fault(header: Mapping[str, object], allowed: tuple[str, ...]) -> str | None:
+def _header_fault(header: Mapping[str, object], allowed: tuple[str, ...]) -> Reason | None:
     algorithm = header.get("alg")
     if not isinstance(algorithm, str) or ALGORITHMS.get(algorithm) not in allowed:
-        setting = f"one of the app's tokens.algorithms ({', '.join(allowed)})"
-        return f"the token is not signed with this app's secret by {ALGORITHM}, nor by its provider with {setting}"
+        return Cause.PROVIDER_ALGORITHM_WRONG(algorithms=", ".join(allowed))
     kid = header.get("kid") or ""
     if "crit" in header or not isinstance(kid, str) or len(kid) > limits.JWKS_KID_LENGTH_MAX:
-        return f"a provider's token must have no crit, and a kid of at most {limits.JWKS_KID_LENGTH_MAX} characters"
+        return Cause.PROVIDER_HEADER_INVALID(most=limits.JWKS_KID_LENGTH_MAX)
     return None
 
 

@@ -97,10 +97,10 @@ class AclState:
                 for rule in rules:
                     apply_rule(user, text_of(rule))
                 if user.name in self.users:
-                    raise ValueError(f"user {user.name!r} is there twice")
+                    raise ValueError(f"the stored users are damaged: user {user.name!r} is there twice")
                 self._keep(user, len(user.describe()))
         except (msgspec.MsgspecError, RuleError) as error:
-            raise ValueError(f"users that can't be read: {error}") from error
+            raise ValueError(f"the stored users are damaged, and can't be read: {error}") from error
 
     def _keep(self, user: User, size: int) -> None:
         self.users[user.name] = user

@@ -160,7 +160,7 @@ def checked_name(name: bytes) -> str:
     if any(each.isspace() or each == "\0" for each in text):
         raise RuleError("", "Usernames can't contain spaces or null characters")
     if not text or not text.isprintable() or len(name) > ACL_NAME_BYTES_MAX:
-        raise RuleError("", f"Usernames are printable, and of 1 to {ACL_NAME_BYTES_MAX} bytes")
+        raise RuleError("", f"Usernames must be printable, and of 1 to {ACL_NAME_BYTES_MAX} bytes, got {text[:50]!r}")
     return text
 
 

@@ -96,8 +96,9 @@ class _Segment(NamedTuple):
 def check(templates: Rights) -> None:
     """Raises ValueError if a template is malformed, or could give one user the names of another."""
     streams = (*templates.read, *templates.write, *templates.stop)
-    if len(streams) + len(templates.subscribe) > limits.TOKEN_RIGHTS_MAX:
-        raise ValueError(f"there may be {limits.TOKEN_RIGHTS_MAX} rights in all")
+    count = len(streams) + len(templates.subscribe)
+    if count > limits.TOKEN_RIGHTS_MAX:
+        raise ValueError(f"there must be at most {limits.TOKEN_RIGHTS_MAX} rights in all, got {count}")
     for some, syntax in ((streams, _STREAMS), (templates.subscribe, _CHANNELS)):
         for template in some:
             _check_form(template, syntax)
@@ -114,7 +115,7 @@ def _check_form(template: str, syntax: _Syntax) -> None:
     if "{" in example or "}" in example:
         raise ValueError(f"{template!r} has a brace that is not around a claim's name, as in {{sub}}")
     if syntax is _CHANNELS and not CHANNEL_NAME.fullmatch(example.replace("*", "x")):
-        raise ValueError(f"no channel can have the name {template!r}")
+        raise ValueError(f"no channel can have the name {template!r}: it must consist of A-Z a-z 0-9 _-=@,.;")
     for claim in _CLAIM.finditer(template):
         rest = template[claim.end() :]
         if rest and not rest.startswith(syntax.separator):

@@ -24,6 +24,7 @@ from riverbus.core.access.jwks import NO_KEYS, KeySet
 from riverbus.core.access.provider_tokens import UnknownKey, Verified, verify
 from riverbus.core.access.revocations import WHOLE_TOKEN, Revocations, long_term
 from riverbus.messages.pusher import App, decode_json
+from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.tokens import ALGORITHM, STRICT, Claims, Provider, signature_of
 
 # The secret also signs Pusher's strings, parts of which a client chooses. Each of those has a colon or a newline.
@@ -31,21 +32,13 @@ _SHAPE = re.compile(r"[\w-]+\.[\w-]+\.[\w-]*", re.ASCII)
 _CLAIM = re.compile(
     r"`\$\.(iat|exp|nbf|sub|info|rights(?:\.read|\.write|\.subscribe|\.stop)?)|required field `(iat|exp)`"
 )
-_TIME, _NAMES = "a number of seconds since 1970", "a list of strings"
+_TIMES = ("iat", "exp", "nbf")
 _EXPECTED = {
-    **dict.fromkeys(("iat", "exp", "nbf"), _TIME),
-    **dict.fromkeys(("rights.read", "rights.write", "rights.subscribe", "rights.stop"), _NAMES),
+    **dict.fromkeys(("rights.read", "rights.write", "rights.subscribe", "rights.stop"), "a list of strings"),
     "sub": "a string or an integer",
     "info": "JSON",
     "rights": "an object with only read, write, stop and subscribe",
 }
-_NOT_SIGNED = f"the token is not signed with this app's secret by {ALGORITHM}"
-_EXPOSED = "a token with rights.write must not be in a URL: send it as Authorization: Bearer"
-_STOP_EXPOSED = "a token with rights.stop must not be in a URL: send it as Authorization: Bearer"
-_LOGIN_EXPOSED = (
-    "the app's tokens.rights.write lets this token write, so it must not be in a URL: send it as Authorization: Bearer"
-)
-_UNKNOWN_KEY = "the token is signed with no key of the app's tokens.jwks that is usable for its algorithm"
 _GRANT_BYTES, _RIGHT_BYTES = 800, 64  # the memory of a cached grant, beside its text
 _claims = msgspec.json.Decoder(Claims)
 
@@ -97,7 +90,7 @@ class Grant(msgspec.Struct, frozen=True, eq=False, gc=False):
 
 
 _CacheKey: TypeAlias = tuple[str, str | tuple[Provider, KeySet], str]  # the app's id, what verifies it, and the token
-_Verdict: TypeAlias = Grant | UnknownKey | str
+_Verdict: TypeAlias = Grant | UnknownKey | Reason
 
 
 class Tokens:
@@ -114,41 +107,41 @@ class Tokens:
         self._known = OrderedDict[_CacheKey, _Verdict]()  # the oldest first
         self.held_bytes = 0
 
-    def check(self, app: App, token: str, now_s: float, is_in_url: bool = False) -> Grant | str:
+    def check(self, app: App, token: str, now_s: float, is_in_url: bool = False) -> Grant | Reason:
         """Verifies a token, and returns its grant or why it is refused.
 
         Proxies log URLs, so a token in one may only read.
         """
         rules = STRICT if app.provider is msgspec.UNSET else app.provider.rules
         if len(token) > rules.bytes_max:
-            return f"a token may have {rules.bytes_max} bytes"
+            return Cause.TOKEN_TOO_LARGE(most=rules.bytes_max, got=len(token))
         if _SHAPE.fullmatch(token) is None:
-            return "a token must be a JWT: three parts in base64url, with dots between them"
+            return Cause.TOKEN_MALFORMED(rule="three parts in base64url, with dots between them")
         secret = _signer(app, token)
         found = self._by_provider(app, token) if secret is None else self._by_secret(app, secret, token)
         if isinstance(found, UnknownKey):
-            return _UNKNOWN_KEY
-        if isinstance(found, str):
+            return Cause.PROVIDER_KEY_UNKNOWN()
+        if isinstance(found, Reason):
             return found
         for claim, time_s in (("iat", found.claims.iat), ("nbf", found.claims.nbf)):
             if time_s > now_s + limits.TOKEN_AHEAD_S:
-                return f"the token's {claim} is more than {limits.TOKEN_AHEAD_S} s ahead of this node's clock"
+                return Cause.TOKEN_AHEAD(claim=claim, most=limits.TOKEN_AHEAD_S)
         exposure = _exposure(found) if is_in_url else None
         return self.lapse(app, found, now_s) or exposure or found
 
-    def lapse(self, app: App | None, grant: Grant, now_s: float) -> str | None:
+    def lapse(self, app: App | None, grant: Grant, now_s: float) -> Reason | None:
         """Returns why a grant no longer holds, or None. `app` is as it is configured now, or None if it is gone."""
         if app is None or app.id != grant.app_id or (grant.provider is None and grant.secret not in app.secrets):
-            return "the token's secret is no longer one of this app's"
+            return Cause.TOKEN_SECRET_REMOVED()
         if grant.provider is not None:
             if grant.provider != app.provider:
-                return "the app's setting tokens has changed"
+                return Cause.PROVIDER_CHANGED()
             if grant.secret not in self._keys_of(grant.provider.jwks).keys:
-                return "the provider has removed the key that signed the token"
+                return Cause.PROVIDER_KEY_REMOVED()
         if now_s >= grant.claims.exp:
-            return "the token has expired: its exp is in the past"
+            return Cause.TOKEN_EXPIRED()
         if grant.is_revoked(self._revocations()):
-            return "the token is revoked: its iat is not after the last revocation for its sub"
+            return Cause.TOKEN_REVOKED()
         return None
 
     def is_of_provider(self, app: App, token: str) -> bool:
@@ -169,7 +162,7 @@ class Tokens:
 
     def _by_secret(self, app: App, secret: str, token: str) -> _Verdict:
         if not app.is_local and len(secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
-            return f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes, and this app's is shorter"
+            return Cause.SECRET_TOO_SHORT(least=limits.TOKEN_SECRET_BYTES_MIN)
         key = app.id, secret, token
         if (found := self._known.get(key)) is None:
             found = _read(*key)
@@ -178,7 +171,7 @@ class Tokens:
 
     def _by_provider(self, app: App, token: str) -> _Verdict:
         if app.provider is msgspec.UNSET:
-            return _NOT_SIGNED
+            return Cause.TOKEN_SIGNATURE_WRONG()
         keys = self._keys_of(app.provider.jwks)
         key = app.id, (app.provider, keys), token
         if (found := self._known.get(key)) is None:
@@ -206,11 +199,11 @@ def bearer_of(authorization: bytes) -> bytes | None:
     return authorization[7:].strip() if authorization[:7].lower() == b"bearer " else None
 
 
-def _exposure(grant: Grant) -> str | None:
+def _exposure(grant: Grant) -> Reason | None:
     """Returns why a token must not be in a URL, or None."""
     if grant.can_write:
-        return _EXPOSED if grant.provider is None else _LOGIN_EXPOSED
-    return _STOP_EXPOSED if grant.claims.rights.stop else None
+        return Cause.TOKEN_IN_URL(right="write") if grant.provider is None else Cause.PROVIDER_TOKEN_IN_URL()
+    return Cause.TOKEN_IN_URL(right="stop") if grant.claims.rights.stop else None
 
 
 def _signer(app: App, token: str) -> str | None:
@@ -225,7 +218,7 @@ def _signer(app: App, token: str) -> str | None:
     return None
 
 
-def _read(app_id: str, secret: str, token: str) -> Grant | str:
+def _read(app_id: str, secret: str, token: str) -> Grant | Reason:
     """Parses a signed token, and returns its grant or why it is invalid.
 
     PyJWT verifies the header and the signature. Its check of claims would read the clock, so that is done here.
@@ -237,26 +230,30 @@ def _read(app_id: str, secret: str, token: str) -> Grant | str:
     try:
         parts = jwt.api_jws.decode_complete(token, key, [ALGORITHM])
     except jwt.InvalidKeyError:
-        return "this app's secret looks like a public key, so it can't sign tokens"
+        return Cause.SECRET_IS_PUBLIC_KEY()
     except jwt.PyJWTError:
         parts = None
     if parts is None or "crit" in parts["header"]:
-        return f"the token's header must be a JSON object with the alg {ALGORITHM}, and without crit"
+        return Cause.TOKEN_HEADER_INVALID()
     return _grant(app_id, secret, parts["payload"])
 
 
-def _grant(app_id: str, secret: str, payload: bytes, provider: Provider | None = None) -> Grant | str:
+def _grant(app_id: str, secret: str, payload: bytes, provider: Provider | None = None) -> Grant | Reason:
     """Parses the claims of a verified token, and returns its grant or why they are invalid."""
     try:
         payload.decode()  # other clients get `info` as it is
         claims = decode_json(_claims, payload)
     except (ValueError, RecursionError) as error:
         if (named := _CLAIM.search(str(error))) is None:
-            return "the token's claims must be a JSON object"
+            return Cause.TOKEN_CLAIM_INVALID(claim="claims", rule="be a JSON object")
         claim = named[1] or named[2]
-        return f"the token's {claim} must be {_EXPECTED[claim]}"
+        if claim in _TIMES:
+            return Cause.TOKEN_TIME_INVALID(claim=claim)
+        return Cause.TOKEN_CLAIM_INVALID(claim=claim, rule=f"be {_EXPECTED[claim]}")
     rules = STRICT if provider is None else provider.rules
-    return claims.fault(rules) or Grant(app_id, secret, claims, provider)
+    if fault := claims.fault(rules):
+        return Cause.TOKEN_OVER_LIMIT(problem=fault)
+    return Grant(app_id, secret, claims, provider)
 
 
 def _covers(rights: Sequence[str], name: str) -> bool:

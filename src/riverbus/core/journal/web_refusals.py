@@ -20,12 +20,13 @@ NO_APP = ""  # the app of a client whose key or id is unknown
 class WebRefusal(msgspec.Struct, eq=False, gc=False):
     """One refusal of a web client or a backend, or several equal ones in a row.
 
-    `what` is: connection, subscription, signin, presence, token, client_event, message, request or stream.
+    `what` is: connection, subscription, signin, presence, token, client_event, message, request, stream or ban.
     """
 
     app: str  # its id
     what: str
     code: int  # Pusher's, or an HTTP status
+    error_code: str  # of messages/refusals.py
     reason: str
     address: str
     prefix: bytes = b""  # of the app's channels

@@ -29,9 +29,9 @@ from riverbus.core.pusher.subscribing import CACHE_MISS
 from riverbus.core.pusher.tally import spend
 from riverbus.core.pusher.watches import EVENT
 from riverbus.messages import BusError, Kind, MessageId, NotAccepted
-from riverbus.messages.pusher import ClientEvent, Event, Failure
+from riverbus.messages.pusher import ClientEvent, Event, failure_of
+from riverbus.messages.refusals import Cause, Reason
 
-_REFUSED = 4301
 _RETRY_S = 0.2
 
 
@@ -62,40 +62,40 @@ def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said:
             publish()
         else:
             done(NotAccepted("the log did not take its hook"))
-            _refuse(session, said, f"the log did not take {said.event} in time: nobody has it")
+            _refuse(session, said, Cause.CLIENT_EVENT_NOT_STORED(event=said.event))
 
     if not sightings.add(Hook("client_event", channel, msgspec.json.encode(about)), on_logged):
         session.counters.drop(CLIENT_EVENTS_FAST, session.label)
-        _refuse(session, said, "clients of this node send more client events than webhooks can take")
+        _refuse(session, said, Cause.WEBHOOKS_BUSY())
 
 
 def _count(session: WebSession, began: float, result: Result) -> None:
     session.counters.count_publishes(1, session.backend.time() - began, isinstance(result, BusError))
 
 
-def _refuse(session: WebSession, said: ClientEvent, reason: str) -> None:
-    session.fail(Failure(_REFUSED, reason, channel=said.channel))
+def _refuse(session: WebSession, said: ClientEvent, reason: Reason) -> None:
+    session.fail(failure_of(reason, channel=said.channel))
 
 
-def _refusal(session: WebSession, said: ClientEvent) -> str | None:
+def _refusal(session: WebSession, said: ClientEvent) -> Reason | None:
     """Returns why the client may not send this event, or None. An allowed event counts against its rate."""
     name = said.channel
     if not session.app.has_client_events:
-        return "this app has no client events"
+        return Cause.CLIENT_EVENTS_OFF()
     if not name.startswith(("private-", "presence-")) or name.startswith("private-encrypted-"):
-        return "client events are for private and presence channels, and not for encrypted ones"
+        return Cause.CLIENT_EVENT_CHANNEL_INVALID(got=name)
     channel = session.app.prefix + name.encode()
     if channel not in session.subscribed["bus"] and (channel not in session.joining or name.startswith("presence-")):
-        return f"this client is not subscribed to {name}"
+        return Cause.CLIENT_EVENT_UNSUBSCRIBED(channel=name)
     if len(said.event) > limits.WEB_EVENT_LENGTH_MAX:
-        return f"an event's name has at most {limits.WEB_EVENT_LENGTH_MAX} characters"
+        return Cause.EVENT_NAME_INVALID(most=limits.WEB_EVENT_LENGTH_MAX, got=said.event)
     app = session.app
     if len(said.data) > app.data_max:
         session.counters.drop(EVENT_LARGE, session.label)
-        return f"an event's data has at most {app.data_max} bytes"
+        return Cause.EVENT_TOO_LARGE(most=app.data_max, got=len(said.data))
     if (second := spend(session.second, app.client_events_per_second, session.backend.time())) is None:
         session.counters.drop(CLIENT_EVENTS_FAST, session.label)
-        return f"a client may send {app.client_events_per_second} client events a second"
+        return Cause.CLIENT_EVENTS_TOO_FAST(most=app.client_events_per_second)
     session.second = second
     return None
 

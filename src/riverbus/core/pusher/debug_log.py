@@ -33,6 +33,8 @@ from riverbus.core.sessions.gateways import title_of
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import ID_MIN
 from riverbus.messages.pusher import USER_CHANNEL, App
+from riverbus.messages.refusals import Cause, Reason
+from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
     from riverbus.core.pusher.session import WebSession
@@ -101,7 +103,7 @@ class DebugLog:
         Raises ValueError.
         """
         if (app := self._app_of(asked.app)) is None:
-            raise ValueError("it does not have this app")
+            raise ValueError(f"this process does not have app {asked.app!r} yet: try again, or check its configuration")
         key, until = (app.id, asked.filter), self._backend.time() + limits.DEBUG_LEASE_S
         if (watch := self.watches.get(key)) is None:
             if len(self.watches) >= limits.DEBUG_WATCHES_MAX:
@@ -184,9 +186,11 @@ class DebugLog:
 
     # --- refusals -----------------------------------------------------------------------------------------------------
 
-    def refuse_session(self, session: WebSession, what: str, code: int, reason: str, channel: str = "") -> None:
+    def refuse_session(self, session: WebSession, what: str, code: int, reason: Reason, channel: str = "") -> None:
         who = subject_of(session, channel)
-        refusal = WebRefusal(session.app.id, what, code, reason, session.address, channel=channel, session=session.id)
+        refusal = WebRefusal(
+            session.app.id, what, code, reason.cause.code, reason, session.address, channel=channel, session=session.id
+        )
         refusal.socket_id, refusal.user, refusal.member = who.socket_id, who.user, who.member
         self.refuse(session.app, refusal)
 
@@ -202,6 +206,24 @@ class DebugLog:
         if self.watches:
             self.offer(refusal.app, watches.REFUSAL, refusal.what, _subjects_of(refusal), _details_of(refusal))
         self._refusals.add(refusal)
+
+    def check_ban(self, app: App, user: str, scope: str, sessions: Sequence[WebSession]) -> Task[None]:
+        """Records that a ban from a channel, or from EVERYTHING, can't reach the subscribers that name no user.
+
+        It looks at every session, so call it only if the app is watched.
+        """
+        unnamed: list[Subject] = []
+        for session in sessions:
+            is_unnamed = session.app.id == app.id and not session.users and not session.is_closed
+            names = session.private_names() if is_unnamed else []
+            if banned := [name for name in names if scope in (EVERYTHING, name)]:
+                unnamed.append(Subject(banned[0], session.socket_id, user))
+            yield 2 + len(names)
+        if unnamed:
+            cause, first = Cause.BAN_INCOMPLETE, unnamed[0]
+            reason = cause(user=user, count=len(unnamed), socket=first.socket_id, channel=first.channel)
+            refusal = WebRefusal(app.id, "ban", cause.status, cause.code, str(reason), address="")
+            self.offer(app.id, watches.REFUSAL, refusal.what, [first], _details_of(refusal))
 
     # --- what this node's clients and gateways publish (`Watcher`) ----------------------------------------------------
 
@@ -287,7 +309,7 @@ def _subjects_of(refusal: WebRefusal) -> list[Subject]:
 
 def _details_of(refusal: WebRefusal) -> dict[str, Any]:
     details = {name: getattr(refusal, name) for name in ("reason", "code", "address", "origin", "request", "count")}
-    return details | {"has_no_app": refusal.app == NO_APP}
+    return details | {"error_code": refusal.error_code, "has_no_app": refusal.app == NO_APP}
 
 
 def _kept(text: str, size: int, app: App | None) -> str:

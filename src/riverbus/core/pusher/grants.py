@@ -21,6 +21,7 @@ from riverbus.core.model.counters import WEB_UNSIGNED
 from riverbus.core.ports.writes import submit_one
 from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import App, Failure, Renew
+from riverbus.messages.refusals import Cause, Reason
 
 if TYPE_CHECKING:
     from riverbus.core.access.revocations import Revocations
@@ -31,7 +32,7 @@ SIGN_IN = ""  # in `WebSession.grants`; no channel has this name
 _REFUSED, _LAPSED = 4009, 4200
 
 
-def grant_of(session: WebSession, token: str) -> Grant | str:
+def grant_of(session: WebSession, token: str) -> Grant | Reason:
     """Checks a token, and returns its grant or why it is refused."""
     return session.pusher.tokens.check(session.app, token, session.backend.wall_ms() / 1000)
 
@@ -81,11 +82,11 @@ def renew(session: WebSession, said: Renew) -> None:
         if own or not session.grants:
             session.grants.update({name: grant for name in own if name == SIGN_IN or grant.may_subscribe(name)})
             return
-        grant = "the token's sub is not that of the token that it replaces"
+        grant = Cause.TOKEN_USER_CHANGED()
     refuse(session, grant, "token")
 
 
-def refuse(session: WebSession, reason: str, what: str = "signin") -> None:
+def refuse(session: WebSession, reason: Reason, what: str = "signin") -> None:
     """Sends the client an error for a refused sign-in or token, and counts it. The client goes on with what it has."""
     session.counters.drop(WEB_UNSIGNED, session.label)
     session.fail(Failure(_REFUSED, reason, stays=True), what)

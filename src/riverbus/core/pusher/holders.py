@@ -18,16 +18,17 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 from riverbus import limits
-from riverbus.messages.pusher import Failure, decode_json
+from riverbus.messages.pusher import decode_json, failure_of
+from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
     from riverbus.core.ports.interfaces import Backend
     from riverbus.core.pusher.session import WebSession
 
-TERMINATED = Failure(4009, "the app has ended all connections of this user")
-OUTDATED = Failure(4200, "this connection is older than a change of its user's access")
-_TOO_MANY_USERS = Failure(4200, "this connection has had more users than it may have channels")
+TERMINATED = failure_of(Cause.USER_BANNED())
+OUTDATED = failure_of(Cause.ACCESS_CHANGED())
+_TOO_MANY_USERS = failure_of(Cause.USERS_TOO_MANY())
 
 
 class AccessHolder(Protocol):
@@ -115,8 +116,9 @@ def user_named_in(channel_data: str | None) -> str | None:
 
 def removal_of(name: str) -> dict[str, object]:
     """Returns the data of the event by which a client learns that its user was removed from a channel."""
-    return {"type": "Removed", "error": removal_reason(name), "status": 403}
+    return subscription_error("Removed", Cause.USER_REMOVED(channel=name))
 
 
-def removal_reason(name: str) -> str:
-    return f"the app has removed this user from {name}"
+def subscription_error(kind: str, reason: Reason) -> dict[str, object]:
+    """Returns the data of `pusher:subscription_error`."""
+    return {"type": kind, "error": str(reason), "status": reason.cause.status, "error_code": reason.cause.code}

@@ -25,18 +25,17 @@ from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.queries import AppliedTime
 from riverbus.core.pusher import grants, subscribing
 from riverbus.core.pusher.grants import url_token
-from riverbus.core.pusher.holders import OUTDATED, removal_of, removal_reason
+from riverbus.core.pusher.holders import OUTDATED, removal_of
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
 from riverbus.messages.event_streams import Events, Position, digest_of
 from riverbus.messages.pusher import CHANNEL_NAME, App, BadRequest, Event, Join
+from riverbus.messages.refusals import Cause, Reason
 
 Start: TypeAlias = Position | MessageId | int | None  # as `Join.since`, or where an earlier stream was
 _JOIN_US = 40  # and one more for each event of history that is looked up
 _AHEAD_MS = 1000  # an id that is further ahead of the shard's clock was invented by XADD
-_SHOWN_LENGTH = 50  # of a name that is refused
 _REMOVED = "riverbus:removed"
-_COMMA = "write a comma in a name as %2C"
 
 
 class Credentials(NamedTuple):
@@ -79,14 +78,13 @@ def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, no
     for name in names:
         query = {**given.query, "auth": signatures.get(name, "")} if signatures else given.query
         found = access(name, query)
-        if not isinstance(found, tuple):  # a tuple is a refusal
+        if not isinstance(found, Reason):
             allowed[name] = found
-        elif not allowed and not isinstance(of_whole, tuple):  # the backend has meant one channel
+        elif not allowed and not isinstance(of_whole, Reason):  # the backend has meant one channel
             return Admitted({whole: of_whole})
         else:
-            reason, status = found
-            raise BadRequest(status, reason if len(names) == 1 else f"{name}: {reason}")
-    if len(names) == 1 or isinstance(of_whole, tuple):
+            raise BadRequest(found if len(names) == 1 else found.about(name))
+    if len(names) == 1 or isinstance(of_whole, Reason):
         return Admitted(allowed)
     return Admitted({**allowed, whole: of_whole}, whole)
 
@@ -95,27 +93,30 @@ def check_removals(table: Revocations, channels: Admitted) -> None:
     """Raises BadRequest if the reader's user was removed from all its channels. Otherwise it gets the others."""
     names = [name for name in channels.grants if name != channels.whole]
     if all(grants.is_removed(table, channels.grants[name], name) for name in names):
-        raise BadRequest(403, removal_reason(names[0]))
+        raise BadRequest(Cause.USER_REMOVED(channel=names[0]))
 
 
 def _check_list(app: App, names: Sequence[str]) -> None:
     """Raises BadRequest if the channels are too many, or if their names are invalid or clash."""
     if len(names) > app.channels_max:
-        raise BadRequest(400, subscribing.TOO_MANY.format(app.channels_max))
+        remedy = "raise the app's setting channels_per_connection"
+        raise BadRequest(Cause.SSE_CHANNELS_TOO_MANY(most=app.channels_max, got=len(names), remedy=remedy))
     if len(names) > limits.SSE_CHANNELS_MAX:
-        raise BadRequest(400, f"an event stream may have {limits.SSE_CHANNELS_MAX} channels: open a second one")
+        raise BadRequest(
+            Cause.SSE_CHANNELS_TOO_MANY(most=limits.SSE_CHANNELS_MAX, got=len(names), remedy="open a second one")
+        )
     seen: dict[bytes, str] = {}
     for number, name in enumerate(names, 1):
         if not name:
-            raise BadRequest(400, f"channel {number} of the list has no name: {_COMMA}")
+            raise BadRequest(Cause.SSE_LIST_INVALID(problem=f"channel {number} of the list has no name"))
         if CHANNEL_NAME.fullmatch(name) is None:
-            raise BadRequest(400, f"{name[:_SHOWN_LENGTH]!r}: {subscribing.NO_NAME}")
+            raise BadRequest(Cause.CHANNEL_NAME_INVALID(got=name))
         digest = digest_of(app.prefix + name.encode())
         earlier = seen.get(digest)
         if earlier == name:
-            raise BadRequest(400, f"{name} is in the list twice: {_COMMA}")
+            raise BadRequest(Cause.SSE_LIST_INVALID(problem=f"{name} is in the list twice"))
         if earlier is not None:
-            raise BadRequest(400, f"{earlier} and {name} can't share a stream: its ids would not tell them apart")
+            raise BadRequest(Cause.SSE_NAMES_CLASH(one=earlier, other=name))
         seen[digest] = name
 
 

@@ -40,11 +40,11 @@ from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError, Message, MessageId, OutcomeUnknown
-from riverbus.messages.pusher import USER_CHANNEL, Failure, Join, Notice, decode_json
+from riverbus.messages.pusher import USER_CHANNEL, BadRequest, Join, Notice, decode_json, failure_of
+from riverbus.messages.refusals import Cause
 
 ADDED, REMOVED = "pusher_internal:member_added", "pusher_internal:member_removed"
 _RETRY_S = 0.2
-_FULL = "the cluster has as many members as it may"
 _FIRST_RETRIES = 16  # members that find out whether there is room; their number doubles while there is
 _COMPARE_US, _FETCH_US, _ANSWER_US = 5, 20, 80
 
@@ -103,8 +103,8 @@ class Presence:
         try:
             signed_in = None if wanted.channel_data else session.signed_in
             member, info = signed_in or read_member(wanted.channel_data or "", session.app.member_bytes_max)
-        except ValueError as error:
-            subscribing.refuse(session, wanted.channel, str(error), 401)
+        except BadRequest as error:
+            subscribing.refuse(session, wanted.channel, error.reason)
             return
         present = self._members(channel)
         if member not in present and len(present) >= session.app.members_max:
@@ -348,7 +348,7 @@ class Presence:
         for pair in list(self._unsure[shard]):
             late = [session for session, wait in self._waiting(pair) if wait.since < since]
             for session in late:
-                session.fail(Failure(4100, "this member can't be written to the log now"))
+                session.fail(failure_of(Cause.MEMBER_NOT_STORED()))
             yield 2 + _ANSWER_US * len(late)
         self._backend.schedule(self._backend.time() + _RETRY_S, partial(self._go_on, shard))
 
@@ -379,7 +379,7 @@ class Presence:
         for session, wait in self._waiting(pair):
             self.quit(session, pair[0])
             session.counters.drop(PRESENCE_FULL, session.label)
-            subscribing.refuse(session, wait.wanted.channel, _FULL, 413)
+            subscribing.refuse(session, wait.wanted.channel, Cause.PRESENCE_FULL())
 
     def _wait_for_room(self, shard: int, pair: Pair) -> None:
         """Queues a member that a full shard has refused for a retry, if it still has clients.
@@ -446,8 +446,8 @@ class Presence:
 
     def _refuse_full(self, session: WebSession, wanted: Join, channel: bytes) -> None:
         self.quit(session, channel)
-        reason = f"a channel may have {session.app.members_max} members: the app's setting is members"
-        subscribing.refuse(session, wanted.channel, reason, 413)
+        reason = Cause.MEMBERS_TOO_MANY(most=session.app.members_max)
+        subscribing.refuse(session, wanted.channel, reason)
 
     def _list_for(self, session: WebSession, channel: bytes) -> subscribing.Answer:
         member = session.member_of[channel]
@@ -566,7 +566,8 @@ def _report_left_out(session: WebSession, pair: Pair) -> None:
     else:
         effect = "webhooks don't report this channel"
     session.counters.drop(PRESENCE_FULL, session.label)
-    session.pusher.debug.refuse_session(session, "presence", 413, f"{_FULL}: {effect} until there is room", name)
+    reason = Cause.PRESENCE_DELAYED(effect=effect)
+    session.pusher.debug.refuse_session(session, "presence", reason.cause.status, reason, name)
 
 
 def _frames(session: WebSession, channel: bytes, changes: Sequence[MemberChange]) -> list[tuple[bytes, bytes]]:
@@ -595,25 +596,23 @@ _ids: msgspec.json.Decoder[int | str] = msgspec.json.Decoder(int | str)
 
 
 def read_member(channel_data: str, bytes_max: int = limits.WEB_USER_BYTES_MAX) -> tuple[bytes, bytes]:
-    """Returns the member's id and info. Raises ValueError, which says what is wrong."""
+    """Returns the member's id and info. Raises BadRequest, which says what is wrong."""
     try:
         signed = decode_json(_signed, channel_data)
-    except RecursionError:
-        raise ValueError("channel_data is nested too deeply") from None
+    except (ValueError, RecursionError) as error:
+        raise BadRequest(Cause.MEMBER_DATA_INVALID(problem=error if channel_data else "it is missing")) from None
     return member_of(signed.user_id, signed.user_info, bytes_max)
 
 
 def member_of(user_id: int | str, user_info: msgspec.Raw, bytes_max: int) -> tuple[bytes, bytes]:
     """Returns a member's id and info as the log stores them.
 
-    Raises ValueError if the id is empty, or either is too long.
+    Raises BadRequest if the id is empty, or either is too long.
     """
     member = str(user_id)
     if not 0 < len(member) <= limits.WEB_USER_LENGTH_MAX:
-        raise ValueError(f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")
+        raise BadRequest(Cause.MEMBER_ID_INVALID(most=limits.WEB_USER_LENGTH_MAX, got=len(member)))
     info = b'{"user_id":%b%b%b}' % (msgspec.json.encode(user_id), MIDDLE, bytes(user_info))
     if len(info) > bytes_max:
-        raise ValueError(
-            f"this user has {len(info)} bytes, and may have {bytes_max}: the app's setting is member_bytes"
-        )
+        raise BadRequest(Cause.MEMBER_TOO_LARGE(most=bytes_max, got=len(info)))
     return member.encode(), info

@@ -177,7 +177,7 @@ def _take(source: _KeySource, fetched: FetchedKeys) -> None:
         return
     if fetched.document != source.keys.document:
         if keys_at < source.keys_at:
-            raise ValueError(fetched.error or "this gateway's home has older ones")
+            raise ValueError(fetched.error or "this gateway's node has older keys, and must fetch them again")
         keys = KeySet(fetched.document)
         if keys.document != source.keys.document:  # tokens are cached for one set
             source.keys = keys

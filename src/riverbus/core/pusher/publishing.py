@@ -33,6 +33,7 @@ from riverbus.messages import (
 )
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, App, Event, is_target
 from riverbus.messages.pusher import BadRequest as BadRequest
+from riverbus.messages.refusals import Cause
 
 Outcome: TypeAlias = list[bytes] | BusError  # an id per channel; 0-0 if it keeps nothing
 OnPublished: TypeAlias = Callable[[Outcome], None]
@@ -59,27 +60,25 @@ class NewEvent(msgspec.Struct):
         """Returns the event's channels, each once. Raises BadRequest for an invalid name or number of them."""
         names = [self.channel, *(self.channels or ())] if self.channel else self.channels or []
         if not 0 < len(names) <= limits.EVENT_CHANNELS_MAX:
-            raise BadRequest(400, f"an event goes to 1 to {limits.EVENT_CHANNELS_MAX} channels")
+            raise BadRequest(Cause.EVENT_CHANNELS_INVALID(most=limits.EVENT_CHANNELS_MAX, got=len(names)))
         for name in names:
             if not is_target(name):
-                raise BadRequest(400, f"{_shown(name)} is no name of a channel")
+                raise BadRequest(Cause.CHANNEL_NAME_INVALID(got=name))
         return list(dict.fromkeys(names)) if self.channels else names
 
     def payload(self, data_max: int) -> bytes:
         """Validates the event, and encodes it as a channel's message. Raises BadRequest."""
         if not 0 < len(self.name) <= limits.WEB_EVENT_LENGTH_MAX or self.name.startswith(RESERVED_EVENTS):
-            raise BadRequest(400, f"{_shown(self.name)} is no name for an event")
+            raise BadRequest(Cause.EVENT_NAME_INVALID(most=limits.WEB_EVENT_LENGTH_MAX, got=self.name))
         if self.socket_id and SOCKET_ID.fullmatch(self.socket_id) is None:
-            raise BadRequest(400, f"{_shown(self.socket_id)} is no socket_id")
+            raise BadRequest(
+                Cause.PARAMETER_INVALID(name="socket_id", rule="an id such as 123.456", got=self.socket_id)
+            )
         if len(self.data.encode()) > data_max:
-            raise BadRequest(413, f"an event's data has at most {data_max} bytes")
+            raise BadRequest(Cause.EVENT_TOO_LARGE(most=data_max, got=len(self.data.encode())))
         traceparent = self.traceparent if self.traceparent and TRACEPARENT.fullmatch(self.traceparent) else None
         data = msgspec.Raw(msgspec.json.encode(self.data))
         return msgspec.json.encode(Event(self.name, data, self.socket_id or None, traceparent=traceparent))
-
-
-def _shown(name: str) -> str:
-    return repr(name[: limits.WEB_CHANNEL_LENGTH_MAX])
 
 
 class _Requests(msgspec.Struct, Generic[Asker]):
@@ -189,7 +188,7 @@ def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, 
 def _once(channel: bytes, payload: bytes, key: bytes) -> PublishOnce:
     """Returns the command that publishes with an idempotency key. Raises BadRequest if the key is too long."""
     if len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
-        raise BadRequest(400, f"an idempotency key has at most {limits.IDEMPOTENCY_KEY_BYTES_MAX} bytes")
+        raise BadRequest(Cause.IDEMPOTENCY_KEY_TOO_LONG(most=limits.IDEMPOTENCY_KEY_BYTES_MAX, got=len(key)))
     return PublishOnce(channel, PUBLISH, payload, key)
 
 
@@ -202,8 +201,8 @@ def _ack(command: _Message, rule_of: Callable[[bytes], ChannelRule], prefix: byt
         return ack
     name = command.channel.removeprefix(prefix).decode(errors="replace")
     if ack is NO_KEYS:
-        raise BadRequest(400, f"{name} has durability none: it remembers no idempotency keys")
-    raise BadRequest(413, f"a message of {name} has at most {rule_of(command.channel).payload} bytes")
+        raise BadRequest(Cause.IDEMPOTENCY_UNSUPPORTED(channel=name))
+    raise BadRequest(Cause.PAYLOAD_TOO_LARGE(name=name, most=rule_of(command.channel).payload))
 
 
 def notify_each(callbacks: Sequence[OnPublished], outcomes: Sequence[Outcome]) -> None:

@@ -28,12 +28,13 @@ from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import SEQ_MAX, BusError, MessageId
-from riverbus.messages.pusher import Failure
+from riverbus.messages.pusher import failure_of
+from riverbus.messages.refusals import Cause
 
 _RETRY_MS = 1000
 _OPEN_PINGS_MAX = 4  # a client may stay for ever by answering ping frames alone
 _AWAY_S = limits.WEB_AWAY_MS / 1000
-_NO_ROOM = Failure(4302, "this client won't resume: too many clients resume by name")
+_NO_ROOM = failure_of(Cause.RESUME_NAMES_FULL())
 
 
 class NamedSession(WebSession):
@@ -195,7 +196,7 @@ class Returns(Checkpoints[NamedSession]):
 
     def _try_again(self, session: NamedSession, greet: Callable[[], None]) -> None:
         if not self.retry_open(partial(self._open, session, greet), session.began_at + limits.WEB_JOIN_S):
-            session.fail(Failure(4100, "this client's resume position is unavailable now"))
+            session.fail(failure_of(Cause.RESUME_UNAVAILABLE()))
 
     def _on_opened(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
         """Greets a client once the log has opened its offset, or tries again."""

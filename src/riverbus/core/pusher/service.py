@@ -65,12 +65,13 @@ from riverbus.messages.pusher import (
     Quit,
     Renew,
     SignIn,
+    failure_of,
 )
+from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.revocations import EVERYTHING
 
 _POLL_S = 1.0
 _NO_TRAFFIC = AppTraffic()
-_MALFORMED = 4302  # the client may go on
 
 
 class PusherService:
@@ -124,7 +125,7 @@ class PusherService:
             ClientEvent: partial(client_events.pass_on, self.sightings, self.presence),
             Ping: lambda session, _: session.notify("pusher:pong", {}),
             Pong: lambda session, _: session.on_pong(),
-            Malformed: lambda session, said: session.fail(Failure(_MALFORMED, said.reason)),
+            Malformed: lambda session, said: session.fail(failure_of(Cause.MESSAGE_INVALID(problem=said.reason))),
         }
         self._origin = origin
         self._opened = 0
@@ -195,7 +196,7 @@ class PusherService:
             return
         app = self.apps[before.key]
         if (before.id, before.prefix) != (app.id, app.prefix):
-            session.fail(Failure(4200, "this app has other channels now"))
+            session.fail(failure_of(Cause.APP_CHANGED()))
         else:
             session.app = app
             self._start_wanted(session, before)
@@ -252,10 +253,10 @@ class PusherService:
     def refusal(self, key: str) -> Failure | None:
         """Returns why nobody can connect by this key, or None."""
         if (app := self.apps.get(key)) is None:
-            return Failure(4001, "there is no app with this key")
+            return failure_of(Cause.APP_KEY_UNKNOWN())
         if not app.is_enabled:
-            return Failure(4003, "this app is disabled")
-        return Failure(4100, "this node reaches no majority of its cluster") if self.is_alone else None
+            return failure_of(Cause.APP_DISABLED())
+        return failure_of(Cause.NO_MAJORITY()) if self.is_alone else None
 
     @property
     def connection_count(self) -> int:
@@ -269,20 +270,18 @@ class PusherService:
         """
         others = self.tally.of_others
         if self.connection_count >= web_clients_max:
-            return self._over_limit(WEB_FULL, address, "this node is at its connection limit")
+            return self._over_limit(WEB_FULL, address, Cause.NODE_FULL())
         if (
             app.web_clients_max
             and self.traffic[app.id].connected + others(APP_WEB_CLIENTS, app.id) >= app.web_clients_max
         ):
-            return self._over_limit(WEB_FULL, address, "this app is at its connection limit on this node")
+            return self._over_limit(WEB_FULL, address, Cause.APP_FULL())
         is_sharing = not app.web_clients_max and self.has_several_apps
         if is_sharing and not self._is_within_share(app, web_clients_max):
-            return self._over_limit(
-                WEB_FULL, address, "this node is near its connection limit: the rest is for other apps"
-            )
+            return self._over_limit(WEB_FULL, address, Cause.NODE_NEARLY_FULL())
         who = f"{app.key} {host_of(address)}"
         if is_new and self._arrivals.is_over(who, app.web_clients_per_second, self.registry.backend.time()):
-            return self._over_limit(WEB_TOO_FAST, address, "too many new connections from this address")
+            return self._over_limit(WEB_TOO_FAST, address, Cause.CONNECTIONS_TOO_FAST())
         return None
 
     def _is_within_share(self, app: App, web_clients_max: int) -> bool:
@@ -290,9 +289,9 @@ class PusherService:
         own = self.traffic[app.id].connected + self.tally.of_others(APP_WEB_CLIENTS, app.id)
         return is_within_share(own, web_clients_max - self.connection_count, limits.WEB_CLIENTS_SHARE_OF_FREE)
 
-    def _over_limit(self, reason: str, address: str, text: str) -> Failure:
-        self.registry.counters.drop(reason, address)
-        return Failure(4100, text)
+    def _over_limit(self, drop_reason: str, address: str, reason: Reason) -> Failure:
+        self.registry.counters.drop(drop_reason, address)
+        return failure_of(reason)
 
     def open(
         self,
@@ -447,7 +446,7 @@ class PusherService:
         if self.is_alone:
             staying = [session for session in self.sessions.values() if not session.is_closing]
             for session in staying[: len(self.sessions) // limits.WEB_LEAVE_S + 1]:
-                session.fail(Failure(4200, "this node reaches no majority of its cluster"))
+                session.fail(Failure(4200, Cause.NO_MAJORITY()))  # it may try another node at once
         for _ in range(len(queue) // limits.WEB_POLL_S + 1 if queue else 0):
             session = queue.popleft()
             if session.is_closed or session.is_closing or (session.grants and grants.has_lapsed(session)):

@@ -19,14 +19,15 @@ from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
 from riverbus.core.pusher.tally import NOTHING
 from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import Message, MessageId
-from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames
+from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames, failure_of
+from riverbus.messages.refusals import Cause
 from riverbus.messages.revocations import EVERYTHING
 
 FAILED = "pusher:subscription_error"
 PRIVATE = ("private-", "presence-")
 _POSTPONED_MAX = 4  # further client events don't wait for a subscription
 _REFUSED = {4001: "connection", 4003: "connection", 4100: "connection", 4301: "client_event", 4302: "message"}
-_BAD_FRAMES = (1002, 1007, 1009)  # RFC 6455, section 7.4.1
+_BAD_FRAMES = {it.socket_code: it for it in (Cause.FRAME_INVALID, Cause.MESSAGE_DAMAGED, Cause.MESSAGE_TOO_LARGE)}
 
 
 class WebSession(Subscriber):
@@ -191,7 +192,7 @@ class WebSession(Subscriber):
             self.ping()
         elif silent_s >= limits.WEB_SILENT_S + limits.WEB_ANSWER_S:
             self.count_drop(WEB_SILENT)
-            self.fail(Failure(4201, "there was no answer to a ping"))
+            self.fail(failure_of(Cause.PING_UNANSWERED()))
 
     # --- withdrawals of access (holders.py) ---------------------------------------------------------------------------
 
@@ -260,7 +261,7 @@ class WebSession(Subscriber):
             if refused := refused or _REFUSED.get(failure.code, ""):
                 self.pusher.debug.refuse_session(self, refused, failure.code, failure.message, failure.channel or "")
             if failure.is_final:
-                self.ended_by = failure.code, failure.message
+                self.ended_by = failure.code, str(failure.message)
         self.send(self.encoder.fail(failure))
         self.is_closing = self.is_closing or failure.is_final
 
@@ -271,7 +272,7 @@ class WebSession(Subscriber):
         """
         self.ended_by = self.ended_by or (code, reason)
         if code in _BAD_FRAMES:
-            self.pusher.debug.refuse_session(self, "message", code, reason)
+            self.pusher.debug.refuse_session(self, "message", code, _BAD_FRAMES[code](problem=reason))
 
     def disconnect(self, reason: str | None) -> None:
         if reason is None:

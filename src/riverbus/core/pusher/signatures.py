@@ -12,6 +12,7 @@ from hashlib import md5
 
 from riverbus._native import hmac_sha256, sorted_query
 from riverbus.messages.pusher import App
+from riverbus.messages.refusals import Cause, Reason
 
 TIMESTAMP_APART_S = 600
 sign = hmac_sha256
@@ -34,19 +35,19 @@ def is_authorized(app: App, auth: str, text: str) -> bool:
     return key == app.key and is_signed(app, signature, text)
 
 
-def auth_refusal(app: App, auth: str, text: str) -> str:
+def auth_refusal(app: App, auth: str, text: str) -> Reason:
     """Returns why `auth` is not authorized.
 
     It quotes no part of `auth`: a backend may have mixed up its key and its secret.
     """
     if not auth:
-        return f"auth is missing: it must be the signature of {text} by this app's secret"
+        return Cause.AUTH_MISSING(signed=text)
     if auth.partition(":")[0] != app.key:
-        return f"auth begins with another key than this app's: it must be KEY:SIGNATURE, the signature of {text}"
-    return f"auth is not the signature of {text} by this app's secret"
+        return Cause.AUTH_KEY_WRONG(signed=text)
+    return Cause.AUTH_WRONG(signed=text)
 
 
-def request_refusal(app: App, method: str, paths: Sequence[str], query: dict[str, str], now_s: float) -> str | None:
+def request_refusal(app: App, method: str, paths: Sequence[str], query: dict[str, str], now_s: float) -> Reason | None:
     """Returns why a backend's request is not authentic, or None. `query` has names in lower case, and unescaped values.
 
     The body's digest is one of the signed values. So a forged request is refused before its body is read.
@@ -55,21 +56,21 @@ def request_refusal(app: App, method: str, paths: Sequence[str], query: dict[str
     """
     for name in ("auth_key", "auth_timestamp", "auth_signature"):
         if name not in query:
-            return f"the query has no {name}"
+            return Cause.SIGNATURE_MISSING(name=name)
     if query["auth_key"] != app.key:
-        return "auth_key is not this app's key"
+        return Cause.SIGNATURE_KEY_WRONG()
     timestamp = query["auth_timestamp"]
     if not timestamp.isdecimal():
-        return "auth_timestamp is not a number of seconds"
+        return Cause.TIMESTAMP_INVALID(got=timestamp)
     if abs(ahead_s := int(timestamp[:20]) - now_s) > TIMESTAMP_APART_S:
         apart = f"{abs(ahead_s):.0f} s {'ahead' if ahead_s > 0 else 'behind'}"
-        return f"auth_timestamp is more than {TIMESTAMP_APART_S} s apart from this node's clock: it is {apart}"
+        return Cause.TIMESTAMP_SKEWED(most=TIMESTAMP_APART_S, apart=apart)
     signed = sorted_query(query, "auth_signature")
     for path in paths:
         if is_signed(app, query["auth_signature"], f"{method}\n{path}\n{signed}"):
             return None
     text = f"{method}\n{paths[0]}\n{signed}"
-    return f"auth_signature is not that of {text!r}"
+    return Cause.SIGNATURE_WRONG(signed=text)
 
 
 def is_signed_body(query: Mapping[str, str], body: bytes) -> bool:

@@ -21,22 +21,20 @@ from riverbus.core.model.counters import MEMBERS_FULL, WEB_UNSIGNED
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import grants
-from riverbus.core.pusher.holders import OUTDATED, removal_reason, user_named_in
+from riverbus.core.pusher.holders import OUTDATED, subscription_error, user_named_in
 from riverbus.core.pusher.session import FAILED, PRIVATE, WebSession
 from riverbus.core.pusher.signatures import auth_refusal, is_authorized
 from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import ID_MIN, Kind, Message, MessageId
 from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Notice, Quit
+from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
     from riverbus.core.pusher.members import Presence
 
 SUCCEEDED, CACHE_MISS = "pusher_internal:subscription_succeeded", "pusher:cache_miss"
-NO_NAME = f"a channel's name has 1 to {limits.WEB_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
-TOO_MANY = "a connection may have {} channels: the app's setting is channels_per_connection"
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
-_NO_RIGHT = "the token's rights.subscribe does not have {}"
 _JOIN_US = 200
 _PRESENCE = "presence-"
 _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
@@ -48,9 +46,9 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
     channel = session.app.prefix + name.encode()
     grant = grants.grant_of(session, wanted.auth) if name.startswith(PRIVATE) and is_token(wanted.auth) else None
     if (refusal := _refusal(session, wanted, channel, grant)) is not None:
-        refuse(session, name, *refusal)
+        refuse(session, name, refusal)
         return
-    assert not isinstance(grant, str)
+    assert not isinstance(grant, Reason)
     if name.startswith(PRIVATE) and not _check_user(session, wanted, grant):
         return
     if grant is not None:
@@ -81,7 +79,8 @@ def _check_user(session: WebSession, wanted: Join, grant: Grant | None) -> bool:
         is_removed = holders.is_outdated(session, [name])
         must_reconnect = is_removed or holders.is_outdated(session, [EVERYTHING])
     if is_removed:
-        session.pusher.debug.refuse_session(session, SUBSCRIPTION, 403, removal_reason(name), name)
+        reason = Cause.USER_REMOVED(channel=name)
+        session.pusher.debug.refuse_session(session, SUBSCRIPTION, reason.cause.status, reason, name)
         session.counters.drop(WEB_UNSIGNED, session.label)
         session.notify_removed(name)
     if must_reconnect:
@@ -89,15 +88,16 @@ def _check_user(session: WebSession, wanted: Join, grant: Grant | None) -> bool:
     return not (is_removed or must_reconnect)
 
 
-def refuse(session: WebSession, name: str, error: str, status: int) -> None:
+def refuse(session: WebSession, name: str, reason: Reason) -> None:
     """Sends the client a subscription error, and records it."""
-    session.pusher.debug.refuse_session(session, SUBSCRIPTION, status, error, name)
+    status = reason.cause.status
+    session.pusher.debug.refuse_session(session, SUBSCRIPTION, status, reason, name)
     grants.release(session, name)
     is_unauthorized = status in (401, 403)
     kind = "AuthError" if is_unauthorized else "LimitReached"
     if status != 400:
         session.counters.drop(WEB_UNSIGNED if is_unauthorized else MEMBERS_FULL, session.label)
-    session.notify(FAILED, {"type": kind, "error": error, "status": status}, name)
+    session.notify(FAILED, subscription_error(kind, reason), name)
 
 
 class Answer:
@@ -223,34 +223,34 @@ def _may_spare(session: WebSession, message: Message) -> bool:
     return is_event and not session.is_mute and any(socket.encode() in message.body for socket in session.sockets)
 
 
-def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | str | None) -> tuple[str, int] | None:
-    """Returns why the client may not subscribe, with an HTTP status, or None.
+def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | Reason | None) -> Reason | None:
+    """Returns why the client may not subscribe, or None.
 
     `grant` is what the client's token comes to, if it has sent one.
     """
     name, app = wanted.channel, session.app
     if name.startswith(USER_CHANNEL):
         is_own = session.signed_in is not None and name == USER_CHANNEL + session.signed_in[0].decode()
-        return None if is_own else (f"only clients that are signed in as this user may subscribe to {name}", 401)
+        return None if is_own else Cause.CHANNEL_OF_OTHER_USER(channel=name)
     if CHANNEL_NAME.fullmatch(name) is None:
-        return NO_NAME, 400
-    if isinstance(grant, str):
-        return grant, 401
+        return Cause.CHANNEL_NAME_INVALID(got=name)
+    if isinstance(grant, Reason):
+        return grant
     if grant is not None:
         if not grant.may_subscribe(name):
-            return _NO_RIGHT.format(name), 403
+            return Cause.TOKEN_LACKS_CHANNEL(channel=name)
         if grant.user is None and name.startswith(_PRESENCE):
-            return "the token has no sub, which a presence channel needs", 403
+            return Cause.TOKEN_USER_MISSING(purpose="a presence channel")
     elif name.startswith(PRIVATE):
         texts = _signed_texts(session.socket_id, wanted)
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
-            return auth_refusal(app, wanted.auth, texts[0]), 401
+            return auth_refusal(app, wanted.auth, texts[0])
     if _is_one_too_many(session, channel):
-        return TOO_MANY.format(app.channels_max), 413
+        return Cause.CHANNELS_TOO_MANY(most=app.channels_max)
     held = session.subscribed["bus"]
     is_extra = len(held) + len(session.joining) >= limits.WEB_CHANNELS_MAX and channel not in held
     if is_extra and not session.pusher.registry.has_room_for_subscriptions:
-        return "subscriptions take all of this node's limits.client_memory", 413
+        return Cause.SUBSCRIPTIONS_FULL()
     return None
 
 
@@ -286,13 +286,13 @@ def is_private(name: str) -> bool:
 
 def stream_access(
     tokens: Tokens, app: App, name: str, query: Mapping[str, str], bearer: str, now_s: float
-) -> Grant | tuple[str, int] | None:
-    """Returns why an event stream can't have this channel, and the HTTP status; or else its grant, if it needs one.
+) -> Grant | Reason | None:
+    """Returns why an event stream can't have this channel; or else its grant, if it needs one.
 
     A private channel needs a signature or a token in the URL, or else the token `bearer` from a header.
     """
     if CHANNEL_NAME.fullmatch(name) is None:
-        return NO_NAME, 400
+        return Cause.CHANNEL_NAME_INVALID(got=name)
     if not name.startswith(PRIVATE):
         return None
     auth = query.get("auth", "")
@@ -301,14 +301,14 @@ def stream_access(
     token = in_url or bearer
     if token and not has_signature:
         grant = tokens.check(app, token, now_s, bool(in_url))
-        if isinstance(grant, str):
-            return grant, 401
-        return grant if grant.may_subscribe(name) else (_NO_RIGHT.format(name), 403)
+        if isinstance(grant, Reason):
+            return grant
+        return grant if grant.may_subscribe(name) else Cause.TOKEN_LACKS_CHANNEL(channel=name)
     expires = query.get("expires", "")
     if not is_authorized(app, auth, f"sse:{expires}:{name}"):
-        return auth_refusal(app, auth, f"sse:{expires or 'EXPIRES'}:{name}"), 401
+        return auth_refusal(app, auth, f"sse:{expires or 'EXPIRES'}:{name}")
     if not expires.isdecimal() or int(expires[:20]) < now_s:
-        return "auth has expired: ask for a new one", 401
+        return Cause.AUTH_EXPIRED()
     return None
 
 

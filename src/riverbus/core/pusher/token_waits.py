@@ -23,14 +23,13 @@ from riverbus.core.pusher import grants
 from riverbus.core.pusher.provider_keys import ProviderKeys
 from riverbus.core.pusher.subscribing import is_private
 from riverbus.core.sessions.registry import Registry
-from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Ping, Pong, Renew, Said, SignIn
+from riverbus.messages.pusher import App, ClientEvent, Join, Ping, Pong, Renew, Said, SignIn, failure_of
+from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.tokens import FetchedKeys
 
 if TYPE_CHECKING:
     from riverbus.core.pusher.session import WebSession
 
-_UNAVAILABLE = "the token can't be checked now, as the provider's keys are not available ({}); retry is safe"
-_TRY_LATER = 4100
 _VERIFY_US = 500
 _MESSAGE_US = 200
 _MESSAGE_BYTES = 300  # the memory of a held message, beside its text
@@ -60,19 +59,19 @@ class TokenWaits:
         has_time = self._registry.queue.left > 0 or self._tokens.is_cached(app, token)
         return has_time and self._missing_kid(app, token) is None
 
-    def wait(self, app: App, token: str, done: Callable[[str], None]) -> None:
-        """Waits for a token that is not ready. `done` gets an empty text if it can be judged, or else why not."""
+    def wait(self, app: App, token: str, done: Callable[[Reason | None], None]) -> None:
+        """Waits for a token that is not ready. `done` gets None if it can be judged, or else why not."""
         self._registry.spawn(self._wait(app, token, done))
 
-    def _wait(self, app: App, token: str, done: Callable[[str], None]) -> Task[None]:
+    def _wait(self, app: App, token: str, done: Callable[[Reason | None], None]) -> Task[None]:
         def on_keys(fetched: FetchedKeys) -> None:
             is_missing = self._missing_kid(app, token) is not None
-            done(_UNAVAILABLE.format(fetched.error) if is_missing and fetched.error else "")
+            done(Cause.PROVIDER_UNAVAILABLE(problem=fetched.error) if is_missing and fetched.error else None)
 
         assert app.provider is not msgspec.UNSET
         kid = self._missing_kid(app, token)
         if kid is None:
-            done("")
+            done(None)
         else:
             self._keys.read(app.provider.jwks, kid, on_keys)
         yield _MESSAGE_US
@@ -113,15 +112,15 @@ class TokenWaits:
         has_room = self._shares.has_room(session.app.id, limits.JWKS_HELD_BYTES_MAX, limits.PROCESS_SHARE_OF_FREE)
         if held.size > limits.JWKS_CLIENT_BYTES_MAX or not has_room:
             self.forget(session)
-            session.fail(Failure(_TRY_LATER, _UNAVAILABLE.format("too many messages wait for them")), "token")
+            session.fail(failure_of(Cause.PROVIDER_UNAVAILABLE(problem="too many messages wait for them")), "token")
 
     def _wait_for(self, session: WebSession, token: str) -> None:
         self.wait(session.app, token, partial(self._on_waited, session, token))
 
-    def _on_waited(self, session: WebSession, token: str, error: str) -> None:
+    def _on_waited(self, session: WebSession, token: str, error: Reason | None) -> None:
         self._registry.spawn(self._release(session, token, error))
 
-    def _release(self, session: WebSession, awaited: str, error: str) -> Task[None]:
+    def _release(self, session: WebSession, awaited: str, error: Reason | None) -> Task[None]:
         """Handles a client's held messages, up to the next token that has to wait."""
         held = self._held.get(session, _HeldMessages())
         while held.messages and not session.is_closing:
@@ -135,7 +134,7 @@ class TokenWaits:
             elif isinstance(said, Renew):  # its present token still holds
                 grants.refuse(session, error, "token")
             else:
-                session.fail(Failure(_TRY_LATER, error), "token")
+                session.fail(failure_of(error), "token")
             yield _MESSAGE_US
         self.forget(session)
 

@@ -29,10 +29,11 @@ from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.signatures import auth_refusal, is_authorized
 from riverbus.core.pusher.watches import SIGNIN
 from riverbus.core.sessions.registry import Registry
-from riverbus.messages.pusher import USER_CHANNEL, App, Failure, SignIn, decode_json
+from riverbus.messages.pusher import USER_CHANNEL, App, BadRequest, Failure, SignIn, decode_json, failure_of
+from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.revocations import EVERYTHING
 
-_REFUSED, _TOO_MANY = 4009, 4302
+_REFUSED = 4009
 _USER = b""  # the only member of a user's channel
 WATCHLIST = "pusher_internal:watchlist_events"
 
@@ -67,8 +68,11 @@ class SignedIn:
         user_data, grant = said.user_data, None
         if is_token(said.auth):
             found = grants.grant_of(session, said.auth)
-            if isinstance(found, str) or found.user is None:
-                grants.refuse(session, found if isinstance(found, str) else "the token has no sub to sign in as")
+            if isinstance(found, Reason):
+                grants.refuse(session, found)
+                return
+            if found.user is None:
+                grants.refuse(session, Cause.TOKEN_USER_MISSING(purpose="a sign-in"))
                 return
             grant = found
             user_data = msgspec.json.encode({"id": grant.user, "user_info": grant.claims.info}).decode()
@@ -78,12 +82,15 @@ class SignedIn:
         try:
             signed = decode_json(_signed, user_data)
             member = member_of(signed.id, signed.user_info, session.app.member_bytes_max)
+        except BadRequest as error:
+            _refuse(session, error.reason.about("user_data"))
+            return
         except (ValueError, RecursionError) as error:
-            session.fail(Failure(_REFUSED, f"user_data: {error}", stays=True), SIGNIN)
+            _refuse(session, Cause.USER_DATA_INVALID(problem=error))
             return
         user = member[0].decode()
         if session.signed_in is not None and session.signed_in[0] != member[0]:
-            session.fail(Failure(_REFUSED, "this client is signed in as another user", stays=True), SIGNIN)
+            _refuse(session, Cause.USER_CHANGED())
             return
         if not session.pusher.holders.identify(session, user):
             return
@@ -109,7 +116,7 @@ class SignedIn:
 
     def _watch(self, session: WebSession, users: Sequence[str]) -> None:
         if len(users) > limits.WEB_WATCHED_MAX:
-            session.fail(Failure(_TOO_MANY, f"a watchlist has at most {limits.WEB_WATCHED_MAX} users"))
+            session.fail(failure_of(Cause.WATCHLIST_TOO_LONG(most=limits.WEB_WATCHED_MAX, got=len(users))))
             return
         for user in users:
             self._watchers[channel_of(session.app, user)][session] = user
@@ -194,3 +201,7 @@ def terminate(backend: Backend, app: App, user: str, done: Done = lambda error: 
     """Ends a user's connections without storing a row (withdrawals.py). `done` is called once that is in the log."""
     channel = channel_of(app, user)
     write(backend, backend.shard_of(channel), Dismiss(channel), done)
+
+
+def _refuse(session: WebSession, reason: Reason) -> None:
+    session.fail(Failure(_REFUSED, reason, stays=True), SIGNIN)

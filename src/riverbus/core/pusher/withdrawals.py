@@ -155,4 +155,6 @@ def _confirm_here(pusher: PusherService, given: Given) -> Task[_Confirmation]:
     error = yield from awaiting(pusher.registry, pusher.catch_up)
     if not what.has_row:
         pusher.withdraw(what.app_id, what.user, what.scope)
+    if (app := pusher.by_id.get(what.app_id)) is not None and pusher.debug.is_watched(app):
+        pusher.registry.spawn(pusher.debug.check_ban(app, what.user, what.scope, list(pusher.sessions.values())))
     return _Confirmation(what.app_id in pusher.holders.apps_with_tokens, {} if error is None else {"": _BEHIND})

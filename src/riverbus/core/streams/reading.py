@@ -30,6 +30,7 @@ from riverbus.core.streams.tenants import Tenant
 from riverbus.messages import BusError, Unavailable
 from riverbus.messages.http_streams import NO_MARK, Start, StreamFacts, StreamPage
 from riverbus.messages.pusher import App, BadRequest, Failure
+from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.revocations import EVERYTHING
 
 _SHARED_MAX = 16  # distinct pages that are kept while the readers of a key are woken
@@ -99,7 +100,7 @@ class PageReader:
         elif isinstance(outcome, BusError):
             self.fail(outcome)
         elif self.read.grant is not None and (lapse := self._lapse(self.read.grant)):  # revoked while the read waited
-            self.fail(BadRequest(401, lapse))
+            self.fail(BadRequest(lapse))
         else:
             if self.renews and outcome.facts is not None:
                 self.service.renew(self.read.key, outcome.facts)
@@ -111,7 +112,7 @@ class PageReader:
             if is_first and self.service.pusher.debug.watches:
                 self._record(outcome)
 
-    def _lapse(self, grant: Grant) -> str | None:
+    def _lapse(self, grant: Grant) -> Reason | None:
         pusher = self.service.pusher
         return pusher.tokens.lapse(pusher.apps.get(self.read.app.key), grant, self.backend.wall_ms() / 1000)
 
@@ -183,7 +184,7 @@ class LiveReader(PageReader, BlockedRead):
 
     def withdraw(self, scope: str) -> None:
         if scope == EVERYTHING:
-            self.fail(BadRequest(401, TERMINATED.message))
+            self.fail(BadRequest(TERMINATED.message))
 
     def release_client(self) -> ReadClient | None:
         client, self.client = self.client, None
@@ -254,9 +255,9 @@ class LiveReader(PageReader, BlockedRead):
         app = pusher.apps.get(read.app.key)
         lapse = None if read.grant is None else self._lapse(read.grant)
         if lapse:
-            self.fail(BadRequest(401, lapse))
+            self.fail(BadRequest(lapse))
         elif app is None or not app.is_enabled or app.stream_prefix != read.app.stream_prefix:
-            self.fail(BadRequest(503, "this app's settings have changed"))
+            self.fail(BadRequest(Cause.APP_CHANGED()))
         elif self.backend.time() >= self._ends_at:
             self.end()
         else:
@@ -281,7 +282,7 @@ class LiveReader(PageReader, BlockedRead):
 
     def end(self) -> None:
         """Ends a reader whose time is over. A client that has no response yet gets 503."""
-        self.fail(BadRequest(503, "the stream could not be read in time"))
+        self.fail(BadRequest(Cause.READ_TIMED_OUT()))
 
 
 class LongPoll(LiveReader):
@@ -335,14 +336,14 @@ class EventReader(LiveReader):
 
         If its event stream has begun, the client learns the status when it comes back.
         """
-        self._close(str(error))
+        self._close(error.reason if isinstance(error, BadRequest) else Cause.NOT_DONE(problem=error))
         super().fail(error)
 
     def end(self) -> None:
-        self._close("resume from the last offset")
+        self._close(Cause.READ_ENDED())
         super().end()
 
-    def _close(self, reason: str) -> None:
+    def _close(self, reason: Reason) -> None:
         if self.session is not None:
             self.session.fail(Failure(_RETURN, reason))
 
@@ -391,7 +392,7 @@ class EventReader(LiveReader):
             session.wants_room = True
 
     def _refuse(self, page: StreamPage) -> None:
-        self._close("the stream is gone, or has been trimmed beyond this offset")
+        self._close(Cause.READ_INTERRUPTED())
         client = self.release_client()
         self.leave()
         if client is not None:

@@ -19,6 +19,7 @@ from riverbus.core.streams.ports import ReadClient, StreamSource
 from riverbus.core.streams.reading import EventReader, LiveReader, LongPoll, PageReader, StreamRead
 from riverbus.messages.http_streams import StreamFacts
 from riverbus.messages.pusher import App, BadRequest
+from riverbus.messages.refusals import Cause, Reason
 
 _CURSOR_EPOCH_MS, _CURSOR_MS = 1_728_432_000_000, 20_000  # Durable Streams, section 10.1
 
@@ -27,7 +28,7 @@ class MissingRight(BadRequest):
     """A valid token does not cover the stream."""
 
     def __init__(self, grant: Grant, right: str) -> None:
-        super().__init__(403, f"the token's rights.{right} do not have this stream")
+        super().__init__(Cause.TOKEN_LACKS_STREAM(right=right))
         self.grant = grant
 
 
@@ -52,16 +53,16 @@ class StreamService:
         if bearer is None and in_url is None:
             if app.is_local:
                 return None
-            raise BadRequest(401, "send Authorization: Bearer with the app's secret or a token, or add ?token=")
+            raise BadRequest(Cause.CREDENTIAL_MISSING())
         given = (in_url or "").encode() if bearer is None else bearer
         for secret in app.secrets:
             if hmac.compare_digest(given, secret.encode()):
                 if bearer is None:
-                    raise BadRequest(401, "the app's secret must not be in a URL: send it as Authorization: Bearer")
+                    raise BadRequest(Cause.SECRET_IN_URL())
                 return None
         grant = self.pusher.tokens.check(app, given.decode("latin-1"), self._backend.wall_ms() / 1000, bearer is None)
-        if isinstance(grant, str):
-            raise BadRequest(401, grant if b"." in given else "this is neither the app's secret nor a token")
+        if isinstance(grant, Reason):
+            raise BadRequest(grant if b"." in given else Cause.CREDENTIAL_UNKNOWN())
         if is_stop:
             if not grant.may_stop(name):
                 raise MissingRight(grant, "stop and rights.write")

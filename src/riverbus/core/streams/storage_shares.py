@@ -27,11 +27,12 @@ from riverbus.core.model.shares import is_within_share
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.streams.ports import StreamSource
-from riverbus.core.streams.tenants import Tenant, multiple_of, refusal_of
+from riverbus.core.streams.tenants import Tenant, kind_of, multiple_of
 from riverbus.core.streams.writing import Change, Outcome
 from riverbus.messages import ID_MAX, BusError, MessageId, OutcomeUnknown
 from riverbus.messages.http_streams import NOW, StreamFacts, StreamPage
 from riverbus.messages.pusher import BadRequest
+from riverbus.messages.refusals import Cause
 
 REPORT = "storage budgets"
 _QUESTION = cluster_query.encode(cluster_query.About(REPORT, {}))
@@ -158,7 +159,7 @@ class StorageShares:
         for ledger, _, _ in costs:
             for tenant in tenants:
                 if tenant in ledger.accounts and ledger.exceeds(tenant):
-                    raise BadRequest(507, f"not done: {refusal_of(tenant, ledger.title)}")
+                    raise BadRequest(Cause.STORAGE_SHARE_USED(tenant=kind_of(tenant), resource=ledger.title))
         for ledger, size, ends_at_close in costs:
             interval = ledger.fill.limit // limits.SHARE_SAMPLES
             if size > interval * self._random():

@@ -28,10 +28,9 @@ def multiple_of(tenant: Tenant) -> float:
     return limits.APP_SHARE_OF_FREE if user is None else limits.USER_SHARE_OF_FREE
 
 
-def refusal_of(tenant: Tenant, resource: str) -> str:
+def kind_of(tenant: Tenant) -> str:
     _, user = tenant
-    who = "app" if user is None else "user"
-    return f"this {who} has its share of {resource}, and must leave the rest unless the app has stream_shares = false"
+    return "app" if user is None else "user"
 
 
 def may_wait(waiting: Shares, tenant: Tenant, free: int) -> bool:

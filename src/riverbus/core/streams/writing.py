@@ -21,6 +21,7 @@ from riverbus.core.model.rules import QUORUM
 from riverbus.core.ports.writes import Result, Write, ack_of
 from riverbus.messages import BusError, DiskFull, ErrorReply, NotAccepted, OutcomeUnknown, OutOfMemory, Unavailable
 from riverbus.messages.pusher import BadRequest
+from riverbus.messages.refusals import Cause
 
 Asker = TypeVar("Asker")  # stands for a request
 Change: TypeAlias = StreamWrite | StreamTake | StreamDelete
@@ -56,7 +57,7 @@ class Writes(Generic[Asker]):
         """Adds a write to the batch of its shard. Raises BadRequest."""
         view = self._backend.view
         if view.has_special_rules and isinstance(ack_of(command, view.rule_of), ErrorReply):
-            raise BadRequest(413, f"a message of this stream has at most {view.rule_of(command.key).payload} bytes")
+            raise BadRequest(Cause.PAYLOAD_TOO_LARGE(name="this stream", most=view.rule_of(command.key).payload))
         self._add(PendingWrite(command, asker, self._backend.time()))
 
     def _add(self, attempt: PendingWrite[Asker]) -> None:

@@ -75,7 +75,7 @@ async def list_members(node: OperatedNode, given: Given) -> object:
         texts = _texts(given)
         limit, name = limit_of(texts), texts.get("channel", "")
         if not name.startswith(PRESENCE):
-            raise ValueError(f"name a channel that begins with {PRESENCE}: no other has members")
+            raise ValueError(f"channel must begin with {PRESENCE}, as no other has members, got {name!r}")
     members = await server.api.info.members(app, name)
     shown = [{"id": id_, "user_info": user_info_of(info, app)} for id_, info in islice(members.items(), limit)]
     return {"count": len(members), "members": shown}
@@ -137,7 +137,7 @@ async def _own_report(node: OperatedNode, report_name: str, given: Given, **fixe
             texts["cursor"] = str(given["cursor"])
         found: Any = await node.about(report_name, texts | fixed, is_alone=True)
     if not found["nodes"]:
-        raise NotAccepted("this node has not answered in time")
+        raise NotAccepted("this node has not answered in time; retry is safe")
     [json] = found["nodes"].values()
     return bytes(json)
 
@@ -164,11 +164,11 @@ def question_of(given: Given) -> LogQuery:
     after, texts = str(given.get("after", "")), _texts({**given, "after": ""})
     kinds = frozenset(filter(None, texts.get("kind", "").split(","))) or frozenset(KINDS)
     if not kinds.issubset(KINDS):
-        raise ValueError(f"kind is a list of {', '.join(KINDS)}")
+        raise ValueError(f"kind must be a list of {', '.join(KINDS)}, got {texts['kind']!r}")
     positions = {}
     for text in filter(None, after.split("-")):
         if (found := _POSITION.fullmatch(text)) is None:
-            raise ValueError("after is the field next of an earlier answer")
+            raise ValueError(f"after must be the field `next` of an earlier answer, got {text[:80]!r}")
         positions[found[1]] = Position(*map(int, found.groups()[1:]))
     return LogQuery(texts["app"], Filter(kinds, msgspec.convert(texts, Subject)), positions)
 
@@ -208,7 +208,7 @@ async def _app_of(node: OperatedNode, given: Given) -> tuple[PusherServer, App]:
     Only an unknown app needs a majority, so a log can be read while the cluster is in trouble.
     """
     if (server := node.pusher) is None:
-        raise NotAccepted("this node is starting")
+        raise NotAccepted("this node is starting; retry is safe")
     if given["app"] not in server.pusher.by_id:
         await node.turn.call(server.pusher.catch_up)
     if (app := server.pusher.by_id.get(given["app"])) is None:
@@ -221,7 +221,7 @@ def _texts(given: Given) -> dict[str, str]:
     for name, value in given.items():
         length_max = _STREAM_LENGTH_MAX if name == "stream" else WEB_CHANNEL_LENGTH_MAX
         if len(str(value)) > length_max:
-            raise ValueError(f"{name} has at most {length_max} characters")
+            raise ValueError(f"{name} must have at most {length_max} characters, got {len(str(value))}")
     return {name: str(value) for name, value in given.items()}
 
 

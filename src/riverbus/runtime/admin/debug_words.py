@@ -17,6 +17,7 @@ from riverbus.core.pusher import watches
 from riverbus.core.pusher.redaction import redacted, redacted_path
 from riverbus.core.pusher.watches import Record
 from riverbus.messages.pusher import App, is_target
+from riverbus.messages.refusals import CAUSES, Cause
 from riverbus.runtime.admin.answers import LogRecord
 from riverbus.wire.pusher.encoder import read_event
 
@@ -48,101 +49,7 @@ _AGAIN = {"restart": ", which starts anew", "continue": ", which continues it"}
 _WAYS = {"http": "over HTTP", "xadd": "by XADD", "writer": "from its writer"}
 _READ_MODES = {"sse": "as an event stream", "long-poll": "by a long poll", "plain": "once"}
 
-# The first row whose words are in a refusal's reason has the advice. Reasons that quote a client's text are first.
-ADVICE = (
-    (
-        "there is no such stream",
-        "An XADD must name this whole key, with the app's prefix, in database 0. If it does, the stream has expired, "
-        "or this request came before the first write.",
-    ),
-    (
-        "auth is missing",
-        "Give the client the backend's auth endpoint, and see that it answers with JSON that has auth.",
-    ),
-    ("auth begins with another key", "The backend signs for another app: give it this app's key and secret."),
-    (
-        "auth is not the signature",
-        "Give the backend this app's secret, and let it sign exactly this string. An answer of the auth endpoint is "
-        "for one socket id, so it must not be cached.",
-    ),
-    ("auth_signature is not", "Give the backend this app's secret. A proxy must not change the path or the query."),
-    ("the query has no", "Sign the request, as Pusher's server libraries do."),
-    ("auth_timestamp", "Set the backend's clock, or this node's, by NTP. The timestamp is in seconds."),
-    ("auth_key is not", "The backend has the id of this app and the key of another: correct one of them."),
-    ("body_md5", "The body was changed after it was signed, or its digest is missing: check the library and proxies."),
-    ("no app with this key", "Give the client the key of an app: `riverbus app list` has them. Is it the id instead?"),
-    ("no such app", "Give the backend the id of an app: `riverbus app list` has them."),
-    ("no such path", "Check the host, port and path in the settings of the client or the backend."),
-    ("app is disabled", "Turn the app's setting enabled on."),
-    ("does not allow the origin", "Add this origin, with its scheme and port, to the app's setting origins."),
-    ("allows only its origins", "This client is no browser: turn the app's setting native_clients on."),
-    ("proxies must pass Upgrade", "Let the proxy pass the headers Upgrade and Connection on, over HTTP/1.1."),
-    ("provider's keys are not available", "Run `riverbus doctor`. Every node must reach the app's tokens.jwks."),
-    ("nor by its provider", "Let the provider sign with one of these algorithms, or sign with this app's secret."),
-    ("a provider's token must", "Send the provider's access token or ID token as it is."),
-    ("tokens.issuer", "Copy the token's iss into this setting, with any slash at its end."),
-    ("tokens.audience", "Ask the provider for a token with this audience, or add the token's aud to this setting."),
-    ("no key of the app's tokens.jwks", "Set it to the provider's jwks_uri. After a rotation, fetch a new token."),
-    ("provider's key that it names", "The token was changed, or is meant for an API of the provider itself."),
-    ("provider has removed the key", "Let the client fetch a new token."),
-    ("setting tokens has changed", "The client reconnects, and gets the rights of the new setting."),
-    ("tokens.rights.write lets", "Read with readStream, which sends a header. Or remove write from this setting."),
-    ("has expired", "Let the client fetch a new one in time, and check the clock of the backend."),
-    (
-        "is not signed with this app's secret",
-        "Sign the token with this app's secret. An identity provider's token needs the app's setting tokens.",
-    ),
-    ("is no longer one of this app's", "Issue a new token with the app's present secret."),
-    ("has removed this user from", "If this user may return, issue a new token, or let the client reconnect."),
-    ("token is revoked", "Issue a new token, if this user may have one."),
-    ("rights.subscribe does not have", "Add the name to the token's rights.subscribe, without the app's prefix."),
-    ("do not have this stream", "If this user may use it, add its name as it is in the URL, without a prefix."),
-    ("token must be a JWT", "Send the token alone, without quotes or the JSON of your token endpoint around it."),
-    ("neither the app's secret nor", "A backend sends this app's secret, not its key. Has a browser got no token yet?"),
-    ("send Authorization: Bearer with", "Give the reader a token. If it sends one, a proxy drops it."),
-    ("secret must not be in a URL", "Give browsers a token. Rotate the secret if a browser or a proxy has seen it."),
-    ("rights.write must not be in a URL", "For a URL, issue a second token that has no rights.write."),
-    ("rights.stop must not be in a URL", "For a URL, issue a second token that has no rights.stop."),
-    ("tokens need a secret of", "Give the app a longer secret."),
-    ("looks like a public key", "Give the app a random secret."),
-    (
-        "a token may have",
-        "Use a smaller info, and a prefix with * for many names. For a provider, set tokens.max_bytes.",
-    ),
-    ("the token's rights may have", "Use a prefix with * for many names. For a provider, set tokens.max_rights."),
-    ("each of the token's rights", "Write a right as answers/7 or answers/*."),
-    ("the token's header", "Let your JWT library write its default header for HS256."),
-    ("exp must be after its iat", "Issue the token for a shorter time. For a provider, set tokens.max_lifetime."),
-    ("a number of seconds since 1970", "Give the token both iat and exp, in seconds and not milliseconds."),
-    ("the token has no sub", "Issue the token with a user."),
-    ("sub is not that of the token", "Renew with a token of the same user. Connect anew to change the user."),
-    ("ahead of this node's clock", "Set the backend's clock, or this node's, by NTP."),
-    ("the token's ", "The signature is right. Correct this claim where the backend issues the token."),
-    ("the stream is closed", "Stop writing: the answer has ended, or its reader has stopped it."),
-    ("only clients that are signed in", "Sign in first: pusher.signin()."),
-    ("has no client events", "Turn the app's setting client_events on."),
-    ("is not subscribed to", "Send client events only after pusher:subscription_succeeded."),
-    ("client events a second", "Send fewer, or raise the app's setting client_events_per_second."),
-    ("a second at each node", "Send fewer, or raise the app's setting events_per_second."),
-    ("an event's data has at most", "Send less, such as an id to fetch, or raise the app's setting data."),
-    ("a message may have", "Send less, or raise the app's setting data."),
-    ("body has at most", "Send fewer or smaller events in one request."),
-    ("this app is at its connection limit", "Raise the app's setting connections."),
-    ("this node is at its connection limit", "Add nodes or edges, or raise the limit of open files."),
-    ("this node is near its connection limit", "Add nodes or edges, or set the app's connections."),
-    (
-        "too many new connections",
-        "Behind a proxy, set http.proxies. Or raise the app's setting connections_per_second.",
-    ),
-    ("setting is channels_per_connection", "Leave channels that the client no longer needs, or raise this setting."),
-    ("setting is member_bytes", "Sign a smaller user_info, or raise this setting."),
-    ("setting is members", "Raise the app's setting members."),
-    (
-        "as many members as it may",
-        "Signed-in users and occupied channels count too. Raise limits.retained, or move apps to another cluster.",
-    ),
-    ("no majority", "Run `riverbus doctor`: the cluster has lost nodes."),
-)
+_MISSING_RIGHTS = (Cause.TOKEN_LACKS_CHANNEL, Cause.TOKEN_LACKS_STREAM)
 _TEMPLATES = (
     "A provider's token has the rights of the app's setting tokens: check that it has their claims, and that the name "
     "is escaped, such as auth0=7C1 for auth0|1 in a channel."
@@ -151,7 +58,7 @@ _NO_SUBSCRIBER = (
     "Nobody is subscribed to this channel. Compare its name with the subscriptions in this log, also private- or "
     "presence- in front, and look for a refused one."
 )
-_NO_CHANNEL = "No browser can subscribe to this name. It has up to 200 of the characters A-Z a-z 0-9 _-=@,.;"
+_NO_CHANNEL = "No browser can subscribe to this name. It must have up to 200 of the characters A-Z a-z 0-9 _-=@,.;"
 _NO_EVENT = 'Publish JSON such as {"event": "name", "data": {}}. The name must not begin with pusher:.'
 _KEEP_MORE = "If events are missing, give the channel a rule with a longer history."
 _HOOK_ADVICE = {
@@ -179,11 +86,6 @@ def worded(record: Record, process: str, app: App, secrets: Collection[str]) -> 
     }
     subject = {name: redacted(value, app) for name, value in msgspec.structs.asdict(record.subject).items()}
     return LogRecord(record.at_ms, process, record.kind, record.what, redacted(text, app), kept, advice, **subject)
-
-
-def advice_for(reason: str) -> str:
-    """Returns what to do about a refusal, if anything is known."""
-    return next((advice for words, advice in ADVICE if words in reason), "")
 
 
 def _connection(record: Record, _: App) -> Words:
@@ -218,15 +120,20 @@ def _member(record: Record, app: App) -> Words:
 
 def _refusal(record: Record, app: App) -> Words:
     details, channel = record.details, record.subject.channel
+    error_code = details.get("error_code", "")  # a process of 0.5 gives none, and a later one may know more
+    cause = CAUSES.get(error_code)
+    advice = "" if cause is None else cause.advice
+    if cause is Cause.BAN_INCOMPLETE:  # its request has succeeded
+        return details["reason"], advice
     what = _REFUSED.get(record.what, record.what) + (f" to {channel}" if channel else "")
     if record.subject.stream and record.subject.user:
         what += f" by user {record.subject.user}"
     request = f" ({details['request']})" if details["request"] else ""
     times = f", {details['count']} times" if details["count"] > 1 else ""
-    advice = advice_for(details["reason"])
-    if app.provider is not UNSET and "the token's rights." in details["reason"]:
+    named = f" ({error_code})" if error_code else ""
+    if app.provider is not UNSET and cause in _MISSING_RIGHTS:
         advice = f"{advice} {_TEMPLATES}"
-    return f"{what}{request} refused with {details['code']}{times}: {details['reason']}", advice
+    return f"{what}{request} refused with {details['code']}{times}: {details['reason']}{named}", advice
 
 
 def _event(record: Record, app: App) -> Words:

@@ -25,6 +25,7 @@ from riverbus.core.pusher.subscribing import is_private
 from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json, is_target
+from riverbus.messages.refusals import Cause
 from riverbus.messages.revocations import EVERYTHING
 from riverbus.runtime.pusher.channel_info import PRESENCE, ChannelInfo
 from riverbus.runtime.pusher.dispatch import (
@@ -38,8 +39,8 @@ from riverbus.runtime.pusher.dispatch import (
     respond,
     respond_later,
 )
-from riverbus.runtime.pusher.origins import ONLY_LOCAL, is_foreign
-from riverbus.runtime.pusher.responses import JSON, UNCACHED, Response, failure, json, text
+from riverbus.runtime.pusher.origins import is_foreign
+from riverbus.runtime.pusher.responses import JSON, UNCACHED, Response, failure, json, refused, text
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire.content import unread_encoding
 from riverbus.wire.pusher import history
@@ -104,13 +105,13 @@ class Api:
         if app is None or not app.is_enabled or (app.is_local and key not in ("", app.key)):
             confirm_apps(exchange)
         if app is None:
-            raise BadRequest(404, "there is no such app")
+            raise BadRequest(Cause.APP_ID_UNKNOWN())
         if app.is_local and is_foreign(app, request.headers):
-            raise BadRequest(403, ONLY_LOCAL)
+            raise BadRequest(Cause.APP_ONLY_LOCAL())
         if not app.is_enabled:
-            raise BadRequest(403, "this app is disabled")
+            raise BadRequest(Cause.APP_DISABLED())
         if refusal := request_refusal(app, request.method, target.spellings, query, core.wall_ms() / 1000):
-            raise BadRequest(401, refusal)
+            raise BadRequest(refusal)
         core.pusher.traffic[app.id].api_requests += 1
         exchange.app, exchange.query = app, query
 
@@ -145,7 +146,7 @@ class Api:
         try:
             data = exchange.request.body.decode()
         except UnicodeDecodeError:
-            raise BadRequest(400, "an event's data must be UTF-8") from None
+            raise BadRequest(Cause.EVENT_NOT_TEXT()) from None
         name, socket_id = exchange.query.get("name", ""), exchange.query.get("socket_id")
         events = [NewEvent(name, data, channel=exchange.target.params["channel"], socket_id=socket_id)]
         self._turn.enter()
@@ -174,7 +175,7 @@ class Api:
         """
         self._turn.enter()
         if not app.is_enabled:
-            raise BadRequest(403, "this app is disabled")
+            raise BadRequest(Cause.APP_DISABLED())
         if self._rates.is_over(app.id, app.events_per_second, self._core.time(), len(event.targets())):
             raise _too_fast(app)
         ids: list[bytes] = await self._turn.call(publishing.publish, self._core.registry, app, [event])
@@ -203,16 +204,18 @@ class Api:
     async def _channels(self, exchange: Exchange) -> Response:
         prefix, attributes = exchange.query.get("filter_by_prefix", ""), _attributes(exchange.query.get("info", ""))
         if "user_count" in attributes and not prefix.startswith(PRESENCE):
-            raise BadRequest(400, f"user_count is of presence channels: set filter_by_prefix to {PRESENCE}")
+            raise BadRequest(
+                Cause.PARAMETER_INVALID(name="filter_by_prefix", rule=f"{PRESENCE}... for user_count", got=prefix)
+            )
         found = await self.info.occupied(exchange.app, prefix, attributes)
         if found is None:
-            raise BadRequest(400, "these are too many channels for one answer: set filter_by_prefix")
+            raise BadRequest(Cause.CHANNELS_NEED_PREFIX())
         return json({"channels": found})
 
     async def _channel(self, exchange: Exchange) -> Response:
         name, attributes = _channel_of(exchange), _attributes(exchange.query.get("info", ""))
         if "user_count" in attributes and not name.startswith(PRESENCE):
-            raise BadRequest(400, f"{name} is no presence channel: it has no user_count")
+            raise BadRequest(Cause.CHANNEL_NOT_PRESENCE(channel=name, wanted="user_count"))
         found = (await self.info.check(exchange.app, [name], {*attributes, "subscription_count"}))[name]
         occupied = {"occupied": bool(found["subscription_count"])}
         return json(occupied | {attribute: found[attribute] for attribute in attributes})
@@ -220,7 +223,7 @@ class Api:
     async def _history(self, exchange: Exchange) -> Response:
         name = exchange.target.params["channel"]
         if not is_target(name):
-            raise BadRequest(400, f"{name!r} is no name of a channel")
+            raise BadRequest(Cause.CHANNEL_NAME_INVALID(got=name))
         query = history.read_query(exchange.query)
         page = await self.info.history(exchange.app, name, query)
         return json(history.page_json(name, query, page), UNCACHED)
@@ -228,7 +231,7 @@ class Api:
     async def _users(self, exchange: Exchange) -> Response:
         name = _channel_of(exchange)
         if not name.startswith(PRESENCE):
-            raise BadRequest(400, f"{name} is no presence channel: it has no users")
+            raise BadRequest(Cause.CHANNEL_NOT_PRESENCE(channel=name, wanted="users"))
         return json({"users": [{"id": user} for user in await self.info.members(exchange.app, name)]})
 
     async def _terminate(self, exchange: Exchange) -> Response:
@@ -243,7 +246,7 @@ class Api:
     async def _remove(self, exchange: Exchange) -> Response:
         name = _channel_of(exchange)
         if not is_private(name):
-            raise BadRequest(400, f"{name} is public, so anybody may subscribe: use a private or a presence channel")
+            raise BadRequest(Cause.CHANNEL_PUBLIC(channel=name))
         return await self._withdraw(exchange, _user_of(exchange), name)
 
     async def _withdraw(self, exchange: Exchange, user: str, scope: str) -> Response:
@@ -254,7 +257,7 @@ class Api:
     def _revoke(self, exchange: Exchange) -> None:
         def done(outcome: object) -> None:
             if isinstance(outcome, ErrorReply):
-                exchange.respond(text(507, outcome.text.removeprefix("ERR ")))
+                exchange.respond(refused(Cause.REVOCATIONS_FULL(problem=outcome.text.removeprefix("ERR "))))
             else:
                 acknowledge(exchange, outcome)
 
@@ -266,7 +269,7 @@ class Api:
 def _user_of(exchange: Exchange) -> str:
     user = exchange.target.params["user"]
     if not 0 < len(user) <= limits.WEB_USER_LENGTH_MAX:
-        raise BadRequest(400, f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")
+        raise BadRequest(Cause.USER_ID_INVALID(most=limits.WEB_USER_LENGTH_MAX, got=len(user)))
     return user
 
 
@@ -280,7 +283,7 @@ def acknowledge(exchange: Exchange, outcome: object) -> None:
 
 
 def _too_fast(app: App) -> BadRequest:
-    return BadRequest(429, f"this app may publish {app.events_per_second} events a second at each node")
+    return BadRequest(Cause.EVENTS_TOO_FAST(most=app.events_per_second))
 
 
 def _apply_headers(events: Sequence[NewEvent], key: str, traceparent: str) -> None:
@@ -300,7 +303,7 @@ def _batch(exchange: Exchange) -> list[NewEvent]:
     """Reads the events of a batch request, and checks their number. Raises BadRequest."""
     events = decode(exchange, _batches).batch
     if not 0 < len(events) <= limits.EVENTS_PER_REQUEST_MAX:
-        raise BadRequest(400, f"a batch has 1 to {limits.EVENTS_PER_REQUEST_MAX} events")
+        raise BadRequest(Cause.EVENT_BATCH_INVALID(most=limits.EVENTS_PER_REQUEST_MAX, got=len(events)))
     return events
 
 
@@ -318,7 +321,7 @@ def _event_of_query(exchange: Exchange) -> NewEvent:
     try:
         return msgspec.convert(fields, NewEvent)
     except msgspec.ValidationError as error:
-        raise BadRequest(400, str(error)) from None
+        raise BadRequest(Cause.BODY_INVALID(problem=error)) from None
 
 
 def _verify(exchange: Exchange) -> None:
@@ -327,9 +330,9 @@ def _verify(exchange: Exchange) -> None:
     if is_signed_body(exchange.query, request.body):
         return
     if request.method in POST and request.headers.keys().isdisjoint((b"content-length", b"transfer-encoding")):
-        raise BadRequest(411, "a request with a body needs Content-Length, or Transfer-Encoding: chunked")
+        raise BadRequest(Cause.LENGTH_MISSING())
     raise BadRequest(
-        401, "body_md5 is not that of the body" if "body_md5" in exchange.query else "the query has no body_md5"
+        Cause.BODY_MD5_WRONG() if "body_md5" in exchange.query else Cause.SIGNATURE_MISSING(name="body_md5")
     )
 
 
@@ -339,24 +342,26 @@ def decode(exchange: Exchange, decoder: msgspec.json.Decoder[Body]) -> Body:
         return decode_json(decoder, exchange.request.body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         _check_encoding(exchange)  # only now: a body that parses is plain JSON, whatever its headers say
-        raise BadRequest(400, str(error)) from None
+        raise BadRequest(Cause.BODY_INVALID(problem=error)) from None
 
 
 def _check_encoding(exchange: Exchange) -> None:
     """Raises BadRequest if the headers say that the body is not plain UTF-8."""
     if reason := unread_encoding(exchange.request.headers, exchange.request.body):
-        raise BadRequest(415, reason)
+        raise BadRequest(Cause.BODY_ENCODING_UNSUPPORTED(problem=reason))
 
 
 def _attributes(info: str) -> list[str]:
     attributes = [attribute.strip() for attribute in info.split(",") if attribute.strip()]
     if unknown := set(attributes).difference(ATTRIBUTES):
-        raise BadRequest(400, f"info has {', '.join(ATTRIBUTES)}, and not {min(unknown)[:50]!r}")
+        raise BadRequest(
+            Cause.PARAMETER_INVALID(name="info", rule=f"a list of {', '.join(ATTRIBUTES)}", got=min(unknown))
+        )
     return attributes
 
 
 def _channel_of(exchange: Exchange) -> str:
     name = exchange.target.params["channel"]
     if CHANNEL_NAME.fullmatch(name) is None:
-        raise BadRequest(400, f"{name!r} is no name of a channel")
+        raise BadRequest(Cause.CHANNEL_NAME_INVALID(got=name))
     return name

@@ -16,7 +16,8 @@ from riverbus._native import Answer, WebSocketReader
 from riverbus.core.model.counters import WEB_OVERSIZED
 from riverbus.core.pusher.listeners import Admitted, Start, WebListener
 from riverbus.core.pusher.session import WebSession
-from riverbus.messages.pusher import App, Failure
+from riverbus.messages.pusher import App, Failure, failure_of
+from riverbus.messages.refusals import Cause
 from riverbus.runtime.clients.output import ClientSocket
 from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.pusher.deflate import Deflater, Item, inflated
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 _TOO_LARGE = 1009  # a close code
 _RESUME_NAME = re.compile(r"[A-Za-z0-9_\-]{1,64}")
-_NO_RESUME = Failure(4302, "this client won't resume: the name after /page/ has up to 64 letters, digits, - and _")
+_NO_RESUME = failure_of(Cause.RESUME_NAME_INVALID())
 
 
 class WebConnection(ClientSocket):
@@ -143,7 +144,7 @@ class WebConnection(ClientSocket):
             session.count_drop(WEB_OVERSIZED)
             is_looping = self._server.oversized.note(session.address, session.began_at, session.backend.time())
             if is_looping:
-                session.fail(Failure(4009, f"{reason}, and each connection begins with a longer one"), "message")
+                session.fail(failure_of(Cause.FIRST_MESSAGE_TOO_LARGE(problem=reason)), "message")
                 return
         self.write(frames)
         session.on_close_frame(code, reason)

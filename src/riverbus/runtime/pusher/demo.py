@@ -19,6 +19,7 @@ from riverbus import limits
 from riverbus.core.pusher.publishing import BadRequest, publish_one
 from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Event
+from riverbus.messages.refusals import Cause
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.pusher import origins
 from riverbus.runtime.pusher.api import acknowledge, decode
@@ -61,7 +62,7 @@ def routes(core: Core, turn: Turn, about: Callable[[], dict[str, object]]) -> li
 
     def authorize(exchange: Exchange) -> None:
         if (app := built_in(exchange)) is None:
-            raise BadRequest(404, "this is only for the built-in app, and for clients on this machine")
+            raise BadRequest(Cause.DEMO_ONLY_LOCAL())
         exchange.app = app
 
     def local(path: str, responder: Responder) -> Route:

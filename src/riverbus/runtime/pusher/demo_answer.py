@@ -36,6 +36,7 @@ from riverbus.core.pusher.publishing import BadRequest
 from riverbus.core.streams.writing import Change
 from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.http_streams import JSON, NOW
+from riverbus.messages.refusals import Cause
 from riverbus.runtime.http_server import HttpServer
 from riverbus.runtime.pusher.dispatch import Exchange
 from riverbus.runtime.pusher.responses import Response, json
@@ -77,7 +78,7 @@ class Answers:
         if key in self._writing:
             return json({})
         if len(self._writing) >= limits.DEMO_ANSWERS_MAX:
-            raise BadRequest(429, f"this node writes {limits.DEMO_ANSWERS_MAX} answers already")
+            raise BadRequest(Cause.DEMO_BUSY(most=limits.DEMO_ANSWERS_MAX))
         job = await self._take(key)
         if job is not None:
             self._writing.add(key)
@@ -134,11 +135,11 @@ class Answers:
         shard = self._core.shard_of(command.key)
         reply = await self._turn.call(submit_one, self._core, shard, command)
         if isinstance(reply, ErrorReply):
-            raise BadRequest(507, reply.text)
+            raise BadRequest(Cause.STORAGE_FULL(problem=reply.text))
         return written_of(reply)
 
 
 def _key_of(exchange: Exchange) -> bytes:
     if _ID.fullmatch(id_ := exchange.target.params["id"]) is None:
-        raise BadRequest(400, "an answer's id has 8 hex digits")
+        raise BadRequest(Cause.PARAMETER_INVALID(name="an answer's id", rule="8 hex digits", got=id_))
     return exchange.app.stream_prefix + f"answers/{id_}".encode()

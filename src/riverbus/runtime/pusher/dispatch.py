@@ -33,6 +33,7 @@ from riverbus.core.pusher.publishing import BadRequest
 from riverbus.core.pusher.service import PusherService
 from riverbus.messages import BusError
 from riverbus.messages.pusher import App
+from riverbus.messages.refusals import Cause, Reason
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.http_server import HttpServer
 from riverbus.runtime.pusher import responses
@@ -49,7 +50,20 @@ _PATHS_CACHED = 32  # backends repeat a few paths
 _SMALL_BODY_BYTES = limits.API_BODIES_BYTES_MAX // limits.API_REQUESTS_MAX  # such bodies can't fill their budget
 _OF_AN_APP = re.compile("/(?:apps?|sse)/[^/]")  # a wrong path of these must not pass for a prefix
 _DROPS = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
-UNSURE = "this node can't find out now whether there is such an app; retry is safe"
+# The crate words what is wrong with a request's bytes, and gives a status.
+FAULTS = {
+    cause.status: cause
+    for cause in (
+        Cause.HTTP_INVALID,
+        Cause.HTTP_TOO_SLOW,
+        Cause.URL_TOO_LONG,
+        Cause.EXPECT_UNSUPPORTED,
+        Cause.HEADERS_TOO_LONG,
+        Cause.INTERNAL_ERROR,
+        Cause.HTTP_UNSUPPORTED,
+        Cause.HTTP_VERSION_UNSUPPORTED,
+    )
+}
 log = structlog.get_logger()
 
 # It responds to each exchange, now or later.
@@ -134,7 +148,7 @@ class Port(Protocol):
 
     def address_of(self, exchange: Exchange) -> Address: ...
 
-    def on_refused(self, exchange: Exchange, response: Response) -> None: ...
+    def on_refused(self, exchange: Exchange, reason: Reason) -> None: ...
 
 
 class _MayBeBehind(Exception):
@@ -160,7 +174,8 @@ class Exchange(msgspec.Struct, eq=False):
     is_authorized: bool = False
     is_dispatched: bool = False
     has_caught_up: bool | None = None  # whether it got the read index for which it has waited
-    token_error: str | None = None  # after a wait for its token: why that can't be judged, or empty
+    has_awaited_token: bool = False
+    token_error: Reason | None = None  # why its token can't be judged even then
     wait_s: float = 0.0  # the wait of commands that its deadline allows for
     counted_bytes: int = 0  # in `Port.bodies`
 
@@ -179,7 +194,7 @@ class Exchange(msgspec.Struct, eq=False):
         else:
             log.error("an HTTP request failed", route=self.target.route.path, exc_info=error)
             self.request.keep_alive = False
-            self.respond(responses.text(500, "Internal Server Error"))
+            self.respond(responses.refused(Cause.INTERNAL_ERROR(problem="Internal Server Error")))
 
 
 def serve(port: Port, requests: Sequence[Request]) -> None:
@@ -211,22 +226,23 @@ def knows_apps(exchange: Exchange) -> bool:
 def confirm_apps(exchange: Exchange) -> None:
     """Like `knows_apps`. Raises BadRequest if it does not."""
     if not knows_apps(exchange):
-        raise BadRequest(503, UNSURE)
+        raise BadRequest(Cause.APP_UNCONFIRMED())
 
 
-def token_error(exchange: Exchange, app: App, token: str) -> str:
-    """Returns why a request's token can't be judged now, or an empty text. Call it within a turn.
+def token_error(exchange: Exchange, app: App, token: str) -> Reason | None:
+    """Returns why a request's token can't be judged now, or None. Call it within a turn.
 
     If the token has to wait, this raises an exception for `Exchange.fail`, and the request begins again afterwards.
     """
-    if exchange.token_error is None and not exchange.port.pusher.token_waits.is_ready(app, token):
+    if not exchange.has_awaited_token and not exchange.port.pusher.token_waits.is_ready(app, token):
         raise _TokenNotReady(app, token)
-    return exchange.token_error or ""
+    return exchange.token_error
 
 
 async def _wait_for_token(exchange: Exchange, app: App, token: str) -> None:
     port = exchange.port
     exchange.token_error = await port.turn.call(port.pusher.token_waits.wait, app, token)
+    exchange.has_awaited_token = True
     _begin_again(exchange)
 
 
@@ -247,7 +263,12 @@ def _begin_again(exchange: Exchange) -> None:
         request.connection.apply_backpressure()
     if not request.is_answered:
         request.state = Exchange(
-            port, request, port.route(request), has_caught_up=exchange.has_caught_up, token_error=exchange.token_error
+            port,
+            request,
+            port.route(request),
+            has_caught_up=exchange.has_caught_up,
+            has_awaited_token=exchange.has_awaited_token,
+            token_error=exchange.token_error,
         )
         serve(port, [request])
 
@@ -267,8 +288,8 @@ def respond(exchanges: Sequence[Exchange], outcomes: Sequence[Response]) -> None
             counters.api_answers[f"{status}"] += 1
             if status in _DROPS:
                 counters.drop(_DROPS[status], port.address_of(exchange).host)
-        if status >= 400 and not request.is_answered:
-            port.on_refused(exchange, response)
+        if response.reason is not None and not request.is_answered:
+            port.on_refused(exchange, response.reason)
         answers.append((request, status, response.lines(request), response.body))
     port.http.service.respond(answers)
 
@@ -342,7 +363,7 @@ def _admit_body(exchange: Exchange) -> None:
     uncounted = port.http.service.body_bytes - port.bodies.total
     app_id = _app_id_of(exchange)
     if not port.bodies.has_room(app_id, limits.API_BODIES_BYTES_MAX, limits.PROCESS_SHARE_OF_FREE, uncounted):
-        raise BadRequest(503, "this node has too many requests under way")
+        raise BadRequest(Cause.NODE_BUSY())
 
 
 def _count_body(exchange: Exchange, size: int) -> None:
@@ -366,7 +387,7 @@ def _handle_paced(exchange: Exchange) -> None:
     request = exchange.request
     request.connection.apply_backpressure()  # `Pace` resumes reading
     if request.connection.transport.is_closing() or request.is_answered:
-        exchange.fail(BadRequest(400, "the client has gone"))
+        exchange.fail(BadRequest(Cause.CLIENT_GONE()))
     else:
         request.set_deadline(_answer_s(exchange.target.route, exchange.wait_s))
         _handle(exchange.target.route, [exchange])
@@ -389,7 +410,7 @@ def _on_fault(exchange: Exchange, status: int, text: str) -> None:
     if is_late and (more_s := _extend(exchange)):
         exchange.request.set_deadline(more_s)
     elif not exchange.is_dispatched or not exchange.request.connection.transport.is_closing():
-        exchange.fail(TimeoutError() if status == 504 else BadRequest(status, text))
+        exchange.fail(TimeoutError() if status == 504 else BadRequest(FAULTS[status](problem=text)))
 
 
 def _answer_s(route: Route, wait_s: float) -> float:
@@ -404,7 +425,7 @@ def _extend(exchange: Exchange) -> float:
 
 
 def _too_large(route: Route) -> BadRequest:
-    return BadRequest(413, f"a request's body has at most {route.body_max} bytes")
+    return BadRequest(Cause.BODY_TOO_LARGE(most=route.body_max))
 
 
 async def _respond_with(exchange: Exchange, response: Awaitable[Response]) -> None:

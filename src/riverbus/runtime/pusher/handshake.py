@@ -7,7 +7,8 @@ from base64 import b64encode
 from hashlib import sha1
 
 from riverbus._native import Request
-from riverbus.runtime.pusher.responses import Response, text
+from riverbus.messages.refusals import Cause, Reason
+from riverbus.runtime.pusher.responses import Response, refused
 from riverbus.wire.pusher.extensions import agree
 
 _SUBPROTOCOLS = ("pusher-channels-protocol-7", "pusher")  # Pusher's Swift library offers the first
@@ -19,16 +20,16 @@ _UPGRADE = ("upgrade: websocket", "connection: Upgrade")
 def refusal(request: Request) -> Response | None:
     """The response to an invalid handshake."""
     if not request.is_websocket:
-        return _upgrade_required("this path is for WebSockets: proxies must pass Upgrade and Connection")
+        return _upgrade_required(Cause.UPGRADE_MISSING())
     if request.headers.get(b"sec-websocket-version") != b"13":
-        return _upgrade_required("Sec-WebSocket-Version must be 13")
+        return _upgrade_required(Cause.WEBSOCKET_VERSION_UNSUPPORTED(got=request.header(b"sec-websocket-version")))
     if not _KEY.fullmatch(request.headers.get(b"sec-websocket-key", b"")):
-        return text(400, "Sec-WebSocket-Key is missing, or is not 16 bytes in base64")
+        return refused(Cause.WEBSOCKET_KEY_INVALID())
     return None
 
 
-def _upgrade_required(reason: str) -> Response:
-    return text(426, reason, *_UPGRADE, "sec-websocket-version: 13")
+def _upgrade_required(reason: Reason) -> Response:
+    return refused(reason, *_UPGRADE, "sec-websocket-version: 13")
 
 
 def compression(request: Request) -> str | Response:
@@ -36,7 +37,7 @@ def compression(request: Request) -> str | Response:
     try:
         return agree(request.header(b"sec-websocket-extensions"), request.header(b"user-agent"))
     except ValueError as error:
-        return text(400, f"Sec-WebSocket-Extensions is malformed: {error}")
+        return refused(Cause.WEBSOCKET_EXTENSIONS_INVALID(problem=error))
 
 
 def acceptance(request: Request, extension: str = "") -> bytes:

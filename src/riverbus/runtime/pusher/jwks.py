@@ -52,7 +52,7 @@ class JwksFetcher:
         else:
             document = await self._get(source)
         if len(document) > limits.JWKS_BYTES_MAX:
-            raise ValueError(f"it has more than {limits.JWKS_BYTES_MAX} bytes")
+            raise ValueError(f"a JWKS must not have more than {limits.JWKS_BYTES_MAX} bytes")
         return decode_text(document).encode()
 
     async def _get(self, url: str) -> bytes:
@@ -82,6 +82,6 @@ class JwksFetcher:
 
 def _read_file(path: Path) -> bytes:
     if not path.is_file():  # a pipe would hold its thread for ever
-        raise ValueError("there is no such file")
+        raise ValueError("there is no such file: tokens.jwks must name a regular file or a URL")
     with path.open("rb") as file:
         return file.read(limits.JWKS_BYTES_MAX + 1)

@@ -8,10 +8,10 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
 from urllib.parse import urlsplit
 
-from riverbus.messages.pusher import App, Failure
+from riverbus.messages.pusher import App, Failure, failure_of
+from riverbus.messages.refusals import Cause
 from riverbus.runtime.config.units import Address, Network, ip_address
 
-ONLY_LOCAL = "the built-in app is for this machine: run `riverbus app add`, or add an [[app]] to the configuration"
 _LOCAL = ("localhost", "127.0.0.1", "::1")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 
@@ -19,15 +19,15 @@ _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 def refusal(app: App, headers: Mapping[bytes, bytes]) -> Failure | None:
     """Why a client is refused, or None. `headers` have names in lower case."""
     if is_foreign(app, headers):
-        return Failure(4009, ONLY_LOCAL)
+        return failure_of(Cause.APP_ONLY_LOCAL())
     origin = headers.get(b"origin", b"").decode("latin-1")
     if headers.get(b"sec-fetch-site") == b"same-origin":  # browsers send no Origin then
         return None
     if not app.origins or any(_matches(origin.lower(), allowed.lower()) for allowed in app.origins):
         return None
     if not _is_native(headers):
-        return Failure(4009, f"this app does not allow the origin {origin or '(none)'}")
-    return None if app.has_native_clients else Failure(4009, "this app allows only its origins: see native_clients")
+        return failure_of(Cause.ORIGIN_NOT_ALLOWED(origin=origin or "(none)"))
+    return None if app.has_native_clients else failure_of(Cause.NATIVE_CLIENTS_OFF())
 
 
 def _matches(origin: str, pattern: str) -> bool:

@@ -10,6 +10,7 @@ from urllib.parse import parse_qsl, unquote
 
 from riverbus.core.delivery.reports import text_of
 from riverbus.core.journal.web_refusals import NO_APP, WebRefusal
+from riverbus.messages.refusals import Reason
 from riverbus.runtime.pusher.dispatch import Exchange
 
 _OF_AN_APP = re.compile(r"/(apps?|sse|streams(?!/apps?/)|users|channels)/([^/]*)/?(.*)", re.DOTALL)
@@ -17,7 +18,7 @@ _WHAT = {"app": "connection", "sse": "subscription", "streams": "stream"}
 _WHAT |= dict.fromkeys(("apps", "users", "channels"), "request")
 
 
-def note(exchange: Exchange, code: int, reason: str) -> None:
+def note(exchange: Exchange, code: int, reason: Reason) -> None:
     """Records a refused request in its app's debug log.
 
     Call it within a turn. `code` is an HTTP status, or Pusher's.
@@ -38,7 +39,7 @@ def note(exchange: Exchange, code: int, reason: str) -> None:
     else:
         app = exchange.app or pusher.apps.get(name)
     address = str(exchange.port.address_of(exchange))
-    refusal = WebRefusal(NO_APP if app is None else app.id, _WHAT[folder], code, reason, address)
+    refusal = WebRefusal(NO_APP if app is None else app.id, _WHAT[folder], code, reason.cause.code, reason, address)
     refusal.channel = rest if folder == "sse" else ""
     refusal.origin, refusal.request = request.header(b"origin"), f"{request.method} {path}"
     if folder == "streams":

@@ -13,13 +13,18 @@ import msgspec
 from riverbus._native import Request
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import OutcomeUnknown
+from riverbus.messages.refusals import Cause, Reason
 
 EVENT_STREAM = "text/event-stream"
 JSON = "application/json"
+ERROR_HEADER = "riverbus-error"
 _ORIGIN = re.compile(rb"[!-~]+")
 UNCACHED = "cache-control: no-store"
 _ANY_ORIGIN = ("vary: Origin", "access-control-allow-origin: *")
-_CREDENTIALS = ("access-control-allow-credentials: true", "access-control-expose-headers: retry-after, riverbus-ids")
+_CREDENTIALS = (
+    "access-control-allow-credentials: true",
+    f"access-control-expose-headers: retry-after, riverbus-ids, {ERROR_HEADER}",
+)
 _METHODS = ("GET", "HEAD", "POST")
 
 
@@ -28,6 +33,13 @@ class Response(msgspec.Struct):
     body: bytes
     content_type: str = "text/plain; charset=utf-8"
     headers: tuple[str, ...] = ()  # lines such as "allow: GET"
+    reason: Reason | None = None  # of a refusal
+
+    @classmethod
+    def refused(cls, reason: Reason, *headers: str) -> Response:
+        """Returns a refusal with its code in a header. Its body is plain text, as in Pusher's own API."""
+        body = f"{reason}\n".encode(errors="replace")
+        return cls(reason.cause.status, body, headers=(*headers, error_header(reason)), reason=reason)
 
     def lines(self, request: Request) -> tuple[str, ...]:
         """Returns the response's header lines, with those of CORS.
@@ -41,6 +53,11 @@ class Response(msgspec.Struct):
 
 
 HEALTHY = Response(200, b"OK", headers=(UNCACHED,))
+refused = Response.refused
+
+
+def error_header(reason: Reason) -> str:
+    return f"{ERROR_HEADER}: {reason.cause.code}"
 
 
 def text(status: int, line: str, *headers: str) -> Response:
@@ -52,16 +69,16 @@ def json(value: object, *headers: str) -> Response:
 
 
 def failure(error: Exception) -> Response:
-    """Returns the response for an error. Its body is plain text, as in Pusher's own API."""
+    """Returns the response for an error."""
     if isinstance(error, OutcomeUnknown | TimeoutError):
-        return text(504, "it may be done, or not: repeat it with the same idempotency key")
-    status, reason = (error.status, str(error)) if isinstance(error, BadRequest) else (503, f"not done: {error}")
-    return text(status, reason, "retry-after: 1") if status in (429, 503) else text(status, reason)
+        return refused(Cause.OUTCOME_UNKNOWN())
+    reason = error.reason if isinstance(error, BadRequest) else Cause.NOT_DONE(problem=error)
+    return refused(reason, "retry-after: 1") if reason.cause.status in (429, 503) else refused(reason)
 
 
 def preflight(request: Request, methods: tuple[str, ...] = _METHODS) -> Response:
     if request.header(b"access-control-request-method") not in methods:
-        return text(400, f"other origins may use only {', '.join(methods)}")
+        return refused(Cause.PREFLIGHT_REFUSED(methods=", ".join(methods)))
     headers = (
         f"access-control-allow-methods: {', '.join(methods)}",
         f"access-control-allow-headers: {request.header(b'access-control-request-headers')}",

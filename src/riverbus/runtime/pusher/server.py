@@ -29,7 +29,8 @@ from riverbus.core.pusher import grants, listeners
 from riverbus.core.pusher.listeners import Credentials
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.event_streams import id_bytes_max
-from riverbus.messages.pusher import App, BadRequest, Failure
+from riverbus.messages.pusher import App, BadRequest, Failure, failure_of
+from riverbus.messages.refusals import Cause, Reason
 from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.config.added_apps import read_app
 from riverbus.runtime.config.units import Address, Network
@@ -42,7 +43,17 @@ from riverbus.runtime.pusher.dispatch import GET, HEALTH_CHECK, Exchange, Route,
 from riverbus.runtime.pusher.jwks import JwksFetcher
 from riverbus.runtime.pusher.oversized import OversizedStarts
 from riverbus.runtime.pusher.pace import Pace
-from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
+from riverbus.runtime.pusher.responses import (
+    EVENT_STREAM,
+    HEALTHY,
+    UNCACHED,
+    Response,
+    error_header,
+    json,
+    preflight,
+    refused,
+    text,
+)
 from riverbus.runtime.pusher.webhooks import HttpPoster
 from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.streams.responses import METHODS
@@ -61,9 +72,10 @@ _STREAM = Response(200, b"", EVENT_STREAM, (f"{UNCACHED}, no-transform", "x-acce
 _SETTINGS = Settings(
     limits.HTTP_HEAD_BYTES_MAX, max(limits.API_BODY_BYTES_MAX, limits.STREAM_BODY_BYTES_MAX), idle_s=75.0
 )
-_NO_ROUTE = "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and backends use /apps/ID/events and others"
-_MISSING = Route("", (), one_by_one(lambda _: text(404, _NO_ROUTE)))
-_STOPS = Failure(4200, "this node stops")
+_NO_ROUTE = refused(Cause.PATH_UNKNOWN())
+_NOT_READY = replace(refused(Cause.NODE_NOT_READY(), UNCACHED), body=b"not ready")  # probes may compare it
+_MISSING = Route("", (), one_by_one(lambda _: _NO_ROUTE))
+_STOPS = failure_of(Cause.NODE_STOPS())
 _HEAD_TOO_LONG = (414, 431)
 _UNAVAILABLE = (503, 504)
 _NO_ROOM = 507
@@ -185,14 +197,15 @@ class PusherServer:
     def _on_evicted(self, peer: Address) -> None:
         self.pusher.registry.counters.drop(API_CROWDED, peer.host)
 
-    def on_refused(self, exchange: Exchange, response: Response) -> None:
+    def on_refused(self, exchange: Exchange, reason: Reason) -> None:
+        status = reason.cause.status
         if not self.turn.has_begun:
             self.turn.enter()  # for the time
-        if response.status in _HEAD_TOO_LONG:
+        if status in _HEAD_TOO_LONG:
             self.pusher.registry.counters.drop(WEB_OVERSIZED, self.address_of(exchange).host)
-        elif response.status in (*_UNAVAILABLE, _NO_ROOM):
-            self._send_elsewhere(exchange, response.status)
-        refusals.note(exchange, response.status, response.body.decode(errors="replace").strip())
+        elif status in (*_UNAVAILABLE, _NO_ROOM):
+            self._send_elsewhere(exchange, status)
+        refusals.note(exchange, status, reason)
 
     def _send_elsewhere(self, exchange: Exchange, status: int) -> None:
         """Closes the connection after a failure that another node may not have.
@@ -241,18 +254,18 @@ class PusherServer:
             return route if request.method in route.methods else _constant(_wrong_method(route))
         if request.path.endswith("/") and self._router.match(path.rstrip("/")):
             if grants.url_token(dict(parse_qsl(request.query))):  # proxies log a redirect's location
-                return _constant(text(404, "this path must not end with a slash"))
+                return _constant(refused(Cause.PATH_ENDS_WITH_SLASH()))
             location = f"{request.path.rstrip('/')}?{request.query}".removesuffix("?")
             return _constant(text(307, "Temporary Redirect", f"location: {location}"))
         if FOLDER not in path:
             return _MISSING
-        return _without_app(NO_APP if path.startswith(FOLDER) else text(404, _NO_ROUTE))
+        return _without_app(NO_APP if path.startswith(FOLDER) else _NO_ROUTE)
 
     def _readiness(self, exchange: Exchange) -> Response:
         allows_full_disks = ("allow", "full-disks") in parse_qsl(exchange.request.query)
         is_fit = not self._core.is_unfit() or (allows_full_disks and self._core.is_last_resort())
         is_ready = is_fit and not self.is_about_to_drain and not self.http.service.is_draining
-        return HEALTHY if is_ready else Response(503, b"not ready", headers=(UNCACHED,))
+        return HEALTHY if is_ready else _NOT_READY
 
     def address_of(self, exchange: Exchange) -> Address:
         return origins.address_of(connection_of(exchange.request).peer, exchange.request.headers, self.proxies)
@@ -267,7 +280,7 @@ class PusherServer:
         exchange.request.keep_alive = False
         if are_short():  # no answer: over TLS, that would keep it open
             self.pusher.registry.counters.drop(WEB_FULL, connection_of(exchange.request).peer.host)
-            self.on_refused(exchange, text(503, "this node is at its connection limit"))
+            self.on_refused(exchange, Cause.NODE_OUT_OF_FILES())
             exchange.request.connection.transport.abort()
             return None
         return open_(exchange, str(self.address_of(exchange)))
@@ -307,9 +320,9 @@ class PusherServer:
         app = self._admit(app_key, request, address)
         if isinstance(app, Failure):
             if app.code < 4100:
-                return text(403, app.message)
+                return refused(app.message)
             refusals.note(exchange, app.code, app.message)
-            _begin_stream(request, is_over=True)
+            _begin_stream(request, is_over=True, headers=(error_header(app.message),))
             return None
         query = dict(pairs := parse_qsl(request.query))
         start = event_stream.read_start(request.header(b"last-event-id") or query.get("since"))
@@ -317,8 +330,8 @@ class PusherServer:
         given = Credentials(query, [value for name, value in pairs if name == "auth"], bearer.decode("latin-1"))
         names = [rest] if "/" in rest or not rest else event_stream.read_names(request.path.rpartition("/")[2])
         if error := dispatch.token_error(exchange, app, given.token_for(names)):
-            refusals.note(exchange, 503, error)
-            _begin_stream(request, is_over=True, comment=error)
+            refusals.note(exchange, error.cause.status, error)
+            _begin_stream(request, is_over=True, comment=error, headers=(error_header(error),))
             return None
         channels = listeners.admit(self.pusher.tokens, app, names, given, time.time())
         listeners.check_removals(self.pusher.registry.backend.view.revocations, channels)
@@ -335,9 +348,7 @@ class PusherServer:
         id_bytes = id_bytes_max(channels, len(self.pusher.registry.backend.view.shards))
         most = limits.HTTP_HEAD_BYTES_MAX - limits.SSE_HEADERS_BYTES - id_bytes
         if channels > 1 and len(request.path) + len(request.query) > most:
-            raise BadRequest(
-                414, f"with so many channels the URL may have {most} bytes, to leave room for Last-Event-ID"
-            )
+            raise BadRequest(Cause.SSE_URL_TOO_LONG(most=most))
 
     def take_over(self, request: Request) -> WebConnection:
         """Turns a request's connection into an event stream.
@@ -353,22 +364,22 @@ class PusherServer:
         refusal = self.pusher.refusal(app_key) or origins.refusal(self.pusher.apps[app_key], request.headers)
         if refusal is not None:
             if refusal.code in (4001, 4003) and not dispatch.knows_apps(request.state):
-                refusal = Failure(4100, dispatch.UNSURE)
+                refusal = failure_of(Cause.APP_UNCONFIRMED())
             self.pusher.registry.counters.drop(WEB_REFUSED, address)
             return refusal
         if self.http.service.is_draining:
             return _STOPS
         app = self.pusher.apps[app_key]
-        is_new = request.state.token_error is None  # else it was counted before its wait
+        is_new = not request.state.has_awaited_token  # else it was counted before its wait
         return self.pusher.crowd(app, address, self.web_clients_max, is_new) or app
 
 
-def _begin_stream(request: Request, is_over: bool, comment: str = "") -> None:
+def _begin_stream(request: Request, is_over: bool, comment: str = "", headers: Sequence[str] = ()) -> None:
     """Writes an event stream's head and retry time, and ends it there if `is_over`.
 
     The response has no length, and ends with its connection.
     """
-    request.begin(200, _STREAM.lines(request))
+    request.begin(200, (*_STREAM.lines(request), *headers))
     if comment:
         request.write(f": {comment}\n".encode())
     request.write(event_stream.retry(randrange(*_RETRY_MS)))
@@ -378,7 +389,7 @@ def _begin_stream(request: Request, is_over: bool, comment: str = "") -> None:
 
 def _wrong_method(route: Route) -> Response:
     allowed = ", ".join(route.methods)
-    return text(405, f"this path allows only {allowed}", f"allow: {allowed}")
+    return refused(Cause.METHOD_NOT_ALLOWED(methods=allowed), f"allow: {allowed}")
 
 
 def _without_app(response: Response) -> Route:

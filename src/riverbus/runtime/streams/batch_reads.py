@@ -19,9 +19,10 @@ from riverbus.core.streams.reading import LiveReader, StreamRead
 from riverbus.messages import BusError
 from riverbus.messages.http_streams import StreamPage
 from riverbus.messages.pusher import App, BadRequest
+from riverbus.messages.refusals import Cause
 from riverbus.runtime.http_server import connection_of
 from riverbus.runtime.pusher.dispatch import Exchange
-from riverbus.runtime.pusher.responses import JSON, Response
+from riverbus.runtime.pusher.responses import ERROR_HEADER, JSON, Response
 from riverbus.runtime.streams import responses
 from riverbus.runtime.turn import Core
 from riverbus.wire.streams import requests
@@ -46,10 +47,10 @@ class BatchReads:
         port.turn.enter()
         live = requests.read_query(request.query).get("live", "")
         if live not in ("", "long-poll"):
-            raise BadRequest(400, "in a batch read, live must be long-poll")
+            raise BadRequest(Cause.STREAM_QUERY_INVALID(name="live", rule="long-poll in a batch read"))
         app = self._core.pusher.apps.get(exchange.target.params["key"])
         if app is None or not app.is_enabled:  # since the request's head arrived
-            raise BadRequest(503, "this app's settings have changed")
+            raise BadRequest(Cause.APP_CHANGED())
         asked = read_batch(request.body)
         batch = BatchRead(exchange, app, len(asked.reads), self._respond)
         self._open[batch] = None
@@ -79,7 +80,7 @@ class BatchReads:
     def _grant(self, batch: BatchRead, name: str, bearer: bytes | None) -> Grant | None:
         pusher = self._core.pusher
         if bearer and not pusher.token_waits.is_ready(batch.app, bearer.decode("latin-1")):
-            raise BadRequest(503, "this token can't be verified at once: use it in a GET, which waits for that")
+            raise BadRequest(Cause.BATCH_TOKEN_PENDING())
         try:
             return self._core.streams.authorize(batch.app, name, False, bearer, None)
         except BadRequest:
@@ -181,7 +182,7 @@ class BatchMember:
 
     def answer(self, page: StreamPage, shared: Shared) -> None:
         if page.facts is not None and format_of(page.facts.content_type) != "json":
-            self.fail(BadRequest(406, f"a stream in a batch must be JSON, not {page.facts.content_type.decode()}"))
+            self.fail(BadRequest(Cause.BATCH_READ_NOT_JSON(content_type=page.facts.content_type.decode())))
         elif self.batch.has_room:
             self.batch.settle(self.index, responses.of_page(self.key, page, self.cursor, has_tag=False))
         else:
@@ -191,14 +192,14 @@ class BatchMember:
         self.batch.settle(self.index, responses.failure(error))
 
     def open_events(self, page: StreamPage) -> None:
-        raise AssertionError("a batch has no event streams")
+        raise AssertionError("a batch read has begun an event stream: this is a bug in Riverbus")
 
     def on_session(self, session: WebSession) -> None:
-        raise AssertionError("a batch has no event streams")
+        raise AssertionError("a batch read has begun an event stream: this is a bug in Riverbus")
 
 
 def _result_of(response: Response) -> Result:
-    headers = dict(line.split(": ", 1) for line in response.headers if line.startswith("stream-"))
+    headers = dict(line.split(": ", 1) for line in response.headers if line.startswith(("stream-", ERROR_HEADER)))
     if response.content_type:
         headers["content-type"] = response.content_type
     return Result(response.status, headers, response.body.decode(errors="replace"))

@@ -16,6 +16,7 @@ from riverbus.limits import STREAM_PRODUCERS_MAX
 from riverbus.messages import BusError, DiskFull, OutcomeUnknown, OutOfMemory
 from riverbus.messages.http_streams import StreamFacts, StreamPage
 from riverbus.messages.pusher import BadRequest
+from riverbus.messages.refusals import Cause
 from riverbus.runtime.pusher.responses import EVENT_STREAM, Response
 from riverbus.wire.streams.pages import body_of, format_of
 from riverbus.wire.streams.requests import offset_in, offset_text
@@ -35,24 +36,24 @@ _EXPOSED = (
 _NEXT = "stream-next-offset: "
 _CLOSED, _UP_TO_DATE = "stream-closed: true", "stream-up-to-date: true"
 _LAST_DATE_S = 253_402_300_799  # PEXPIREAT may set a later one
-_OTHER_TYPE = 409, "this name is a key of another type"
+_OTHER_TYPE = Cause.STREAM_KEY_TAKEN()
 _UNREADABLE = {
     "other": _OTHER_TYPE,
-    "gone": (410, "the stream does not have this offset: it was trimmed, replaced or restored. Read from offset=-1"),
+    "gone": Cause.OFFSET_GONE(),
 }
 _REFUSED = {
     StreamVerdict.OTHER_TYPE: _OTHER_TYPE,
-    StreamVerdict.OTHER_CONFIGURATION: (409, "the stream exists, and differs in Content-Type, expiry or Stream-Closed"),
-    StreamVerdict.CLOSED: (409, "the stream is closed"),
-    StreamVerdict.OTHER_CONTENT_TYPE: (409, "the stream has another Content-Type"),
-    StreamVerdict.STALE_EPOCH: (403, "this producer has a later Producer-Epoch"),
-    StreamVerdict.EPOCH_NOT_AT_ZERO: (400, "a new Producer-Epoch must begin with Producer-Seq 0"),
-    StreamVerdict.SEQUENCE_GAP: (409, "Producer-Seq is not the next one"),
-    StreamVerdict.STALE_SEQ: (409, "Stream-Seq is not above the last one, compared as bytes"),
-    StreamVerdict.TOO_LARGE: (413, "the stream would be larger than this app's stream_bytes"),
-    StreamVerdict.TOO_MANY_PRODUCERS: (413, f"a stream may have {STREAM_PRODUCERS_MAX} producers: reuse a Producer-Id"),
-    **{verdict: (413, reason) for verdict, reason in WRITER_REFUSALS.items()},
-    StreamVerdict.STEP_EXISTS: (409, WRITER_REFUSALS[StreamVerdict.STEP_EXISTS]),
+    StreamVerdict.OTHER_CONFIGURATION: Cause.STREAM_EXISTS(),
+    StreamVerdict.CLOSED: Cause.STREAM_CLOSED(),
+    StreamVerdict.OTHER_CONTENT_TYPE: Cause.STREAM_TYPE_DIFFERS(),
+    StreamVerdict.STALE_EPOCH: Cause.PRODUCER_FENCED(),
+    StreamVerdict.EPOCH_NOT_AT_ZERO: Cause.PRODUCER_START_INVALID(),
+    StreamVerdict.SEQUENCE_GAP: Cause.PRODUCER_SEQ_GAP(),
+    StreamVerdict.STALE_SEQ: Cause.STREAM_SEQ_STALE(),
+    StreamVerdict.TOO_LARGE: Cause.STREAM_TOO_LARGE(),
+    StreamVerdict.TOO_MANY_PRODUCERS: Cause.PRODUCERS_TOO_MANY(most=STREAM_PRODUCERS_MAX),
+    **{verdict: Cause.WRITER_OVER_LIMIT(problem=reason) for verdict, reason in WRITER_REFUSALS.items()},
+    StreamVerdict.STEP_EXISTS: Cause.WRITER_STEP_EXISTS(problem=WRITER_REFUSALS[StreamVerdict.STEP_EXISTS]),
 }
 _DONE = StreamVerdict.DONE  # an enum lookup takes as long as a call
 
@@ -65,33 +66,35 @@ class StreamResponse(Response):
         return (*lines, _EXPOSED) if b"origin" in request.headers else lines
 
 
-def text(status: int, line: str, *headers: str) -> Response:
-    return StreamResponse(status, f"{line}\n".encode(errors="replace"), headers=headers)
+refused = StreamResponse.refused
 
 
 def failure(error: Exception) -> Response:
     if isinstance(error, OutcomeUnknown | TimeoutError):
-        return text(504, "there was no result in time. A write may be done, or not: only a producer's is never doubled")
+        return refused(Cause.STREAM_OUTCOME_UNKNOWN())
     if isinstance(error, BadRequest):
-        status, reason = error.status, str(error)
+        reason = error.reason
+    elif isinstance(error, OutOfMemory | DiskFull):
+        reason = Cause.STORAGE_FULL(problem=error)
     else:
         assert isinstance(error, BusError)
-        status, reason = 507 if isinstance(error, OutOfMemory | DiskFull) else 503, f"not done: {error}"
+        reason = Cause.NOT_DONE(problem=error)
+    status = reason.cause.status
     if status == 401:
-        return text(status, reason, "www-authenticate: Bearer")
-    return text(status, reason, "retry-after: 1") if status in (429, 503) else text(status, reason)
+        return refused(reason, "www-authenticate: Bearer")
+    return refused(reason, "retry-after: 1") if status in (429, 503) else refused(reason)
 
 
 def _absent(key: bytes) -> Response:
     """Names the key, because an XADD may have left out the prefix. The client has a right to this one key only."""
-    return text(404, f"there is no such stream: the key {key.decode(errors='replace')} does not exist")
+    return refused(Cause.STREAM_NOT_FOUND(key=key.decode(errors="replace")))
 
 
 # --- writes -----------------------------------------------------------------------------------------------------------
 
 
 def refusal(verdict: StreamVerdict) -> Response:
-    return text(*_REFUSED[verdict])
+    return refused(_REFUSED[verdict])
 
 
 def of_write(command: Change, written: StreamWritten) -> Response:
@@ -104,7 +107,7 @@ def of_write(command: Change, written: StreamWritten) -> Response:
     if type(command) is not StreamWrite:
         return StreamResponse(204, b"", "") if verdict is _DONE else refusal(verdict)
     if verdict is not _DONE and verdict in _REFUSED:
-        return text(*_REFUSED[verdict], *_details(command, written, headers))
+        return refused(_REFUSED[verdict], *_details(command, written, headers))
     if command.verb == "create":
         status = 201 if verdict is StreamVerdict.CREATED else 200
         return StreamResponse(status, b"", command.content_type.decode(), headers)
@@ -124,7 +127,7 @@ def _details(command: StreamWrite, written: StreamWritten, position: tuple[str, 
     if verdict is StreamVerdict.STALE_EPOCH:
         return (f"producer-epoch: {written.epoch}",)
     headers = position if verdict is StreamVerdict.CLOSED else ()
-    status, _ = _REFUSED[verdict]
+    status = _REFUSED[verdict].cause.status
     if producer is None or status != 409:
         return headers
     expected = written.seq if verdict is StreamVerdict.SEQUENCE_GAP else producer.seq
@@ -135,7 +138,7 @@ def _details(command: StreamWrite, written: StreamWritten, position: tuple[str, 
 
 
 def _unreadable(key: bytes, page: StreamPage) -> Response:
-    return _absent(key) if page.status == "absent" else text(*_UNREADABLE[page.status], *_of_writer(page.facts))
+    return _absent(key) if page.status == "absent" else refused(_UNREADABLE[page.status], *_of_writer(page.facts))
 
 
 def _of_writer(facts: StreamFacts | None) -> list[str]:

@@ -28,11 +28,12 @@ from riverbus.core.streams.ports import EventEncoder, Shared
 from riverbus.core.streams.reading import LiveReader, StreamRead
 from riverbus.core.streams.service import MissingRight
 from riverbus.core.streams.storage_shares import StorageShares
-from riverbus.core.streams.tenants import may_wait, refusal_of, tenants_of
+from riverbus.core.streams.tenants import may_wait, tenants_of
 from riverbus.core.streams.writing import Change, Outcome, PendingWrite, Writes
 from riverbus.messages import BusError
 from riverbus.messages.http_streams import NOW, LeaseRequest, StreamPage
 from riverbus.messages.pusher import App, BadRequest
+from riverbus.messages.refusals import Cause
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import connection_of
 from riverbus.runtime.pusher import origins
@@ -48,7 +49,7 @@ from riverbus.runtime.pusher.dispatch import (
     respond,
     token_error,
 )
-from riverbus.runtime.pusher.responses import EVENT_STREAM, Response
+from riverbus.runtime.pusher.responses import EVENT_STREAM, Response, error_header
 from riverbus.runtime.streams import responses
 from riverbus.runtime.streams.batch_reads import BatchReads
 from riverbus.runtime.streams.writers import Renewals, response_of
@@ -60,10 +61,11 @@ from riverbus.wire.streams.pages import PageEncoder
 from riverbus.wire.streams.requests import ENDED
 
 FOLDER = "/streams/"
-NO_APP = responses.text(404, "there is no app with this key: streams are at /streams/KEY/NAME")
+NO_APP = responses.refused(Cause.STREAM_APP_UNKNOWN())
 _PATH = "/streams/{key}/{name}"
 _APP_PATH = "/streams/{key}/"
-_WRONG_METHOD = responses.text(405, "a stream does not allow this method", f"allow: {', '.join(responses.METHODS)}")
+_ALLOWED = ", ".join(responses.METHODS)
+_WRONG_METHOD = responses.refused(Cause.METHOD_NOT_ALLOWED(methods=_ALLOWED), f"allow: {_ALLOWED}")
 _DESTINATIONS = (b"empty", b"document")  # of `fetch` and `EventSource`; and of a link, which only downloads
 # How long an `EventSource` waits before it comes back, each for its own time. The first may interrupt an answer.
 _RESUME_MS, _REFUSED_MS = (100, 500), (1000, 3000)
@@ -151,13 +153,13 @@ class StreamRoutes:
         app, headers = self._pusher.apps[params["key"]], request.headers
         if not app.is_enabled:
             confirm_apps(exchange)
-            raise BadRequest(403, "this app is disabled")
+            raise BadRequest(Cause.APP_DISABLED())
         is_checked = b"origin" in headers or (app.is_local and origins.is_foreign(app, headers))
         if is_checked and (refusal := origins.refusal(app, headers)):
             self._count_refusal(WEB_REFUSED, exchange)
-            raise BadRequest(403, refusal.message)
+            raise BadRequest(refusal.message)
         if headers.get(b"sec-fetch-dest", b"empty") not in _DESTINATIONS:
-            raise BadRequest(403, "a stream is no script, style, image or frame: read it by fetch or EventSource")
+            raise BadRequest(Cause.STREAM_EMBEDDED())
         if exchange.target.route is self._batch_route:
             return  # its names and tokens are in its body
         (name, key), writes = requests.read_name(app, params["name"]), request.method not in GET
@@ -182,7 +184,7 @@ class StreamRoutes:
         """Lets a request wait for its identity provider's keys. Raises BadRequest if they can't be had."""
         token = query.get("token", "") if bearer is None else bearer.decode("latin-1")
         if reason := token_error(exchange, app, token):
-            error = BadRequest(503, reason)
+            error = BadRequest(reason)
             _Get(self, exchange, query.get("live", "")).fail(error)  # in a way that an EventSource retries
             raise error
 
@@ -218,7 +220,7 @@ class StreamRoutes:
             return
         most = app.events_per_second
         if most and self._pusher.event_rates.is_over(app.id, most, self._core.time()):
-            raise BadRequest(429, f"this app may make {most} events and writes a second at each node")
+            raise BadRequest(Cause.EVENTS_TOO_FAST(most=most))
         if tenants:
             self._shares.admit(tenants, command, exchange)
         try:
@@ -230,10 +232,14 @@ class StreamRoutes:
     def _read_of_writer(self, exchange: Exchange, key: bytes) -> Change | LeaseRequest:
         request = exchange.request
         if request.method != "POST":
-            raise BadRequest(400, "a request with Stream-Writer must be a POST")
+            raise BadRequest(
+                Cause.WRITER_REQUEST_INVALID(
+                    problem=f"a request with Stream-Writer must be a POST, got {request.method}"
+                )
+            )
         command = writers.read_request(exchange.app, key, request.headers, request.body)
         if self._core.registry.backend.view.level < ANSWER_STEPS and writers.is_extended(command):
-            raise BadRequest(501, WRITER_NEEDS_LEVEL)
+            raise BadRequest(Cause.WRITER_NEEDS_UPGRADE(problem=WRITER_NEEDS_LEVEL))
         if isinstance(command, StreamTake):
             return self._pusher.with_hooks(command)
         return command
@@ -299,13 +305,13 @@ class StreamRoutes:
         if are_short():
             self._count_refusal(WEB_FULL, exchange)
             exchange.request.keep_alive = False
-            raise BadRequest(503, "this node is at its connection limit")
+            raise BadRequest(Cause.NODE_OUT_OF_FILES())
         if refusal := self._pusher.crowd(read.app, read.address, self.server.web_clients_max, is_new):
-            raise BadRequest(429, refusal.message)
+            raise BadRequest(refusal.message)
         free = self.server.web_clients_max - self._pusher.connection_count
         if read.tenant and not may_wait(self._core.streams.live_readers, read.tenant, free):
             self._count_refusal(WEB_FULL, exchange)
-            raise BadRequest(429, refusal_of(read.tenant, "this node's connections"))
+            raise BadRequest(Cause.READER_SHARE_USED())
 
 
 class _Get:
@@ -377,9 +383,10 @@ class _Get:
         self._release()
         request, response = self._exchange.request, responses.failure(error)
         if self._mode == "sse" and response.status in (429, 503) and _is_event_source(request):
-            self._routes.server.on_refused(self._exchange, response)
+            assert response.reason is not None
+            self._routes.server.on_refused(self._exchange, response.reason)
             request.keep_alive = False
-            request.begin(200, responses.of_events(None).lines(request))
+            request.begin(200, (*responses.of_events(None).lines(request), error_header(response.reason)))
             request.write(b": %b%b" % (response.body, event_stream.retry(randrange(*_REFUSED_MS))))
             request.finish()
         else:

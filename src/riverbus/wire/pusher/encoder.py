@@ -14,10 +14,10 @@ import msgspec
 
 from riverbus._native import close_frame, data_frame
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
-from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, Notice, SparingFrames, decode_json
+from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, Notice, SparingFrames, decode_json, failure_of
+from riverbus.messages.refusals import Cause
 from riverbus.wire.pusher.deflate import Deflater
 
-OVER_CAPACITY = 4100
 GAP = "pusher:gap"
 PING_FRAME = b"\x89\x00"
 
@@ -70,14 +70,18 @@ class PusherEncoder:
         message: dict[str, object] = {"event": "pusher:error"}
         if failure.channel is not None:
             message["channel"] = failure.channel
-        message["data"] = {"code": failure.code, "message": failure.message}
+        message["data"] = {
+            "code": failure.code,
+            "message": str(failure.message),
+            "error_code": failure.message.cause.code,
+        }
         frame = data_frame(_encode(message))
         return frame + close_frame(failure.code, failure.message) if failure.is_final else frame
 
     def encode(self, reply: Reply) -> bytes:
         """The error for a client that the node disconnects."""
         assert isinstance(reply, ErrorReply)
-        return self.fail(Failure(OVER_CAPACITY, reply.text))
+        return self.fail(failure_of(Cause.CLIENT_DROPPED(problem=reply.text)))
 
     # --- to all clients of a channel ----------------------------------------------------------------------------------
 

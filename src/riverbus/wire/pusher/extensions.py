@@ -45,13 +45,13 @@ def agree(offers: str, user_agent: str = "") -> str:
 def _read_offer(offer: str) -> tuple[str, list[_Parameter]]:
     (name, value), *parameters = map(_read_parameter, offer.split(";"))
     if value is not None:
-        raise ValueError(f"the extension {name} has a value")
+        raise ValueError(f"the extension {name} must have no value, got {value[:50]!r}")
     return name, parameters
 
 
 def _read_parameter(text: str) -> _Parameter:
     if (found := _PARAMETER.fullmatch(text.strip(" \t"))) is None:
-        raise ValueError(f"{text[:50]!r} is no extension or parameter")
+        raise ValueError(f"an extension or parameter must be NAME or NAME=VALUE, got {text[:50]!r}")
     name, plain, quoted = found.groups()
     return name, plain if quoted is None else quoted.replace("\\", "")
 

@@ -12,6 +12,7 @@ from riverbus.limits import HISTORY_PAGE_EVENTS, HISTORY_PAGE_EVENTS_MAX
 from riverbus.messages import Message, MessageId
 from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 from riverbus.messages.pusher import BadRequest
+from riverbus.messages.refusals import Cause
 from riverbus.wire.pusher.encoder import read_event
 from riverbus.wire.redis.parsing import CommandError, stream_id
 
@@ -26,13 +27,17 @@ def read_query(query: Mapping[str, str]) -> HistoryQuery:
     """Parses a request's parameters. An empty one counts as absent. Raises BadRequest."""
     for name in _SOCKUDO_BOUNDS:
         if query.get(name):
-            raise BadRequest(400, f"history has no {name}: use cursor, which takes an event's id")
+            raise BadRequest(Cause.HISTORY_BOUND_UNSUPPORTED(name=name))
     limit = query.get("limit") or str(HISTORY_PAGE_EVENTS)
     if _NUMBER.fullmatch(limit) is None or not 1 <= int(limit) <= HISTORY_PAGE_EVENTS_MAX:
-        raise BadRequest(400, f"limit is a whole number from 1 to {HISTORY_PAGE_EVENTS_MAX}")
+        raise BadRequest(
+            Cause.PARAMETER_INVALID(name="limit", rule=f"a whole number from 1 to {HISTORY_PAGE_EVENTS_MAX}", got=limit)
+        )
     direction = query.get("direction") or _NEWEST_FIRST
     if direction not in _IS_NEWEST_FIRST:
-        raise BadRequest(400, f"direction is {_NEWEST_FIRST} or {_OLDEST_FIRST}")
+        raise BadRequest(
+            Cause.PARAMETER_INVALID(name="direction", rule=f"{_NEWEST_FIRST} or {_OLDEST_FIRST}", got=direction)
+        )
     return HistoryQuery(int(limit), _IS_NEWEST_FIRST[direction], _read_cursor(query.get("cursor", "")))
 
 
@@ -40,7 +45,8 @@ def _read_cursor(text: str) -> MessageId | None:
     try:
         return stream_id(text.encode()) if text else None
     except CommandError:
-        raise BadRequest(400, "cursor is a page's next_cursor, or an event's id such as 1700000000000-0") from None
+        rule = "a page's next_cursor, or an event's id such as 1700000000000-0"
+        raise BadRequest(Cause.PARAMETER_INVALID(name="cursor", rule=rule, got=text)) from None
 
 
 def page_json(name: str, query: HistoryQuery, page: HistoryPage) -> dict[str, object]:

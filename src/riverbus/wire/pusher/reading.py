@@ -94,5 +94,7 @@ def read(text: str | bytes) -> Said:
         if message.event.startswith("client-") and message.channel is not None:
             return ClientEvent(message.event, message.channel, message.data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, CommandError) as error:
-        return Malformed(str(error))
-    return Malformed(f"there is no event {message.event[:50]!r} for a client to send")
+        return Malformed(f"a message must be JSON of Pusher's protocol: {error}")
+    return Malformed(
+        f"there is no event {message.event[:50]!r}: a client's own must begin with client-, and have a channel"
+    )

@@ -8,6 +8,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus.messages.pusher import BadRequest
+from riverbus.messages.refusals import Cause
 
 
 class Read(msgspec.Struct):
@@ -34,13 +35,17 @@ def read_batch(body: bytes) -> Batch:
     try:
         batch = msgspec.json.decode(body, type=Batch)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise BadRequest(400, f"a POST without a stream's name must be a batch read: {error}") from None
+        raise BadRequest(Cause.BATCH_READ_INVALID(problem=error)) from None
     most = limits.STREAM_BATCH_READS_MAX
     if not 1 <= len(batch.reads) <= most:
-        raise BadRequest(400, f"a batch must have 1 to {most} reads, not {len(batch.reads)}")
+        raise BadRequest(
+            Cause.PARAMETER_INVALID(name="reads", rule=f"a list of 1 to {most} reads", got=len(batch.reads))
+        )
     for read in batch.reads:
         if read.token is not None and read.token >= len(batch.tokens):
-            raise BadRequest(400, f"a read's token must be an index into tokens, not {read.token}")
+            raise BadRequest(
+                Cause.PARAMETER_INVALID(name="a read's token", rule="an index into tokens", got=read.token)
+            )
     return batch
 
 

@@ -21,7 +21,7 @@ _is_simple = re.compile(rb"[^\\\x80-\xff]{0,%d}" % limits.STREAM_JSON_DEPTH_MAX)
 _OTHER_BYTES = bytes(set(range(256)) - set(b"[]{}"))
 _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes: 1 and -1
 _WHITESPACE = b" \t\r\n"
-_TOO_DEEP = f"a message may nest {limits.STREAM_JSON_DEPTH_MAX} arrays and objects"
+_TOO_DEEP = f"a message must nest at most {limits.STREAM_JSON_DEPTH_MAX} arrays and objects"
 
 
 def split(text: bytes) -> Sequence[bytes | msgspec.Raw]:
@@ -52,7 +52,7 @@ def _masked(text: bytes, depth_max: int) -> bytes:
         try:
             text.decode()
         except UnicodeDecodeError:
-            raise ValueError("it is not UTF-8") from None
+            raise ValueError("JSON must be in UTF-8") from None
     if text.count(b"[") + text.count(b"{") > depth_max and _depth(text) > depth_max:
         raise ValueError(_TOO_DEEP)
     return text.replace(b"\\ud", b"\\u0").replace(b"\\uD", b"\\u0") if b"\\u" in text else text

@@ -16,6 +16,7 @@ from riverbus.commands.http_streams import StreamProducer, StreamWrite, media_ty
 from riverbus.messages import SEQ_MAX, MessageId
 from riverbus.messages.http_streams import JSON, NO_MARK, NOW, OLDEST, AtEntry, Last, Start, StreamFacts
 from riverbus.messages.pusher import App, BadRequest
+from riverbus.messages.refusals import Cause
 from riverbus.wire.content import unread_charset, unread_coding
 from riverbus.wire.redis.parsing import RESERVED_PREFIX
 from riverbus.wire.streams import json_mode
@@ -59,19 +60,25 @@ def read_name(app: App, escaped: str) -> tuple[str, bytes]:
         try:
             name = (data := unquote_to_bytes(escaped)).decode()
         except UnicodeDecodeError:
-            raise BadRequest(400, "a stream's name must be UTF-8") from None
+            raise BadRequest(Cause.STREAM_NAME_INVALID(rule="be UTF-8")) from None
         size = len(data)
         if _CONTROL.search(name):
-            raise BadRequest(400, "a stream's name must have no control characters")
+            raise BadRequest(Cause.STREAM_NAME_INVALID(rule="have no control characters"))
         if not {"", ".", ".."}.isdisjoint(name.split("/")):
-            raise BadRequest(400, "a stream's name must not be empty, or have a segment that is empty, `.` or `..`")
+            raise BadRequest(
+                Cause.STREAM_NAME_INVALID(rule="not be empty, or have a segment that is empty, `.` or `..`")
+            )
     if size > limits.STREAM_NAME_BYTES_MAX:
-        raise BadRequest(400, f"a stream's name has at most {limits.STREAM_NAME_BYTES_MAX} bytes")
+        raise BadRequest(
+            Cause.STREAM_NAME_INVALID(rule=f"have at most {limits.STREAM_NAME_BYTES_MAX} bytes, got {size}")
+        )
     if name[:4] == "__ds" and name[4:5] in ("", "/"):
-        raise BadRequest(400, "subscriptions (names under __ds/) are not supported: use a consumer group")
+        raise BadRequest(Cause.STREAM_SUBSCRIPTIONS_UNSUPPORTED())
     key = app.stream_prefix + name.encode()
     if key.startswith(RESERVED_PREFIX):
-        raise BadRequest(400, f"the keys {RESERVED_PREFIX.decode()}... are the bus's own")
+        raise BadRequest(
+            Cause.STREAM_NAME_INVALID(rule=f"not be one of the bus's own keys, {RESERVED_PREFIX.decode()}...")
+        )
     return name, key
 
 
@@ -82,7 +89,7 @@ def read_query(query: str) -> dict[str, str]:
         name, _, value = pair.partition("=")
         if name in _PARAMETERS:
             if name in found:
-                raise BadRequest(400, f"the query has {name} twice")
+                raise BadRequest(Cause.STREAM_QUERY_INVALID(name=name, rule="in the query once, got it twice"))
             found[name] = unquote(value)
     return found
 
@@ -91,15 +98,17 @@ def read_reading(query: Mapping[str, str], last_event_id: str) -> Reading:
     """An `EventSource` comes back with its first URL, so its `Last-Event-ID` overrides the offset."""
     live, offset, cursor = query.get("live", ""), query.get("offset"), query.get("cursor")
     if live not in ("", "long-poll", "sse"):
-        raise BadRequest(400, "live must be long-poll or sse")
+        raise BadRequest(Cause.STREAM_QUERY_INVALID(name="live", rule="long-poll or sse"))
     if cursor and _CURSOR.fullmatch(cursor) is None:
-        raise BadRequest(400, "cursor must be a number that an earlier response gave")
+        raise BadRequest(Cause.STREAM_QUERY_INVALID(name="cursor", rule="a number that an earlier response gave"))
     if live == "sse" and last_event_id:
         after, mark = read_offset(last_event_id, "Last-Event-ID")
     elif offset is not None:
         after, mark = read_offset(offset.removesuffix(ENDED), "offset")
     elif live:
-        raise BadRequest(400, "a live read needs an offset: -1 is the beginning, and now the end")
+        raise BadRequest(
+            Cause.STREAM_QUERY_INVALID(name="offset", rule="given in a live read: -1 is the beginning, and now the end")
+        )
     else:
         after, mark = OLDEST, NO_MARK
     return Reading(live, after, int(cursor or -1), mark)  # type: ignore[arg-type]
@@ -116,7 +125,9 @@ def read_offset(text: str, source: str) -> tuple[Start, int]:
         if max(id_) <= SEQ_MAX:
             return AtEntry(id_, is_included=bool(found[1])), NO_MARK
     if text not in ("-1", "now"):
-        raise BadRequest(400, f"{source} must be {_STARTS}, or an offset that an earlier response gave")
+        raise BadRequest(
+            Cause.STREAM_QUERY_INVALID(name=source, rule=f"{_STARTS}, or an offset that an earlier response gave")
+        )
     return NOW if text == "now" else OLDEST, NO_MARK
 
 
@@ -135,12 +146,12 @@ def offset_in(stream: StreamFacts, id_: MessageId) -> str:
 def read_create(app: App, key: bytes, headers: Headers, body: bytes) -> StreamWrite:
     """PUT."""
     if not _FORK.isdisjoint(headers):
-        raise BadRequest(400, "forks (Stream-Forked-From) are not supported")
+        raise BadRequest(Cause.STREAM_FORKS_UNSUPPORTED())
     content_type = _content_type(headers.get(b"content-type") or OCTETS)
     _check_encoding(headers, content_type, body)
     ttl, date = headers.get(b"stream-ttl"), headers.get(b"stream-expires-at")
     if ttl is not None and date is not None:
-        raise BadRequest(400, "a stream has Stream-TTL or Stream-Expires-At, and not both")
+        raise BadRequest(Cause.STREAM_EXPIRY_TWICE())
     is_default = ttl is None and date is None and app.stream_ttl_s is not None
     return StreamWrite(
         key,
@@ -163,16 +174,16 @@ def read_append(app: App, key: bytes, headers: Headers, body: bytes) -> StreamWr
         seq = None if seq is None else _printable(seq, "Stream-Seq")
     if not body:
         if not closes:
-            raise BadRequest(400, "an append needs a body, or Stream-Closed: true")
+            raise BadRequest(Cause.APPEND_INCOMPLETE(missing="a body, or Stream-Closed: true"))
         return StreamWrite(key, "append", (), b"", True, 0, seq, producer)
     if (content_type := headers.get(b"content-type")) != JSON:
         if not content_type:
-            raise BadRequest(400, "an append needs the stream's Content-Type")
+            raise BadRequest(Cause.APPEND_INCOMPLETE(missing="the stream's Content-Type"))
         _content_type(content_type)
     if b"content-encoding" in headers or b";" in content_type:
         _check_encoding(headers, content_type, body)
     if not (entries := _entries(content_type, body)):
-        raise BadRequest(400, "an append needs a message, and this array is empty")
+        raise BadRequest(Cause.APPEND_INCOMPLETE(missing="a message, and this array is empty"))
     return StreamWrite(key, "append", entries, content_type, closes, app.stream_bytes_max, seq, producer)
 
 
@@ -185,9 +196,9 @@ def read_json_entries(headers: Headers, body: bytes) -> tuple[bytes, ...]:
 def _check_encoding(headers: Headers, content_type: bytes, body: bytes) -> None:
     """Refuses a compressed body, and text in a charset other than that of server-sent events, which is UTF-8."""
     if body and (reason := unread_coding(headers)):
-        raise BadRequest(415, reason)
+        raise BadRequest(Cause.BODY_ENCODING_UNSUPPORTED(problem=reason))
     if media_type(content_type).startswith(b"text/") and (reason := unread_charset(content_type, body)):
-        raise BadRequest(415, reason)
+        raise BadRequest(Cause.BODY_ENCODING_UNSUPPORTED(problem=reason))
 
 
 def _entries(content_type: bytes, body: bytes) -> tuple[bytes, ...]:
@@ -197,11 +208,15 @@ def _entries(content_type: bytes, body: bytes) -> tuple[bytes, ...]:
         messages = json_mode.split(body)
     except json_mode.INVALID as error:
         if reason := unread_charset(content_type, body):
-            raise BadRequest(415, reason) from None
-        raise BadRequest(400, f"the body is not valid JSON: {error}") from None
+            raise BadRequest(Cause.BODY_ENCODING_UNSUPPORTED(problem=reason)) from None
+        raise BadRequest(Cause.APPEND_NOT_JSON(problem=error)) from None
     if len(messages) > limits.STREAM_MESSAGES_MAX:
-        raise BadRequest(413, f"a request may have {limits.STREAM_MESSAGES_MAX} messages")
+        raise BadRequest(Cause.APPEND_TOO_LONG(most=limits.STREAM_MESSAGES_MAX, got=len(messages)))
     return tuple(map(stream_entry, messages))
+
+
+def _bad_header(name: str, rule: str, value: bytes) -> BadRequest:
+    return BadRequest(Cause.HEADER_INVALID(name=name, rule=rule, got=value.decode("latin-1")))
 
 
 def _closes(headers: Headers) -> bool:
@@ -211,13 +226,13 @@ def _closes(headers: Headers) -> bool:
 
 def _content_type(value: bytes) -> bytes:
     if _MEDIA_TYPE.fullmatch(media_type(_printable(value, "Content-Type"))) is None:
-        raise BadRequest(400, "Content-Type must be a type and a subtype, such as application/json")
+        raise _bad_header("Content-Type", "be a type and a subtype, such as application/json", value)
     return value
 
 
 def _printable(value: bytes, name: str) -> bytes:
     if _PRINTABLE.fullmatch(value) is None:
-        raise BadRequest(400, f"{name} must have 1 to {limits.STREAM_HEADER_BYTES_MAX} printable ASCII characters")
+        raise _bad_header(name, f"have 1 to {limits.STREAM_HEADER_BYTES_MAX} printable ASCII characters", value)
     return value
 
 
@@ -226,7 +241,7 @@ def _producer(headers: Headers) -> StreamProducer | None:
     if id_ is None and epoch is None and seq is None:
         return None
     if id_ is None or epoch is None or seq is None:
-        raise BadRequest(400, "Producer-Id, Producer-Epoch and Producer-Seq must come together")
+        raise BadRequest(Cause.PRODUCER_INCOMPLETE())
     return StreamProducer(
         _printable(id_, "Producer-Id"), _number(epoch, "Producer-Epoch"), _number(seq, "Producer-Seq")
     )
@@ -234,13 +249,13 @@ def _producer(headers: Headers) -> StreamProducer | None:
 
 def _number(value: bytes, name: str) -> int:
     if not (value.isdigit() and len(value) <= 16 and (number := int(value)) <= NUMBER_MAX):
-        raise BadRequest(400, f"{name} must be a whole number from 0 to {NUMBER_MAX}")
+        raise _bad_header(name, f"be a whole number from 0 to {NUMBER_MAX}", value)
     return number
 
 
 def _ttl_s(value: bytes) -> int:
     if _TTL.fullmatch(value) is None or int(value) > limits.STREAM_TTL_S_MAX:
-        raise BadRequest(400, f"Stream-TTL must be 0 to {limits.STREAM_TTL_S_MAX} seconds, in plain digits")
+        raise _bad_header("Stream-TTL", f"be 0 to {limits.STREAM_TTL_S_MAX} seconds, in plain digits", value)
     return int(value)
 
 
@@ -254,4 +269,4 @@ def _date_ms(value: bytes) -> int:
             zone_s = (int(hours) * 3600 + int(minutes) * 60) * (-1 if sign == b"-" else 1)
             if 0 <= (ms := (timegm(parts) - zone_s) * 1000 + int(fraction[:3].ljust(3, b"0"))) <= _LAST_MS:
                 return ms
-    raise BadRequest(400, "Stream-Expires-At must be a time from 1970 to 9999, such as 2030-01-31T12:00:00Z")
+    raise _bad_header("Stream-Expires-At", "be a time from 1970 to 9999, such as 2030-01-31T12:00:00Z", value)

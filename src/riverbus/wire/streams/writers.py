@@ -9,6 +9,7 @@ from riverbus import limits
 from riverbus.commands import StreamTake, StreamWrite, write_of_step, write_of_writer
 from riverbus.messages.http_streams import LeaseRequest
 from riverbus.messages.pusher import App, BadRequest
+from riverbus.messages.refusals import Cause
 from riverbus.wire import writer_fields
 from riverbus.wire.streams.requests import PRODUCER_HEADERS, Headers, read_json_entries
 
@@ -23,9 +24,10 @@ def read_request(app: App, key: bytes, headers: Headers, body: bytes) -> StreamT
         if action == b"append":
             return _read_append(app, key, headers, body)
         if action not in (b"take", b"take-existing", b"step", b"renew"):
-            raise ValueError("Stream-Writer must be take, take-existing, append, step or renew")
+            given = action[:50].decode("latin-1")
+            raise ValueError(f"Stream-Writer must be take, take-existing, append, step or renew, got {given!r}")
         if body:
-            raise ValueError("only Stream-Writer: append has a body")
+            raise ValueError(f"Stream-Writer: {action.decode()} must have no body, got {len(body)} bytes")
         fields = {name[len(_FIELD) :].decode(): value for name, value in headers.items() if name.startswith(_FIELD)}
         if action == b"step":
             producer = writer_fields.read_producer(*[headers.get(name, b"") for name in PRODUCER_HEADERS])
@@ -40,7 +42,7 @@ def read_request(app: App, key: bytes, headers: Headers, body: bytes) -> StreamT
         from_step = writer_fields.read_from_step(fields)
         return StreamTake(key, writer, terms, again, must_exist=action == b"take-existing", from_step=from_step)
     except ValueError as error:
-        raise BadRequest(400, str(error)) from None
+        raise BadRequest(Cause.WRITER_REQUEST_INVALID(problem=error)) from None
 
 
 def is_extended(request: StreamTake | StreamWrite | LeaseRequest) -> bool:
