@@ -780,7 +780,7 @@ class Cause(Enum):
         403,
         0,
         "a stream is no script, style, image or frame: read it by fetch or EventSource",
-        "Fetch the stream, and put its data into the page.",
+        "Fetch the stream, and insert its data by a script.",
     )
     STREAM_FORKS_UNSUPPORTED = (
         400,

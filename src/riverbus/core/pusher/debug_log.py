@@ -210,7 +210,7 @@ class DebugLog:
     def check_ban(self, app: App, user: str, scope: str, sessions: Sequence[WebSession]) -> Task[None]:
         """Records that a ban from a channel, or from EVERYTHING, can't reach the subscribers that name no user.
 
-        It looks at every session, so call it only if the app is watched.
+        It examines every session, so call it only if the app is watched.
         """
         unnamed: list[Subject] = []
         for session in sessions:
