@@ -101,10 +101,10 @@ def _inflate(payload: bytes, bytes_max: int) -> bytes:
         inflater = zlib.decompressobj(_RAW, data[-_WINDOW_BYTES:])
         data += inflater.decompress(rest, bytes_max + 1 - len(data))
         if len(data) > bytes_max:
-            raise _UnreadableError(_TOO_LARGE, f"a message may have {bytes_max} bytes")
+            raise _UnreadableError(_TOO_LARGE, f"a message must have at most {bytes_max} bytes, got more")
         if not inflater.eof:
             raise _UnreadableError(_INVALID, "a compressed message is cut short")
         rest = inflater.unused_data
         if rest in (b"", _ENDING):  # some senders add no empty block to a final one
             return data
-    raise _UnreadableError(_TOO_LARGE, f"a message may have {limits.DEFLATE_FINAL_BLOCKS_MAX} final blocks")
+    raise _UnreadableError(_TOO_LARGE, f"a message must have at most {limits.DEFLATE_FINAL_BLOCKS_MAX} final blocks")
