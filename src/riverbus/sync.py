@@ -8,6 +8,7 @@
 
 Threads may share a bus, and a process that was forked may go on using it. It also works where an event loop runs, but
 holds that up. The work is done by the asynchronous client, on a loop in the background (client/background.py).
+Payloads are encoded in the caller's thread: a lazy value may need its language, or its connection to a database.
 """
 
 from __future__ import annotations
@@ -23,14 +24,19 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Generic, Literal, Self, TypeVar, cast, overload
 
-from riverbus.client import background, bus, streams
+import msgspec
+
+from riverbus.client import background, bus, hub, streams
 from riverbus.client.bus import LOST_S, Since, Start
+from riverbus.client.framework_json import is_terminator
 from riverbus.client.group import Group as AsyncGroup
 from riverbus.client.history import Position
 from riverbus.client.items import GapChoice, Item, Observer
+from riverbus.client.retries import DELAY_S, TRIES
+from riverbus.client.stream_json import json_of
 from riverbus.client.stream_link import StreamEnd
 from riverbus.client.subscription import Subscription as AsyncSubscription
-from riverbus.client.values import Body, Channel, Gap, Message, Name, OnGap, log_gap
+from riverbus.client.values import Channel, Gap, Message, Name, OnGap, bodies_of, body_of, log_gap, name_of
 from riverbus.client.writing.attempt import LEASE_S, Again
 from riverbus.client.writing.piping import Model
 from riverbus.messages import MessageId
@@ -58,24 +64,32 @@ class Bus:
     def close(self) -> None:
         background.close(self._bus.close())
 
+    @property
+    def observer(self) -> Observer | None:
+        return self._bus.observer
+
+    @observer.setter
+    def observer(self, observer: Observer | None) -> None:
+        self._bus.observer = observer
+
     @overload
     def publish(self, channel: Channel[T], payload: T, key: Name | None = None) -> MessageId: ...
 
     @overload
-    def publish(self, channel: Name, payload: Body, key: Name | None = None) -> MessageId: ...
+    def publish(self, channel: Name, payload: object, key: Name | None = None) -> MessageId: ...
 
     def publish(self, channel: Any, payload: Any, key: Name | None = None) -> MessageId:
         """Returns the message's id once a majority of the nodes has it on disk."""
-        return background.run(self._bus.publish(channel, payload, key))
+        return background.run(self._bus.publish(name_of(channel), body_of(channel, payload), key))
 
     @overload
     def publish_many(self, channel: Channel[T], payloads: Iterable[T]) -> list[MessageId]: ...
 
     @overload
-    def publish_many(self, channel: Name, payloads: Iterable[Body]) -> list[MessageId]: ...
+    def publish_many(self, channel: Name, payloads: Iterable[object]) -> list[MessageId]: ...
 
     def publish_many(self, channel: Any, payloads: Iterable[Any]) -> list[MessageId]:
-        return background.run(self._bus.publish_many(channel, payloads))
+        return background.run(self._bus.publish_many(name_of(channel), bodies_of(channel, payloads)))
 
     @overload
     def history(
@@ -163,16 +177,19 @@ class Bus:
     ) -> Group[Any]:
         return Group(self._bus.group(channel, name, since=since, lost_after=lost_after, prefetch=prefetch))
 
+    def hub(self) -> Hub:
+        return Hub(self._bus)
+
     def stream(self, name: str, *, prefix: str = streams.PREFIX, ttl: float = streams.TTL_S) -> Stream:
         return Stream(self._bus.stream(name, prefix=prefix, ttl=ttl))
 
 
 class _Items(Generic[Item]):
-    """The parts that subscriptions and groups have in common: `with`, iteration and `get`."""
+    """The parts that subscriptions, groups and readers have in common: `with`, iteration and `get`."""
 
     def __init__(
         self,
-        wrapped: AsyncSubscription[Item] | AsyncGroup[Item],
+        wrapped: AsyncSubscription[Item] | AsyncGroup[Item] | hub.Reader[Item],
         take: Callable[[], Awaitable[Iterable[Message | Gap]]],
         inherited: str,
     ) -> None:
@@ -287,6 +304,106 @@ class Group(_Items[Item]):
     def ack(self, *messages: Message[Any]) -> None:
         background.run(self._group.ack(*messages))
 
+    def consume(
+        self,
+        handler: Callable[[Item], object],
+        *,
+        max_tries: int = TRIES,
+        retry_delay: float = DELAY_S,
+        dead_letters: Name | None = None,
+    ) -> None:
+        """Like `riverbus.Group.consume`. The handler is called in this thread."""
+        group = self._group
+        policy = group._policy_for(handler, max_tries, retry_delay, dead_letters)
+        while True:
+            try:
+                message = cast(Message, self._next_arrived(None))
+            except StopIteration:
+                return
+            if message.tries > max_tries:
+                background.run(group._on_failed(policy, message, None))
+                continue
+            try:
+                result = handler(group.read(message))
+                if inspect.iscoroutine(result):
+                    background.run(result)
+            except Exception as error:  # noqa: BLE001 - it is logged, and the message is tried again
+                background.run(group._on_failed(policy, message, error))
+            else:
+                background.run(group._finish(message))
+
+
+class Hub:
+    """Like `riverbus.Hub`: the readers in all threads of a process share one connection."""
+
+    def __init__(self, wrapped: bus.Bus) -> None:
+        self._bus = wrapped
+        self._hubs: dict[int, hub.Hub] = {}  # by process: a forked child leaves its parent's alone
+
+    def __repr__(self) -> str:
+        return repr(self._hub)
+
+    @property
+    def _hub(self) -> hub.Hub:
+        process = os.getpid()
+        return self._hubs.get(process) or self._hubs.setdefault(process, self._bus.hub())
+
+    @overload
+    def subscribe(
+        self, channel: Channel[T], *, since: MessageId | Name | None = None, on_gap: OnGap | Literal["raise"] = log_gap
+    ) -> Reader[Message[T]]: ...
+
+    @overload
+    def subscribe(
+        self, channel: Channel[T], *, since: MessageId | Name | None = None, on_gap: Literal["yield"]
+    ) -> Reader[Message[T] | Gap]: ...
+
+    @overload
+    def subscribe(
+        self, channel: Name, *, since: MessageId | Name | None = None, on_gap: OnGap | Literal["raise"] = log_gap
+    ) -> Reader[Message]: ...
+
+    @overload
+    def subscribe(
+        self, channel: Name, *, since: MessageId | Name | None = None, on_gap: Literal["yield"]
+    ) -> Reader[Message | Gap]: ...
+
+    def subscribe(
+        self, channel: Name | Channel[Any], *, since: MessageId | Name | None = None, on_gap: GapChoice = log_gap
+    ) -> Reader[Any]:
+        return Reader(self._hub.subscribe(channel, since=since, on_gap=cast(Any, on_gap)))
+
+    def close(self) -> None:
+        background.close(self._hub.close())
+
+
+class Reader(_Items[Item]):
+    """Made by `Hub.subscribe`. Use `with`, and iterate over it, or ask it by `get`, in one thread at a time."""
+
+    def __init__(self, wrapped: hub.Reader[Item]) -> None:
+        inherited = "the reader belongs to the parent process: call hub.subscribe() again in this process"
+        super().__init__(wrapped, self._take_one, inherited)
+        self._reading: asyncio.Task[Message | Gap] | None = None
+
+    def close(self) -> None:
+        if self._process == os.getpid():
+            background.close(self._close())
+
+    async def _close(self) -> None:
+        if self._reading is not None:
+            self._reading.cancel()
+        await self._wrapped.close()
+
+    async def _take_one(self) -> list[Message | Gap]:
+        """Waits for an item. The read outlasts a timeout, or short ones would never get through the history."""
+        reading = self._reading = self._reading or asyncio.create_task(self._wrapped.take())
+        if not reading.done():
+            await asyncio.wait([reading])
+        self._reading = None
+        if reading.cancelled():
+            raise StopAsyncIteration
+        return [reading.result()]
+
 
 class Stream:
     """Like `riverbus.Stream`, with `with` and `for`."""
@@ -381,10 +498,10 @@ class StreamWriter:
         return self._writer.end
 
     def append(self, message: Any) -> None:
-        self._run(self._writer.append, message)
+        self._run(self._writer.append, _encoded(message))
 
     def write(self, message: Any) -> MessageId:
-        return self._run(self._writer.write, message)
+        return self._run(self._writer.write, _encoded(message))
 
     def step(self, name: str) -> None:
         self._run(self._writer.step, name)
@@ -407,6 +524,11 @@ class StreamWriter:
         if self._process != os.getpid():
             raise RuntimeError("the writer belongs to the parent process: make one in this process")
         return background.run(partial(method, *arguments))
+
+
+def _encoded(message: Any) -> Any:
+    """Encodes a writer's message in this thread."""
+    return message if is_terminator(message) else msgspec.Raw(json_of(message))
 
 
 def connect(

@@ -145,7 +145,7 @@ async def what_would_be_silence_is_a_value_error(bus: Bus) -> None:
 async def a_value_of_another_type_is_an_error_of_that_call_alone(bus: Bus) -> None:
     wrong: list[Any] = [None, 5, ["x"], {"x": 1}]
     calls = [bus.publish("typed", f"{at}") for at in range(3)]
-    calls += [bus.publish("typed", each) for each in wrong] + [bus.publish(each, "x") for each in wrong]
+    calls += [bus.publish("typed", [each, object()]) for each in wrong] + [bus.publish(each, "x") for each in wrong]
     calls += [bus.publish("typed", bytearray(b"3")), bus.publish("typed", memoryview(b"4"))]
     async with within(10):
         results = await asyncio.gather(*calls, return_exceptions=True)

@@ -106,8 +106,8 @@ async def test_a_payload_of_another_type_is_an_error_for_the_type_checker() -> N
     async with opened() as bus:
         await bus.publish(ORDERS, "text")
         await bus.publish("orders", Order(1, 1.0).price.hex())
-        with pytest.raises(TypeError, match="a payload is str or bytes, not Order"):
-            await bus.publish("orders", Order(1, 1.0))
+        with pytest.raises(TypeError, match="encode must return str or bytes, got Order"):
+            await bus.publish(Channel("orders", encode=lambda order: order, decode=bytes), Order(1, 1.0))
 
 
 def test_a_channel_has_a_type_or_two_functions() -> None:

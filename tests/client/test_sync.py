@@ -15,29 +15,12 @@ from typing import Any, assert_type
 
 import pytest
 
-import riverbus
 from riverbus import Channel, Gap, HistoryLost, Message, MessageId, NotAccepted, Unreachable, sync
 from riverbus.client import background
 from tests.client.fake_server import Node, served, url_of
 from tests.kit.deadlines import deadline
 
 ORDERS: Channel[int] = Channel("orders", encode=str, decode=int)
-
-
-def test_it_has_the_names_of_the_asynchronous_client() -> None:
-    pairs = ((sync.Bus, riverbus.Bus), (sync.Subscription, riverbus.Subscription), (sync.Group, riverbus.Group))
-    for ours, theirs in pairs:
-        names = {name for name in dir(theirs) if not name.startswith("_")}
-        assert names - set(dir(ours)) <= {
-            "hub",
-            "observer",
-            "is_for_program",
-            "is_over",
-            "read",
-            "report",
-            "take",
-            "take_all",
-        }
 
 
 def test_publish_history_and_iteration() -> None:

@@ -25,6 +25,23 @@ _HEAD = """# Python API
 
 [The Python client](../use/python-client.md) and [Framework integrations](../use/frameworks.md) have examples."""
 _WIDTH = 100
+# Only the library uses these. They keep their names, because releases had them.
+INTERNALS = {
+    "ClusterDialer",
+    *("EmbeddedCluster.loop", "EmbeddedCluster.running"),
+    *("Hub.join", "Hub.leave", "Hub.missed"),
+    *("MessageId.plus", "Subscription.is_over", "Subscription.take_all"),
+    *(
+        f"{owner}.{method}"
+        for owner in ("Group", "Reader", "Subscription")
+        for method in ("take", "is_for_program", "report", "read")
+    ),
+    *(
+        f"{owner}.__init__"
+        for owner in ("Bus", "Group", "Hub", "Reader", "Stream", "StreamWriter", "Subscriber", "Subscription")
+    ),
+}
+_INTERNAL_BASES = ("_", "Items[")
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -36,7 +53,7 @@ def page() -> str:
         parts.append(f"## {path}")
         for name in getattr(module, "__all__", _definitions(path)):
             value = getattr(module, name)
-            if not name.startswith("_") and not inspect.ismodule(value):
+            if not name.startswith("_") and name not in INTERNALS and not inspect.ismodule(value):
                 parts += [f"### {path}.{name}", *_describe(value)]
     return "\n\n".join(part for part in parts if part)
 
@@ -53,7 +70,8 @@ def _describe(value: Any) -> Iterator[str]:
     yield from _entry(node)
     if isinstance(node, ast.ClassDef):
         for name, method in _methods(value).items():
-            if name == "__init__" or not name.startswith("_"):
+            has_public_name = name == "__init__" or not name.startswith("_")
+            if has_public_name and f"{node.name}.{name}" not in INTERNALS:
                 yield f"#### `{node.name}.{name}`"
                 yield from _entry(method)
 
@@ -66,8 +84,12 @@ def _methods(cls: type) -> dict[str, Function]:
         for owner in owners
         if owner.__module__.startswith("riverbus")
         for node in _definitions(owner.__module__)[owner.__name__].body
-        if isinstance(node, Function)
+        if isinstance(node, Function) and not _is_setter(node)
     }
+
+
+def _is_setter(node: Function) -> bool:
+    return any(ast.unparse(each).endswith(".setter") for each in node.decorator_list)
 
 
 def _entry(node: ast.ClassDef | Function) -> tuple[str, str]:
@@ -76,7 +98,8 @@ def _entry(node: ast.ClassDef | Function) -> tuple[str, str]:
 
 
 def _class(node: ast.ClassDef) -> list[str]:
-    bases = f"({', '.join(map(ast.unparse, node.bases))})" if node.bases else ""
+    shown = [base for base in map(ast.unparse, node.bases) if not base.startswith(_INTERNAL_BASES)]
+    bases = f"({', '.join(shown)})" if shown else ""
     fields = [ast.unparse(each) for each in node.body if isinstance(each, ast.AnnAssign)]
     return [f"class {node.name}{bases}", *(f"    {field}" for field in fields if not field.startswith("_"))]
 
@@ -86,5 +109,5 @@ def _signature(node: Function) -> list[str]:
     end = f") -> {ast.unparse(node.returns)}" if node.returns else ")"
     arguments = ast.unparse(node.args)
     line = start + arguments + end
-    decorators = [f"@{ast.unparse(each)}" for each in node.decorator_list]
+    decorators = [f"@{name}" for name in map(ast.unparse, node.decorator_list) if not name.startswith("_")]
     return decorators + ([line] if len(line) <= _WIDTH else [start, f"    {arguments}", end])

@@ -27,7 +27,6 @@ from riverbus.client.publisher import Publisher
 from riverbus.client.streams import PREFIX, TTL_S, Stream
 from riverbus.client.subscription import Subscription
 from riverbus.client.values import (
-    Body,
     Channel,
     Decode,
     Gap,
@@ -35,6 +34,7 @@ from riverbus.client.values import (
     Name,
     OnGap,
     Unreachable,
+    bodies_of,
     body_of,
     decoded,
     id_from,
@@ -144,13 +144,15 @@ class Bus:
     async def publish(self, channel: Channel[T], payload: T, key: Name | None = None) -> MessageId: ...
 
     @overload
-    async def publish(self, channel: Name, payload: Body, key: Name | None = None) -> MessageId: ...
+    async def publish(self, channel: Name, payload: object, key: Name | None = None) -> MessageId: ...
 
     async def publish(self, channel: Name | Channel[Any], payload: Any, key: Name | None = None) -> MessageId:
         """Publish a message, and return its id once a majority of the nodes has it on disk.
 
+        Text and bytes are sent as they are. Any other payload is sent as JSON, as by `StreamWriter.append`.
+
         The client tries again until the deadline, over lost connections and failovers. The message is still published
-        only once, because each has a number (publisher.py) or the program's own `key`. A key works after a restart of
+        only once, because each has a number or the program's own `key`. A key works after a restart of
         the program too.
 
         Raises NotAccepted if the message is not in the channel and never will be, and OutcomeUnknown if nobody knows at
@@ -171,7 +173,7 @@ class Bus:
     async def publish_many(self, channel: Channel[T], payloads: Iterable[T]) -> list[MessageId]: ...
 
     @overload
-    async def publish_many(self, channel: Name, payloads: Iterable[Body]) -> list[MessageId]: ...
+    async def publish_many(self, channel: Name, payloads: Iterable[object]) -> list[MessageId]: ...
 
     async def publish_many(self, channel: Name | Channel[Any], payloads: Iterable[Any]) -> list[MessageId]:
         """Publish messages to one channel, many at a time, and return their ids in the order of the payloads.
@@ -179,9 +181,7 @@ class Bus:
         It is quicker than as many calls of `publish`, and keeps the same promises for each message. Raises the errors
         of `publish` if no message is in the channel, and PartlyPublished, an OutcomeUnknown, if some may be.
         """
-        if isinstance(payloads, str | bytes | bytearray | memoryview):
-            raise TypeError("publish_many takes a list of payloads: use publish for one")
-        name, bodies = name_of(channel), [body_of(channel, each) for each in payloads]
+        name, bodies = name_of(channel), bodies_of(channel, payloads)
         if not bodies:
             return []
         work = self._loop_state.publisher.publish_many(name, bodies)
@@ -262,7 +262,7 @@ class Bus:
         return self._open(positions, patterns, on_gap, decoders)
 
     def hub(self) -> Hub:
-        """One connection for many subscribers of this event loop, such as the browsers of a chat. See hub.py."""
+        """One connection for many subscribers of this event loop, such as the browsers of a chat."""
         return Hub(self, lambda: self._open({}, (), "yield", {}))
 
     def _open(
@@ -301,7 +301,7 @@ class Bus:
     def group(
         self, channel: Any, name: Name, *, since: Start = "0-0", lost_after: float = LOST_S, prefetch: int = 1
     ) -> Group[Any]:
-        """Share the work of a channel: each message goes to one consumer, until one has acknowledged it. See group.py.
+        """Share the work of a channel: each message goes to one consumer, until one has acknowledged it.
 
         What a consumer leaves undone goes to another: at once if it has left, after `lost_after` seconds if it is dead.
         `prefetch` is how many messages a consumer fetches at once; more than one is for work that is quick.
@@ -392,7 +392,7 @@ def connect(
 ) -> Bus:
     """A bus over sockets: `async with riverbus.connect("redis://host:6380,host2:6380") as bus`.
 
-    address.py describes the URL and its options. `deadline` says for how many seconds a call is tried again. Nothing is
+    The URL lists one or more nodes. `deadline` says for how many seconds a call is tried again. Nothing is
     connected before `async with` or the first call. CLIENT LIST shows `client_name`, or else the program's name.
 
     Before the first connection, a wrong port, host or certificate raises Unreachable within 2 seconds. If the nodes may

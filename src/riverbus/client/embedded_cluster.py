@@ -20,6 +20,8 @@ from riverbus.client.connection import Connection, PushHandler
 from riverbus.client.embedded import configuration, dial_node
 from riverbus.client.lifetime import until_loop_ends
 from riverbus.client.values import name_to_bytes
+from riverbus.messages.pusher import App
+from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.embedded import cluster as embedded_cluster
 
 NODES_DEFAULT = 3
@@ -129,6 +131,21 @@ class EmbeddedCluster:
         _listening.add(self)
         ports = [await cluster.listen(number) for number in cluster.numbers if number in cluster.nodes]
         return "redis://" + ",".join(f"127.0.0.1:{port}" for port in ports)
+
+    async def listen_http(self, node: int = 1) -> str:
+        """The URL of a node's web port, on loopback: for WebSockets, event streams, HTTP streams and the HTTP API.
+
+        It serves the apps of the settings, or else the built-in app. A node keeps its port when it restarts.
+        """
+        await self.start()
+        cluster = self.running
+        if node not in cluster.nodes:
+            raise ValueError(f"node must be one of the running nodes {sorted(cluster.nodes)}, got {node!r}")
+        _listening.add(self)
+        return f"http://127.0.0.1:{await cluster.listen_http(node)}"
+
+    def _first_app(self) -> App:
+        return apps_of(self._configs[0].app)[0]
 
     # --- faults -------------------------------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Converts the objects of AI frameworks to the JSON that their own clients expect.
+"""Converts the objects of frameworks to the JSON that their own clients expect.
 
 A class is known by its module, so no framework is imported. A program's own models get pydantic's defaults, which are
 also those of LangChain.
@@ -71,6 +71,11 @@ def is_terminator(message: object) -> bool:
     """Returns whether this is Pydantic AI's `[DONE]`, which ends an HTTP response. The AI SDK refuses it as a chunk."""
     kind = type(message)
     return kind.__name__ == "DoneChunk" and kind.__module__ == _AI_SDK_CHUNKS
+
+
+def is_lazy_text(value: object) -> bool:
+    """Returns whether this is a lazy string of Django, as from `gettext_lazy`."""
+    return is_instance(value, "django.utils.functional", "Promise")
 
 
 def is_instance(value: object, module: str, name: str) -> bool:

@@ -263,6 +263,10 @@ class Reader(Items[Item]):
     def __repr__(self) -> str:
         return f"<Reader of {self._name}: {'closed' if self._is_closed else f'after {self._position}'}>"
 
+    @property
+    def is_closed(self) -> bool:
+        return self._is_closed
+
     async def __aenter__(self) -> Self:
         """Returns when a node has confirmed the channel. A message published after that will be delivered."""
         if self._is_closed:

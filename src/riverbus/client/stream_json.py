@@ -1,4 +1,4 @@
-"""Converts between what a model gives and the JSON in a stream's entries."""
+"""Converts a program's values to JSON, for every call that takes a payload, and reads a stream's entries."""
 
 from __future__ import annotations
 
@@ -8,23 +8,25 @@ from typing import Any
 
 import msgspec
 
-from riverbus.client.framework_json import DATACLASS_DUMPERS, dump_model
+from riverbus.client.framework_json import DATACLASS_DUMPERS, dump_model, is_lazy_text
 
 DATA, ERROR = b"data", b"streamError"  # the only field of a message, and of the mark of a failure
 
 
-def _dump_model(value: Any) -> Any:
-    """Converts a model of pydantic, such as a chunk of OpenAI's library, or a subclass of a plain type."""
+def to_builtin(value: Any) -> Any:
+    """Converts what msgspec does not know: a model of pydantic, a subclass of a plain type, or a lazy string."""
     if hasattr(value, "model_dump"):
         return dump_model(value)
     if isinstance(value, str):
         return str.__str__(value)
     if isinstance(value, float):
         return float(value)
-    raise TypeError(f"a message is JSON, which has no {type(value).__name__}")
+    if is_lazy_text(value):
+        return str.__str__(str(value))
+    raise TypeError(f"a payload must consist of JSON types, dataclasses or pydantic models, got {type(value).__name__}")
 
 
-_encode = msgspec.json.Encoder(enc_hook=_dump_model).encode
+_encode = msgspec.json.Encoder(enc_hook=to_builtin).encode
 
 
 def json_of(message: Any) -> bytes:
@@ -34,7 +36,7 @@ def json_of(message: Any) -> bytes:
     try:
         return _encode(message)
     except UnicodeEncodeError:  # UTF-8 has no half of a surrogate pair, but JSON can escape one
-        escaped = json.dumps(msgspec.to_builtins(message, enc_hook=_dump_model))
+        escaped = json.dumps(msgspec.to_builtins(message, enc_hook=to_builtin))
         finite = json.loads(escaped, parse_constant=lambda _: None)
         return json.dumps(finite, separators=(",", ":")).encode()
 

@@ -10,11 +10,15 @@ Celery, tuples come back as lists.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias, cast, overload
 
+import msgspec
+
+from riverbus.client.framework_json import is_lazy_text
+from riverbus.client.stream_json import json_of
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX
 from riverbus.messages import (
     SEQ_MAX,
@@ -48,7 +52,7 @@ class Message(NamedTuple, Generic[Payload]):
 
     `id` is None if the message came through a pattern, or if its channel has durability none. `fields` is None for a
     published message. For one that XADD appended, `fields` has the entry's fields, and `payload` is empty.
-    `tries` is above 1 if another consumer of the group had the message before, and did not finish it.
+    `tries` is above 1 if a consumer of the group had the message before, and did not finish it.
     """
 
     channel: str
@@ -242,8 +246,6 @@ class Channel(Generic[T]):
 
 @cache
 def _json(kind: Any) -> tuple[Callable[[Any], bytes], Decode]:
-    import msgspec  # only programs that use it load it
-
     decode = msgspec.json.Decoder(kind).decode
     unknown: list[type] = []
 
@@ -257,7 +259,7 @@ def _json(kind: Any) -> tuple[Callable[[Any], bytes], Decode]:
         msgspec.json.schema(kind, schema_hook=note)
     if unknown:
         raise TypeError(f"msgspec does not know {unknown[0].__name__}: give the channel encode= and decode= instead")
-    return msgspec.json.encode, decode
+    return json_of, decode
 
 
 def decoded(message: Message, decode: Decode) -> Message[Any]:
@@ -304,7 +306,7 @@ def name_of(channel: Name | Channel[Any]) -> bytes:
 
 
 def body_of(channel: Name | Channel[Any], payload: Any) -> bytes:
-    """The payload as it is sent. Copies what the program could change before that.
+    """Encodes a payload: text and bytes as they are, and all else as JSON. Copies what the program could change.
 
     Raises TypeError and TooLarge, and what the channel's `encode` raises.
     """
@@ -315,8 +317,19 @@ def body_of(channel: Name | Channel[Any], payload: Any) -> bytes:
     elif isinstance(payload, bytearray | memoryview):
         payload = bytes(payload)
     elif not isinstance(payload, bytes):
-        raise TypeError(f"a payload is str or bytes, not {type(payload).__name__}")
+        if isinstance(channel, Channel):
+            raise TypeError(f"a Channel's encode must return str or bytes, got {type(payload).__name__}")
+        payload = str(payload).encode() if is_lazy_text(payload) else json_of(payload)
     return limited("message", payload, MESSAGE_BYTES_MAX)
+
+
+def bodies_of(channel: Name | Channel[Any], payloads: Iterable[Any]) -> list[bytes]:
+    """Encodes the payloads of `publish_many`. Raises TypeError for a single one, which would be sent in pieces."""
+    is_text = isinstance(payloads, str | bytes | bytearray | memoryview) or is_lazy_text(payloads)
+    is_record = hasattr(payloads, "model_dump") and not hasattr(payloads, "root")  # a RootModel may be a list
+    if is_text or is_record:
+        raise TypeError(f"payloads must be a list of payloads, got {type(payloads).__name__}: use publish for one")
+    return [body_of(channel, each) for each in payloads]
 
 
 def key_to_bytes(key: Name) -> bytes:

@@ -25,6 +25,7 @@ import riverbus
 from riverbus import Gap, MessageId, Subscription
 from riverbus.client.hub import id_of
 from riverbus.client.values import id_from, log_gap
+from riverbus.contrib.buses import given_bus
 
 __all__ = ["Broadcast", "Event", "RiverbusBackend", "Subscriber", "log_gap"]
 
@@ -48,10 +49,11 @@ class RiverbusBackend(BroadcastBackend):
     If messages are gone before this process has read them, it calls `on_gap`, which by default logs a warning.
     """
 
-    def __init__(self, url: str = "", *, bus: riverbus.Bus | None = None, on_gap: OnGap = log_gap) -> None:
+    def __init__(
+        self, url: str = "", *, bus: riverbus.Bus | riverbus.sync.Bus | None = None, on_gap: OnGap = log_gap
+    ) -> None:
         """Raises ValueError for a bad URL."""
-        if bool(url) == (bus is not None):
-            raise ValueError("give a URL or a bus")
+        bus = given_bus(url or None, bus)
         self._owns_bus = bus is None
         self._bus = riverbus.connect(_redis_url(url)) if bus is None else bus
         self.on_gap = on_gap

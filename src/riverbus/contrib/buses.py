@@ -15,17 +15,25 @@ from riverbus.client.lifetime import until_loop_ends
 SCHEME_EMBEDDED = "embedded://"
 
 
+def given_bus(url: str | None, bus: riverbus.Bus | riverbus.sync.Bus | None) -> riverbus.Bus | None:
+    """Returns the async form of a plug's `bus`, or None if the plug has a `url` instead. Raises ValueError."""
+    if (url is None) == (bus is None):
+        raise ValueError(f"exactly one of url and bus must be given, got {'neither' if bus is None else 'both'}")
+    return bus._bus if isinstance(bus, riverbus.sync.Bus) else bus
+
+
 class Buses:
     """Takes a URL as for riverbus.connect(), or embedded:// for a bus in this process, or an existing bus."""
 
     def __init__(
-        self, url: str | None, bus: riverbus.Bus | None, on_closed: Callable[[riverbus.Bus], None] = lambda _: None
+        self,
+        url: str | None,
+        bus: riverbus.Bus | riverbus.sync.Bus | None,
+        on_closed: Callable[[riverbus.Bus], None] = lambda _: None,
     ) -> None:
         """Raises ValueError for a bad URL."""
-        if (url is None) == (bus is None):
-            raise ValueError("give a URL or a bus")
         self._url = url
-        self._given = bus
+        self._given = given_bus(url, bus)
         self._on_closed = on_closed
         self._opened: dict[asyncio.AbstractEventLoop, tuple[riverbus.Bus, AsyncGenerator[None, None]]] = {}
         if url is not None:

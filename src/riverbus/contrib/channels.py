@@ -44,7 +44,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc] # channels has no ty
         self,
         url: str | None = None,
         *,
-        bus: riverbus.Bus | None = None,
+        bus: riverbus.Bus | riverbus.sync.Bus | None = None,
         prefix: str = "asgi",
         expiry: float = 60,
         capacity: int = 100,

@@ -21,6 +21,7 @@ import msgspec
 from channels.exceptions import ChannelFull
 
 from riverbus import Bus, Gap, Message, MessageId, Subscription, Unreachable
+from riverbus.client.stream_json import to_builtin
 from riverbus.contrib.channels_queue import ConsumerQueue, LayerGap, Loss, NamedChannels, Settings, now_ms
 from riverbus.messages import ID_MIN
 
@@ -68,7 +69,7 @@ class Process:
         return channel
 
     async def send(self, channel: str, message: Mapping[str, Any]) -> None:
-        body = msgspec.msgpack.encode(message)
+        body = msgspec.msgpack.encode(message, enc_hook=to_builtin)
         owner = _owner(channel)
         if owner == self.id:
             queue = self._queue(channel)
@@ -188,7 +189,7 @@ class Process:
                         await self._subscription.remove(name)
 
     async def group_send(self, group: str, message: Mapping[str, Any]) -> None:
-        await self._bus.publish(self._group_name(group), msgspec.msgpack.encode(message))
+        await self._bus.publish(self._group_name(group), msgspec.msgpack.encode(message, enc_hook=to_builtin))
 
     @contextmanager
     def _group(self, name: str) -> Iterator[Group]:

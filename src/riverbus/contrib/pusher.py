@@ -13,31 +13,47 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import inspect
+import sys
 import time
 from base64 import b64encode
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from functools import partial
 from hashlib import sha256
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from ssl import SSLContext
-from typing import Any, Literal, overload
+from typing import Any, Literal, TypeVar, overload
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
 import riverbus
+from riverbus.client.stream_json import json_of
 from riverbus.client.streams import PREFIX, TTL_S
-from riverbus.limits import HISTORY_PAGE_EVENTS, WEB_EVENT_LENGTH_MAX
+from riverbus.limits import HISTORY_PAGE_EVENTS, WEB_CHANNEL_LENGTH_MAX, WEB_EVENT_LENGTH_MAX
 from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, Event, is_target
 from riverbus.messages.tokens import Rights, issue
+
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 ENCRYPTED = "private-encrypted-"
 _REASON_BYTES = 1000  # a proxy's error may be a whole web page
 _ANSWER_S = 30.0  # a node waits through a failover before it answers
 
 
-class App:
-    """One [[app]] of the nodes' configuration."""
+def _marked_async(function: _Function) -> _Function:
+    """Marks a function that returns a coroutine, for those who ask, such as `async_to_sync` and `mock.patch`."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(function)
+    else:  # 3.11 has no marker. Its `inspect` reads this flag, which does not change how the function runs
+        code = function.__code__
+        function.__code__ = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)
+    return function
+
+
+class _BaseApp:
+    """What `App` and `SyncApp` have in common: all but the way in which they wait."""
 
     def __init__(self, key: str, secret: str, *, prefix: str, encryption_key: bytes | None = None) -> None:
         """`prefix` is what the app's channels begin with on the bus: `ID:` by default, and "" for the built-in app.
@@ -48,32 +64,6 @@ class App:
         self._secret = secret
         self._prefix = prefix
         self._encryption_key = encryption_key
-
-    async def trigger(
-        self,
-        bus: riverbus.Bus,
-        channel: str,
-        event: str,
-        data: Any,
-        *,
-        socket_id: str | None = None,
-        key: str | None = None,
-        traceparent: str | None = None,
-    ) -> MessageId:
-        """Send an event to all browsers of a channel, but for the one with this `socket_id`. `data` is text, or JSON.
-
-        The id and the errors are those of `bus.publish`, as is `key`. Browsers get the `traceparent`. Raises
-        ValueError for a name that browsers would not take, and for an encrypted channel whose data has no `nonce` and
-        `ciphertext`.
-        """
-        if not is_target(channel):
-            raise ValueError(f"{channel!r} is no name of a channel")
-        if not 0 < len(event) <= WEB_EVENT_LENGTH_MAX or event.startswith(RESERVED_EVENTS):
-            raise ValueError(f"{event!r} is no name for an event")
-        if channel.startswith(ENCRYPTED) and not (isinstance(data, Mapping) and {"nonce", "ciphertext"} <= data.keys()):
-            raise ValueError(f"encrypt the data for {channel} first: it needs nonce and ciphertext")
-        message = Event(event, msgspec.Raw(msgspec.json.encode(data)), socket_id, traceparent=traceparent)
-        return await bus.publish(self._prefix + channel, msgspec.json.encode(message), key)
 
     @overload
     def stream(self, bus: riverbus.Bus, name: str, *, ttl: float = TTL_S) -> riverbus.Stream: ...
@@ -93,14 +83,16 @@ class App:
     def authorize(self, socket_id: str, channel: str, member: Mapping[str, Any] | None = None) -> dict[str, str]:
         """What the browser may show to subscribe, once the program has decided that its user may. Send it as JSON.
 
-        In a presence channel, `member` is who the others see: {"user_id": ..., "user_info": ...}. Raises ValueError
-        if the browser has sent something else than a socket id and a channel.
+        `member` names the user: {"user_id": ...}. Give it for private channels too, or `terminate_connections` and
+        `remove_user` can't reach the subscriber. In a presence channel the others see it, with its "user_info".
+
+        Raises ValueError if the browser has sent something else than a socket id and a channel.
         """
         _check(socket_id, channel)
         answer = {}
         text = f"{socket_id}:{channel}"
         if member is not None:
-            answer["channel_data"] = msgspec.json.encode(member).decode()
+            answer["channel_data"] = json_of(member).decode()
             text += f":{answer['channel_data']}"
         if channel.startswith(ENCRYPTED):
             if self._encryption_key is None:
@@ -111,7 +103,7 @@ class App:
     def sign_in(self, socket_id: str, user: Mapping[str, Any]) -> dict[str, str]:
         """The answer for `pusher.signin()`. `user` has an `id`. Raises ValueError as `authorize`."""
         _check(socket_id)
-        user_data = msgspec.json.encode(user).decode()
+        user_data = json_of(user).decode()
         return {"auth": self._sign(f"{socket_id}::user::{user_data}"), "user_data": user_data}
 
     def token(
@@ -132,7 +124,96 @@ class App:
         """
         # A lone string is one right. Its characters would be many, and its `*` would allow everything.
         rights = [(names,) if isinstance(names, str) else tuple(names) for names in (read, write, subscribe, stop)]
-        return issue(self._secret, Rights(*rights), user, info, time.time(), ttl)
+        about = None if info is None else msgspec.Raw(json_of(info))
+        return issue(self._secret, Rights(*rights), user, about, time.time(), ttl)
+
+    def _end_access(self, url: str, path: str, tls: SSLContext | None) -> dict[str, str]:
+        """Post a request that takes access away, and return the processes that have not confirmed it."""
+        return dict(self._request("POST", url, path, {}, tls).get("unconfirmed", {}))
+
+    def _history(
+        self, url: str, channel: str, limit: int, direction: str, cursor: MessageId | str | None, tls: SSLContext | None
+    ) -> dict[str, Any]:
+        params = {"limit": str(limit), "direction": direction, "cursor": str(cursor or "")}
+        return self._request("GET", url, f"{_channel_path(channel)}/history", params, tls)
+
+    def _request(
+        self, method: str, url: str, path: str, params: Mapping[str, str], tls: SSLContext | None
+    ) -> dict[str, Any]:
+        """Send a signed request to the HTTP API, and return its JSON. It blocks."""
+        query = {**params, "auth_key": self._key, "auth_timestamp": str(int(time.time())), "auth_version": "1.0"}
+        signed = "&".join(f"{name}={query[name]}" for name in sorted(query))
+        query["auth_signature"] = self._digest(f"{method}\n{path}\n{signed}")
+        status, body = _send(method, url, f"{path}?{urlencode(query)}", tls)
+        if status != 200:
+            kind = ValueError if status < 500 else NotAccepted if status in (501, 503, 507) else OutcomeUnknown
+            raise kind(f"{status} {body[:_REASON_BYTES].decode(errors='replace').strip()}")
+        return msgspec.json.decode(body, type=dict[str, Any])
+
+    def _sign(self, text: str) -> str:
+        return f"{self._key}:{self._digest(text)}"
+
+    def _digest(self, text: str) -> str:
+        return hmac.new(self._secret.encode(), text.encode(), sha256).hexdigest()
+
+
+class App(_BaseApp):
+    """One [[app]] of the nodes' configuration. Programs without asyncio use `SyncApp`."""
+
+    @overload
+    def trigger(
+        self,
+        bus: riverbus.Bus,
+        channel: str,
+        event: str,
+        data: Any,
+        *,
+        socket_id: str | None = None,
+        key: str | None = None,
+        traceparent: str | None = None,
+    ) -> Coroutine[Any, Any, MessageId]: ...
+
+    @overload
+    def trigger(
+        self,
+        bus: riverbus.sync.Bus,
+        channel: str,
+        event: str,
+        data: Any,
+        *,
+        socket_id: str | None = None,
+        key: str | None = None,
+        traceparent: str | None = None,
+    ) -> MessageId: ...
+
+    @_marked_async
+    def trigger(
+        self,
+        bus: riverbus.Bus | riverbus.sync.Bus,
+        channel: str,
+        event: str,
+        data: Any,
+        *,
+        socket_id: str | None = None,
+        key: str | None = None,
+        traceparent: str | None = None,
+    ) -> Coroutine[Any, Any, MessageId] | MessageId:
+        """Send an event to all browsers of a channel, but for the one with this `socket_id`.
+
+        Await it, unless the bus is of `riverbus.sync`. `data` is text, or anything that `StreamWriter.append` takes.
+
+        The id and the errors are those of `bus.publish`, as is `key`. Browsers get the `traceparent`. Raises
+        ValueError for a name that browsers would not take, and for an encrypted channel whose data has no `nonce` and
+        `ciphertext`.
+        """
+        encode = partial(_encode_event, channel, event, data, socket_id, traceparent)
+        if isinstance(bus, riverbus.sync.Bus):
+            return bus.publish(self._prefix + channel, encode(), key)
+
+        async def publish() -> MessageId:
+            return await bus.publish(self._prefix + channel, encode(), key)
+
+        return publish()
 
     async def revoke_tokens(self, url: str, user: str | int, *, tls: SSLContext | None = None) -> None:
         """Refuse the tokens that the user has got up to this second, and end the connections that use them.
@@ -140,7 +221,7 @@ class App:
         `url` is that of the browsers' port, such as `https://bus.example.com`. Raises ValueError if the node refuses
         the request, and NotAccepted or OutcomeUnknown if it may be repeated.
         """
-        await self._request("POST", url, f"{_path_of(user)}/revoke_tokens", {}, tls)
+        await asyncio.to_thread(self._end_access, url, f"{_user_path(user)}/revoke_tokens", tls)
 
     async def terminate_connections(
         self, url: str, user: str | int, *, tls: SSLContext | None = None
@@ -150,8 +231,7 @@ class App:
         Returns the processes that have not confirmed it, each with the reason. If there are none, no later event
         reaches the user. `url` and the errors are those of `revoke_tokens`.
         """
-        answer = await self._request("POST", url, f"{_path_of(user)}/terminate_connections", {}, tls)
-        return dict(answer.get("unconfirmed", {}))
+        return await asyncio.to_thread(self._end_access, url, f"{_user_path(user)}/terminate_connections", tls)
 
     async def remove_user(
         self, url: str, channel: str, user: str | int, *, tls: SSLContext | None = None
@@ -160,9 +240,7 @@ class App:
 
         The result and the errors are those of `terminate_connections`.
         """
-        path = f"/channels/{quote(channel, safe='')}{_path_of(user)}/remove"
-        answer = await self._request("POST", url, path, {}, tls)
-        return dict(answer.get("unconfirmed", {}))
+        return await asyncio.to_thread(self._end_access, url, f"{_channel_path(channel)}{_user_path(user)}/remove", tls)
 
     async def history(
         self,
@@ -178,30 +256,75 @@ class App:
 
         docs/reference/resuming.md has all fields. `url` and the errors are those of `revoke_tokens`.
         """
-        params = {"limit": str(limit), "direction": direction, "cursor": str(cursor or "")}
-        return await self._request("GET", url, f"/channels/{quote(channel, safe='')}/history", params, tls)
+        return await asyncio.to_thread(self._history, url, channel, limit, direction, cursor, tls)
 
-    async def _request(
-        self, method: str, url: str, path: str, params: Mapping[str, str], tls: SSLContext | None
+
+class SyncApp(_BaseApp):
+    """Like `App`, for programs without asyncio. Each call returns when it is done."""
+
+    def trigger(
+        self,
+        bus: riverbus.sync.Bus,
+        channel: str,
+        event: str,
+        data: Any,
+        *,
+        socket_id: str | None = None,
+        key: str | None = None,
+        traceparent: str | None = None,
+    ) -> MessageId:
+        if isinstance(bus, riverbus.Bus):
+            raise TypeError("bus must come from riverbus.sync.connect(), got an async bus: use App with that one")
+        return bus.publish(self._prefix + channel, _encode_event(channel, event, data, socket_id, traceparent), key)
+
+    def revoke_tokens(self, url: str, user: str | int, *, tls: SSLContext | None = None) -> None:
+        self._end_access(url, f"{_user_path(user)}/revoke_tokens", tls)
+
+    def terminate_connections(self, url: str, user: str | int, *, tls: SSLContext | None = None) -> dict[str, str]:
+        return self._end_access(url, f"{_user_path(user)}/terminate_connections", tls)
+
+    def remove_user(self, url: str, channel: str, user: str | int, *, tls: SSLContext | None = None) -> dict[str, str]:
+        return self._end_access(url, f"{_channel_path(channel)}{_user_path(user)}/remove", tls)
+
+    def history(
+        self,
+        url: str,
+        channel: str,
+        *,
+        limit: int = HISTORY_PAGE_EVENTS,
+        direction: Literal["newest_first", "oldest_first"] = "newest_first",
+        cursor: MessageId | str | None = None,
+        tls: SSLContext | None = None,
     ) -> dict[str, Any]:
-        """Send a signed request to the HTTP API, and return its JSON."""
-        query = {**params, "auth_key": self._key, "auth_timestamp": str(int(time.time())), "auth_version": "1.0"}
-        signed = "&".join(f"{name}={query[name]}" for name in sorted(query))
-        query["auth_signature"] = self._digest(f"{method}\n{path}\n{signed}")
-        status, body = await asyncio.to_thread(_send, method, url, f"{path}?{urlencode(query)}", tls)
-        if status != 200:
-            kind = ValueError if status < 500 else NotAccepted if status in (501, 503, 507) else OutcomeUnknown
-            raise kind(f"{status} {body[:_REASON_BYTES].decode(errors='replace').strip()}")
-        return msgspec.json.decode(body, type=dict[str, Any])
-
-    def _sign(self, text: str) -> str:
-        return f"{self._key}:{self._digest(text)}"
-
-    def _digest(self, text: str) -> str:
-        return hmac.new(self._secret.encode(), text.encode(), sha256).hexdigest()
+        return self._history(url, channel, limit, direction, cursor, tls)
 
 
-def _path_of(user: str | int) -> str:
+def _encode_event(channel: str, event: str, data: Any, socket_id: str | None, traceparent: str | None) -> bytes:
+    """Returns the payload that browsers get as this event. Raises ValueError and TypeError."""
+    if not is_target(channel):
+        raise ValueError(
+            f"channel must have 1 to {WEB_CHANNEL_LENGTH_MAX} letters, digits or any of _-=@,.; got {channel!r:.250}"
+        )
+    if not 0 < len(event) <= WEB_EVENT_LENGTH_MAX:
+        raise ValueError(f"event must have 1 to {WEB_EVENT_LENGTH_MAX} characters, got {len(event)}")
+    if event.startswith(RESERVED_EVENTS):
+        raise ValueError(f"event must not begin with {' or '.join(map(repr, RESERVED_EVENTS))}, got {event!r}")
+    encoded = json_of(data)
+    if channel.startswith(ENCRYPTED) and not _is_encrypted(encoded):
+        raise ValueError(f"data for {channel} must have a nonce and a ciphertext: encrypt it first")
+    return json_of(Event(event, msgspec.Raw(encoded), socket_id, traceparent=traceparent))
+
+
+def _is_encrypted(encoded: bytes) -> bool:
+    data = msgspec.json.decode(encoded)
+    return isinstance(data, dict) and {"nonce", "ciphertext"} <= data.keys()
+
+
+def _channel_path(channel: str) -> str:
+    return f"/channels/{quote(channel, safe='')}"
+
+
+def _user_path(user: str | int) -> str:
     return f"/users/{quote(str(user), safe='')}"
 
 
@@ -226,5 +349,7 @@ def _send(method: str, url: str, target: str, tls: SSLContext | None) -> tuple[i
 
 def _check(socket_id: str, channel: str = "") -> None:
     """With a colon more, the signature would be good for another channel."""
-    if SOCKET_ID.fullmatch(socket_id) is None or ":" in channel:
-        raise ValueError(f"{socket_id[:50]!r} and {channel[:200]!r} are no socket id and channel")
+    if SOCKET_ID.fullmatch(socket_id) is None:
+        raise ValueError(f"socket_id must be two numbers joined by a dot, such as 123.456, got {socket_id[:50]!r}")
+    if ":" in channel:
+        raise ValueError(f"channel must not contain a colon, got {channel[:200]!r}")

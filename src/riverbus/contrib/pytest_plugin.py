@@ -20,6 +20,7 @@ import pytest
 
 if TYPE_CHECKING:
     from riverbus.client.embedded_cluster import EmbeddedCluster
+    from riverbus.contrib.pusher import App, SyncApp
 
 MARKER = "riverbus(nodes=3, settings={}): how many nodes the fixtures of Riverbus have, and their configuration"
 
@@ -48,15 +49,49 @@ def riverbus(riverbus_cluster: EmbeddedCluster) -> EmbeddedCluster:
 
 
 @pytest.fixture
-def riverbus_url(request: pytest.FixtureRequest) -> Iterator[str]:
-    """The URL of a node that runs in a thread until the test ends, whatever event loops the test has."""
+def _riverbus_in_thread(request: pytest.FixtureRequest) -> Iterator[EmbeddedCluster]:
     from riverbus.client import background
 
     cluster = _cluster(request, nodes=1)  # whose URL any Redis client can read
-    try:
-        yield background.run(cluster.listen())
-    finally:
-        background.run(cluster.close())
+    yield cluster
+    background.run(cluster.close())
+
+
+@pytest.fixture
+def riverbus_url(_riverbus_in_thread: EmbeddedCluster) -> str:
+    """The URL of a node that runs in a thread until the test ends, whatever event loops the test has."""
+    from riverbus.client import background
+
+    return background.run(_riverbus_in_thread.listen())
+
+
+@pytest.fixture
+def riverbus_http_url(_riverbus_in_thread: EmbeddedCluster) -> str:
+    """The URL of the web port of `riverbus_url`'s node: WebSockets, event streams, HTTP streams and the HTTP API."""
+    from riverbus.client import background
+
+    return background.run(_riverbus_in_thread.listen_http())
+
+
+@pytest.fixture
+def riverbus_app(request: pytest.FixtureRequest) -> App:
+    """The app that the fixtures' web ports serve: the first of the marker's settings, or else the built-in one."""
+    from riverbus.contrib.pusher import App
+
+    return App(**_credentials(request))
+
+
+@pytest.fixture
+def riverbus_sync_app(request: pytest.FixtureRequest) -> SyncApp:
+    """The same as `riverbus_app`, for tests without asyncio."""
+    from riverbus.contrib.pusher import SyncApp
+
+    return SyncApp(**_credentials(request))
+
+
+def _credentials(request: pytest.FixtureRequest) -> dict[str, Any]:
+    app = _cluster(request)._first_app()
+    return {"key": app.key, "secret": app.secret, "prefix": app.prefix.decode()}
 
 
 def _cluster(request: pytest.FixtureRequest, **options: Any) -> EmbeddedCluster:
@@ -64,6 +99,7 @@ def _cluster(request: pytest.FixtureRequest, **options: Any) -> EmbeddedCluster:
 
     for marker in reversed(list(request.node.iter_markers("riverbus"))):  # the nearest marker wins
         if marker.args or not set(marker.kwargs) <= {"nodes", "settings"}:
-            raise pytest.UsageError("pytest.mark.riverbus takes nodes=... and settings=... only")
+            given = f"{len(marker.args)} positional arguments and {sorted(marker.kwargs)}"
+            raise pytest.UsageError(f"pytest.mark.riverbus takes nodes=... and settings=... only, got {given}")
         options.update(marker.kwargs)
     return EmbeddedCluster(**options)

@@ -37,7 +37,7 @@ class RiverbusManager(AsyncPubSubManager):  # type: ignore[misc] # python-socket
         logger: Any = None,
         json: Any = None,
         *,
-        bus: riverbus.Bus | None = None,
+        bus: riverbus.Bus | riverbus.sync.Bus | None = None,
         on_gap: OnGap | None = None,
     ) -> None:
         """Raises ValueError for a bad URL or `on_gap`. Without `on_gap`, gaps are logged."""

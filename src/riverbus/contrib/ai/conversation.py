@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Literal
 from urllib.parse import quote
 
+from riverbus import sync
 from riverbus.client.bus import Bus
 from riverbus.client.stream_json import DATA, json_of
 from riverbus.client.streams import PREFIX, Stream
@@ -23,7 +24,7 @@ from riverbus.client.writing.attempt import LEASE_S
 from riverbus.client.writing.piping import Model
 from riverbus.contrib.ai.chunks import MessageBuilder, checked_chunk
 from riverbus.contrib.ai.turns import BadTurn, Turn, check_name, check_turn, first_message
-from riverbus.contrib.pusher import App
+from riverbus.contrib.pusher import App, SyncApp
 from riverbus.limits import MESSAGE_BYTES_MAX
 
 TTL_S = 30 * 86400.0
@@ -36,8 +37,12 @@ _jobs: set[asyncio.Task[Any]] = set()  # the event loop alone would not keep the
 class Conversation:
     """The questions and answers of one chat, which all its clients see in one order. It keeps no state of its own."""
 
-    def __init__(self, bus: Bus, app: App, name: str, *, ttl: float = TTL_S, stream_prefix: str | None = None) -> None:
+    def __init__(
+        self, bus: Bus, app: App | SyncApp, name: str, *, ttl: float = TTL_S, stream_prefix: str | None = None
+    ) -> None:
         """`name` is a path such as `chat/42`. Its streams last `ttl` seconds. `stream_prefix` is the app's setting."""
+        if isinstance(bus, sync.Bus):
+            raise TypeError("bus must come from riverbus.connect(), got a sync bus: use SyncConversation with that one")
         check_name(name)
         self.name = name
         self._app = app
@@ -49,6 +54,7 @@ class Conversation:
         """Create the conversation if need be. Return the `url` and `token` with which a client reads and stops it.
 
         `streams_url` is where browsers reach the app's streams, such as `https://bus.example.com/streams/KEY`.
+        Give the `user`, or a ban can't end what the token allows.
         """
         token = self._app.token(user, read=f"{self.name}/*", stop=f"{self.name}/answers/*")
         await self._turns.create()

@@ -11,7 +11,7 @@ from riverbus.client.writing.attempt import LEASE_S
 from riverbus.client.writing.piping import Model, ModelThread
 from riverbus.contrib.ai.conversation import TTL_S, Conversation
 from riverbus.contrib.ai.turns import Turn
-from riverbus.contrib.pusher import App
+from riverbus.contrib.pusher import App, SyncApp
 
 
 class _BackgroundConversation(Conversation):
@@ -25,8 +25,16 @@ class SyncConversation:
     """Like `Conversation`, with a bus of `riverbus.sync`. The model runs in another thread, and may be async."""
 
     def __init__(
-        self, bus: riverbus.sync.Bus, app: App, name: str, *, ttl: float = TTL_S, stream_prefix: str | None = None
+        self,
+        bus: riverbus.sync.Bus,
+        app: App | SyncApp,
+        name: str,
+        *,
+        ttl: float = TTL_S,
+        stream_prefix: str | None = None,
     ) -> None:
+        if isinstance(bus, riverbus.Bus):
+            raise TypeError("bus must come from riverbus.sync.connect(), got an async bus: use Conversation with it")
         self._conversation = _BackgroundConversation(bus._bus, app, name, ttl=ttl, stream_prefix=stream_prefix)
         self.name = name
 

@@ -95,6 +95,8 @@ class EmbeddedCluster:
         self._logs = {number: Log.in_memory(number) for number in self.numbers}
         self._cut: set[tuple[int, int]] = set()
         self._ports: dict[int, int] = {}
+        self._http_ports: dict[int, int] = {}
+        self._opening_http = asyncio.Lock()
         self._held: list[EmbeddedConnection] = []
 
     # --- start and end ------------------------------------------------------------------------------------------------
@@ -138,12 +140,21 @@ class EmbeddedCluster:
             await asyncio.sleep(POLL_S)
         if number in self._ports:
             await self.nodes[number].listen(self._ports[number])
+        if self._http_ports:
+            self._http_ports[number] = await node.listen_http(self._http_ports.get(number, 0))
 
     async def listen(self, number: int) -> int:
         """A port on loopback for clients with sockets. A node keeps its port when it restarts."""
         if number not in self._ports:
             self._ports[number] = await self.nodes[number].listen(0)
         return self._ports[number]
+
+    async def listen_http(self, number: int) -> int:
+        """Returns a running node's web port. All nodes open theirs, since any may have to post an app's webhooks."""
+        async with self._opening_http:
+            for each in sorted(self.nodes.keys() - self._http_ports.keys()):
+                self._http_ports[each] = await self.nodes[each].listen_http(0)
+        return self._http_ports[number]
 
     def _open(self, number: int) -> None:
         members = Members.founding(number, self.numbers)

@@ -20,6 +20,7 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.ports.interfaces import Links, SnapshotFile, Snapshots
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
+from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.driver import Driver
@@ -177,6 +178,18 @@ class EmbeddedNode(Driver):
         """Also accept clients on a port of loopback, and return the port. If it was 0, the system chooses one."""
         assert self.clients is not None
         return (await self.clients.listen(Address("127.0.0.1", port))).port
+
+    async def listen_http(self, port: int) -> int:
+        """Serve the apps on a port of loopback, and return the port. Call it at most once."""
+        from riverbus.runtime.pusher.server import PusherServer  # most embedded nodes need not load it
+
+        assert self.engine is not None
+        http = self.config.http
+        server = PusherServer(self.engine, self.turn, self._sessions_max(), http.proxies, compresses=http.compression)
+        self._opened.push_async_callback(server.close)
+        self.engine.pusher.added.keeps_built_in = http.keep_built_in_app
+        server.configure(apps_of(self.config.app))
+        return (await server.start(Address("127.0.0.1", port), None, is_shared=False)).port
 
     # --- what a test asks ---------------------------------------------------------------------------------------------
 
