@@ -98,7 +98,8 @@ async def stop(answer: UUID) -> None:
 @app.get("/answers/{answer}")
 async def stream_url(answer: UUID) -> str:
     name = f"answers/{answer}"
-    return f"{STREAMS}/{name}?token={bus_app.token(read=[name])}"  # first check that this user may read it
+    user = "7"  # a real site takes the user from its session, and checks that the answer is theirs
+    return f"{STREAMS}/{name}?token={bus_app.token(user, read=[name])}"
 
 
 @app.get("/")

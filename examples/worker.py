@@ -5,7 +5,8 @@ Needs `pip install .` in a clone, and a node: `riverbus serve`. Start some, publ
     python worker.py ann & python worker.py bob &
     riverbus pub orders 'two books'
 
-An order can be worked on twice: a worker may die just before its `ack`. The key of the invoice makes that harmless.
+An order can be worked on twice: a worker may die just before it is done. The invoice's key makes that harmless.
+An empty order fails. After three tries it is in the stream `orders:dead`, and the other orders go on meanwhile.
 """
 
 import asyncio
@@ -19,14 +20,17 @@ LOST_AFTER = float(os.environ.get("LOST_AFTER", "10"))  # seconds, after which o
 
 
 async def main(name: str) -> None:
+    async def bill(order: riverbus.Message) -> None:
+        if not order.payload:
+            raise ValueError("an order must not be empty")
+        await bus.publish("invoices", b"invoice for " + order.payload, key=str(order.id))
+        print(f"{name} has billed {order.payload.decode()}", flush=True)
+
     async with (
         riverbus.connect(URL, client_name=name) as bus,
         bus.group("orders", "billers", lost_after=LOST_AFTER) as orders,
     ):
-        async for order in orders:
-            await bus.publish("invoices", b"invoice for " + order.payload, key=str(order.id))
-            await orders.ack(order)
-            print(f"{name} has billed {order.payload.decode()}", flush=True)
+        await orders.consume(bill, max_tries=3, retry_delay=1, dead_letters="orders:dead")
 
 
 if __name__ == "__main__":

@@ -27,7 +27,8 @@ const bus = {
 }
 app.all('/api/chat/:id{[\\w-]+}', ({ req }) => {
   const conversation = new Conversation(`chat/${req.param('id')}`, bus)
-  return conversation.respond(req.raw, generate, { lease: Number(env.LEASE ?? 20) })
+  const user = '7' // take it from your session: a ban finds the reader by it
+  return conversation.respond(req.raw, generate, { user, lease: Number(env.LEASE ?? 20) })
 })
 
 app.use(serveStatic({ root: `${import.meta.dirname}/dist` }))

@@ -45,7 +45,8 @@ app = App(KEY, environ.get("RIVERBUS_APP_SECRET", "app-secret"), prefix=environ.
 
 @api.get("/api/chat/{chat_id}")  # in both routes, first check that the chat is this user's
 async def open_chat(chat_id: str) -> dict:
-    return await Conversation(bus, app, f"chat/{chat_id}").open(PUBLIC_STREAMS)
+    user = "7"  # take it from your session: a ban finds the reader by it
+    return await Conversation(bus, app, f"chat/{chat_id}").open(PUBLIC_STREAMS, user=user)
 
 
 @api.post("/api/chat/{chat_id}", status_code=202)

@@ -49,7 +49,7 @@ async function* model() {
   }
   yield* ["Hel", "lo", "!"];
 }
-if (!existsSync("first")) writeFileSync("public/token", await ask("runs/7", "Hi"));
+if (!existsSync("first")) writeFileSync("public/token", await ask("runs/7", "Hi", 7));
 """
 QUICK_STALLS = "writeAnswer, { lockDuration: 2000, stalledInterval: 500, maxStalledCount: 100, "
 EXPRESS = """
@@ -154,7 +154,7 @@ async def test_celery_and_an_event_source_behind_express(project, tmp_path):
         [node] = cluster.nodes
         (project / "jobs.py").write_text(PYTHON_MODEL + at(node, block("browser-streams", "from celery")))
         (project / "site.mjs").write_text(EXPRESS)
-        await run(project, QUEUES_PYTHON, "-c", "import jobs; open('token', 'w').write(jobs.ask('runs/7', 'Hi'))")
+        await run(project, QUEUES_PYTHON, "-c", "import jobs; open('token', 'w').write(jobs.ask('runs/7', 'Hi', 7))")
         async with (
             started(project, QUEUES_PYTHON, *worker),
             started(project, "node", "site.mjs", port, f"http://127.0.0.1:{node.http_port}"),
