@@ -6,6 +6,7 @@ import pytest
 from websockets.asyncio.client import connect
 
 from riverbus import sync
+from tests.contrib.background_poller import background_poller  # noqa: F401 - a fixture
 from tests.kit.deadlines import within
 
 OWN_APP = {"app": [{"id": "5", "key": "own-key", "secret": "s" * 32}]}
@@ -37,3 +38,7 @@ async def test_a_node_keeps_its_web_port_over_a_failover(riverbus_cluster, river
         assert await riverbus_app.terminate_connections(url, 7) == {}
         with pytest.raises(ValueError, match=r"running nodes \[1, 2, 3\], got 4"):
             await cluster.listen_http(4)
+        async with connect(f"ws{url[4:]}/app/app-key?protocol=7", proxy=None) as browser:
+            await browser.recv()
+            await cluster.close()
+            await browser.wait_closed()

@@ -7,17 +7,20 @@ import json
 import multiprocessing
 import os
 import sys
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
+from urllib.parse import urlsplit
 from uuid import uuid4
 
 import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect  # noqa: TID253 - without TLS
 
+from tests.contrib.background_poller import background_poller  # noqa: F401 - a fixture
 from tests.docs.guides import block
 from tests.kit.deadlines import deadline
 
@@ -70,20 +73,29 @@ def check_ban(site, channel, sending_path):
     ("example", "channel", "sending_path"),
     [("pusher_fastapi", "private-orders", "/orders/7/paid"), ("pusher_starlette", "presence-lobby", "/greet")],
 )
+@pytest.mark.filterwarnings("ignore:Using `httpx` with `starlette.testclient`")
 def test_a_ban_ends_a_subscription(example, channel, sending_path):
     module = load(example)
     with module.TestClient(module.app) as site:
         check_ban(site, channel, sending_path)
 
 
+def status_of(url):
+    parts = urlsplit(url)
+    with closing(HTTPConnection(parts.netloc, timeout=deadline(5))) as connection:
+        connection.request("GET", f"{parts.path}?{parts.query}")
+        with connection.getresponse() as response:
+            return response.status
+
+
 async def test_a_ban_ends_the_reading_of_an_answer(riverbus_app, riverbus_http_url):
     module, answer = load("answer_fastapi"), uuid4()
-    async with module.bus, module.httpx.AsyncClient(trust_env=False) as browser:
+    async with module.bus:
         await module.stream_of(answer).create()
         url = await module.stream_url(answer)
-        assert (await browser.get(url)).status_code == 200
+        assert status_of(url) == 200
         await riverbus_app.terminate_connections(riverbus_http_url, 7)
-        assert (await browser.get(url)).status_code == 401
+        assert status_of(url) == 401
 
 
 def django_example():
@@ -108,7 +120,7 @@ def django_guide():
     with subscribed_until_banned(channel, lambda form: views.authorize(Mock(user=user, POST=form))) as browser:
         for is_rolled_back in (True, False):
             with transaction.atomic():
-                views.place_order(Mock(user=user))
+                views.create_order(Mock(user=user))
                 assert views.bus.length(channel) == 0
                 transaction.set_rollback(is_rolled_back)
         assert receive(browser)["data"] == "<li>committed</li>"

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Literal
 from urllib.parse import quote
 
-from riverbus import sync
+import riverbus
 from riverbus.client.bus import Bus
 from riverbus.client.stream_json import DATA, json_of
 from riverbus.client.streams import PREFIX, Stream
@@ -41,7 +41,7 @@ class Conversation:
         self, bus: Bus, app: App | SyncApp, name: str, *, ttl: float = TTL_S, stream_prefix: str | None = None
     ) -> None:
         """`name` is a path such as `chat/42`. Its streams last `ttl` seconds. `stream_prefix` is the app's setting."""
-        if isinstance(bus, sync.Bus):
+        if isinstance(bus, riverbus.sync.Bus):
             raise TypeError("bus must come from riverbus.connect(), got a sync bus: use SyncConversation with that one")
         check_name(name)
         self.name = name

@@ -110,6 +110,7 @@ class EmbeddedNode(Driver):
         assert data is None or membership is None, "several nodes in a process are in memory"
         super().__init__(config, data)
         self._membership = membership
+        self._abort_web: Callable[[], None] | None = None
         self._end_reason = "the embedded bus was closed"
         self._starting: asyncio.Future[None] | None = None
 
@@ -155,6 +156,11 @@ class EmbeddedNode(Driver):
                 self._starting.set_result(None)
                 self._starting = None
 
+    def abort(self) -> None:
+        super().abort()
+        if self._abort_web is not None:
+            self._abort_web()
+
     def fail(self, error: BaseException) -> None:
         super().fail(error)
         self._end_reason = f"the embedded bus failed: {type(error).__name__}: {error}"
@@ -181,11 +187,14 @@ class EmbeddedNode(Driver):
 
     async def listen_http(self, port: int) -> int:
         """Serve the apps on a port of loopback, and return the port. Call it at most once."""
-        from riverbus.runtime.pusher.server import PusherServer  # most embedded nodes need not load it
+        from riverbus.runtime.embedded.web import EmbeddedWebServer  # most embedded nodes need not load it
 
         assert self.engine is not None
         http = self.config.http
-        server = PusherServer(self.engine, self.turn, self._sessions_max(), http.proxies, compresses=http.compression)
+        server = EmbeddedWebServer(
+            self.engine, self.turn, self._sessions_max(), http.proxies, compresses=http.compression
+        )
+        self._abort_web = server.abort
         self._opened.push_async_callback(server.close)
         self.engine.pusher.added.keeps_built_in = http.keep_built_in_app
         server.configure(apps_of(self.config.app))
