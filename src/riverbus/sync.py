@@ -267,7 +267,7 @@ class Subscription(_Items[Item]):
     """Iterate over it, or ask it by `get`, in one thread at a time. `with` waits until it holds, and ends it."""
 
     def __init__(self, wrapped: AsyncSubscription[Item]) -> None:
-        inherited = "the subscription belongs to the parent process: subscribe again, since its positions"
+        inherited = "the subscription belongs to the parent process: subscribe again, with its positions as `since`"
         super().__init__(wrapped, wrapped.take_all, inherited)
         self._subscription = wrapped
 
@@ -453,7 +453,7 @@ class Stream:
         try:
             while not cursor.is_at_end:
                 if process != os.getpid():
-                    raise RuntimeError("the reader belongs to the parent process: read again, since its last id")
+                    raise RuntimeError("the reader belongs to the parent process: call read(since=last_id) in this one")
                 messages = background.run(cursor.fetch)
                 if messages is not None:
                     yield from messages

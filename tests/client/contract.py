@@ -138,7 +138,7 @@ async def what_would_be_silence_is_a_value_error(bus: Bus) -> None:
         bus.subscribe("chat", since={"chta": "0-0"})
     with pytest.raises(ValueError, match="psubscribe has no reply of its own"):
         await bus.execute("psubscribe", "a*")
-    with pytest.raises(ValueError, match="a command has a name"):
+    with pytest.raises(ValueError, match="execute must be given a command"):
         await bus.execute()
 
 
@@ -154,9 +154,9 @@ async def a_value_of_another_type_is_an_error_of_that_call_alone(bus: Bus) -> No
     for each in wrong:
         with pytest.raises(TypeError):
             bus.subscribe(each)
-    with pytest.raises(TypeError, match="a position is a MessageId, str or bytes, not int"):
+    with pytest.raises(TypeError, match="a position must be a MessageId, str or bytes, got int"):
         bus.subscribe("typed", since=5)
-    with pytest.raises(TypeError, match="a position is a MessageId, str or bytes, not int"):
+    with pytest.raises(TypeError, match="a position must be a MessageId, str or bytes, got int"):
         await bus.history("typed", first=5)
 
 

@@ -43,10 +43,10 @@ def test_rediss_verifies_unless_told_otherwise() -> None:
         ("redis://[::1", "host and port"),
         ("redis://h?dedline=1", "did you mean 'deadline'"),
         ("redis://h?deadline=0", "above 0"),
-        ("redis://h?deadline=soon", "deadline must be a number of seconds above 0, not 'soon'"),
+        ("redis://h?deadline=soon", "deadline must be a number of seconds above 0, got 'soon'"),
         ("redis://h?deadline", "written as name=value"),
-        ("redis://h?client_name=my%20app", "no spaces: 'my app'"),
-        (f"redis://h?client_name={'x' * 257}", "client_name has 257 letters, the limit is 256"),
+        ("redis://h?client_name=my%20app", "without spaces, got 'my app'"),
+        (f"redis://h?client_name={'x' * 257}", "client_name must have at most 256 characters, got 257"),
         ("redis://h:6380,", "a host is missing"),
         ("redis://u:secret@,h", "a host is missing"),
         ("rediss://h?ssl_cert_reqs=maybe", "required"),
@@ -58,7 +58,7 @@ def test_a_bad_url_is_refused_with_the_reason(url: str, words: str) -> None:
 
 
 def test_a_url_that_the_environment_does_not_have_is_named() -> None:
-    with pytest.raises(TypeError, match="a Riverbus URL is a str, not NoneType"):
+    with pytest.raises(TypeError, match="a Riverbus URL must be a str, got NoneType"):
         parse_url(os.environ.get("RIVERBUS_URL_OF_NOBODY"))
 
 

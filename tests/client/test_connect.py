@@ -419,10 +419,10 @@ async def test_a_pattern_subscription_names_a_gap_after_each_reconnection() -> N
 async def test_what_cannot_be_subscribed_is_a_value_error() -> None:
     async with within(20), fake_cluster() as nodes, riverbus.connect(url_of(nodes)) as bus:
         for channels, options, words in (
-            ((), {}, "channels, or to a pattern"),
-            (("c",), {"pattern": "d*"}, "channels, or to a pattern"),
+            ((), {}, "must be given channels or a pattern"),
+            (("c",), {"pattern": "d*"}, "must be given channels or a pattern"),
             ((), {"pattern": "d*", "since": "0-0"}, "live only"),
-            (("c",), {"since": "yesterday"}, "not a message id"),
+            (("c",), {"since": "yesterday"}, "a message id must look like"),
         ):
             with pytest.raises(ValueError, match=words):
                 bus.subscribe(*channels, **options)

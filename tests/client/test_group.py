@@ -166,7 +166,7 @@ async def test_a_bus_that_is_closed_on_another_loop_ends_its_groups_on_their_own
 async def test_what_can_not_be_is_refused() -> None:
     async with within(20), riverbus.embedded() as bus:
         for options in ({"lost_after": 0.0}, {"prefetch": 0}, {"since": "nonsense"}):
-            with pytest.raises(ValueError, match=r"not"):
+            with pytest.raises(ValueError, match=r"must .*, got"):
                 bus.group("orders", "billers", **options)
         with pytest.raises(RuntimeError, match="async with"):
             await anext(bus.group("orders", "billers"))

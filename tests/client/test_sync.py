@@ -226,7 +226,7 @@ print(bus.length("c"), sum(1 for _ in range(100) if next(messages)))
     with served() as nodes:
         said = run(nodes, text).splitlines()
         assert said == [
-            "the subscription belongs to the parent process: subscribe again, since its positions",
+            "the subscription belongs to the parent process: subscribe again, with its positions as `since`",
             "101 100",
         ]
 

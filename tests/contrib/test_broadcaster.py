@@ -131,7 +131,7 @@ async def test_other_urls_are_broadcasters_own() -> None:
         with pytest.raises(ValueError, match="history"):
             async with broadcast.subscribe("a", since="0-0"):
                 pass
-    with pytest.raises(ValueError, match="URL or a bus"):
+    with pytest.raises(ValueError, match="one of url and bus must be given"):
         RiverbusBackend()
 
 

@@ -37,24 +37,24 @@ def parse_url(
 ) -> Address:
     """`port` is for hosts without one. Raises TypeError, and ValueError, which never shows the password."""
     if not isinstance(url, str):  # os.environ.get("RIVERBUS_URL") may be None
-        raise TypeError(f"a Riverbus URL is a str, not {type(url).__name__}")
+        raise TypeError(f"a Riverbus URL must be a str, got {type(url).__name__}")
     scheme, separator, rest = url.partition("://")
     if not separator or scheme not in ("redis", "rediss"):
-        raise ValueError("a Riverbus URL starts with redis:// or rediss://")
+        raise ValueError("a Riverbus URL must start with redis:// or rediss://, as in redis://127.0.0.1:6380")
     rest, _, query = rest.partition("?")
     options = _options(query)
     authority, _, database = rest.partition("/")
     if "@" in database:
-        raise ValueError("a / in a user or password is written as %2F")
+        raise ValueError("a / in the URL's user or password must be written as %2F")
     if database not in ("", "0"):
         raise ValueError(f"channels are the same in every database: leave out /{database}")
     credentials, _, hosts = authority.rpartition("@")
     if scheme == "redis" and (unused := [name for name in TLS_OPTIONS if name in options]):
-        raise ValueError(f"{unused[0]} is for TLS: the URL then starts with rediss://")
+        raise ValueError(f"{unused[0]} is for TLS: the URL must start with rediss://, got redis://")
     user, has_password, password = credentials.partition(":")
     parts = [part.strip() for part in hosts.split(",")]
     if len(parts) > 1 and not all(parts):
-        raise ValueError("a host is missing before or after a comma")
+        raise ValueError("a host is missing before or after a comma in the URL: write redis://host1:6380,host2:6380")
     return Address(
         hosts=tuple(_host(part, port) for part in parts),
         user=unquote(user) or None,
@@ -70,13 +70,13 @@ def _options(query: str) -> dict[str, str]:
     try:
         options = dict(parse_qsl(query, keep_blank_values=True, strict_parsing=True)) if query else {}
     except ValueError:
-        raise ValueError("options in the URL are written as name=value, with & between them") from None
+        raise ValueError("options in the URL must be written as name=value, with & between them") from None
     for name in options:
         if name not in OPTIONS and "@" in query:
-            raise ValueError("unknown option in the URL; a ? in a user or password is written as %3F")
+            raise ValueError("unknown option in the URL; a ? in a user or password must be written as %3F")
         if name not in OPTIONS:
             near = difflib.get_close_matches(name, OPTIONS, 1)
-            hint = f"; did you mean {near[0]!r}?" if near else ""
+            hint = f"; did you mean {near[0]!r}?" if near else f"; it must be one of {', '.join(sorted(OPTIONS))}"
             raise ValueError(f"unknown option {name!r} in the URL{hint}")
     return options
 
@@ -84,9 +84,9 @@ def _options(query: str) -> dict[str, str]:
 def _client_name(name: str | None) -> str | None:
     """Checks a client's name, which stands in a line of CLIENT LIST."""
     if name is not None and not all("!" <= each <= "~" for each in name):
-        raise ValueError(f"client_name has letters, digits and signs, and no spaces: {name!r}")
+        raise ValueError(f"client_name must be printable ASCII without spaces, got {name!r:.100}")
     if name is not None and len(name) > CLIENT_NAME_BYTES_MAX:
-        raise ValueError(f"client_name has {len(name)} letters, the limit is {CLIENT_NAME_BYTES_MAX}")
+        raise ValueError(f"client_name must have at most {CLIENT_NAME_BYTES_MAX} characters, got {len(name)}")
     return name
 
 
@@ -96,7 +96,7 @@ def _seconds(options: dict[str, str], name: str, default: float) -> float:
     except ValueError:
         value = 0.0
     if not 0 < value < float("inf"):
-        raise ValueError(f"{name} must be a number of seconds above 0, not {options[name]!r}")
+        raise ValueError(f"{name} must be a number of seconds above 0, got {options[name]!r}")
     return value
 
 
@@ -104,12 +104,14 @@ def _host(part: str, port_default: int) -> tuple[str, int]:
     if part.startswith("["):  # [::1]:6380
         host, bracket, port = part[1:].partition("]")
         if not bracket or (port and not port.startswith(":")):
-            raise ValueError("not a host and port: an IPv6 address is written as [::1]:6380")
+            raise ValueError("not a host and port: an IPv6 address in the URL must be written as [::1]:6380")
         port = port[1:]
     else:
         host, _, port = part.partition(":")
     if port and not (port.isdigit() and 0 < int(port) < 65_536):
-        raise ValueError(f"not a host and port: no port stands behind '{host}:'. A password needs an @ behind it")
+        raise ValueError(
+            f"not a host and port: '{host}:' must be followed by a port of 1 to 65535, or a password and @"
+        )
     return host or "127.0.0.1", int(port) if port else port_default
 
 
@@ -117,14 +119,14 @@ def _tls_context(options: dict[str, str]) -> ssl.SSLContext:
     """By default the client checks the server's certificate and the name in it."""
     cert, key = options.get("ssl_certfile"), options.get("ssl_keyfile")
     if key is not None and cert is None:
-        raise ValueError("ssl_keyfile needs ssl_certfile")
+        raise ValueError("ssl_keyfile needs ssl_certfile: add the certificate's path to the URL")
     context = client_context(options.get("ssl_ca_certs"), cert, key)
     wanted = options.get("ssl_cert_reqs", "required").lower()
     if wanted not in ("required", "none"):
-        raise ValueError(f"ssl_cert_reqs is 'required' or 'none', not {wanted!r}")
+        raise ValueError(f"ssl_cert_reqs must be 'required' or 'none', got {wanted!r}")
     names = options.get("ssl_check_hostname", "true").lower()
     if names not in ("true", "false"):
-        raise ValueError(f"ssl_check_hostname is 'true' or 'false', not {names!r}")
+        raise ValueError(f"ssl_check_hostname must be 'true' or 'false', got {names!r}")
     if wanted == "none" or names == "false":
         context.check_hostname = False
     if wanted == "none":

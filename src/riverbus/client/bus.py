@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any, Literal, NamedTuple, TypeAlias, TypeVar, cast, overload
 
 from riverbus.client.address import parse_url
-from riverbus.client.commander import Commander, Retry
+from riverbus.client.commander import CLOSED, Commander, Retry
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import Dialer, SocketDialer
 from riverbus.client.group import Group
@@ -123,7 +123,7 @@ class Bus:
         state = self._loop_states.get(loop)
         if state is None:
             if self._is_closed:
-                raise Unreachable("the bus is closed")
+                raise Unreachable(CLOSED)
             for other in list(self._loop_states):  # other threads may change the dictionary meanwhile
                 if other.is_closed():
                     self._loop_states.pop(other, None)
@@ -253,9 +253,9 @@ class Bus:
         after any outage.
         """
         if bool(channels) == (pattern is not None):
-            raise ValueError("subscribe to channels, or to a pattern")
+            raise ValueError(f"subscribe must be given channels or a pattern, got {'both' if channels else 'neither'}")
         if pattern is not None and since is not None:
-            raise ValueError("a pattern has no positions: it is live only")
+            raise ValueError("since must be None with a pattern, which is live only: to resume, name the channels")
         positions = _positions([name_of(channel) for channel in channels], since)
         patterns = () if pattern is None else (pattern_to_bytes(pattern),)
         decoders = {name_from_bytes(name_of(each)): each.decode for each in channels if isinstance(each, Channel)}
@@ -279,7 +279,7 @@ class Bus:
     def _opened(self, one: Opened) -> Opened:
         """It is closed with the bus. Raises Unreachable if that is closed already."""
         if self._is_closed:
-            raise Unreachable("the bus is closed")
+            raise Unreachable(CLOSED)
         if len(self._subscriptions) > 2 * self._living:  # so each one costs the same, however many there are
             for each in list(self._subscriptions):
                 if each.is_closed:
@@ -334,7 +334,7 @@ class Bus:
         """
         parts = [b"%d" % part if isinstance(part, int) else name_to_bytes(part) for part in command]
         if not parts:
-            raise ValueError("a command has a name")
+            raise ValueError("execute must be given a command, as in execute('PING'), got no arguments")
         if parts[0].upper() in _NEVER_ANSWERED:
             raise ValueError(f"{name_from_bytes(parts[0])} has no reply of its own: use subscribe()")
         return await self._commander.run(encode_command(*parts), Retry.READ if is_read else Retry.IF_SAFE)
@@ -401,7 +401,7 @@ def connect(
     address = parse_url(url, tls, client_name)
     deadline = address.deadline if deadline is None else deadline
     if not deadline > 0:
-        raise ValueError(f"deadline must be a number of seconds above 0, not {deadline!r}")
+        raise ValueError(f"deadline must be a number of seconds above 0, got {deadline!r}")
     silence_s = min(address.reply_timeout, max(REPLY_S_MIN, deadline / 2))  # leave time to try another node
     return Bus(SocketDialer(replace(address, reply_timeout=silence_s), waits=wait), deadline, observer)
 

@@ -25,6 +25,7 @@ from riverbus.client.values import ConnectionLost, Ended, Refused, Unreachable, 
 from riverbus.limits import CLIENT_BACKOFF_MAX_S, CLIENT_BACKOFF_MIN_S, CLIENT_INFLIGHT_BYTES_MAX, PUBLISH_KEYS_MS
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, OutOfMemory, Overloaded
 
+CLOSED = "the bus is closed: use it inside its `with` block, or connect again"
 ONCE_S_MAX = PUBLISH_KEYS_MS / 2 / 1000  # half of the time for which the bus remembers a publish
 ANSWER_S = 1.0  # a node that has refused a write for lack of a majority refuses the next within this time
 
@@ -255,7 +256,7 @@ class Commander:
                 if self.is_closed:
                     if connection is not None:  # the bus was closed while the connection was being made
                         connection.close("the bus was closed")
-                    raise Unreachable("the bus is closed")
+                    raise Unreachable(CLOSED)
                 if connection is not None:
                     return connection
                 try:

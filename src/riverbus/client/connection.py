@@ -210,5 +210,5 @@ def handshake(user: str | None, password: str | None, name: str | None) -> bytes
 def push_text(items: Sequence[Any], at: int) -> bytes:
     """One item of a push, which must be bytes. Raises ValueError if it is not."""
     if at >= len(items) or not isinstance(items[at], bytes):
-        raise ValueError(f"unexpected push: {items!r}")
+        raise ValueError(f"unexpected push from the server, which must be Riverbus or Redis: {items!r:.200}")
     return cast(bytes, items[at])

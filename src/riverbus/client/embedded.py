@@ -60,9 +60,9 @@ class EmbeddedDialer:
     async def dial(self, on_push: PushHandler | None = None) -> Connection:
         if self._home is not None and self._home.loop is not asyncio.get_running_loop():
             if self._node is not None:
-                raise RuntimeError("the embedded bus runs on another event loop")
+                raise RuntimeError("the embedded bus runs on another event loop: use it there, or make one per loop")
             if self._data is None:
-                raise RuntimeError("the embedded bus has ended with its event loop: only one with a directory goes on")
+                raise RuntimeError("the embedded bus has ended with its event loop: make a new one, or pass data=DIR")
         async with self._starting:
             if self._node is None:
                 node = EmbeddedNode(self._config, self._data)

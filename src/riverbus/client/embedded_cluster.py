@@ -46,7 +46,7 @@ class ClusterDialer:
         self._next = (self._next + 1) % len(numbers)
         node = self._cluster.running.nodes.get(number)
         if node is None:
-            raise ConnectionError(f"node {number} is dead")
+            raise ConnectionError(f"node {number} is dead: restart({number}) starts it again")
         return await dial_node(node, on_push)
 
     async def close(self) -> None:
@@ -63,7 +63,7 @@ class EmbeddedCluster:
     def __init__(self, nodes: int = NODES_DEFAULT, settings: Mapping[str, Any] | None = None) -> None:
         """Raises ConfigError for bad settings, and ValueError."""
         if nodes < 1:
-            raise ValueError(f"a cluster has one node at least, not {nodes!r}")
+            raise ValueError(f"nodes must be at least 1, got {nodes!r}")
         self.numbers = tuple(range(1, nodes + 1))
         self._configs = [configuration(settings, id=number) for number in self.numbers]
         self._cluster: embedded_cluster.EmbeddedCluster | None = None
@@ -93,7 +93,7 @@ class EmbeddedCluster:
             self._lifetime = until_loop_ends(self._end)
             self._starting = self._cluster.loop.create_task(self._cluster.start())
         elif self.loop is not asyncio.get_running_loop():
-            raise RuntimeError("the cluster runs on another event loop")
+            raise RuntimeError("the cluster runs on another event loop: connect to the URL of listen() from this one")
         if not self._starting.done() or self._starting.exception() is not None:
             await asyncio.shield(self._starting)
 
@@ -162,9 +162,9 @@ class EmbeddedCluster:
         await self.start()
         number = self.leader(channel)
         if number == 0:
-            raise RuntimeError("no node leads: is another fault still there?")
+            raise RuntimeError("no node leads: end the partition, or restart killed nodes, before failover()")
         if (len(self.running.nodes) - 1) * 2 <= len(self.numbers):
-            raise RuntimeError("without this node there is no majority: nobody can take over")
+            raise RuntimeError("failover() would leave no majority: use at least 3 nodes, and restart killed ones")
         await self.kill(number)
         await self.running.wait_ready(sorted(self.running.nodes))
         await self.restart(number)

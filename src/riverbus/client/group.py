@@ -271,7 +271,7 @@ class Group(Items[Item]):
             if self._is_closed:
                 raise StopAsyncIteration
             if self._keeping is None:
-                raise RuntimeError("a group is used by `async with`, which notifies the others when it leaves")
+                raise RuntimeError("a group must be used inside `async with bus.group(...)`, or `with` for a sync bus")
             if self._keeping.get_loop() is not asyncio.get_running_loop():
                 raise RuntimeError("this consumer belongs to another event loop: call bus.group() again")
             if self._asking is None:

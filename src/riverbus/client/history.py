@@ -57,7 +57,7 @@ async def read_history(
         found = await _read_pages(commander, channel, (first, last), limit, reverse, is_stream)
         if found is not None:
             return found
-    raise Refused("ERR", "the channel's window moves faster than its history can be read: give a limit")
+    raise Refused("ERR", "the channel drops old messages faster than its history can be read: give a limit")
 
 
 async def _read_pages(

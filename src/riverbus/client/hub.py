@@ -270,7 +270,7 @@ class Reader(Items[Item]):
     async def __aenter__(self) -> Self:
         """Returns when a node has confirmed the channel. A message published after that will be delivered."""
         if self._is_closed:
-            raise Unreachable("the reader is closed: subscribe again, since its last message")
+            raise Unreachable("the reader is closed: subscribe again, with the last message's id as `since`")
         await self._joined()
         return self
 

@@ -83,7 +83,7 @@ def notify_failover(observer: Observer | None, failover: Failover, *, is_planned
 def gap_choice(on_gap: GapChoice | None) -> GapChoice:
     """None stands for the default. Raises ValueError."""
     if on_gap not in (None, "yield", "raise") and not callable(on_gap):
-        raise ValueError(f"on_gap is a function, 'raise' or 'yield', not {on_gap!r}")
+        raise ValueError(f"on_gap must be a function, 'raise' or 'yield', got {on_gap!r}")
     return log_gap if on_gap is None else on_gap
 
 

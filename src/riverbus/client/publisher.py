@@ -190,7 +190,9 @@ class Publisher:
         try:
             reply = await self._commander.send(command, Retry.ONCE, run.started_at, sent)
             if not isinstance(reply, list) or len(reply) != len(payloads):
-                raise Refused("ERR", f"the node answered a run of {len(payloads)} messages by {reply!r:.100}")
+                raise Refused(
+                    "ERR", f"a bug in the server: it must answer with {len(payloads)} ids, got {reply!r:.100}"
+                )
         except Refused as error:
             await self._on_refused(run, first, payloads, error)
         except Exception as error:  # noqa: BLE001 - the callers raise it
@@ -239,7 +241,7 @@ def _outcome_of(reply: Any) -> Outcome:
     try:
         return id_from_bytes(reply)
     except (AttributeError, TypeError, ValueError) as broken:
-        return Refused("ERR", f"the node answered no id: {broken}")
+        return Refused("ERR", f"a bug in the server: it answered no id to a publish: {broken}")
 
 
 def _resolve_each(futures: Sequence[asyncio.Future[MessageId]], outcomes: list[Outcome]) -> None:

@@ -31,7 +31,7 @@ class StreamLink:
     async def create(self) -> None:
         kind = await self.run(Retry.READ, b"TYPE", self.key)
         if kind not in (b"none", b"stream"):  # the transaction would give that key an expiry
-            raise Refused("WRONGTYPE", f"{self.name} is a key of another type")
+            raise Refused("WRONGTYPE", f"{self.name} is a key of another type: delete it, or use another name")
         await self.commander().transact(
             (b"XGROUP", b"CREATE", self.key, _GROUP, b"$", b"MKSTREAM"),
             (b"XGROUP", b"DESTROY", self.key, _GROUP),

@@ -51,7 +51,7 @@ class Stream:
     ) -> None:
         """`shared` returns the bus's connection, `own` makes one for a reader, and `keeper` renews leases."""
         if not 0 < ttl <= STREAM_TTL_S_MAX:
-            raise ValueError(f"ttl is a number of seconds above 0, and at most {STREAM_TTL_S_MAX}: not {ttl!r}")
+            raise ValueError(f"ttl must be above 0 and at most {STREAM_TTL_S_MAX} seconds, got {ttl!r}")
         self.key = key
         self._link = StreamLink(key, ttl, shared)
         self._keeper = keeper
@@ -139,8 +139,10 @@ class Cursor:
     """The position of one reader, for `read` here and in riverbus/sync.py."""
 
     def __init__(self, stream: Stream, since: Position | None, last: int | None, *, follows_restarts: bool) -> None:
-        if last is not None and (since is not None or last < 0):
-            raise ValueError("give either since, or a last of 0 or more")
+        if last is not None and since is not None:
+            raise ValueError("read must be given either since or last, got both")
+        if last is not None and last < 0:
+            raise ValueError(f"last must be 0 or more, got {last!r}")
         after = ID_MIN if since is None else id_from(since)
         self._start = (b"AFTER", after.to_bytes()) if last is None else (b"LAST", b"%d" % last)
         self._link = stream._link
@@ -176,7 +178,7 @@ class Cursor:
     async def _next_page(self) -> Page:
         page = await self._link.read(*self._start)
         if self._incarnation not in (None, page[b"incarnation"]):
-            raise StreamGone(f"{self._link.name} was replaced by another stream")
+            raise StreamGone(f"{self._link.name} was replaced by another stream: read it again from its beginning")
         self._move(page, page[b"next"])
         self.is_at_end = bool(page[b"closed"])
         return page

@@ -118,7 +118,7 @@ class Subscription(Items[Item]):
     async def __aenter__(self) -> Self:
         """Returns when the node has confirmed every channel. A message published after that will be delivered."""
         if self._is_closed:
-            raise Unreachable("the subscription is closed: subscribe again, since its positions")
+            raise Unreachable("the subscription is closed: subscribe again, with its positions as `since`")
         self._start()
         try:
             await self._established.wait()
@@ -178,11 +178,11 @@ class Subscription(Items[Item]):
         while name in self._leaving:  # messages of the former subscription may still arrive
             await asyncio.wait([self._leaving[name]])
         if name in self._positions:
-            raise ValueError(f"{name_from_bytes(name)!r} is followed already")
+            raise ValueError(f"{name_from_bytes(name)!r} is followed already: add each channel only once")
         if self._failure is not None:
             raise self._failure
         if self._is_closed:
-            raise Unreachable("the subscription is closed")
+            raise Unreachable("the subscription is closed: call bus.subscribe() for a new one")
         self._positions[name] = position
         text = self._names[name] = name_from_bytes(name)
         if isinstance(channel, Channel):
@@ -209,7 +209,7 @@ class Subscription(Items[Item]):
         """Stop following a channel. Buffered messages can still be taken. Raises ValueError if it is not followed."""
         name = name_of(channel)
         if name not in self._positions:
-            raise ValueError(f"{name_from_bytes(name)!r} is not followed")
+            raise ValueError(f"{name_from_bytes(name)!r} is not followed by this subscription, so it can't be removed")
         self._leave(name)
         if name in self._leaving:
             await asyncio.wait([self._leaving[name]])
@@ -254,7 +254,9 @@ class Subscription(Items[Item]):
     def _start(self) -> None:
         loop = asyncio.get_running_loop()
         if self._loop not in (None, loop):
-            raise RuntimeError("the subscription belongs to another event loop: subscribe again, since its positions")
+            raise RuntimeError(
+                "the subscription belongs to another event loop: subscribe again, with its positions as `since`"
+            )
         if self._runner is None and not self._is_closed:
             self._loop = loop
             self._runner = loop.create_task(self._run(), name="riverbus subscription")
@@ -398,7 +400,7 @@ class Subscription(Items[Item]):
     def _on_message(self, items: list[Any]) -> None:
         _, channel, id_text, payload = items
         if not type(channel) is type(id_text) is type(payload) is bytes:  # 0.1 us; `push_text` takes 0.5
-            raise ValueError(f"unexpected push: {items!r}")
+            raise ValueError(f"unexpected push from the server, which must be Riverbus or Redis: {items!r:.200}")
         id_ = id_from_bytes(id_text)
         if channel not in self._positions:
             return  # `remove` was called, and the node does not know yet

@@ -234,7 +234,7 @@ class Channel(Generic[T]):
         not know, or if only one of the two functions is given.
         """
         if (encode is None) != (decode is None) or (encode is not None and kind is not Any):
-            raise TypeError("a channel has a type, or both encode and decode")
+            raise TypeError("a Channel must be given either a type, or both encode and decode")
         self.name = name
         json_encode, json_decode = (encode, decode) if encode is not None else _json(kind)
         self.encode = cast(Callable[[T], Body], json_encode)
@@ -278,7 +278,7 @@ def id_from_bytes(data: bytes) -> MessageId:
         found = int(ms), int(seq or 0)
         if found[0] | found[1] <= SEQ_MAX:
             return tuple.__new__(MessageId, found)  # in half the time of a call of the class
-    raise ValueError(f"not a message id, such as 1766500000000-0: {name_from_bytes(data)!r}")
+    raise ValueError(f"a message id must look like 1766500000000-0, got {name_from_bytes(data)!r:.100}")
 
 
 def id_from(value: MessageId | str | bytes) -> MessageId:
@@ -286,7 +286,7 @@ def id_from(value: MessageId | str | bytes) -> MessageId:
     if isinstance(value, MessageId):
         return value
     if not isinstance(value, str | bytes):
-        raise TypeError(f"a position is a MessageId, str or bytes, not {type(value).__name__}")
+        raise TypeError(f"a position must be a MessageId, str or bytes, got {type(value).__name__}")
     return id_from_bytes(value.encode() if isinstance(value, str) else value)
 
 
@@ -295,7 +295,7 @@ def name_to_bytes(name: Name) -> bytes:
     if isinstance(name, str):
         return name.encode("utf-8", "surrogateescape")
     if not isinstance(name, bytes):
-        raise TypeError(f"a name is str or bytes, not {type(name).__name__}")
+        raise TypeError(f"a name, key or command argument must be str or bytes, got {type(name).__name__}")
     return name
 
 
@@ -335,7 +335,7 @@ def bodies_of(channel: Name | Channel[Any], payloads: Iterable[Any]) -> list[byt
 def key_to_bytes(key: Name) -> bytes:
     """Raises TypeError, TooLarge, and ValueError for an empty key."""
     if not key:
-        raise ValueError("a key has at least one byte")
+        raise ValueError(f"key must be None or have at least one byte, got {key!r}")
     return limited("key", name_to_bytes(key), IDEMPOTENCY_KEY_BYTES_MAX)
 
 

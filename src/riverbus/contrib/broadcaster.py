@@ -171,7 +171,9 @@ class Broadcast(broadcaster.Broadcast):
         backend = self._given_backend
         if not isinstance(backend, RiverbusBackend):
             if since is not None or on_gap is not None:
-                raise ValueError("only the Riverbus backend has history")
+                raise ValueError(
+                    "only the Riverbus backend has history: use a riverbus:// URL, or omit since and on_gap"
+                )
             async with super().subscribe(channel) as plain:
                 yield cast(Subscriber, plain)
             return

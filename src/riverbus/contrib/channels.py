@@ -64,7 +64,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc] # channels has no ty
 
         Raises ChannelFull if the receiver's backlog is full. For a receiver in another process this is not known.
         """
-        assert isinstance(message, Mapping), "message is not a dict"
+        assert isinstance(message, Mapping), f"message must be a dict, got {type(message).__name__}"
         self.require_valid_channel_name(channel)
         await (await self._here()).send(channel, message)
 
@@ -97,7 +97,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc] # channels has no ty
 
     async def group_send(self, group: str, message: Mapping[str, Any]) -> None:
         """Returns when a majority of the nodes has the message on disk. Raises NotAccepted or OutcomeUnknown."""
-        assert isinstance(message, Mapping), "message is not a dict"
+        assert isinstance(message, Mapping), f"message must be a dict, got {type(message).__name__}"
         self.require_valid_group_name(group)
         await (await self._here()).group_send(group, message)
 

@@ -85,7 +85,9 @@ class Process:
         subscription = await self._subscribed()
         owner = _owner(channel)
         if owner not in (None, self.id):
-            raise ValueError(f"{channel!r} belongs to another process (or another event loop)")
+            raise ValueError(
+                f"{channel!r} belongs to another process or event loop: receive where new_channel() made it"
+            )
         with self._received(channel):
             if owner is None:
                 body = await self._named.claim(subscription, channel, self._raise_if_deaf)
@@ -231,7 +233,7 @@ class Process:
             raise RuntimeError("this layer receives on another event loop: give it a URL in place of a bus")
         if self._pumping.done():
             failure = None if self._pumping.cancelled() else self._pumping.exception()
-            raise failure or Unreachable("the layer is closed")
+            raise failure or Unreachable("the layer is closed: make a new ChannelLayer")
 
     def _wake_all(self, _: object) -> None:
         self._named.wake_all()

@@ -96,7 +96,7 @@ class _BaseApp:
             text += f":{answer['channel_data']}"
         if channel.startswith(ENCRYPTED):
             if self._encryption_key is None:
-                raise ValueError(f"{channel} needs an encryption_key")
+                raise ValueError(f"the app must be given an encryption_key to authorize {channel[:200]!r}")
             answer["shared_secret"] = b64encode(sha256(channel.encode() + self._encryption_key).digest()).decode()
         return {"auth": self._sign(text), **answer}
 
@@ -332,7 +332,7 @@ def _send(method: str, url: str, target: str, tls: SSLContext | None) -> tuple[i
     """Send a request, and return the response's status and body. It blocks. Raises OutcomeUnknown."""
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ValueError("the URL of the browsers' port begins with http:// or https://, and a host")
+        raise ValueError("url must begin with http:// or https:// and a host, as in http://127.0.0.1:6001")
     if parts.scheme == "https":
         connection: HTTPConnection = HTTPSConnection(parts.netloc, timeout=_ANSWER_S, context=tls)
     else:

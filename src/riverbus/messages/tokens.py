@@ -106,7 +106,7 @@ def issue(secret: str, rights: Rights, user: str | int | None, info: object, now
     It needs no JWT library, so that the Python client adds none to an application.
     """
     if not 1 <= ttl_s <= limits.TOKEN_TTL_S_MAX:
-        raise ValueError(f"a token lasts from 1 s to {limits.TOKEN_TTL_S_MAX // 3600} hours")
+        raise ValueError(f"a token's ttl must be from 1 s to {limits.TOKEN_TTL_S_MAX // 3600} hours, got {ttl_s!r} s")
     about = _NULL if info is None else msgspec.Raw(msgspec.json.encode(info))
     claims = Claims(int(now_s), int(now_s) + int(ttl_s), sub=user, info=about, rights=rights)
     if fault := claims.fault():
@@ -114,7 +114,9 @@ def issue(secret: str, rights: Rights, user: str | int | None, info: object, now
     signed = b"%b.%b" % (_base64(_HEADER), _base64(msgspec.json.encode(claims)))
     token = b"%b.%b" % (signed, signature_of(secret, signed))
     if len(token) > limits.TOKEN_BYTES_MAX:
-        raise ValueError(f"a token may have {limits.TOKEN_BYTES_MAX} bytes")
+        raise ValueError(
+            f"a token must have at most {limits.TOKEN_BYTES_MAX} bytes, got {len(token)}: shorten its rights or info"
+        )
     return token.decode()
 
 

@@ -232,7 +232,7 @@ def test_the_clients_url_takes_certificates_as_redis_pys_does(authority: Authori
     assert trusting is not None
     assert not trusting.check_hostname
     for wrong, text in (
-        ("redis://h?ssl_ca_certs=x", "starts with rediss://"),
+        ("redis://h?ssl_ca_certs=x", "must start with rediss://"),
         (f"rediss://h?ssl_keyfile={key}", "needs ssl_certfile"),
         ("rediss://h?ssl_ca_certs=/none.pem", "No such file"),
         (f"rediss://h?ssl_certfile={cert}&ssl_keyfile={authority.folder / 'ca.key'}", "ca.key"),

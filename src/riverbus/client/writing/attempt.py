@@ -46,17 +46,19 @@ class WriterOptions:
     def __post_init__(self) -> None:
         least_s, most_s = LEASE_MS_MIN // 1000, LEASE_MS_MAX // 1000
         if self.again not in (None, "restart", "continue"):
-            raise ValueError(f'again is None, "restart" or "continue", not {self.again!r}')
+            raise ValueError(f'again must be None, "restart" or "continue", got {self.again!r}')
         if not least_s <= self.lease <= most_s:
-            raise ValueError(f"lease is {least_s} to {most_s} seconds, not {self.lease!r}")
+            raise ValueError(f"lease must be {least_s} to {most_s} seconds, got {self.lease!r}")
         if not 0 <= self.retry_within <= most_s:
-            raise ValueError(f"retry_within is 0 to {most_s} seconds, not {self.retry_within!r}")
+            raise ValueError(f"retry_within must be 0 to {most_s} seconds, got {self.retry_within!r}")
         if self.name is not None and self.name != _printable(self.name):
-            raise ValueError(f"name has at most {STREAM_HEADER_BYTES_MAX} printable ASCII characters")
+            raise ValueError(
+                f"name must have at most {STREAM_HEADER_BYTES_MAX} printable ASCII characters, got {self.name!r:.100}"
+            )
         if self.from_step is not None:
             step_name(self.from_step)
             if self.again != "continue":
-                raise ValueError(f'with from_step, again must be "continue", not {self.again!r}')
+                raise ValueError(f'with from_step, again must be "continue", got {self.again!r}')
 
     def words(self) -> list[bytes]:
         """Returns the options for BUS.TAKE."""
@@ -73,7 +75,7 @@ def step_name(name: object) -> bytes:
         return name.encode()
     raise ValueError(
         f"a step's name must be a string of 1 to {STREAM_HEADER_BYTES_MAX} printable ASCII characters, "
-        f"with no space at its ends, not {name!r}"
+        f"with no space at its ends, got {name!r:.100}"
     )
 
 
@@ -167,7 +169,9 @@ class LeasedAttempt(WritingAttempt):
             if page[b"attempt"] != self.number:
                 raise self._loss("superseded")
             if not page[b"entries"]:
-                raise StreamGone(f"{self.link.name} has lost messages that this attempt would continue")
+                raise StreamGone(
+                    f'{self.link.name} has lost messages that this attempt would continue: use again="restart"'
+                )
             payloads += [payload_of(fields) for _, fields in page[b"entries"]]
             after = page[b"next"]
         return payloads

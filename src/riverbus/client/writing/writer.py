@@ -147,7 +147,9 @@ class StreamWriter:
 
     async def _pipe(self, model: Model, convert: Callable[[Any], Any] | None) -> None:
         if isinstance(model, str | bytes | Mapping):
-            raise TypeError("pipe takes an iterable of messages: use append for one")
+            raise TypeError(
+                f"pipe must be given an iterable of messages, got {type(model).__name__}: use append for one"
+            )
         try:
             if self._is_open and not self._is_over.is_set():
                 await self._feed_until_over(model, convert)
@@ -169,7 +171,7 @@ class StreamWriter:
 
     def _usable_sender(self) -> BatchSender:
         if self._sender is None or not self._is_open:
-            raise RuntimeError("a writer is used inside its `with` block, which creates and closes the stream")
+            raise RuntimeError("a writer must be used inside its `with` block, which creates and closes the stream")
         if self._sender.error is not None:
             raise self._sender.error.with_traceback(None)
         return self._sender

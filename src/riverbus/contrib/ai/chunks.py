@@ -37,7 +37,7 @@ def checked_chunk(message_id: str, item: Any) -> Any:
         case {"type": "error" | "abort" as kind}:
             raise ModelFailed(chunk.get("errorText") or chunk.get("reason") or kind)
         case {"type": "finish", "finishReason": "error"}:
-            raise ModelFailed("the model has finished with an error")
+            raise ModelFailed("the model has finished with an error, and gave no reason: see its provider's log")
         case {"type": "start"}:
             return {**chunk, "messageId": message_id}
         case {"type": str()}:
