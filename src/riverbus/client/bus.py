@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any, Literal, NamedTuple, TypeAlias, TypeVar, cast, overload
 
 from riverbus.client.address import parse_url
-from riverbus.client.commander import Commander, Retry
+from riverbus.client.commander import CLOSED, Commander, Retry
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import Dialer, SocketDialer
 from riverbus.client.group import Group
@@ -27,7 +27,6 @@ from riverbus.client.publisher import Publisher
 from riverbus.client.streams import PREFIX, TTL_S, Stream
 from riverbus.client.subscription import Subscription
 from riverbus.client.values import (
-    Body,
     Channel,
     Decode,
     Gap,
@@ -35,6 +34,7 @@ from riverbus.client.values import (
     Name,
     OnGap,
     Unreachable,
+    bodies_of,
     body_of,
     decoded,
     id_from,
@@ -123,7 +123,7 @@ class Bus:
         state = self._loop_states.get(loop)
         if state is None:
             if self._is_closed:
-                raise Unreachable("the bus is closed")
+                raise Unreachable(CLOSED)
             for other in list(self._loop_states):  # other threads may change the dictionary meanwhile
                 if other.is_closed():
                     self._loop_states.pop(other, None)
@@ -144,13 +144,15 @@ class Bus:
     async def publish(self, channel: Channel[T], payload: T, key: Name | None = None) -> MessageId: ...
 
     @overload
-    async def publish(self, channel: Name, payload: Body, key: Name | None = None) -> MessageId: ...
+    async def publish(self, channel: Name, payload: object, key: Name | None = None) -> MessageId: ...
 
     async def publish(self, channel: Name | Channel[Any], payload: Any, key: Name | None = None) -> MessageId:
         """Publish a message, and return its id once a majority of the nodes has it on disk.
 
+        Text and bytes are sent as they are. Any other payload is sent as JSON, as by `StreamWriter.append`.
+
         The client tries again until the deadline, over lost connections and failovers. The message is still published
-        only once, because each has a number (publisher.py) or the program's own `key`. A key works after a restart of
+        only once, because each has a number or the program's own `key`. A key works after a restart of
         the program too.
 
         Raises NotAccepted if the message is not in the channel and never will be, and OutcomeUnknown if nobody knows at
@@ -171,7 +173,7 @@ class Bus:
     async def publish_many(self, channel: Channel[T], payloads: Iterable[T]) -> list[MessageId]: ...
 
     @overload
-    async def publish_many(self, channel: Name, payloads: Iterable[Body]) -> list[MessageId]: ...
+    async def publish_many(self, channel: Name, payloads: Iterable[object]) -> list[MessageId]: ...
 
     async def publish_many(self, channel: Name | Channel[Any], payloads: Iterable[Any]) -> list[MessageId]:
         """Publish messages to one channel, many at a time, and return their ids in the order of the payloads.
@@ -179,9 +181,7 @@ class Bus:
         It is quicker than as many calls of `publish`, and keeps the same promises for each message. Raises the errors
         of `publish` if no message is in the channel, and PartlyPublished, an OutcomeUnknown, if some may be.
         """
-        if isinstance(payloads, str | bytes | bytearray | memoryview):
-            raise TypeError("publish_many takes a list of payloads: use publish for one")
-        name, bodies = name_of(channel), [body_of(channel, each) for each in payloads]
+        name, bodies = name_of(channel), bodies_of(channel, payloads)
         if not bodies:
             return []
         work = self._loop_state.publisher.publish_many(name, bodies)
@@ -253,16 +253,16 @@ class Bus:
         after any outage.
         """
         if bool(channels) == (pattern is not None):
-            raise ValueError("subscribe to channels, or to a pattern")
+            raise ValueError(f"subscribe must be given channels or a pattern, got {'both' if channels else 'neither'}")
         if pattern is not None and since is not None:
-            raise ValueError("a pattern has no positions: it is live only")
+            raise ValueError("since must be None with a pattern, which is live only: to resume, name the channels")
         positions = _positions([name_of(channel) for channel in channels], since)
         patterns = () if pattern is None else (pattern_to_bytes(pattern),)
         decoders = {name_from_bytes(name_of(each)): each.decode for each in channels if isinstance(each, Channel)}
         return self._open(positions, patterns, on_gap, decoders)
 
     def hub(self) -> Hub:
-        """One connection for many subscribers of this event loop, such as the browsers of a chat. See hub.py."""
+        """One connection for many subscribers of this event loop, such as the browsers of a chat."""
         return Hub(self, lambda: self._open({}, (), "yield", {}))
 
     def _open(
@@ -279,7 +279,7 @@ class Bus:
     def _opened(self, one: Opened) -> Opened:
         """It is closed with the bus. Raises Unreachable if that is closed already."""
         if self._is_closed:
-            raise Unreachable("the bus is closed")
+            raise Unreachable(CLOSED)
         if len(self._subscriptions) > 2 * self._living:  # so each one costs the same, however many there are
             for each in list(self._subscriptions):
                 if each.is_closed:
@@ -301,7 +301,7 @@ class Bus:
     def group(
         self, channel: Any, name: Name, *, since: Start = "0-0", lost_after: float = LOST_S, prefetch: int = 1
     ) -> Group[Any]:
-        """Share the work of a channel: each message goes to one consumer, until one has acknowledged it. See group.py.
+        """Share the work of a channel: each message goes to one consumer, until one has acknowledged it.
 
         What a consumer leaves undone goes to another: at once if it has left, after `lost_after` seconds if it is dead.
         `prefetch` is how many messages a consumer fetches at once; more than one is for work that is quick.
@@ -334,7 +334,7 @@ class Bus:
         """
         parts = [b"%d" % part if isinstance(part, int) else name_to_bytes(part) for part in command]
         if not parts:
-            raise ValueError("a command has a name")
+            raise ValueError("execute must be given a command, as in execute('PING'), got no arguments")
         if parts[0].upper() in _NEVER_ANSWERED:
             raise ValueError(f"{name_from_bytes(parts[0])} has no reply of its own: use subscribe()")
         return await self._commander.run(encode_command(*parts), Retry.READ if is_read else Retry.IF_SAFE)
@@ -392,7 +392,7 @@ def connect(
 ) -> Bus:
     """A bus over sockets: `async with riverbus.connect("redis://host:6380,host2:6380") as bus`.
 
-    address.py describes the URL and its options. `deadline` says for how many seconds a call is tried again. Nothing is
+    The URL lists one or more nodes. `deadline` says for how many seconds a call is tried again. Nothing is
     connected before `async with` or the first call. CLIENT LIST shows `client_name`, or else the program's name.
 
     Before the first connection, a wrong port, host or certificate raises Unreachable within 2 seconds. If the nodes may
@@ -401,7 +401,7 @@ def connect(
     address = parse_url(url, tls, client_name)
     deadline = address.deadline if deadline is None else deadline
     if not deadline > 0:
-        raise ValueError(f"deadline must be a number of seconds above 0, not {deadline!r}")
+        raise ValueError(f"deadline must be a number of seconds above 0, got {deadline!r}")
     silence_s = min(address.reply_timeout, max(REPLY_S_MIN, deadline / 2))  # leave time to try another node
     return Bus(SocketDialer(replace(address, reply_timeout=silence_s), waits=wait), deadline, observer)
 

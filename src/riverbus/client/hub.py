@@ -263,10 +263,14 @@ class Reader(Items[Item]):
     def __repr__(self) -> str:
         return f"<Reader of {self._name}: {'closed' if self._is_closed else f'after {self._position}'}>"
 
+    @property
+    def is_closed(self) -> bool:
+        return self._is_closed
+
     async def __aenter__(self) -> Self:
         """Returns when a node has confirmed the channel. A message published after that will be delivered."""
         if self._is_closed:
-            raise Unreachable("the reader is closed: subscribe again, since its last message")
+            raise Unreachable("the reader is closed: subscribe again, with the last message's id as `since`")
         await self._joined()
         return self
 

@@ -21,6 +21,7 @@ import msgspec
 from channels.exceptions import ChannelFull
 
 from riverbus import Bus, Gap, Message, MessageId, Subscription, Unreachable
+from riverbus.client.stream_json import to_builtin
 from riverbus.contrib.channels_queue import ConsumerQueue, LayerGap, Loss, NamedChannels, Settings, now_ms
 from riverbus.messages import ID_MIN
 
@@ -68,7 +69,7 @@ class Process:
         return channel
 
     async def send(self, channel: str, message: Mapping[str, Any]) -> None:
-        body = msgspec.msgpack.encode(message)
+        body = msgspec.msgpack.encode(message, enc_hook=to_builtin)
         owner = _owner(channel)
         if owner == self.id:
             queue = self._queue(channel)
@@ -84,7 +85,9 @@ class Process:
         subscription = await self._subscribed()
         owner = _owner(channel)
         if owner not in (None, self.id):
-            raise ValueError(f"{channel!r} belongs to another process (or another event loop)")
+            raise ValueError(
+                f"{channel!r} belongs to another process or event loop: receive where new_channel() made it"
+            )
         with self._received(channel):
             if owner is None:
                 body = await self._named.claim(subscription, channel, self._raise_if_deaf)
@@ -188,7 +191,7 @@ class Process:
                         await self._subscription.remove(name)
 
     async def group_send(self, group: str, message: Mapping[str, Any]) -> None:
-        await self._bus.publish(self._group_name(group), msgspec.msgpack.encode(message))
+        await self._bus.publish(self._group_name(group), msgspec.msgpack.encode(message, enc_hook=to_builtin))
 
     @contextmanager
     def _group(self, name: str) -> Iterator[Group]:
@@ -230,7 +233,7 @@ class Process:
             raise RuntimeError("this layer receives on another event loop: give it a URL in place of a bus")
         if self._pumping.done():
             failure = None if self._pumping.cancelled() else self._pumping.exception()
-            raise failure or Unreachable("the layer is closed")
+            raise failure or Unreachable("the layer is closed: make a new ChannelLayer")
 
     def _wake_all(self, _: object) -> None:
         self._named.wake_all()

@@ -20,6 +20,7 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.ports.interfaces import Links, SnapshotFile, Snapshots
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
+from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.driver import Driver
@@ -109,6 +110,7 @@ class EmbeddedNode(Driver):
         assert data is None or membership is None, "an embedded node with peers must be in memory, got a data directory"
         super().__init__(config, data)
         self._membership = membership
+        self._abort_web: Callable[[], None] | None = None
         self._end_reason = "the embedded bus was closed"
         self._starting: asyncio.Future[None] | None = None
 
@@ -154,6 +156,11 @@ class EmbeddedNode(Driver):
                 self._starting.set_result(None)
                 self._starting = None
 
+    def abort(self) -> None:
+        super().abort()
+        if self._abort_web is not None:
+            self._abort_web()
+
     def fail(self, error: BaseException) -> None:
         super().fail(error)
         self._end_reason = f"the embedded bus failed: {type(error).__name__}: {error}"
@@ -177,6 +184,21 @@ class EmbeddedNode(Driver):
         """Also accept clients on a port of loopback, and return the port. If it was 0, the system chooses one."""
         assert self.clients is not None
         return (await self.clients.listen(Address("127.0.0.1", port))).port
+
+    async def listen_http(self, port: int) -> int:
+        """Serve the apps on a port of loopback, and return the port. Call it at most once."""
+        from riverbus.runtime.embedded.web import EmbeddedWebServer  # most embedded nodes need not load it
+
+        assert self.engine is not None
+        http = self.config.http
+        server = EmbeddedWebServer(
+            self.engine, self.turn, self._sessions_max(), http.proxies, compresses=http.compression
+        )
+        self._abort_web = server.abort
+        self._opened.push_async_callback(server.close)
+        self.engine.pusher.added.keeps_built_in = http.keep_built_in_app
+        server.configure(apps_of(self.config.app))
+        return (await server.start(Address("127.0.0.1", port), None, is_shared=False)).port
 
     # --- what a test asks ---------------------------------------------------------------------------------------------
 
