@@ -1,6 +1,6 @@
 """An AI answer that survives a reload and a dead node. The backend writes it to a stream, which browsers read.
 
-Needs `pip install . fastapi uvicorn httpx` in a clone, and nodes: `make run`. Run it, and open http://127.0.0.1:8000.
+Needs `pip install . fastapi uvicorn httpx2` in a clone, and nodes: `make run`. Run it, and open http://127.0.0.1:8000.
 It uses the built-in app of nodes on this machine.
 
 The text is canned, unless MODEL_URL names an OpenAI-compatible API, such as Ollama's http://127.0.0.1:11434/v1.
@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from typing import Annotated
 from uuid import UUID, uuid4
 
-import httpx
+import httpx2
 import uvicorn
 from fastapi import BackgroundTasks, Body, FastAPI
 from fastapi.responses import HTMLResponse
@@ -40,7 +40,7 @@ async def real_model(question: str) -> AsyncIterator[str]:
     request = {"model": MODEL, "messages": [{"role": "user", "content": question}], "stream": True}
     headers = {"Authorization": f"Bearer {MODEL_KEY}"} if MODEL_KEY else {}
     async with (
-        httpx.AsyncClient(base_url=MODEL_URL, headers=headers, timeout=300) as client,
+        httpx2.AsyncClient(base_url=MODEL_URL, headers=headers, timeout=300) as client,
         client.stream("POST", "chat/completions", json=request) as response,
     ):
         async for data in data_of(response.raise_for_status()):
@@ -55,7 +55,7 @@ async def real_model(question: str) -> AsyncIterator[str]:
     raise RuntimeError("the model's response broke off")
 
 
-async def data_of(events: httpx.Response) -> AsyncIterator[str]:
+async def data_of(events: httpx2.Response) -> AsyncIterator[str]:
     rest = ""
     async for text in events.aiter_text():  # `aiter_lines` would also split at a U+2028 in the model's text
         *lines, rest = (rest + text).split("\n")

@@ -1,6 +1,6 @@
 """FastAPI and pusher-js: who may subscribe to a private channel, an event for all who did, and a ban.
 
-Needs `pip install fastapi python-multipart httpx`, and a node: `riverbus serve`. It uses the built-in app of nodes on
+Needs `pip install fastapi python-multipart httpx2`, and a node: `riverbus serve`. It uses the built-in app of nodes on
 this machine. In production it runs under uvicorn, and pusher-js knows its address as `channelAuthorization`.
 """
 

@@ -5,6 +5,7 @@ import threading
 from urllib.request import urlopen
 
 import httpx
+import httpx2
 import pytest
 
 import riverbus
@@ -29,8 +30,8 @@ def stop_while_silent(model):
         assert answer.is_stopped
 
 
-def by_httpx(url):
-    with httpx.stream("POST", url, json={}, timeout=None) as response:
+def by_httpx(url, library=httpx):
+    with library.stream("POST", url, json={}, timeout=None) as response:
         yield from response.iter_text()
 
 
@@ -39,7 +40,7 @@ def by_urllib(url):
         yield from map(bytes.decode, response)
 
 
-@pytest.mark.parametrize("model", [by_httpx, by_urllib])
+@pytest.mark.parametrize("model", [by_httpx, lambda url: by_httpx(url, httpx2), by_urllib])
 def test_the_sync_pipe_disconnects_from_a_silent_model(model):
     with serving([text("Hel"), SILENCE]) as provider:
         stop_while_silent(model(provider.url))

@@ -6,7 +6,7 @@ import runpy
 from contextlib import aclosing
 
 import agents
-import httpx
+import httpx2
 import openai
 import pydantic
 import pydantic_ai
@@ -68,7 +68,7 @@ def example(bus, monkeypatch):
 
 
 def client_of(api):
-    return httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://127.0.0.1")
+    return httpx2.AsyncClient(transport=httpx2.ASGITransport(api), base_url="http://127.0.0.1")
 
 
 async def piped(bus, model):

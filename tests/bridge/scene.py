@@ -18,8 +18,9 @@ import redis.asyncio as redis
 
 from riverbus.bridge.mirror import Mirror, Plan
 from riverbus.client.address import parse_url
-from tests.kit.cluster import Cluster, until
+from tests.kit.cluster import Cluster
 from tests.kit.deadlines import deadline, within
+from tests.kit.waiting import until
 
 DEADLINE_S = 20.0
 

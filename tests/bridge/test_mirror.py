@@ -17,10 +17,10 @@ from riverbus.client.address import Address, parse_url
 from riverbus.limits import MESSAGE_BYTES_MAX
 from riverbus.messages import BusError
 from tests.bridge.scene import Heard, Scene
-from tests.kit.cluster import until
 from tests.kit.plugin import variation
 from tests.kit.ports import free_ports
 from tests.kit.redis_server import redis_server
+from tests.kit.waiting import until
 from tests.runtime.certificates import Authority
 
 pytestmark = pytest.mark.needs("redis-server")

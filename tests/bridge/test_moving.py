@@ -17,12 +17,11 @@ import pytest
 import redis.asyncio as redis
 
 from tests.bridge.scene import DEADLINE_S, Listener, Scene
-from tests.kit.cluster import until
 from tests.kit.deadlines import within
 from tests.kit.launcher import launch
 from tests.kit.plugin import variation
 from tests.kit.processes import PROGRAM, environment
-from tests.kit.waiting import pace
+from tests.kit.waiting import pace, until
 
 pytestmark = pytest.mark.needs("redis-server")
 

@@ -11,7 +11,7 @@ from riverbus.bridge.sides import RiverbusSide
 from riverbus.bridge.verdict import Direction
 from riverbus.limits import PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import ID_MIN, MessageId
-from tests.kit.cluster import until
+from tests.kit.waiting import until
 
 
 @pytest.mark.parametrize(("size", "count"), [(1, 3000), (100, 3000), (PUBLISH_RUN_BYTES_MAX + 1, 3)])

@@ -12,9 +12,9 @@ from riverbus import limits
 from riverbus.bridge import mirror
 from riverbus.bridge.streams import REDIS, RIVERBUS, TRIMMED, Stream, Streams
 from tests.bridge.scene import DEADLINE_S, Scene
-from tests.kit.cluster import until
 from tests.kit.deadlines import deadline
 from tests.kit.plugin import variation
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.needs("redis-server")
 

@@ -10,9 +10,10 @@ from riverbus.bridge.redis_clients import KeyUse, Survey, cluster_nodes
 from riverbus.bridge.verdict import Results
 from riverbus.cli.bridge import _remarks
 from riverbus.client.address import parse_url
-from tests.kit.cluster import running, until
+from tests.kit.cluster import running
 from tests.kit.ports import free_ports
 from tests.kit.redis_server import redis_server
+from tests.kit.waiting import until
 
 needs_redis = pytest.mark.needs("redis-server")
 

@@ -14,11 +14,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-import httpx
+import httpx2
 from websockets.asyncio.client import ClientConnection, connect
 
-from tests.kit.cluster import until
 from tests.kit.launcher import die_with_parent
+from tests.kit.waiting import until
 
 CHROMIUM = "chromium"
 _OPTIONS = (
@@ -83,7 +83,7 @@ class Chromium:
 
     @asynccontextmanager
     async def tab(self, url: str, width: int = 900, height: int = 500) -> AsyncIterator[Tab]:
-        async with httpx.AsyncClient() as client:
+        async with httpx2.AsyncClient() as client:
             made = (await client.put(f"http://127.0.0.1:{self._port}/json/new?about:blank")).json()
         async with self._opened(made["id"], url, width, height) as tab:
             yield tab
@@ -91,7 +91,7 @@ class Chromium:
     @asynccontextmanager
     async def device(self, url: str, width: int, height: int) -> AsyncIterator[Tab]:
         """Yields a tab in a context of its own, which shares no storage and no connection with others."""
-        async with httpx.AsyncClient() as client:
+        async with httpx2.AsyncClient() as client:
             version = (await client.get(f"http://127.0.0.1:{self._port}/json/version")).json()
         async with connect(version["webSocketDebuggerUrl"]) as connection:
             browser = Tab(connection)

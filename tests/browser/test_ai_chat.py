@@ -16,10 +16,11 @@ from tests.browser.chromium import CHROMIUM, chromium
 from tests.browser.test_retried_jobs import started
 from tests.browser.test_streams import reload
 from tests.js.test_package import CONFIG, SECRET
-from tests.kit.cluster import running, until
+from tests.kit.cluster import running
 from tests.kit.js import CHAT, CHAT_MODULES, NODE_22, ROOT, link_modules
 from tests.kit.ports import free_ports
 from tests.kit.proxies import is_listening
+from tests.kit.waiting import until
 
 pytestmark = [pytest.mark.needs(CHROMIUM, NODE_22, CHAT_MODULES), pytest.mark.timeout(300)]
 

@@ -6,7 +6,7 @@ import json
 import time
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 from redis.asyncio import Redis
 
@@ -115,7 +115,7 @@ async def test_an_answer_is_followed_from_a_wrong_key_to_its_end(tmp_path: Path)
     async with (
         with_edges(tmp_path, config=CONFIG) as (cluster, [edge]),
         Redis(port=cluster.nodes[0].resp_port) as redis,  # the console's node has each write that it has answered
-        httpx.AsyncClient(
+        httpx2.AsyncClient(
             base_url=f"http://127.0.0.1:{edge.http_port}/streams/intranet/", timeout=deadline(30), trust_env=False
         ) as http,
         chromium(tmp_path / "profile") as browser,

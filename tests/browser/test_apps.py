@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from urllib.parse import parse_qsl
 
-import httpx
+import httpx2
 import pytest
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -352,7 +352,7 @@ async def come_without_the_token(browser: Chromium, url: str, app_id: str) -> No
     async with browser.tab(f"{url}#/app?id={app_id}") as tab:
         await tab.until(shows("This is for operators"))
         assert not await tab.run(shows("Shop", "body"))
-    async with httpx.AsyncClient(base_url=f"{url}api/", trust_env=False) as client:
+    async with httpx2.AsyncClient(base_url=f"{url}api/", trust_env=False) as client:
         for path in ("apps", *(f"apps/{app_id}{rest}" for rest in ("", "/log", "/channels", "/connections"))):
             assert (await client.get(path)).status_code in (401, 403)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import httpx
+import httpx2
 import pytest
 
 from riverbus.cli import admin_client
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.needs(CHROMIUM)
 async def test_a_killed_edge_is_reported_a_stopped_one_is_not_and_their_drops_count(tmp_path):
     async with with_edges(tmp_path, nodes=1, edges=2) as (cluster, (stopped, killed)):
         [node] = cluster.nodes
-        async with httpx.AsyncClient(trust_env=False) as backend:
+        async with httpx2.AsyncClient(trust_env=False) as backend:
             unsigned = await backend.get(f"http://127.0.0.1:{stopped.http_port}/apps/1/channels")
             assert unsigned.status_code == 401
         assert await stopped.stop() == 0

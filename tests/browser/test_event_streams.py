@@ -9,7 +9,7 @@ import pytest
 from riverbus.messages.pusher import Failure
 from riverbus.messages.refusals import Cause
 from tests.browser.chromium import CHROMIUM, chromium
-from tests.kit.cluster import until
+from tests.kit.waiting import until
 from tests.runtime.pusher.edges import serving
 
 pytestmark = pytest.mark.needs(CHROMIUM)

@@ -13,15 +13,16 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import httpx
+import httpx2
 import pytest
 
 from tests.browser.chromium import CHROMIUM, chromium
 from tests.docs.guides import block
-from tests.kit.cluster import running, until
+from tests.kit.cluster import running
 from tests.kit.js import PACKAGE
 from tests.kit.launcher import die_with_parent
 from tests.kit.ports import free_ports
+from tests.kit.waiting import until
 from tests.programs.scenario import NODE, QUEUES_PYTHON
 
 pytestmark = [pytest.mark.needs(CHROMIUM, "node", NODE / "node_modules/next"), pytest.mark.timeout(300)]
@@ -112,10 +113,10 @@ async def opened(port, profile):
     url = f"http://127.0.0.1:{port}/"
 
     async def compresses():
-        with suppress(httpx.TransportError):
+        with suppress(httpx2.TransportError):
             return "content-encoding" in (await client.get(url)).headers
 
-    async with httpx.AsyncClient() as client:
+    async with httpx2.AsyncClient() as client:
         await until(compresses, "the site serves", 60)
     async with chromium(profile) as browser, browser.tab(url) as tab:
         await tab.until("'output' in window")

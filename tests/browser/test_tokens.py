@@ -16,9 +16,9 @@ import pytest
 from riverbus.contrib.pusher import App
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
 from tests.browser.test_chat import PUSHER_JS
-from tests.kit.cluster import Node, running, until
+from tests.kit.cluster import Node, running
 from tests.kit.plugin import variation
-from tests.kit.waiting import pace
+from tests.kit.waiting import pace, until
 
 ECHO_JS = PUSHER_JS.parents[3] / "laravel-echo/dist/echo.iife.js"
 pytestmark = pytest.mark.needs(CHROMIUM, PUSHER_JS, ECHO_JS)

@@ -4,15 +4,16 @@ import asyncio
 import json
 import time
 
-import httpx
+import httpx2
 import pytest
 from redis.asyncio import Redis
 
 from riverbus import limits
 from riverbus.conformance.pusher.site import Backend, connected, site_of
-from tests.kit.cluster import operate, running, until
+from tests.kit.cluster import operate, running
 from tests.kit.deadlines import deadline
 from tests.kit.processes import read_line, read_until, started
+from tests.kit.waiting import until
 
 SECRET, TOKEN, READER = "the-secret-of-the-shop-0123456789", "the token of the operator", "the token of a reader"
 CONFIG = f"""
@@ -35,7 +36,7 @@ def site_at(node):
 
 def admin_of(node):
     url, headers = f"http://127.0.0.1:{node.admin_port}/api/apps/shop", {"authorization": f"Bearer {TOKEN}"}
-    return httpx.AsyncClient(base_url=url, headers=headers, timeout=deadline(30), trust_env=False)
+    return httpx2.AsyncClient(base_url=url, headers=headers, timeout=deadline(30), trust_env=False)
 
 
 async def _make_mistakes(node):

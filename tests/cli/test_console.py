@@ -6,7 +6,7 @@ import re
 import signal
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 
 from tests.kit.processes import node, read_line, riverbus, started, stop
@@ -19,8 +19,8 @@ def test_the_console_has_all_rights_for_who_has_its_address_and_nobody_else(tmp_
         found = re.fullmatch(r"(http://127\.0\.0\.1:\d+)/#token=(\w+)", read_line(process).decode())
         assert found is not None
         said = {"channel": "news", "text": "hello"}
-        assert httpx.post(f"http://{admin}/api/publish", json=said).status_code == 403
-        with httpx.Client(base_url=found[1]) as page:
+        assert httpx2.post(f"http://{admin}/api/publish", json=said).status_code == 403
+        with httpx2.Client(base_url=found[1]) as page:
             assert page.get("/").text.startswith("<!doctype html>")
             assert page.get("/api/rights").json()["may_read"] is False
             assert page.get("/api/status").status_code == page.post("/api/publish", json=said).status_code == 401

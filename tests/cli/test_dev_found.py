@@ -9,7 +9,7 @@ import sys
 from contextlib import chdir
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 from typer.testing import CliRunner
 
@@ -98,7 +98,9 @@ def test_the_console_needs_no_address(cluster):
         url, token = processes.read_line(process).decode().split("/#token=")
         assert (
             "chat"
-            in httpx.get(f"{url}/api/channels", headers={"authorization": f"Bearer {token}"}, timeout=deadline(60)).text
+            in httpx2.get(
+                f"{url}/api/channels", headers={"authorization": f"Bearer {token}"}, timeout=deadline(60)
+            ).text
         )
 
 
@@ -141,7 +143,7 @@ def test_names_are_typed_as_the_app_has_them(cluster, typed, on_bus):
     assert id_ in run("explain", *name)
     if "[s]" in on_bus:
         url = f"http://127.0.0.1:{cluster.base_port + 30}/streams/shop/{name[0]}"
-        assert httpx.get(url, headers={"authorization": f"Bearer {SECRET}"}, timeout=deadline(60)).json() == [42]
+        assert httpx2.get(url, headers={"authorization": f"Bearer {SECRET}"}, timeout=deadline(60)).json() == [42]
 
 
 def test_a_prefix_is_no_pattern():

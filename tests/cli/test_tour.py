@@ -3,7 +3,7 @@
 import sys
 from unittest.mock import Mock
 
-import httpx
+import httpx2
 import msgspec
 import pytest
 
@@ -98,7 +98,7 @@ async def whole_answer(client, method, url, **fields):
 
 
 async def ask_every_route(node, edge):
-    async with httpx.AsyncClient(
+    async with httpx2.AsyncClient(
         headers={"authorization": f"Bearer {TOKEN}"}, timeout=deadline(30), trust_env=False
     ) as client:
         for method, path, given, shows in requests():

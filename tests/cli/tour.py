@@ -8,7 +8,7 @@ import signal
 import subprocess
 from contextlib import suppress
 
-import httpx
+import httpx2
 
 from tests.cli.stocked import TOKEN, TYPED
 from tests.kit import launcher, processes
@@ -90,7 +90,7 @@ class Tour:
         self.lines.append("console")
         with started("console", *map(str, self.data)) as process:
             url, token = read_line(process).decode().split("/#token=")
-            answer = httpx.get(
+            answer = httpx2.get(
                 f"{url}/api/channels", headers={"authorization": f"Bearer {token}"}, timeout=deadline(DEADLINE_S)
             )
             assert "disk.jobs" in answer.text

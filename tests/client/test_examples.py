@@ -15,16 +15,17 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import httpx
+import httpx2
 import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 import riverbus
 from tests.docs.environment import Environment
-from tests.kit.cluster import running, until
+from tests.kit.cluster import running
 from tests.kit.deadlines import deadline, within
 from tests.kit.ports import free_ports
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 
@@ -111,7 +112,7 @@ async def test_an_answer_of_a_real_model_is_whole_or_has_failed(tmp_path: Path) 
         await asyncio.start_server(serve_model, "127.0.0.1", model_port),
         running(tmp_path, count=1) as cluster,
         started("answer_fastapi", RIVERBUS_URL=cluster.url, **settings) as process,
-        httpx.AsyncClient(timeout=deadline(20), headers={"connection": "close"}) as client,
+        httpx2.AsyncClient(timeout=deadline(20), headers={"connection": "close"}) as client,
     ):
         await until_it_serves(process)
         for question in MODEL_ENDINGS:
@@ -138,7 +139,7 @@ async def test_a_chat_server_lets_no_browser_wait_for_what_it_cannot_send(tmp_pa
                 await browser.recv()
         with pytest.raises(InvalidStatus, match="400"):
             await connect(f"ws://{server}/rooms/lobby/socket?since=yesterday")
-        async with httpx.AsyncClient(timeout=deadline(20)) as web:
+        async with httpx2.AsyncClient(timeout=deadline(20)) as web:
             headers = {"Last-Event-ID": "yesterday"}
             assert (await web.get(f"http://{server}/rooms/lobby/events", headers=headers)).status_code == 400
             assert (await web.post(f"http://{server}/rooms/{'x' * 17_000}", json="hello")).status_code == 400
@@ -148,7 +149,7 @@ async def test_a_chat_server_lets_no_browser_wait_for_what_it_cannot_send(tmp_pa
 async def test_browsers_of_two_chat_servers_miss_nothing_when_a_node_is_killed(tmp_path: Path) -> None:
     async def say(server: str, text: str) -> None:
         """As a browser does: 503 means that nothing was said."""
-        async with httpx.AsyncClient(timeout=deadline(20)) as browser:
+        async with httpx2.AsyncClient(timeout=deadline(20)) as browser:
             answers = [await browser.post(f"http://{server}/rooms/lobby", json=text)]
             while answers[-1].status_code == 503:
                 answers.append(await browser.post(f"http://{server}/rooms/lobby", json=text))
@@ -158,7 +159,7 @@ async def test_browsers_of_two_chat_servers_miss_nothing_when_a_node_is_killed(t
         found = []
         headers = {"Last-Event-ID": last_event_id}
         async with (
-            httpx.AsyncClient(timeout=deadline(60)) as browser,
+            httpx2.AsyncClient(timeout=deadline(60)) as browser,
             browser.stream("GET", f"http://{server}/rooms/lobby/events", headers=headers) as response,
         ):
             async for line in response.aiter_lines():

@@ -10,8 +10,8 @@ import riverbus
 from riverbus import Channel, sync
 from riverbus.client.retries import NO_OUTCOME, RetryPolicy
 from riverbus.limits import MESSAGE_BYTES_MAX
-from tests.kit.cluster import until
 from tests.kit.deadlines import within
+from tests.kit.waiting import until
 
 DEAD = "orders:billers:dead"
 

@@ -17,8 +17,8 @@ from riverbus import sync
 from riverbus.contrib import ai, pusher
 from riverbus.contrib.channels import ChannelLayer
 from riverbus.contrib.pusher import App, SyncApp
-from tests.kit.cluster import until
 from tests.kit.deadlines import deadline, within
+from tests.kit.waiting import until
 from tools.reference.python_api import INTERNALS, page
 
 APP, SYNC_APP = (kind("key", "secret", prefix="") for kind in (App, SyncApp))

@@ -18,8 +18,9 @@ from riverbus.conformance.redis.server import Wire
 from tests.clients.random_commands import KEYS
 from tests.clients.random_pipelines import RESTRICTED, PipelineGenerator, cold_streams, lines
 from tests.clients.test_differential import Comparison, Pair
-from tests.kit.cluster import Cluster, Node, running, until
+from tests.kit.cluster import Cluster, Node, running
 from tests.kit.redis_server import redis_server
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.needs("redis-server")
 

@@ -17,11 +17,12 @@ import pytest
 import redis.asyncio
 
 from tests.clients.test_applications import HERE, INSTALLED
-from tests.kit.cluster import Cluster, running, until
+from tests.kit.cluster import Cluster, running
 from tests.kit.js import install_scripts
 from tests.kit.launcher import die_with_parent
 from tests.kit.plugin import variation
 from tests.kit.programs import need
+from tests.kit.waiting import until
 
 CHANNELS = ("c", "d.1", "d.2")  # the first by name, the others by pattern
 MESSAGES = 600

@@ -23,11 +23,11 @@ from typing import NamedTuple
 import pytest
 
 from tests.clients.test_applications import HERE, INSTALLED, Application, copy_scripts
-from tests.kit.cluster import Cluster, running, until
+from tests.kit.cluster import Cluster, running
 from tests.kit.haproxy import HAPROXY, haproxy
 from tests.kit.launcher import die_with_parent
 from tests.kit.plugin import variation
-from tests.kit.waiting import keep_up, pace
+from tests.kit.waiting import keep_up, pace, until
 
 KILLS = 6
 PERIOD_S, DOWN_S = 10.0, 4.0

@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 import pytest_asyncio
 
@@ -24,11 +24,12 @@ from riverbus.runtime.config.config import Config
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
 from tests.clients.test_applications import HERE, INSTALLED, copy_scripts, node
 from tests.kit import processes
-from tests.kit.cluster import Node, running, until
+from tests.kit.cluster import Node, running
 from tests.kit.deadlines import deadline
 from tests.kit.js import link_modules
 from tests.kit.launcher import die_with_parent
 from tests.kit.ports import free_ports
+from tests.kit.waiting import until
 
 GUIDE = (HERE.parents[1] / "docs/start/laravel.md").read_text()
 SETTINGS = (HERE.parents[1] / "docs/reference/reverb-and-soketi.md").read_text()
@@ -103,7 +104,7 @@ def write_project(folder: Path, values: dict[str, str], *headings: str) -> None:
 
 
 @asynccontextmanager
-async def laravel(folder: Path, at: Node, *headings: str) -> AsyncIterator[httpx.AsyncClient]:
+async def laravel(folder: Path, at: Node, *headings: str) -> AsyncIterator[httpx2.AsyncClient]:
     """A client of the guide's project. PHP's log is in the output of a test that fails."""
     await asyncio.to_thread(lambda: write_project(folder, add_app(at), *headings))
     address = f"127.0.0.1:{free_ports(1)[0]}"
@@ -124,7 +125,7 @@ async def laravel(folder: Path, at: Node, *headings: str) -> AsyncIterator[httpx
         preexec_fn=die_with_parent,
     )
     try:
-        async with httpx.AsyncClient(base_url=f"http://{address}", timeout=deadline(30)) as client:
+        async with httpx2.AsyncClient(base_url=f"http://{address}", timeout=deadline(30)) as client:
             await until(lambda: _serves(client), "PHP listens")
             yield client
     finally:
@@ -132,15 +133,15 @@ async def laravel(folder: Path, at: Node, *headings: str) -> AsyncIterator[httpx
         await process.wait()
 
 
-async def _serves(client: httpx.AsyncClient) -> bool:
+async def _serves(client: httpx2.AsyncClient) -> bool:
     try:
         return (await client.get("/build/app.js")).is_success
-    except httpx.ConnectError:
+    except httpx2.ConnectError:
         return False
 
 
 @asynccontextmanager
-async def logged_in(browser: Chromium, site: httpx.AsyncClient, user: int) -> AsyncIterator[Tab]:
+async def logged_in(browser: Chromium, site: httpx2.AsyncClient, user: int) -> AsyncIterator[Tab]:
     """Each user has a host name, and so a cookie. `lines` is what the browser's console shows."""
     async with browser.tab("about:blank") as tab:
         await tab.do("Page.enable")

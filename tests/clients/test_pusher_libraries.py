@@ -22,8 +22,9 @@ from websockets.exceptions import ConnectionClosedError
 from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Webhook
 from tests.clients.test_applications import Application, copy_scripts, go, node, php, python, ruby
-from tests.kit.cluster import Cluster, until
+from tests.kit.cluster import Cluster
 from tests.kit.deadlines import deadline, within
+from tests.kit.waiting import until
 from tests.runtime.pusher.edges import serving
 
 TIMEOUT_S = 60

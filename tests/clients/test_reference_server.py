@@ -19,9 +19,10 @@ from riverbus.conformance.pusher.site import site_of
 from tests.clients.conformance_page import SOKETI
 from tests.clients.test_applications import INSTALLED
 from tests.clients.test_conformance import explained, wrong
-from tests.kit.cluster import Cluster, until
+from tests.kit.cluster import Cluster
 from tests.kit.launcher import die_with_parent
 from tests.kit.ports import free_ports
+from tests.kit.waiting import until
 
 MODULES = INSTALLED / "node/node_modules"
 PAGE = Path(__file__).parents[2] / "docs/reference/differences-from-soketi.md"

@@ -16,8 +16,8 @@ from typing import NamedTuple
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from riverbus.runtime.provision.authority import new_key
-from tests.kit.cluster import until
 from tests.kit.ports import free_ports
+from tests.kit.waiting import until
 from tools.manifests import HELM, ROOT
 
 PROGRAMS = ROOT / ".venv-peers/kube-apiserver/bin"

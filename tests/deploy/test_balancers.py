@@ -11,12 +11,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 import redis.asyncio as redis
 from websockets.asyncio.client import connect
 
-from tests.kit.cluster import Cluster, Node, make_cluster, supervised, until
+from tests.kit.cluster import Cluster, Node, make_cluster, supervised
 from tests.kit.deadlines import within
 from tests.kit.edges import home_of, new_edge, take_edges
 from tests.kit.haproxy import HAPROXY, running_haproxy
@@ -26,6 +26,7 @@ from tests.kit.ports import free_ports
 from tests.kit.programs import need
 from tests.kit.proxies import BALANCER, STREAM_MODULE
 from tests.kit.proxy_headers import v2
+from tests.kit.waiting import until
 from tests.runtime.certificates import Authority
 from tests.runtime.clients.serving import Client
 
@@ -139,7 +140,7 @@ async def check_redis_client(port: int, tls: ssl.SSLContext | None, operator: re
 async def check_browser(port: int, tls: ssl.SSLContext | None, node: Node) -> None:
     async with (
         connect(f"{'wss' if tls else 'ws'}://127.0.0.1:{port}/app/key", ssl=tls, local_addr=(CLIENT, 0)) as page,
-        httpx.AsyncClient(headers={"authorization": "Bearer a token of this test"}, verify=False) as admin,
+        httpx2.AsyncClient(headers={"authorization": "Bearer a token of this test"}, verify=False) as admin,
     ):
         assert json.loads(await page.recv())["event"] == "pusher:connection_established"
         address = "{}:{}".format(*page.local_address)

@@ -10,7 +10,7 @@ import asyncio
 import json
 from contextlib import AsyncExitStack, suppress
 
-import httpx
+import httpx2
 import pytest
 import pytest_asyncio
 import redis.asyncio as redis
@@ -33,9 +33,10 @@ from tests.deploy.web_clients import (
     tab_with_clients,
     trigger,
 )
-from tests.kit.cluster import KEEP_EVERYTHING, make_cluster, supervised, until
+from tests.kit.cluster import KEEP_EVERYTHING, make_cluster, supervised
 from tests.kit.deadlines import deadline, within
 from tests.kit.proxies import BALANCER, REDIS_SAMPLE, TCP_SAMPLES, TLS_SAMPLES, running_proxy, upstreams
+from tests.kit.waiting import until
 
 FOR_WEB = TLS_SAMPLES | TCP_SAMPLES
 FOR_REDIS = TCP_SAMPLES | {"haproxy-redis": REDIS_SAMPLE}
@@ -74,7 +75,7 @@ async def proxies(cluster, tmp_path_factory):
 
 @shared
 async def backend():
-    async with httpx.AsyncClient(verify=False, timeout=deadline(PATIENCE_S)) as client:
+    async with httpx2.AsyncClient(verify=False, timeout=deadline(PATIENCE_S)) as client:
         yield client
 
 

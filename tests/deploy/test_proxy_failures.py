@@ -8,14 +8,14 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 
-import httpx
+import httpx2
 import pytest
 
 from riverbus import limits
-from tests.kit.cluster import until
 from tests.kit.deadlines import deadline
 from tests.kit.ports import free_ports
 from tests.kit.proxies import TLS_SAMPLES, http_proxy
+from tests.kit.waiting import until
 
 ORIGIN = "https://app.example"
 ACCEPT = {"accept": "text/event-stream"}
@@ -54,7 +54,9 @@ def stand_ins(ports):
 async def client_behind(name, path, ports):
     async with (
         http_proxy(TLS_SAMPLES[name], path, ports) as proxy,
-        httpx.AsyncClient(base_url=proxy.url, headers={"origin": ORIGIN}, verify=False, timeout=deadline(30)) as client,
+        httpx2.AsyncClient(
+            base_url=proxy.url, headers={"origin": ORIGIN}, verify=False, timeout=deadline(30)
+        ) as client,
     ):
         yield client
 
@@ -106,7 +108,7 @@ async def test_without_nodes_only_event_streams_get_200_and_nodes_are_used_when_
 @pytest.mark.parametrize("name", TLS_SAMPLES)
 async def test_a_post_that_a_node_has_seen_is_not_repeated(name, tmp_path):
     async def post_arrives():
-        with suppress(httpx.TransportError):  # HAProxy passes the hang-up on
+        with suppress(httpx2.TransportError):  # HAProxy passes the hang-up on
             assert (await client.post("/apps/1/events", json={})).status_code in (502, 503)
         return bool(posts)
 

@@ -5,14 +5,15 @@ from __future__ import annotations
 import re
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 
-import httpx
+import httpx2
 import pytest
 
 from riverbus.limits import MIB
-from tests.kit.cluster import make_cluster, supervised, until
+from tests.kit.cluster import make_cluster, supervised
 from tests.kit.deadlines import deadline
 from tests.kit.disks import fill, small_disk
 from tests.kit.proxies import BALANCER, HTTP_SAMPLES, ROOT, TCP_SAMPLES, running_proxy, upstreams
+from tests.kit.waiting import until
 
 CHECK = "/ready?allow=full-disks"
 SAMPLES = HTTP_SAMPLES | TCP_SAMPLES
@@ -31,7 +32,7 @@ async def on_small_disks(path, count, workers):
     with ExitStack() as disks:
         for node in cluster.nodes:
             node.put_data_at(disks.enter_context(small_disk(path / f"disk{node.id}", 64 * MIB)) / "node")
-        async with supervised(cluster), httpx.AsyncClient(headers=headers, timeout=deadline(10)) as client:
+        async with supervised(cluster), httpx2.AsyncClient(headers=headers, timeout=deadline(10)) as client:
             yield cluster.nodes, client
 
 

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.cluster import make_cluster, supervised, until
+from tests.kit.cluster import make_cluster, supervised
 from tests.kit.deadlines import deadline
 from tests.kit.launcher import die_with_parent
 from tests.kit.ports import free_ports
 from tests.kit.proxies import NGINX_FILES, NGINX_LIMITS, TLS_SAMPLES, http_proxy, is_listening, localized, upstreams
+from tests.kit.waiting import until
 from tests.runtime.certificates import strict_client
 from tests.runtime.pusher.test_pace import UPGRADE
 

@@ -8,7 +8,7 @@ import json
 import time
 from contextlib import asynccontextmanager, suppress
 
-import httpx
+import httpx2
 
 from tests.browser.chromium import chromium
 from tests.kit.proxies import ROOT
@@ -45,7 +45,7 @@ async def tab_with_clients(profile, node):
 async def request(backend, method, url, **options):
     """Repeats a request until a node has decided on it."""
     for _ in range(ATTEMPTS):
-        with suppress(httpx.TransportError):
+        with suppress(httpx2.TransportError):
             response = await backend.request(method, url, **options)
             if response.status_code not in (502, 503, 504):
                 return response

@@ -16,8 +16,8 @@ from contextlib import contextmanager
 from tests.deploy.containers import children_of, network
 from tests.docs.environment import Environment
 from tests.docs.guides import ROOT, commands
-from tests.kit.cluster import until
 from tests.kit.js import link_modules
+from tests.kit.waiting import until
 
 CLIENTS = ROOT / ".venv-clients"
 MODULES = CLIENTS / "node/node_modules"

@@ -73,7 +73,6 @@ def check_ban(site, channel, sending_path):
     ("example", "channel", "sending_path"),
     [("pusher_fastapi", "private-orders", "/orders/7/paid"), ("pusher_starlette", "presence-lobby", "/greet")],
 )
-@pytest.mark.filterwarnings("ignore:Using `httpx` with `starlette.testclient`")
 def test_a_ban_ends_a_subscription(example, channel, sending_path):
     module = load(example)
     with module.TestClient(module.app) as site:

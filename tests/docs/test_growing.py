@@ -10,7 +10,7 @@ import os
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import NamedTuple
 
-import httpx
+import httpx2
 import pytest
 import redis.asyncio as redis
 
@@ -19,10 +19,11 @@ from tests.browser.chromium import CHROMIUM
 from tests.deploy import web_clients
 from tests.deploy.web_clients import AS_BACKEND, PATIENCE_S, READERS, SECRET, request, trigger
 from tests.docs.guides import block, inline
-from tests.kit.cluster import Cluster, make_cluster, operate, supervised, until
+from tests.kit.cluster import Cluster, make_cluster, operate, supervised
 from tests.kit.deadlines import deadline
 from tests.kit.edges import home_of, new_edge, take_edges
 from tests.kit.proxies import HTTP_SAMPLES, running_proxy, upstreams
+from tests.kit.waiting import until
 
 pytestmark = [
     pytest.mark.full,
@@ -162,7 +163,7 @@ async def test_an_app_moves_to_a_second_cluster_and_its_readers_miss_nothing(tmp
         await asyncio.gather(add_app(old, MOVES), add_app(old, STAYS))
         edge = await start_edge_behind_learners(stack, first, tmp_path)
         tab = await stack.enter_async_context(web_clients.tab_with_clients(tmp_path / "profile", old))
-        backend = await stack.enter_async_context(httpx.AsyncClient(timeout=deadline(PATIENCE_S)))
+        backend = await stack.enter_async_context(httpx2.AsyncClient(timeout=deadline(PATIENCE_S)))
         front = Front(tmp_path, edge, new, tab, backend)
         async with front.routing(""):
             await front.start_readers(MOVES)

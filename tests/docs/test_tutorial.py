@@ -15,18 +15,18 @@ from collections import deque
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 
 import riverbus
 from tests.browser.chromium import CHROMIUM, chromium
 from tests.docs.environment import Environment
 from tests.docs.tutorial import TUTORIAL, Listing, steps
-from tests.kit.cluster import until
 from tests.kit.deadlines import within
 from tests.kit.launcher import die_with_parent
 from tests.kit.ports import free_ports
 from tests.kit.processes import dev
+from tests.kit.waiting import until
 
 NODE_MODULES = Path(__file__).parents[2] / ".venv-clients/node/node_modules"
 ID = re.compile(r"\d{13}-\d+")
@@ -89,7 +89,7 @@ async def write(tab, text):
 async def serves(http, url):
     try:
         return (await http.get(url)).status_code == 200
-    except httpx.TransportError:
+    except httpx2.TransportError:
         return False
 
 
@@ -115,7 +115,7 @@ async def test_the_tutorial_builds_a_chat_that_survives_a_killed_node(tmp_path):
         ports = {"6001": pusher_port, "8000": port} | {str(6380 + at): cluster.base_port + at for at in range(3)}
         text = re.sub(rf"\b({'|'.join(ports)})\b", lambda found: str(ports[found[0]]), TUTORIAL.read_text())
         reader = Reader(text, chat, stack)
-        http = await stack.enter_async_context(httpx.AsyncClient(trust_env=False))
+        http = await stack.enter_async_context(httpx2.AsyncClient(trust_env=False))
 
         await reader.run("python send.py ann")
         listener = await reader.start("python listen.py")

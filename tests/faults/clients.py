@@ -21,8 +21,8 @@ import riverbus
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.sim.checkers import Event, Result
 from tests.faults.workload import History, Publisher, client_of, impatient_client_of, is_refusal, result_of, value_of
-from tests.kit.cluster import POLL_S, Cluster, Node, until
-from tests.kit.waiting import pace
+from tests.kit.cluster import POLL_S, Cluster, Node
+from tests.kit.waiting import pace, until
 
 PATIENCE_S = 3.0
 CONNECT_S = 2.0

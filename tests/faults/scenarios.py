@@ -33,9 +33,9 @@ from tests.faults.injections import Fault
 from tests.faults.preload import Control, built
 from tests.faults.proxy import CLIENTS, Network
 from tests.faults.workload import History, assert_nothing_lost, reading, subscribing, wait_delivered, watching_hashes
-from tests.kit.cluster import READY_S, Cluster, Node, make_cluster, until
+from tests.kit.cluster import READY_S, Cluster, Node, make_cluster
 from tests.kit.deadlines import deadline
-from tests.kit.waiting import NO_ANSWER, keep_up
+from tests.kit.waiting import NO_ANSWER, keep_up, until
 
 SEED = int(os.environ.get("RIVERBUS_FAULTS_SEED", "1"))
 LONG_S, SHORT_S = 60.0, 7.0

@@ -13,9 +13,10 @@ import riverbus
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.messages import MessageId
 from tests.faults.workload import History, publishing, read_everything
-from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, running, supervised, until
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, running, supervised
 from tests.kit.deadlines import within
 from tests.kit.processes import riverbus as command
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 

@@ -16,11 +16,11 @@ from redis.exceptions import RedisError, ResponseError
 from tests.faults.preload import Control, built
 from tests.faults.scenarios import until_alive
 from tests.faults.workload import History, assert_nothing_lost, client_of, is_refusal, publishing
-from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, operate, supervised, until
+from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, operate, supervised
 from tests.kit.deadlines import deadline
 from tests.kit.disks import fill, small_disk
 from tests.kit.plugin import variation
-from tests.kit.waiting import keep_up, pace
+from tests.kit.waiting import keep_up, pace, until
 
 pytestmark = pytest.mark.full
 

@@ -27,8 +27,8 @@ from tests.faults.proxy import Network
 from tests.faults.scenarios import put_behind_proxies
 from tests.faults.troubled_node import MINUTE_S
 from tests.faults.workload import come_too_late
-from tests.kit.cluster import Cluster, Node, make_cluster, supervised, until
-from tests.kit.waiting import pace
+from tests.kit.cluster import Cluster, Node, make_cluster, supervised
+from tests.kit.waiting import pace, until
 from tests.runtime.certificates import Authority
 
 pytestmark = pytest.mark.full

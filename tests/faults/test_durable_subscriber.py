@@ -21,10 +21,10 @@ import redis
 from redis.exceptions import RedisError
 
 import riverbus
-from tests.kit.cluster import READY_S, Cluster, Node, make_cluster, supervised, until
+from tests.kit.cluster import READY_S, Cluster, Node, make_cluster, supervised
 from tests.kit.plugin import variation
 from tests.kit.ports import free_ports
-from tests.kit.waiting import keep_up, pace
+from tests.kit.waiting import keep_up, pace, until
 
 pytestmark = pytest.mark.full
 

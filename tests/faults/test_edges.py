@@ -16,9 +16,10 @@ import pytest
 import redis.asyncio
 
 from tests.faults.test_presence import CONFIG, backend, joined, next_event
-from tests.kit.cluster import READY_S, until
+from tests.kit.cluster import READY_S
 from tests.kit.deadlines import deadline, within
 from tests.kit.edges import current_home, with_edges
+from tests.kit.waiting import until
 from tests.runtime.feeds.test_edge import page_of
 
 pytestmark = pytest.mark.full

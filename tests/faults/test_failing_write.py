@@ -11,8 +11,9 @@ from redis.asyncio import Redis
 
 from riverbus.core.state.failed_operations import PROCEDURE
 from tests.kit import launcher, processes
-from tests.kit.cluster import make_cluster, operate, supervised, until
+from tests.kit.cluster import make_cluster, operate, supervised
 from tests.kit.deadlines import deadline
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 

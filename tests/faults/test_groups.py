@@ -19,10 +19,10 @@ from riverbus.messages import MessageId
 from riverbus.sim.checkers import Event
 from riverbus.sim.group_checkers import Entries, GroupEvent, GroupOperation, check_groups
 from tests.faults.workload import client_of, impatient_client_of, result_of
-from tests.kit.cluster import POLL_S, Cluster, Node, running, until
+from tests.kit.cluster import POLL_S, Cluster, Node, running
 from tests.kit.deadlines import deadline
 from tests.kit.plugin import variation
-from tests.kit.waiting import keep_up, pace
+from tests.kit.waiting import keep_up, pace, until
 
 pytestmark = pytest.mark.full
 

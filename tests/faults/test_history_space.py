@@ -13,8 +13,9 @@ from redis.exceptions import ResponseError
 
 from riverbus.limits import KIB, MIB
 from tests.faults.workload import client_of
-from tests.kit.cluster import make_cluster, running, supervised, until
+from tests.kit.cluster import make_cluster, running, supervised
 from tests.kit.disks import small_disk
+from tests.kit.waiting import until
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(150)]
 

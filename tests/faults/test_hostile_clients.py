@@ -18,10 +18,10 @@ from redis.exceptions import ResponseError
 from riverbus.client.connection import encode_command
 from tests.faults.fresh import running_fresh
 from tests.faults.workload import client_of
-from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, running, supervised, until
+from tests.kit.cluster import KEEP_EVERYTHING, POLL_S, READY_S, Node, make_cluster, running, supervised
 from tests.kit.deadlines import deadline, within
 from tests.kit.plugin import variation
-from tests.kit.waiting import pace
+from tests.kit.waiting import pace, until
 
 pytestmark = pytest.mark.full
 

@@ -13,15 +13,16 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 
 from riverbus.limits import API_REQUESTS_MAX, MIB
 from riverbus.messages.pusher import App
 from riverbus.runtime.config.apps import BUILT_IN
 from tests.faults.fresh import running_fresh
-from tests.kit.cluster import Node, until
+from tests.kit.cluster import Node
 from tests.kit.deadlines import deadline
+from tests.kit.waiting import until
 from tests.runtime.pusher.serving import Backend
 
 pytestmark = pytest.mark.full
@@ -41,7 +42,7 @@ HALVES = {
 @asynccontextmanager
 async def undisturbed(node: Node) -> AsyncIterator[Backend]:
     """A backend publishes beside the block, and a page gets each event once, in order."""
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{node.http_port}", timeout=deadline(20)) as client:
+    async with httpx2.AsyncClient(base_url=f"http://127.0.0.1:{node.http_port}", timeout=deadline(20)) as client:
         backend, is_over, count = Backend(client, BUILT_IN), asyncio.Event(), 0
 
         async def publish() -> None:

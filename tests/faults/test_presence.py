@@ -14,9 +14,10 @@ import pytest
 from websockets.asyncio.client import ClientConnection, connect
 
 from riverbus.core.pusher.signatures import sign
-from tests.kit.cluster import READY_S, Node, running, until
+from tests.kit.cluster import READY_S, Node, running
 from tests.kit.deadlines import within
 from tests.kit.plugin import variation
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 

@@ -7,8 +7,9 @@ from contextlib import ExitStack
 import pytest
 import redis
 
-from tests.kit.cluster import operate, running, until
+from tests.kit.cluster import operate, running
 from tests.kit.deadlines import deadline
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 

@@ -5,7 +5,8 @@ import asyncio
 import pytest
 from redis.asyncio import Redis
 
-from tests.kit.cluster import operate, running, until
+from tests.kit.cluster import operate, running
+from tests.kit.waiting import until
 
 LEASES = "[node]\nlease_reads = true\n"
 

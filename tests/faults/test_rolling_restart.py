@@ -18,9 +18,9 @@ import pytest
 import redis.asyncio as redis
 
 import riverbus
-from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, supervised, until
+from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, supervised
 from tests.kit.plugin import variation
-from tests.kit.waiting import pace
+from tests.kit.waiting import pace, until
 
 CHANNELS = [f"orders.{number}" for number in range(8)]
 PERIOD_S = 0.01

@@ -7,10 +7,11 @@ import pytest
 from redis.asyncio import Redis
 
 from tests.kit import launcher
-from tests.kit.cluster import make_cluster, supervised, until
+from tests.kit.cluster import make_cluster, supervised
 from tests.kit.deadlines import deadline
 from tests.kit.processes import PROGRAM, environment
 from tests.kit.s3 import SECRET_KEY, s3_server
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 

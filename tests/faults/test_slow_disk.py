@@ -15,7 +15,8 @@ import pytest
 from tests.faults.disks import with_disks
 from tests.faults.test_doctor import until_named
 from tests.faults.workload import client_of
-from tests.kit.cluster import READY_S, Node, until
+from tests.kit.cluster import READY_S, Node
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 

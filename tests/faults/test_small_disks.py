@@ -12,11 +12,12 @@ from riverbus.limits import KIB, MIB, TICK_S
 from tests.faults.scenarios import until_alive
 from tests.faults.test_disk_full import publish_until
 from tests.faults.workload import client_of
-from tests.kit.cluster import Cluster, make_cluster, supervised, until
+from tests.kit.cluster import Cluster, make_cluster, supervised
 from tests.kit.disks import fill, small_disk
 from tests.kit.edges import home_of, new_edge, take_edges
 from tests.kit.plugin import variation
 from tests.kit.processes import riverbus
+from tests.kit.waiting import until
 
 pytestmark = [pytest.mark.needs("mount", "umount"), pytest.mark.timeout(150)]
 

@@ -13,8 +13,8 @@ import pytest
 from tests.faults.proxy import Network, Weather
 from tests.faults.test_backup import acknowledged, assert_torn, contents
 from tests.faults.workload import History, publishing
-from tests.kit.cluster import Cluster, make_cluster, operate, until
-from tests.kit.waiting import keep_up
+from tests.kit.cluster import Cluster, make_cluster, operate
+from tests.kit.waiting import keep_up, until
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(240)]
 

@@ -9,8 +9,9 @@ import pytest
 
 from tests.faults.preload import Control, built
 from tests.faults.workload import client_of
-from tests.kit.cluster import make_cluster, supervised, until
+from tests.kit.cluster import make_cluster, supervised
 from tests.kit.deadlines import within
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 

@@ -24,9 +24,9 @@ import riverbus
 from riverbus.messages import MessageId
 from riverbus.sim.checkers import Event, Result, check
 from tests.faults.hashes import HashAt, check_hashes
-from tests.kit.cluster import POLL_S, Cluster, Node, until
+from tests.kit.cluster import POLL_S, Cluster, Node
 from tests.kit.deadlines import deadline
-from tests.kit.waiting import pace
+from tests.kit.waiting import pace, until
 
 SOCKET_TIMEOUT_S = 3.0
 PAGE_COUNT = 5000

@@ -15,7 +15,7 @@ from riverbus.runtime.disk.restore import restore
 from tests.core.state.shard import plain
 from tests.core.sweeping_node import SweepingNode
 from tests.golden.test_golden import SETS, snapshot_of
-from tests.kit.cluster import until
+from tests.kit.waiting import until
 
 EARLIER = SETS[: [stored.name for stored in SETS].index(f"level-{ON_DISK:02}")]
 FILES = [file for stored in EARLIER for file in (stored / "snapshot.txt", stored / "data.backup") if file.exists()]

@@ -11,7 +11,7 @@ import tomllib
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import httpx
+import httpx2
 import jwt
 import pytest
 import redis.asyncio
@@ -201,7 +201,7 @@ async def test_echo_and_a_reader_in_chromium_behind_a_proxy(project, tmp_path):
         redis.asyncio.Redis(port=(node := cluster.nodes[0]).resp_port, decode_responses=True) as writer,
         http_proxy(HTTP_SAMPLES["nginx"], tmp_path / "proxy", [node.http_port] * 3) as proxy,
         opened(project, tmp_path / "profile", proxy.url) as tab,
-        httpx.AsyncClient(base_url=f"http://127.0.0.1:{node.http_port}") as client,
+        httpx2.AsyncClient(base_url=f"http://127.0.0.1:{node.http_port}") as client,
     ):
         for name in ("resume.js", "resume.d.ts"):
             assert (await client.get(name)).content == (project / "node_modules/riverbus" / name).read_bytes()

@@ -17,10 +17,11 @@ from tests.browser.chromium import CHROMIUM, Tab, chromium
 from tests.docs.guides import block
 from tests.js.relay import counting_relay
 from tests.js.test_package import APP, CONFIG, INSTALLED, run
-from tests.kit.cluster import running, until
+from tests.kit.cluster import running
 from tests.kit.deadlines import within
 from tests.kit.identity_provider import IdentityProvider, identity_provider, needs_provider
 from tests.kit.js import link_modules
+from tests.kit.waiting import until
 
 pytestmark = [needs_provider, pytest.mark.needs(CHROMIUM, INSTALLED / "react"), pytest.mark.timeout(180)]
 

@@ -4,11 +4,11 @@ import asyncio
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from tests.kit.cluster import until
 from tests.kit.launcher import die_with_parent
 from tests.kit.ports import free_ports
 from tests.kit.proxies import REDIS_SAMPLE, is_listening
 from tests.kit.redis_server import answers
+from tests.kit.waiting import until
 
 HAPROXY = Path("/usr/sbin/haproxy")
 

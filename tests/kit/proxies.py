@@ -16,10 +16,10 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tests.kit.cluster import until
 from tests.kit.launcher import die_with_parent
 from tests.kit.ports import free_ports
 from tests.kit.programs import need
+from tests.kit.waiting import until
 from tests.runtime.certificates import Authority
 
 ROOT = Path(__file__).parents[2]

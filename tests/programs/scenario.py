@@ -11,9 +11,9 @@ import signal
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from tests.kit.cluster import until
 from tests.kit.js import install_scripts
 from tests.kit.launcher import die_with_parent
+from tests.kit.waiting import until
 
 HERE = Path(__file__).parent
 CLIENTS = HERE.parents[1] / ".venv-clients"

@@ -2,11 +2,12 @@
 
 from contextlib import asynccontextmanager
 
-import httpx
+import httpx2
 import pytest
 
-from tests.kit.cluster import READY_S, until
+from tests.kit.cluster import READY_S
 from tests.kit.deadlines import deadline, within
+from tests.kit.waiting import until
 from tests.programs.scenario import HERE, started
 
 SITE = "ruby", HERE / "ruby/shop.rb"
@@ -31,7 +32,7 @@ class Shop:
             await until(lambda: site.printed("listening"), "the site listens")
             [http_port] = site.printed("listening")
             url = f"http://127.0.0.1:{http_port}"
-            async with httpx.AsyncClient(base_url=url, timeout=deadline(READY_S), trust_env=False) as self.http:
+            async with httpx2.AsyncClient(base_url=url, timeout=deadline(READY_S), trust_env=False) as self.http:
                 yield
             await stop(site)
 

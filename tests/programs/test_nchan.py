@@ -2,15 +2,16 @@
 
 from contextlib import AsyncExitStack, suppress
 
-import httpx
+import httpx2
 import pytest
 import redis.asyncio
 from websockets.asyncio.client import connect
 
-from tests.kit.cluster import running, until
+from tests.kit.cluster import running
 from tests.kit.deadlines import deadline, within
 from tests.kit.haproxy import HAPROXY
 from tests.kit.proxies import NCHAN_MODULE, REDIS_SAMPLE, Sample, running_proxy, upstreams
+from tests.kit.waiting import until
 
 NCHAN = Sample("nginx", "docs/reference/tested-programs.md")
 PATIENCE_S = 20
@@ -20,7 +21,7 @@ pytestmark = pytest.mark.needs(HAPROXY, NCHAN_MODULE)
 
 async def publish(web, nchan, text):
     async def is_accepted():
-        with suppress(httpx.TransportError):
+        with suppress(httpx2.TransportError):
             return (await web.post(f"{nchan.url}/pub/news", content=text)).is_success
         return False
 
@@ -49,7 +50,7 @@ async def test_two_servers_share_a_channel_across_a_killed_node(tmp_path):
         balancer = await enter(running_proxy(REDIS_SAMPLE, tmp_path / "haproxy", nodes))
         address = {"10.0.0.9:6379": f"127.0.0.1:{balancer.ports[6379]}"}
         one, other = [await enter(running_proxy(NCHAN, tmp_path / name, address)) for name in ("one", "other")]
-        web = await enter(httpx.AsyncClient(timeout=deadline(5), trust_env=False))
+        web = await enter(httpx2.AsyncClient(timeout=deadline(5), trust_env=False))
         url = f"ws://{other.address}/sub/news"
 
         await publish(web, other, "stored")

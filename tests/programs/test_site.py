@@ -11,10 +11,11 @@ from http.client import HTTPConnection
 import pytest
 from redis.asyncio import Redis
 
-from tests.kit.cluster import READY_S, running, until
+from tests.kit.cluster import READY_S, running
 from tests.kit.deadlines import deadline
 from tests.kit.js import install_scripts
 from tests.kit.ports import free_ports
+from tests.kit.waiting import until
 from tests.programs.scenario import CLIENTS, HERE, started
 
 SITE = CLIENTS / "site"

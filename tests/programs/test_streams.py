@@ -8,16 +8,16 @@ import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
 
-import httpx
+import httpx2
 import pytest
 import pytest_asyncio
 
-from tests.kit.cluster import running, until
+from tests.kit.cluster import running
 from tests.kit.deadlines import deadline
 from tests.kit.haproxy import HAPROXY
 from tests.kit.js import PACKAGE
 from tests.kit.proxies import HTTP_SAMPLES, http_proxy
-from tests.kit.waiting import keep_up
+from tests.kit.waiting import keep_up, until
 from tests.programs.scenario import CLIENTS, HERE, PATIENCE_S, node_script, started
 
 NODE, PYTHON = CLIENTS / "node", CLIENTS / "bin/python"
@@ -32,8 +32,8 @@ pytestmark = [
 
 
 async def is_ready(address):
-    async with httpx.AsyncClient() as client:
-        with suppress(httpx.TransportError):
+    async with httpx2.AsyncClient() as client:
+        with suppress(httpx2.TransportError):
             return (await client.get(f"http://{address}/ready")).is_success
     return False
 

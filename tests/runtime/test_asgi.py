@@ -6,7 +6,7 @@ import asyncio
 import gc
 from contextlib import asynccontextmanager, closing
 
-import httpx
+import httpx2
 import pytest
 from starlette.responses import JSONResponse, StreamingResponse
 from structlog.testing import capture_logs
@@ -15,8 +15,8 @@ from riverbus import limits
 from riverbus._native import HttpConnection, Request
 from riverbus.runtime.asgi import asgi_server
 from riverbus.runtime.config.units import Address
-from tests.kit.cluster import until
 from tests.kit.deadlines import within
+from tests.kit.waiting import until
 
 pytestmark = [pytest.mark.uvloop, pytest.mark.usefixtures("no_loop_errors")]
 
@@ -26,7 +26,7 @@ async def serving(app):
     server = asgi_server(app)
     try:
         address = await server.start(Address("127.0.0.1", 0))
-        async with within(30), httpx.AsyncClient(base_url=f"http://{address}", trust_env=False) as client:
+        async with within(30), httpx2.AsyncClient(base_url=f"http://{address}", trust_env=False) as client:
             yield server, address, client
     finally:
         await server.close()
@@ -56,7 +56,7 @@ async def test_a_client_sees_that_a_response_is_cut_short() -> None:
         raise KeyError
 
     async with serving(streaming(parts)) as (_, _, client):
-        with capture_logs() as logged, pytest.raises(httpx.RemoteProtocolError, match="incomplete"):
+        with capture_logs() as logged, pytest.raises(httpx2.RemoteProtocolError, match="incomplete"):
             await client.get("/", headers={"connection": "close"})
     assert [each["event"] for each in logged] == ["an HTTP request failed"]
 

@@ -4,7 +4,8 @@ import pytest
 from redis import ResponseError
 from redis.asyncio import Redis
 
-from tests.kit.cluster import running, until
+from tests.kit.cluster import running
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 

@@ -12,8 +12,8 @@ from riverbus.core.consensus.disk_watch import DiskRoom, DiskWatch
 from riverbus.core.model.budgets import BUDGETS, Fill
 from riverbus.limits import GIB
 from riverbus.runtime.admin.machine import work_shares
-from tests.kit.cluster import until
 from tests.kit.edges import with_edges
+from tests.kit.waiting import until
 
 CONFIG = """
 [limits]

@@ -23,9 +23,9 @@ from riverbus.runtime.config.units import Address
 from riverbus.runtime.config.users import Tls
 from riverbus.runtime.http_server import Connection
 from riverbus.runtime.security.tls import Certificates
-from tests.kit.cluster import until
 from tests.kit.deadlines import within
 from tests.kit.half_close import half_closed
+from tests.kit.waiting import until
 from tests.runtime.certificates import Authority
 from tests.runtime.pusher.edges import serving
 from tests.runtime.pusher.serving import Backend

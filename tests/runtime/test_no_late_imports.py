@@ -7,7 +7,7 @@ import sys
 from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 
-import httpx
+import httpx2
 import pytest
 from redis.asyncio import Redis
 
@@ -87,7 +87,7 @@ async def use_an_app_with_webhooks(made, authority):
     async with (
         await asyncio.start_server(take, "127.0.0.1", 0) as plain,
         await asyncio.start_server(take, "127.0.0.1", 0, ssl=tls) as secure,
-        httpx.AsyncClient(base_url=url, headers={"authorization": f"Bearer {TOKEN}"}, timeout=deadline(60)) as admin,
+        httpx2.AsyncClient(base_url=url, headers={"authorization": f"Bearer {TOKEN}"}, timeout=deadline(60)) as admin,
     ):
         hooks = [
             f"http://ann:hers@localhost:{plain.sockets[0].getsockname()[1]}/plain",

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import riverbus
-from tests.kit.cluster import until
+from tests.kit.waiting import until
 from tests.storage.disk_model import Disk, Tree
 from tests.storage.fuse_disk import read_image
 from tests.storage.log_verdict import Lost, Promise, judge

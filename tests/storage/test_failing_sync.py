@@ -18,8 +18,8 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.kit.cluster import until
 from tests.kit.launcher import die_with_parent
+from tests.kit.waiting import until
 from tests.storage.disk_model import ROOT, Disk, File, Op, Tree
 from tests.storage.fuse_disk import Faults
 from tests.storage.log_verdict import Promise, judge

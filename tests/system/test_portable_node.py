@@ -5,8 +5,9 @@ import sys
 
 import pytest
 
-from tests.kit.cluster import make_cluster, supervised, until
+from tests.kit.cluster import make_cluster, supervised
 from tests.kit.processes import riverbus
+from tests.kit.waiting import until
 
 
 @pytest.mark.full

@@ -19,8 +19,9 @@ from tempfile import TemporaryDirectory, gettempdir
 
 from redis.asyncio import Connection
 
-from tests.kit.cluster import Cluster, Node, make_cluster, supervised, until
+from tests.kit.cluster import Cluster, Node, make_cluster, supervised
 from tests.kit.deadlines import deadline
+from tests.kit.waiting import until
 
 DIRECTORY = Path(__file__).with_name("directories")
 CONFIG = '[history]\nage = "36500d"\n'

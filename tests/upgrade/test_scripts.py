@@ -7,8 +7,9 @@ import pytest
 import redis.asyncio
 
 from riverbus.core.state.backup import BackupReader, states
-from tests.kit.cluster import make_cluster, operate, supervised, until
+from tests.kit.cluster import make_cluster, operate, supervised
 from tests.kit.programs import need
+from tests.kit.waiting import until
 from tests.upgrade.test_rolling_upgrade import BEFORE, THIS, install
 
 SCRIPT = "local ticket = redis.call('INCR', KEYS[1]) redis.call('RPUSH', KEYS[2], ticket) return ticket"

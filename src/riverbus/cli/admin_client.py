@@ -32,7 +32,7 @@ from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_i
 from riverbus.runtime.config.units import Address, parse_addresses, parse_duration
 
 if TYPE_CHECKING:
-    import httpx
+    import httpx2
 
 TIMEOUT_S = 2.0
 _CHANGE_TIMEOUT_S = 10.0  # a node answers a change within five seconds
@@ -278,40 +278,40 @@ def requested(
     method: str = "GET",
     given: Mapping[str, object] | None = None,
     timeout_s: float = TIMEOUT_S,
-) -> Iterator[httpx.Response]:
+) -> Iterator[httpx2.Response]:
     """The response, to read its body within the block. `given` is sent as JSON. Raises OSError, also in the block."""
-    import httpx  # the import takes a tenth of a second, which commands that ask no node should not pay
+    import httpx2  # the import takes a tenth of a second, which commands that ask no node should not pay
 
     if isinstance(endpoint, Path):
-        connect_in(endpoint, timeout_s).close()  # explains a failure, after which httpx would also leak its socket
+        connect_in(endpoint, timeout_s).close()  # explains a failure, after which httpx2 would also leak its socket
     origin = "http://localhost" if isinstance(endpoint, Path) else f"{'https' if tls else 'http'}://{endpoint}"
     headers = {} if token is None else {b"Authorization": b"Bearer " + _header_bytes(token)}
     body = None if given is None else msgspec.json.encode(given)
-    extensions = {"timeout": httpx.Timeout(timeout_s).as_dict()}
+    extensions = {"timeout": httpx2.Timeout(timeout_s).as_dict()}
     with ExitStack() as stack:
         try:
             socket = stack.enter_context(named_in(endpoint)) if isinstance(endpoint, Path) else None
             # A bare transport uses no proxy. Without TLS, verify=False only saves loading the system's certificates.
-            transport = stack.enter_context(httpx.HTTPTransport(verify=tls or False, uds=socket))
-            request = httpx.Request(method, origin + path, headers=headers, content=body, extensions=extensions)
+            transport = stack.enter_context(httpx2.HTTPTransport(verify=tls or False, uds=socket))
+            request = httpx2.Request(method, origin + path, headers=headers, content=body, extensions=extensions)
             response = stack.enter_context(closing(transport.handle_request(request)))
-        except httpx.LocalProtocolError:  # its text would show the token
+        except httpx2.LocalProtocolError:  # its text would show the token
             raise OSError(
                 "the token has characters that an HTTP header cannot hold: "
                 "check it for line breaks and invisible characters"
             ) from None
-        except (httpx.RemoteProtocolError, httpx.ReadError, httpx.WriteError) as error:
+        except (httpx2.RemoteProtocolError, httpx2.ReadError, httpx2.WriteError) as error:
             raise OSError(_why_closed(error, endpoint, tls)) from error
-        except (httpx.TransportError, httpx.InvalidURL) as error:
+        except (httpx2.TransportError, httpx2.InvalidURL) as error:
             raise OSError(_why_unanswered(error, endpoint, tls)) from error
         try:
             yield response
-        except httpx.TransportError as error:
+        except httpx2.TransportError as error:
             raise OSError(f"{endpoint} did not finish its answer: see that node's log, and try again") from error
 
 
 def _why_unanswered(error: BaseException, endpoint: Endpoint, tls: ssl.SSLContext | None) -> str:
-    while not isinstance(error, OSError) and error.__context__ is not None:  # httpx wraps the socket's error
+    while not isinstance(error, OSError) and error.__context__ is not None:  # httpx2 wraps the socket's error
         error = error.__context__
     if isinstance(error, ConnectionResetError | BrokenPipeError | ssl.SSLError):
         return _why_closed(error, endpoint, tls)

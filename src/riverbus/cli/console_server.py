@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-import httpx
+import httpx2
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
@@ -31,7 +31,7 @@ _PASSED_ON = ("content-type", "cache-control", "x-content-type-options")
 class Upstream(NamedTuple):
     """A node's admin endpoints. `token`: this program's own there, or "" if it needs none. None: that of who asks."""
 
-    client: httpx.AsyncClient
+    client: httpx2.AsyncClient
     url: str
     token: str | None = None
 
@@ -79,13 +79,13 @@ class ConsoleServer:
             try:
                 answer = await client.request(
                     request.method,
-                    httpx.URL(url + request.url.path, query=request.url.query.encode()),
+                    httpx2.URL(url + request.url.path, query=request.url.query.encode()),
                     content=bytes(body),
                     headers={"authorization": said} if said else {},
                 )
-            except httpx.ConnectError:
+            except httpx2.ConnectError:
                 continue
-            except httpx.HTTPError:  # it may have carried the request out
+            except httpx2.HTTPError:  # it may have carried the request out
                 if request.method == "GET":
                     continue
                 return _refused(
@@ -111,7 +111,7 @@ class DevConsole(ConsoleServer):
     def __init__(self, nodes: list[Node], guard: Guard, tls: ssl.SSLContext | None) -> None:
         self._nodes = nodes
         self._scheme = "http" if tls is None else "https"
-        self._client = httpx.AsyncClient(timeout=ANSWER_S, verify=tls or False, trust_env=False)
+        self._client = httpx2.AsyncClient(timeout=ANSWER_S, verify=tls or False, trust_env=False)
         routes = [Route("/api/dev", self._processes), Route("/api/dev/{change}", self._change, methods=["POST"])]
         super().__init__(guard, self._able, routes)
 

@@ -139,7 +139,7 @@ def console(
 
 
 async def _serve(cluster: Cluster, port: int) -> None:
-    import httpx
+    import httpx2
 
     from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Upstream
     from riverbus.runtime.admin.guards import Guard
@@ -153,13 +153,13 @@ async def _serve(cluster: Cluster, port: int) -> None:
         nodes = []
         for endpoint in cluster.endpoints:
             if isinstance(endpoint, Address):
-                client = httpx.AsyncClient(timeout=ANSWER_S, verify=cluster.tls or True, trust_env=False)
+                client = httpx2.AsyncClient(timeout=ANSWER_S, verify=cluster.tls or True, trust_env=False)
                 nodes.append(
                     Upstream(client, f"{'http' if cluster.tls is None else 'https'}://{endpoint}", cluster.token or "")
                 )
             else:
-                socket = httpx.AsyncHTTPTransport(uds=opened.enter_context(named_in(endpoint)))
-                nodes.append(Upstream(httpx.AsyncClient(timeout=ANSWER_S, transport=socket), "http://node", ""))
+                socket = httpx2.AsyncHTTPTransport(uds=opened.enter_context(named_in(endpoint)))
+                nodes.append(Upstream(httpx2.AsyncClient(timeout=ANSWER_S, transport=socket), "http://node", ""))
         token, stopped = secrets.token_hex(16), asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stopped.set)

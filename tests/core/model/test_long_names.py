@@ -16,7 +16,8 @@ from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.limits import CHANNEL_BYTES_MAX, KIB, MIB, PATTERN_WILDCARDS_MAX, TOMBSTONES_MIN
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.state.shard import Shard
-from tests.kit.cluster import running, until
+from tests.kit.cluster import running
+from tests.kit.waiting import until
 
 NAME = "q" * CHANNEL_BYTES_MAX
 WRITES = [

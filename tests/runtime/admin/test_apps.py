@@ -9,7 +9,7 @@ import time
 from contextlib import asynccontextmanager
 from urllib.parse import urlencode
 
-import httpx
+import httpx2
 import pytest
 from structlog.testing import capture_logs
 from typer.testing import CliRunner
@@ -43,7 +43,7 @@ def app_of(fields) -> App:
 
 
 class Site:
-    def __init__(self, node: Node, admin: httpx.AsyncClient, web: httpx.AsyncClient) -> None:
+    def __init__(self, node: Node, admin: httpx2.AsyncClient, web: httpx2.AsyncClient) -> None:
         self.node, self.admin, self.web = node, admin, web
 
     async def post(self, path: str = "", status: int = 200, **fields):
@@ -98,8 +98,8 @@ async def running(path, config: str = ""):
         options = {"timeout": 30, "trust_env": False, "verify": False}
         async with (
             within(120),
-            httpx.AsyncClient(base_url=urls[0], headers={"authorization": "Bearer operator"}, **options) as admin,
-            httpx.AsyncClient(base_url=urls[1], **options) as web,
+            httpx2.AsyncClient(base_url=urls[0], headers={"authorization": "Bearer operator"}, **options) as admin,
+            httpx2.AsyncClient(base_url=urls[1], **options) as web,
         ):
             yield Site(node, admin, web)
     finally:

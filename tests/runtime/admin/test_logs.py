@@ -129,7 +129,7 @@ def logged_calls() -> Iterator[ast.Call]:
 def test_a_name_is_text_in_every_part_of_an_event(style, name):
     stream = lines("info", style)
     logs.get("node").warning(f"of {name}", user=name, users=[name], exc_info=ValueError(name))
-    logging.getLogger("httpx").warning("of %s", name)
+    logging.getLogger("httpx2").warning("of %s", name)
     written = stream.getvalue().removesuffix("\n").split("\n")
     assert all(line.isprintable() for line in written)
     assert sum(not line.startswith(" ") for line in written) == 2

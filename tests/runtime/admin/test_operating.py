@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from unittest.mock import AsyncMock
 
-import httpx
+import httpx2
 import msgspec
 import pytest
 from structlog.testing import capture_logs
@@ -106,7 +106,7 @@ async def admin_server(guard):
     server = AdminServer(application(node, lambda: b"", guard))
     address = await server.start(Address("127.0.0.1", 0))
     try:
-        async with within(30), httpx.AsyncClient(base_url=f"http://{address}", timeout=deadline(10)) as client:
+        async with within(30), httpx2.AsyncClient(base_url=f"http://{address}", timeout=deadline(10)) as client:
             yield node, client
     finally:
         await server.close()
@@ -328,7 +328,7 @@ async def test_an_upgrade_is_finished_or_refused_with_the_reason(
 async def test_a_replacement_that_is_asked_for_again_goes_on() -> None:
     async with admin_server(BOTH) as (node, client):
 
-        async def replace() -> httpx.Response:
+        async def replace() -> httpx2.Response:
             return await client.post("/members/replace", json={"nodes": [3]}, headers=bearer("to operate"))
 
         await replace()

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 from pathlib import Path
 
-import httpx
+import httpx2
 from starlette.routing import Route
 
 from riverbus.runtime.admin.guards import Guard, for_reader
@@ -41,7 +41,7 @@ QUERY = {"channel": "confidential-channel", "id": "1-0", "text": "confidential",
 
 
 @asynccontextmanager
-async def running(directory: Path) -> AsyncIterator[tuple[Node, httpx.AsyncClient]]:
+async def running(directory: Path) -> AsyncIterator[tuple[Node, httpx2.AsyncClient]]:
     """A node with a message, and a client that listens."""
     (directory / "config.toml").write_text(CONFIG)
     (directory / "secret").write_text("secret-of-cluster-that-is-long-enough")
@@ -57,7 +57,7 @@ async def running(directory: Path) -> AsyncIterator[tuple[Node, httpx.AsyncClien
             f"AUTH ann {PASSWORD}\r\nCLIENT SETNAME {CONFIDENTIAL[2]}\r\nSUBSCRIBE {CONFIDENTIAL[0]}\r\n".encode()
         )
         await reader.readuntil(b":1\r\n")
-        async with httpx.AsyncClient(base_url=f"http://{admin}", timeout=deadline(20)) as client:
+        async with httpx2.AsyncClient(base_url=f"http://{admin}", timeout=deadline(20)) as client:
             said = {"channel": CONFIDENTIAL[0], "text": CONFIDENTIAL[1]}
             assert (await client.post("/api/publish", json=said, headers=bearer(OPERATING))).status_code == 200
             yield node, client

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import httpx
+import httpx2
 import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -101,7 +101,7 @@ async def admin_server(token=None):
     server = AdminServer(application(source, Metrics(source.status, {}).parts, Guard(token)))
     address = await server.start(Address("127.0.0.1", 0))
     try:
-        async with within(30), httpx.AsyncClient(base_url=f"http://{address}", timeout=deadline(10)) as client:
+        async with within(30), httpx2.AsyncClient(base_url=f"http://{address}", timeout=deadline(10)) as client:
             yield source, client, address
     finally:
         await server.close()
@@ -203,7 +203,7 @@ async def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without
     try:
         for _, writer in held:
             writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 8)
-        async with httpx.AsyncClient(base_url=f"http://{address}", timeout=deadline(10)) as client:
+        async with httpx2.AsyncClient(base_url=f"http://{address}", timeout=deadline(10)) as client:
             assert await held[0][0].readline() == b"HTTP/1.1 200 OK\r\n"
             assert (await client.get("/livez")).status_code == 200
         assert rendered < asgi.CONNECTIONS_MAX / 2, "the node had turns without them"
@@ -225,7 +225,7 @@ async def test_over_https_a_probe_gets_through_beside_unfinished_handshakes(
     address = await server.start(Address("127.0.0.1", 0), certificates)
     held = [await asyncio.open_connection(*address) for _ in range(5)]
     assert await held[0][0].read() == b"", "the oldest has made room"
-    async with httpx.AsyncClient(verify=authority.client(), timeout=deadline(10)) as client:
+    async with httpx2.AsyncClient(verify=authority.client(), timeout=deadline(10)) as client:
         assert (await client.get(f"https://localhost:{address.port}/livez")).json() == {"live": True}
     for _, writer in held:
         writer.transport.abort()
@@ -330,7 +330,7 @@ async def test_the_loop_goes_round_between_the_parts_of_the_metrics() -> None:
             asyncio.get_running_loop().call_soon(steps.append, "other work")
             yield part
 
-    transport = httpx.ASGITransport(application(Source(), render, Guard(is_private=True)))
-    async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+    transport = httpx2.ASGITransport(application(Source(), render, Guard(is_private=True)))
+    async with httpx2.AsyncClient(transport=transport, base_url="http://localhost") as client:
         assert (await client.get("/metrics")).content == b"".join(parts)
     assert steps == ["part", "other work"] * len(parts)

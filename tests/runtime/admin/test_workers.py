@@ -16,7 +16,8 @@ import pytest_asyncio
 
 from riverbus.console.doctor import examine
 from riverbus.console.facts import Facts, Machine
-from tests.kit.cluster import Node, operate, running, until
+from tests.kit.cluster import Node, operate, running
+from tests.kit.waiting import until
 from tests.runtime.workers.servers import app, clients_of, hear, join
 
 pytestmark = [pytest.mark.full, pytest.mark.asyncio(loop_scope="module")]

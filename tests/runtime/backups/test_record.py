@@ -3,7 +3,7 @@
 import time
 from contextlib import asynccontextmanager
 
-import httpx
+import httpx2
 
 from riverbus.runtime.config.config import load
 from riverbus.runtime.node import Node
@@ -18,7 +18,7 @@ async def operating(data):
     url, headers = f"http://{node.config.admin.listen}", {"authorization": "Bearer token"}
     try:
         await node.start()
-        async with httpx.AsyncClient(base_url=url, headers=headers, timeout=deadline(20)) as admin:
+        async with httpx2.AsyncClient(base_url=url, headers=headers, timeout=deadline(20)) as admin:
             yield admin
     finally:
         await node.close()

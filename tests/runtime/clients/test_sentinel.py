@@ -8,9 +8,10 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from riverbus.conformance.redis.server import Wire
-from tests.kit.cluster import make_cluster, operate, supervised, until
+from tests.kit.cluster import make_cluster, operate, supervised
 from tests.kit.deadlines import deadline
 from tests.kit.ports import free_ports
+from tests.kit.waiting import until
 from tests.runtime.certificates import Authority
 
 pytestmark = pytest.mark.full

@@ -15,9 +15,8 @@ from riverbus.runtime.disk import online_backup, salvage
 from riverbus.runtime.disk.restore import restore
 from tests.core.state.test_mending import flip, messages_of
 from tests.faults.test_backup import files_of
-from tests.kit.cluster import until
 from tests.kit.ports import free_ports
-from tests.kit.waiting import pace
+from tests.kit.waiting import pace, until
 from tests.runtime.disk.test_online_backup import drain, read, started_node
 from tests.runtime.disk.test_salvage import kept, salvaged
 

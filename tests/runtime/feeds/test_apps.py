@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 
-import httpx
+import httpx2
 import pytest
 from websockets.asyncio.client import connect
 
@@ -21,7 +21,7 @@ async def answers(server: Node, fields) -> tuple[int | str, int]:
     """To a browser, and to a backend."""
     async with (
         connect(f"ws://127.0.0.1:{server.http_port}/app/{fields['key']}") as page,
-        httpx.AsyncClient(
+        httpx2.AsyncClient(
             base_url=f"http://127.0.0.1:{server.http_port}", timeout=deadline(30), trust_env=False
         ) as client,
     ):

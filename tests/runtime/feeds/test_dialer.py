@@ -11,8 +11,8 @@ from riverbus.runtime.feeds import dialer as dialing
 from riverbus.runtime.feeds.dialer import Dialer
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import HomeLogin
-from tests.kit.cluster import until
 from tests.kit.ports import free_ports
+from tests.kit.waiting import until
 from tests.runtime.feeds.test_login import DOORS, NEW
 
 pytestmark = pytest.mark.uvloop

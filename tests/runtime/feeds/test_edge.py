@@ -16,10 +16,11 @@ from websockets.exceptions import ConnectionClosed
 
 from riverbus.messages.feed import VERSION
 from riverbus.runtime.feeds.login import EdgeLogin, Hello, encode
-from tests.kit.cluster import READY_S, Cluster, make_cluster, operate, supervised, until
+from tests.kit.cluster import READY_S, Cluster, make_cluster, operate, supervised
 from tests.kit.deadlines import within
 from tests.kit.edges import SECRET, home_of, new_edge, secret_file, take_edges, with_edges
 from tests.kit.processes import dev, read_line, stop
+from tests.kit.waiting import until
 from tests.runtime.certificates import Authority
 from tests.runtime.feeds.test_login import DOORS
 

@@ -17,7 +17,7 @@ from riverbus.runtime.disk import snapshots as snapshots_module
 from riverbus.runtime.peers import snapshot_transfer as bulk_module
 from riverbus.runtime.peers.connection import PeerConnection
 from riverbus.wire.peers.frame_types import BulkChunk, Frame, Role
-from tests.kit.cluster import until
+from tests.kit.waiting import until
 from tests.page_cache import cached_bytes, need_a_disk
 from tests.runtime.disk.snapshot_files import answer, names, put, slices
 from tests.runtime.peers.linked import NOWHERE, Cluster, Node

@@ -17,7 +17,7 @@ from riverbus.wire.peers.frame_types import BulkChunk
 from tests.core.state.shard import body
 from tests.core.state.test_mending import filled, flip, messages_of
 from tests.core.state.test_on_disk import entry_of, finished
-from tests.kit.cluster import until
+from tests.kit.waiting import until
 from tests.runtime.disk.snapshot_files import put
 from tests.runtime.peers.linked import Cluster
 from tests.runtime.peers.test_snapshot_transfer import cut_after, fetch

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from ipaddress import ip_network
 from typing import Any
 
-import httpx
+import httpx2
 from websockets.asyncio.client import ClientConnection, connect
 
 from riverbus.client.embedded import configuration
@@ -25,7 +25,7 @@ from tests.kit.deadlines import deadline
 
 
 class Front:
-    def __init__(self, node: EmbeddedNode, server: PusherServer, address: Address, client: httpx.AsyncClient) -> None:
+    def __init__(self, node: EmbeddedNode, server: PusherServer, address: Address, client: httpx2.AsyncClient) -> None:
         self.node = node
         self.server = server
         self.address = address
@@ -73,5 +73,5 @@ async def serving(
         server.configure(apps or (BUILT_IN,))
         address = await server.start(Address("127.0.0.1", 0), certificates, False)
         stack.push_async_callback(server.close)
-        client = await stack.enter_async_context(httpx.AsyncClient(base_url=f"http://{address}", timeout=deadline(10)))
+        client = await stack.enter_async_context(httpx2.AsyncClient(base_url=f"http://{address}", timeout=deadline(10)))
         yield Front(node, server, address, client)

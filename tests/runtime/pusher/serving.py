@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 from urllib.parse import urlencode
 
-import httpx
+import httpx2
 from websockets.asyncio.client import ClientConnection, connect
 
 from riverbus import limits
@@ -60,7 +60,7 @@ class Backend(SigningBackend):
 class Served:
     """`backends` are of the first app, one for each node."""
 
-    def __init__(self, cluster: EmbeddedCluster, clients: list[httpx.AsyncClient], apps: tuple[App, ...]) -> None:
+    def __init__(self, cluster: EmbeddedCluster, clients: list[httpx2.AsyncClient], apps: tuple[App, ...]) -> None:
         self.cluster = cluster
         self.apps = apps
         self.backends = [Backend(client, apps[0]) for client in clients]
@@ -81,6 +81,6 @@ async def serving(*apps: App, nodes: int = 1, settings: Mapping[str, Any] | None
             address = await pusher.start(Address("127.0.0.1", 0), None, False)
             stack.push_async_callback(pusher.close)
             clients.append(
-                await stack.enter_async_context(httpx.AsyncClient(base_url=f"http://{address}", timeout=deadline(10)))
+                await stack.enter_async_context(httpx2.AsyncClient(base_url=f"http://{address}", timeout=deadline(10)))
             )
         yield Served(cluster, clients, apps)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-import httpx
+import httpx2
 import pytest
 from msgspec.structs import replace
 
@@ -109,7 +109,7 @@ class Reader:
     async def at(self, node: Node) -> AsyncIterator[None]:
         url = f"http://127.0.0.1:{node.http_port}/sse/{BUILT_IN.key}/{','.join(self.events)}"
         async with (
-            httpx.AsyncClient(trust_env=False, timeout=deadline(60)) as client,
+            httpx2.AsyncClient(trust_env=False, timeout=deadline(60)) as client,
             client.stream("GET", url, headers={"last-event-id": self.last_id}) as answer,
         ):
             assert answer.status_code == 200

@@ -20,8 +20,8 @@ from riverbus.core.model.counters import Counters
 from riverbus.core.ports.writes import Write, hand_out
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.pusher import dispatch
-from tests.kit.cluster import until
 from tests.kit.deadlines import within
+from tests.kit.waiting import until
 from tests.runtime.pusher.edges import serving
 from tests.runtime.pusher.serving import Backend
 from tests.runtime.pusher.test_api import EVENT, http_api

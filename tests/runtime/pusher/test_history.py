@@ -2,7 +2,7 @@
 
 from unittest.mock import AsyncMock
 
-import httpx
+import httpx2
 import pytest
 
 from riverbus.cli import admin_client
@@ -83,7 +83,7 @@ async def test_a_worker_and_an_edge_read_all_shards_and_show_it_in_the_debug_log
     async with (
         supervised(Cluster([node, edge])),
         cluster.connect() as bus,
-        httpx.AsyncClient(base_url=urls[0], timeout=deadline(10)) as client,
+        httpx2.AsyncClient(base_url=urls[0], timeout=deadline(10)) as client,
     ):
         backend = Backend(client, BUILT_IN)
         for channel in ("room-1", "room-2", "room-3", "room-4"):

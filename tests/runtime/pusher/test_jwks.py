@@ -16,7 +16,7 @@ from riverbus.messages.pusher import App
 from riverbus.runtime.config.providers import TokensSection
 from tests.core.access.signers import PROVIDER, Signer, jwks
 from tests.docs.guides import block
-from tests.kit.cluster import until
+from tests.kit.waiting import until
 from tests.runtime.admin.test_apps import running
 from tests.runtime.pusher.edges import serving
 

@@ -8,15 +8,15 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 from websockets.asyncio.client import connect
 
 from riverbus.core.engine import Engine
 from riverbus.messages.pusher import App
-from tests.kit.cluster import until
 from tests.kit.deadlines import within
 from tests.kit.proxies import HTTP_SAMPLES, http_proxy
+from tests.kit.waiting import until
 from tests.runtime.pusher.edges import Front, serving
 
 APP = App(id="1", key="key", secret="a secret of this app", prefix=b"1:")
@@ -46,7 +46,7 @@ async def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp
             await until(partial(is_gone, front), "the page is gone")
         return front
 
-    async def listen(client: httpx.AsyncClient, fronts: Sequence[Front]) -> None:
+    async def listen(client: httpx2.AsyncClient, fronts: Sequence[Front]) -> None:
         """To event streams, whose events arrive at once."""
         for _ in range(6):
             async with client.stream("GET", "/sse/key/news") as answer:
@@ -63,12 +63,12 @@ async def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp
         fronts = [await stack.enter_async_context(serving(APP, proxies=("127.0.0.1/32",))) for _ in range(3)]
         ports = [front.address.port for front in fronts]
         address = (await stack.enter_async_context(http_proxy(HTTP_SAMPLES[name], tmp_path, ports))).address
-        client = await stack.enter_async_context(httpx.AsyncClient(base_url=f"http://{address}"))
+        client = await stack.enter_async_context(httpx2.AsyncClient(base_url=f"http://{address}"))
 
         async def is_up() -> bool:
             try:
                 return (await client.get("/resume.js")).status_code == 200
-            except httpx.TransportError:
+            except httpx2.TransportError:
                 return False
 
         await until(is_up, f"{name} answers")
@@ -96,14 +96,14 @@ async def test_the_proxy_avoids_a_node_that_runs_but_is_not_ready(name, tmp_path
         monkeypatch.setattr(Engine, "is_last_resort", lambda _: True)  # that excuses only a full disk
         ports = [front.address.port for front in fronts]
         address = (await stack.enter_async_context(http_proxy(HTTP_SAMPLES[name], tmp_path, ports))).address
-        client = await stack.enter_async_context(httpx.AsyncClient())
+        client = await stack.enter_async_context(httpx2.AsyncClient())
         assert (await client.get(f"http://{fronts[0].address}/ready")).status_code == 503
 
         async def all_reach_a_ready_node():
             try:
                 for _ in range(30):
                     (await client.get(f"http://{address}/ready")).raise_for_status()
-            except httpx.HTTPError:
+            except httpx2.HTTPError:
                 return False
             return True
 

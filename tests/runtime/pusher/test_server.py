@@ -18,8 +18,8 @@ from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.descriptors import descriptor_budget
-from tests.kit.cluster import until
 from tests.kit.deadlines import within
+from tests.kit.waiting import until
 from tests.runtime.pusher.edges import Front, serving
 
 pytestmark = [pytest.mark.uvloop, pytest.mark.usefixtures("no_loop_errors")]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 
-import httpx
+import httpx2
 import jwt
 import pytest
 from websockets.asyncio.client import connect
@@ -142,7 +142,7 @@ async def test_no_token_is_in_what_a_node_logs_stores_or_explains(tmp_path) -> N
     good = BACKEND.token("ann", subscribe=["private-a", "presence-a"])
     tokens = [good, BACKEND.token("bob"), BACKEND.token(write="*"), good[:-1], good + ":", good + "x" * 9000]
     with processes.serving(data, "--config", str(config), "--http", address) as (url, admin, process):
-        async with within(60), connect(f"ws://{address}/app/key") as page, httpx.AsyncClient() as client:
+        async with within(60), connect(f"ws://{address}/app/key") as page, httpx2.AsyncClient() as client:
             written = []
             for token in tokens:
                 for event, said in [

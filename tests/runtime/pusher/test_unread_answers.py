@@ -9,8 +9,8 @@ from contextlib import suppress
 import pytest
 
 from riverbus import limits
-from tests.kit.cluster import until
 from tests.kit.deadlines import within
+from tests.kit.waiting import until
 from tests.runtime.pusher.edges import serving
 from tests.runtime.pusher.test_pace import UPGRADE
 

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 from unittest.mock import patch
 
-import httpx
+import httpx2
 from msgspec.structs import replace
 
 from riverbus.commands import Command
@@ -36,12 +36,12 @@ async def streaming(**settings: Any) -> AsyncIterator[Front]:
     began_ns = time.time_ns() - round(loop.time() * 1e9)
     with patch.object(time, "time_ns", lambda: began_ns + round(loop.time() * 1e9)):
         async with serving(replace(APP, **settings)) as front:
-            front.client.timeout = httpx.Timeout(100)
+            front.client.timeout = httpx2.Timeout(100)
             assert (await front.client.put(URL, headers=WRITER)).status_code == 201
             yield front
 
 
-async def append(front: Front, *messages: object, url: str = URL, **headers: str) -> httpx.Response:
+async def append(front: Front, *messages: object, url: str = URL, **headers: str) -> httpx2.Response:
     return await front.client.post(url, headers=WRITER | headers, content=json.dumps(messages) if messages else b"")
 
 

@@ -5,7 +5,7 @@ import time
 from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random
 
-import httpx
+import httpx2
 import msgspec
 import pytest
 from msgspec.structs import replace
@@ -240,7 +240,7 @@ async def test_an_edge_grants_shares_too(tmp_path):
     config = f'[limits]\nretained = "2MiB"\n[[app]]\nid = "1"\nkey = "k"\nsecret = "{APP.secret}"\n'
     async with (
         with_edges(tmp_path, nodes=1, shards=2, config=config) as (cluster, [edge]),
-        httpx.AsyncClient(base_url=f"http://127.0.0.1:{edge.http_port}", timeout=30) as client,
+        httpx2.AsyncClient(base_url=f"http://127.0.0.1:{edge.http_port}", timeout=30) as client,
         cluster.connect() as bus,
     ):
         _, refusal = await Caller(client, user="ann").fill(Caller.take)

@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
-import httpx
+import httpx2
 
 from riverbus.conformance.pusher.site import Backend, Site, WebClient, connected, site_of
 from riverbus.conformance.redis.server import Client, Wire
@@ -94,7 +94,7 @@ class Clients:
 
     async def backend(self, number: int = 1) -> Backend:
         site = self.site(number)
-        client = httpx.AsyncClient(base_url=site.address, verify=self.tls or False, timeout=deadline(READY_S))
+        client = httpx2.AsyncClient(base_url=site.address, verify=self.tls or False, timeout=deadline(READY_S))
         return Backend(await self._stack.enter_async_context(client), site.app)
 
 

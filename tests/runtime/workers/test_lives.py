@@ -13,7 +13,8 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 
 from riverbus.conformance.redis.server import Client, Refused
-from tests.kit.cluster import KEEP_EVERYTHING, make_cluster, running, supervised, until
+from tests.kit.cluster import KEEP_EVERYTHING, make_cluster, running, supervised
+from tests.kit.waiting import until
 from tests.runtime.certificates import Authority
 from tests.runtime.workers.servers import app, clients_of, hear, is_alive, join, reload
 

@@ -12,8 +12,9 @@ import pytest
 import pytest_asyncio
 
 from riverbus.conformance.pusher.site import WebClient
-from tests.kit.cluster import Node, running, until
+from tests.kit.cluster import Node, running
 from tests.kit.half_close import half_closed
+from tests.kit.waiting import until
 from tests.runtime.pusher.serving import Backend
 from tests.runtime.workers.servers import Clients, app, clients_of, hear, join, reload, worker_of
 

@@ -23,7 +23,7 @@ from riverbus.client.framework_json import is_instance
 # The functions that read the body of an HTTP/1 response. Other connections are left alone: HTTP/2 shares one among
 # requests, and a provider's library repeats a request that fails before its headers.
 _BODY_READERS = (
-    "HTTP11Connection._receive_response_body",  # httpx
+    "HTTP11Connection._receive_response_body",  # httpx and httpx2
     "HTTPResponse.read",  # http.client and urllib3, with readline, read_chunked and the like
 )
 _WATCH_S = 0.1

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-import httpx
+import httpx2
 import msgspec
 from websockets.exceptions import WebSocketException
 
@@ -21,7 +21,7 @@ from riverbus.conformance.pusher.site import Backend, Message, Site, WebClient, 
 STORY_S = 30.0
 ANN, BOB = '{"user_id":1,"user_info":{"name":"Ann"}}', '{"user_id":"bob"}'
 SEALED = '{"nonce":"bm9uY2U=","ciphertext":"c2VjcmV0"}'  # nobody but the app's own backend can read such data
-UNREADABLE = (OSError, ValueError, LookupError, httpx.HTTPError, WebSocketException)  # no answer, or a malformed one
+UNREADABLE = (OSError, ValueError, LookupError, httpx2.HTTPError, WebSocketException)  # no answer, or a malformed one
 Answers = dict[str, str]
 
 
@@ -96,7 +96,7 @@ def by_a_backend(site: Site) -> dict[str, tuple[str, object]]:
 
 def summary(answer: Any) -> str:
     """An error by its status, which soketi has only in the body; else the body, without soketi's `ok`."""
-    if isinstance(answer, httpx.Response):
+    if isinstance(answer, httpx2.Response):
         answer = answer.json() if answer.status_code == 200 else answer.status_code
     if isinstance(answer, int) or "code" in answer:
         return f"{answer if isinstance(answer, int) else answer['code']}"

@@ -19,7 +19,7 @@ from hashlib import md5
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-import httpx
+import httpx2
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
 
@@ -49,8 +49,8 @@ class Site(NamedTuple):
     def short(self, text: str) -> str:
         return text.replace(f"{self.run}-", "")
 
-    def http(self, timeout_s: float) -> httpx.AsyncClient:
-        return httpx.AsyncClient(base_url=self.address, verify=self.tls or True, timeout=timeout_s)
+    def http(self, timeout_s: float) -> httpx2.AsyncClient:
+        return httpx2.AsyncClient(base_url=self.address, verify=self.tls or True, timeout=timeout_s)
 
 
 def site_of(url: str, tls: ssl.SSLContext | None = None) -> Site:
@@ -79,7 +79,7 @@ def site_of(url: str, tls: ssl.SSLContext | None = None) -> Site:
 class Backend:
     """Signs its requests, as the documentation of the HTTP API has it."""
 
-    def __init__(self, client: httpx.AsyncClient, app: App) -> None:
+    def __init__(self, client: httpx2.AsyncClient, app: App) -> None:
         self.client = client
         self.app = app
 
@@ -90,7 +90,7 @@ class Backend:
         text = f"{method}\n{path}\n" + "&".join(f"{name}={known[name]}" for name in sorted(known))
         return {**known, "auth_signature": sign(self.app.secret, text)}
 
-    async def post(self, path: str, body: object, headers: Mapping[str, str] | None = None) -> httpx.Response:
+    async def post(self, path: str, body: object, headers: Mapping[str, str] | None = None) -> httpx2.Response:
         path, content = f"/apps/{self.app.id}{path}", json.dumps(body).encode()
         query = self.signed("POST", path, {}, content)
         return await self.client.post(path, params=query, content=content, headers=headers)

@@ -43,7 +43,7 @@ def _unless_stored(field: str, check: Callable[[T], T]) -> AfterValidator:
 
 
 def _askable(url: HttpUrl) -> HttpUrl:
-    """Refuses a name in Punycode that httpx, which posts the webhooks, can't decode."""
+    """Refuses a name in Punycode that httpx2, which posts the webhooks, can't decode."""
     try:
         if url.host is not None and url.host.startswith("xn--"):
             idna.decode(url.host)

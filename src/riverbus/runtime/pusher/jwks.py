@@ -41,7 +41,7 @@ class JwksFetcher:
             fetched = FetchedKeys(error=f"it did not answer within {limits.JWKS_ANSWER_S:g} s")
         except OSError as error:
             fetched = FetchedKeys(error=error.strerror or type(error).__name__)
-        except Exception as error:  # noqa: BLE001 - httpx passes on what names and proxies make others raise
+        except Exception as error:  # noqa: BLE001 - httpx2 passes on what names and proxies make others raise
             fetched = FetchedKeys(error=str(error).partition(":")[0] or type(error).__name__)
         self._turn.enter()
         done(fetched)

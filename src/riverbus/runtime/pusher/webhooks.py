@@ -1,6 +1,6 @@
 """Posts to webhooks (`Poster` of core/pusher/ports.py).
 
-httpx and the trusted certificates take 5 MiB, and some tenths of a second to load. So only a node with webhooks loads
+httpx2 and the trusted certificates take 5 MiB, and some tenths of a second to load. So only a node with webhooks loads
 them, in a thread, and its first requests wait for that.
 """
 
@@ -83,7 +83,7 @@ class HttpPoster:
             self._idle.setdefault(url, []).append(connection)
         except TimeoutError:
             reason = reason or f"it did not answer within {HOOK_ANSWER_S:g} s"
-        except Exception as error:  # noqa: BLE001 - httpx passes on what names and proxies make others raise
+        except Exception as error:  # noqa: BLE001 - httpx2 passes on what names and proxies make others raise
             reason = reason or str(error) or repr(error)
         outcome = HookAnswer(status, start) if status else HookAnswer(error=reason)
         if not outcome.is_taken:
