@@ -200,7 +200,7 @@ def test_bench_at_a_rate_keeps_it(is_long: bool, url: str) -> None:
         (["log", "a", "--first", "nonsense"], 1, "nonsense"),
         (["status", "--admin", "nowhere"], 2, "must be HOST:PORT, got 'nowhere'"),
         (["status", "--admin", "127.0.0.1:1"], 1, "no node answers at 127.0.0.1:1"),
-        (["erase", "chat", "notanid"], 1, "not a message id, such as 1766500000000-0: 'notanid'"),
+        (["erase", "chat", "notanid"], 1, "a message id must look like 1766500000000-0, got 'notanid'"),
         (["sim", "--scenario", "nowhere.txt"], 1, "nowhere.txt: No such file or directory"),
         (["sim", "--only-faults", "1,b"], 2, "--only-faults must be numbers with commas between them, got '1,b'"),
         (["serve", "--data", "/dev/null"], 1, "/dev/null: File exists"),

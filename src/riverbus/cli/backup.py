@@ -208,7 +208,7 @@ def save(cluster: Cluster, file: File, json: Json = False, progress: Progress = 
             target.flush()
     except BrokenPipeError:
         output.give_up_stdout()
-        output.fail("the program that read the backup has ended before it was whole")
+        output.fail("the program that read the backup has ended before it was whole: see its error, and try again")
     if file == "-":
         return
     seconds = time.monotonic() - begun_at

@@ -274,3 +274,8 @@ PeerMessage: TypeAlias = (
     | WatchCounts
     | SubscriberCounts
 )
+
+
+def bad_frame(error: object) -> str:
+    """Words why a link to a node or a gateway ends."""
+    return f"a bad frame: {error}. Check that both ends run the same release of Riverbus, and if so, report this bug"

@@ -89,7 +89,7 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
         if "\n" in str(self.sub):  # the path that revokes its tokens could not name it
             return "the token's sub must not have a line break"
         if len(rights) > rules.rights_max:
-            return f"the token's rights may have {rules.rights_max} names in all"
+            return f"the token's rights must have at most {rules.rights_max} names in all, got {len(rights)}"
         if any(not right or "*" in right[:-1] for right in rights):
             return "each of the token's rights must be a name, or a prefix with one * at its end"
         return None

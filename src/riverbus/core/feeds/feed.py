@@ -32,6 +32,7 @@ from riverbus.core.state.entries import DamagedEntry
 from riverbus.messages import BusError, ErrorReply, Status
 from riverbus.messages import feed as records
 from riverbus.messages.http_streams import LeaseNews
+from riverbus.messages.peer import bad_frame
 
 if TYPE_CHECKING:
     from riverbus.core.feeds.feeds import Feeds
@@ -121,7 +122,7 @@ class Feed:
                     return
                 self._on_record(record)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, BadMessage, DamagedEntry) as error:
-            self.close(f"a bad frame: {error}")
+            self.close(bad_frame(error))
         if len(self._backlog) + len(self._asked) > limits.FEED_REQUESTS_MAX:
             self.close(f"more than {limits.FEED_REQUESTS_MAX} of its requests wait")
         if self._backlog and not self._is_working:
@@ -266,7 +267,7 @@ class Feed:
                     self._on_request(record)
                     yield 1
         except BadMessage as error:
-            self.close(f"a bad frame: {error}")
+            self.close(bad_frame(error))
         self._is_working = False
 
     def _resume(self, resume: records.Resume) -> None:

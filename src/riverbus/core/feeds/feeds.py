@@ -32,7 +32,7 @@ from riverbus.core.ports.results import ERASED
 from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
 from riverbus.messages import BusError
 from riverbus.messages import feed as records
-from riverbus.messages.peer import CheckedForward
+from riverbus.messages.peer import CheckedForward, bad_frame
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
@@ -172,7 +172,7 @@ class Feeds:
             if not feed.is_closed:
                 self._pass_on(feed, submit, seq)
         except BadMessage as error:
-            feed.close(f"a bad frame: {error}")
+            feed.close(bad_frame(error))
 
     def _pass_on(self, feed: Feed, submit: records.Submit, seq: int) -> None:
         """Hands a gateway's batch to the shard's leader, which may be this node.

@@ -45,6 +45,7 @@ from riverbus.core.streams.service import StreamService
 from riverbus.core.turn.base import CoreBase
 from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded, feed
 from riverbus.messages.feed import answer_of
+from riverbus.messages.peer import bad_frame
 from riverbus.messages.pusher import App
 from riverbus.messages.tokens import FetchedKeys
 
@@ -198,7 +199,7 @@ class Gateway(CoreBase):
                     raise BadMessage(f"{type(record).__name__} must name a shard that exists")
                 self._handlers[type(record)](record)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, BadMessage) as error:
-            self._leave(f"a bad frame: {error}")
+            self._leave(bad_frame(error))
 
     # --- records ----------------------------------------------------------------------------------------------------
 

@@ -249,7 +249,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         staying = [voter for voter in self.voters if voter != peer and voter not in self.away]
         if peer in self.voters and 2 * len(staying) <= len(self.voters) > 1:
             nodes = ", ".join(name_of(each) for each in self.away)
-            raise Refusal(f"without this node there is no majority while nodes {nodes} are away")
+            raise Refusal(f"without this node there is no majority while nodes {nodes} are away: start them first")
         return self._next(away=(*self.away, peer))
 
     def come_back(self, peer: int) -> Membership:

@@ -146,7 +146,7 @@ class BackupReader:
         self._next: Section | TreeHead | End
         self.bytes = 0
         if self._read(len(MAGIC)) != MAGIC:
-            raise BadBackup("this is no backup of Riverbus")
+            raise BadBackup("this is no backup of Riverbus: give a file that `riverbus backup save` wrote")
         payload = self._payload()
         known = _decode(payload, _Format, "the header is damaged")
         if known.format != FORMAT:
@@ -174,7 +174,7 @@ class BackupReader:
         if self._next != self._expected:
             raise BadBackup("its parts do not belong together: the digest over all of them is wrong")
         if self._file.read(1):
-            raise BadBackup(f"there is something behind its end, at byte {self.bytes}")
+            raise BadBackup(f"the backup has other data behind its end, at byte {self.bytes}: copy it again")
 
     def trees(self) -> Iterator[Iterator[bytes]]:
         """Yields the blocks of each tree of the shard whose slices were just read."""
@@ -202,7 +202,7 @@ class BackupReader:
         head = self._read(FRAME.size)
         size, _ = FRAME.unpack(head)
         if size > PEER_FRAME_BYTES_MAX or not is_intact(framed := head + self._read(size)):
-            raise BadBackup(f"the backup is damaged at byte {at}")
+            raise BadBackup(f"the backup is damaged at byte {at}: use another one, or `riverbus salvage`")
         return framed
 
     def _read(self, size: int) -> bytes:
@@ -212,7 +212,7 @@ class BackupReader:
         self.bytes += len(data)
         self._digest.update(data)
         if len(data) < size:
-            raise BadBackup(f"the backup is cut off after {self.bytes} bytes")
+            raise BadBackup(f"the backup is cut off after {self.bytes} bytes: copy it again, or use another one")
         return data
 
 
@@ -257,7 +257,9 @@ def read_shard(
     except DamagedSnapshot as error:
         raise BadBackup(f"shard {section.shard} is damaged: {error}") from None
     if machine.applied_index != section.index:
-        raise BadBackup(f"shard {section.shard} has the state of entry {machine.applied_index}, not {section.index}")
+        raise BadBackup(
+            f"shard {section.shard} is damaged: it is at entry {machine.applied_index}, not {section.index}"
+        )
     return ReadShard(machine, newest)
 
 

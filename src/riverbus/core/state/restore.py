@@ -55,7 +55,7 @@ class Restore:
         try:
             self._take(memoryview(framed)[FRAME.size :])
         except (struct.error, ValueError, OverflowError) as error:
-            raise DamagedSnapshot(f"slices are not in order: {error}") from error
+            raise DamagedSnapshot(f"a record is damaged: {error}") from error
 
     def release_some(self) -> bool:
         """Frees a part of what an abandoned restore has read. False once nothing is left."""
@@ -71,7 +71,7 @@ class Restore:
         store = self._store
         counters = (store.channels, store.messages, store.bytes, store.memory_bytes, store.explicit_bytes)
         if counters != self._announced:
-            raise DamagedSnapshot(f"holds {counters} where {self._announced} were announced")
+            raise DamagedSnapshot(f"it holds {counters} where {self._announced} were announced")
         for channel in self._explicit:
             if channel.stream is None:
                 if self._has_keys:

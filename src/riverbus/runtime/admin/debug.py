@@ -121,7 +121,7 @@ async def list_streams(node: OperatedNode, given: Given) -> object:
 async def read_stream(node: OperatedNode, given: Given) -> object:
     _, app = await _app_of(node, given)
     if not given.get("stream"):
-        raise Refusal("name the stream, as in stream=answers/7", status=400)
+        raise Refusal("stream must be given, as in stream=answers/7", status=400)
     key = app.stream_prefix + name_of_text(str(given["stream"]))
     found = msgspec.json.decode(await _own_report(node, "key", given, key=text_of(key), database="0"))
     found |= msgspec.json.decode(await _own_report(node, stream_text.REPORT, {}, key=text_of(key)))

@@ -21,6 +21,7 @@ from typing import Annotated
 import msgspec
 
 from riverbus.messages.feed import VERSION
+from riverbus.messages.peer import bad_frame
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.peers.handshake import TLS_RECORD, Transcript
 
@@ -28,7 +29,6 @@ MAGIC = b"RIVERBUS-FEED "
 LINE_BYTES_MAX = 4096  # all that a stranger can make the other side hold
 NAME_LENGTH_MAX = 128
 NONCE_BYTES = 16
-_SAME_RELEASE = "Check that both ends run the same release of Riverbus"
 _REASON_LENGTH_MAX = 600  # it fits into a line, whatever JSON has to escape
 _EDGE, _HOME = b"riverbus feed: edge\n", b"riverbus feed: home\n"
 
@@ -139,6 +139,9 @@ class Login(ABC):
     def _on_frame(self, frame: Frame) -> type[Frame] | None:
         """Handles a frame of the login, and returns the type of the frame that must come next, if any."""
 
+    def _bad_frame(self, error: object) -> LoginError:
+        return LoginError(f"the {self.other} sent {bad_frame(error)}")
+
     def _next(self) -> Frame | None:
         if TLS_RECORD.match(self.rest):
             raise LoginError(f"only the {self.other} speaks TLS: see gateway.tls at both")
@@ -147,18 +150,14 @@ class Login(ABC):
         size = self.rest.find(b"\n", 0, LINE_BYTES_MAX) + 1
         if not size:
             if len(self.rest) >= LINE_BYTES_MAX:
-                raise LoginError(
-                    f"the {self.other} sent a bad frame: it has more than {LINE_BYTES_MAX} bytes. {_SAME_RELEASE}"
-                )
+                raise self._bad_frame(f"it has more than {LINE_BYTES_MAX} bytes")
             return None
         line, self.rest = self.rest[:size], self.rest[size:]
         frame = self._decoded(line[len(MAGIC) :])
         if isinstance(frame, Refused):
             raise LoginError(frame.reason, is_theirs=True)
         if type(frame) is not self._expected:
-            raise LoginError(
-                f"the {self.other} sent a bad frame: a {type(frame).__name__} out of turn. {_SAME_RELEASE}"
-            )
+            raise self._bad_frame(f"a {type(frame).__name__} out of turn")
         if isinstance(frame, Hello):
             self.theirs, self._hellos[self.other] = frame, line
         return frame
@@ -170,7 +169,7 @@ class Login(ABC):
                 raise LoginError(f"the edge speaks version {edge} of the feed, the home {home}: install one release")
             frame: Frame = msgspec.json.decode(text, type=Frame)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise LoginError(f"the {self.other} sent a bad frame: {error}. {_SAME_RELEASE}") from None
+            raise self._bad_frame(error) from None
         return frame
 
     def _transcript(self) -> Transcript:
@@ -251,7 +250,7 @@ class HomeLogin(Login):
                 "correct gateway.homes, or restart the edge"
             )
         if theirs.client_ports is None or not theirs.name:
-            raise LoginError(f"the edge sent a bad frame: its HELLO lacks its name or its ports. {_SAME_RELEASE}")
+            raise self._bad_frame("its HELLO lacks its name or its ports")
         self.client_ports = theirs.client_ports
         if reason := self._judge(self.client_ports):
             raise LoginError(reason)

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, cast
 
 from riverbus import limits
+from riverbus.messages.peer import bad_frame
 from riverbus.runtime.peers.handshake import TLS_RECORD, Handshake, State
 from riverbus.wire.peers.frame_types import Frame, Role
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode_into
@@ -184,7 +185,7 @@ class PeerConnection(FramedConnection):
                 return
             frames = decoder.drain()
         except FrameError as error:
-            self.drop(f"it sent a bad frame: {error}")
+            self.drop(f"it sent {bad_frame(error)}")
             return
         if frames:
             self.owner.on_frames(self, frames)
