@@ -27,7 +27,7 @@ async function untilItServes(url) {
 }
 
 if (!Object.hasOwn(BACKENDS, language)) {
-  console.error(`BACKEND must be javascript or python, not ${language}`)
+  console.error(`BACKEND must be javascript or python, got ${language}`)
   process.exit(2)
 }
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit())

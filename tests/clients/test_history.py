@@ -17,9 +17,9 @@ pytestmark = pytest.mark.needs("node", INSTALLED / "node_modules/pusher-js")
 
 CHANNELS = ("short", "private-numbers", "presence-numbers", "#server-to-user-reader", "numbers")
 RULES = '[[channel]]\nmatch = "short"\nhistory = { count = 3 }\n'
-NEITHER = "TypeError: history is either { last: N } or { since: id }"
-NO_COUNT = "RangeError: last is a whole number from 0 to 1000, not "
-NO_ID = 'TypeError: since is an event\'s id, such as "1700000000000-0", not '
+NOT_ONE = "TypeError: history must be either { last: N } or { since: id }, got "
+NO_COUNT = "RangeError: last must be a whole number from 0 to 1000, got "
+NO_ID = 'TypeError: since must be an event\'s id, such as "1700000000000-0", got '
 
 
 async def test_history_comes_once_and_before_live_events_though_connections_break(tmp_path: Path) -> None:
@@ -45,10 +45,10 @@ async def test_history_comes_once_and_before_live_events_though_connections_brea
         "short": [[297], "pusher:gap"],
         "idOf199": str(ids[199]),
         "errors": [
-            *[NEITHER] * 2,
+            *[NOT_ONE + given for given in ("neither", "both")],
             *[NO_COUNT + value for value in ("1001", "-1", '"5"')],
             *[NO_ID + value for value in ("7", '"now"', '"18446744073709551616"')],
-            "TypeError: withHistory needs a channel of a resumable(pusher)",
+            "TypeError: withHistory must get a channel of a resumable Pusher: call resumable(pusher) first",
             "Error: numbers is subscribed already: call withHistory right after the first subscribe",
         ],
     }

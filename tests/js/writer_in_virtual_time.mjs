@@ -125,7 +125,7 @@ scenario("mistakes throw at once", async () => {
   await assert.rejects(write(assert.fail), { code: "unsupported" });
   await assert.rejects(write(assert.fail), { code: "unreadable" });
   assert.equal(now, 0);
-  await assert.rejects(write((answer) => answer.pipe("text")), /pipe takes/);
+  await assert.rejects(write((answer) => answer.pipe("text")), /pipe must get an iterable .* got string$/);
   let kept;
   await write((answer) => (kept = answer));
   assert.throws(() => kept.append(1), /has ended/);

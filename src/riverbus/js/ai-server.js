@@ -2,6 +2,7 @@
 
 import { convertToModelMessages, safeValidateUIMessages, toUIMessageStream } from 'ai'
 import { baseOf, isMessage, joinDeltas, messagesOf, statesOf, withMessageId } from './ai-messages.js'
+import { checkFunction, concealed, quoted, typeOf } from './arguments.js'
 import { TURNS_DEFAULT, answerUrl, checkCount, checkTurnId, currentTurns, readTurns, turnsUrl } from './conversation.js'
 import { Endpoint } from './endpoint.js'
 import { addressOf } from './http.js'
@@ -27,8 +28,10 @@ export class Conversation {
   #turns
 
   constructor(name, { streams, publicStreams = streams, secret, ttl = TTL_S_DEFAULT, ...others } = {}) {
-    if (typeof streams !== 'string') throw new TypeError(`streams must be the URL up to the app's key, not ${streams}`)
-    if (!secret) throw new TypeError("secret must be the app's secret")
+    if (typeof streams !== 'string') {
+      throw new TypeError(`streams must be the URL up to the app's key, got ${typeOf(streams)}`)
+    }
+    if (!secret) throw new TypeError(`secret must be the app's secret, got ${concealed(secret)}`)
     const path = pathOf(name)
     this.#name = name
     this.#url = addressOf(streams.replace(/\/?$/, path))
@@ -39,7 +42,7 @@ export class Conversation {
   }
 
   async respond(request, generate, { user, ...options } = {}) {
-    checkGenerate(generate)
+    checkFunction('generate', generate)
     checkCount('attempts', options.attempts ?? ATTEMPTS_DEFAULT)
     if (request.method === 'GET') return Response.json(await this.open({ user }), { headers: { 'Cache-Control': 'no-store' } })
     if (request.method !== 'POST') return new Response(null, { status: 405, headers: { Allow: 'GET, POST' } })
@@ -71,7 +74,7 @@ export class Conversation {
   }
 
   async answer(body, generate, options = {}) {
-    checkGenerate(generate)
+    checkFunction('generate', generate)
     const end = await this.#write(body, generate, { again: 'restart', retryWithin: QUEUE_RETRY_S_DEFAULT, ...options })
     return { end, message: LOST_TO_OTHERS.includes(end) ? undefined : await this.#messageOf(body.turn) }
   }
@@ -162,7 +165,7 @@ function chunksOf(result, turn) {
   const parts = result?.stream
   const chunks = parts ? toUIMessageStream({ stream: parts.pipeThrough(failingAtErrors()) }) : result
   if (!chunks?.[Symbol.asyncIterator]) {
-    throw new TypeError(`generate must return the result of streamText, or a stream of chunks, not ${typeof result}`)
+    throw new TypeError(`generate must return the result of streamText, or a stream of chunks, got ${typeOf(result)}`)
   }
   const stream = chunks instanceof ReadableStream ? chunks : ReadableStream.from(chunks)
   return stream.pipeThrough(failingAtErrors((chunk) => withMessageId(chunk, turn)))
@@ -171,7 +174,9 @@ function chunksOf(result, turn) {
 function failingAtErrors(change = (chunk) => chunk) {
   return new TransformStream({
     transform(chunk, controller) {
-      if (typeof chunk?.type !== 'string') throw new TypeError(`a chunk must be an object with a type, not ${typeof chunk}`)
+      if (typeof chunk?.type !== 'string') {
+        throw new TypeError(`each chunk from generate must have a string as its type, got ${quoted(chunk?.type)} in ${typeOf(chunk)}`)
+      }
       const isFailure = ['error', 'abort'].includes(chunk.type) || (chunk.type === 'finish' && chunk.finishReason === 'error')
       if (!isFailure) return controller.enqueue(change(chunk))
       const reason = chunk.error?.message ?? chunk.error ?? chunk.errorText ?? chunk.reason ?? 'it gave no reason'
@@ -185,14 +190,16 @@ function pathOf(name) {
   const segments = typeof name === 'string' ? name.split('/') : ['']
   const isBad = (segment) => ['', '.', '..'].includes(segment) || segment.includes('*')
   if (segments.some(isBad)) {
-    throw new TypeError(`a conversation's name must have no *, and no segment that is empty, . or .., not ${JSON.stringify(name)}`)
+    throw new TypeError(`a conversation's name must have no *, and no segment that is empty, . or .., got ${quoted(name)}`)
   }
   return `/${segments.map(encodeURIComponent).join('/')}`
 }
 
 async function bodyOf(request) {
   const type = request.headers.get('content-type') // another site's form can't send this one
-  if (!/^application\/json\b/i.test(type)) throw new BadRequest(`Content-Type must be application/json, not ${type}`)
+  if (!/^application\/json\b/i.test(type)) {
+    throw new BadRequest(`Content-Type must be application/json, got ${quoted(type)}`)
+  }
   const text = await request.text()
   try {
     return JSON.parse(text)
@@ -209,14 +216,12 @@ async function checkBody(body) {
   } catch (error) {
     throw new BadRequest(error.message)
   }
-  if (!Array.isArray(messages) || !messages.length) throw new BadRequest('messages must be a list with the question')
+  if (!Array.isArray(messages) || !messages.length) {
+    throw new BadRequest(`messages must be a list with the question, got ${Array.isArray(messages) ? 'an empty list' : typeOf(messages)}`)
+  }
   const all = [turn.question, ...messages]
   const areValid = all.every(isMessage) && (await safeValidateUIMessages({ messages: all })).success
   if (!areValid) throw new BadRequest('the question and all messages must be UIMessages of the user or the assistant')
-}
-
-function checkGenerate(generate) {
-  if (typeof generate !== 'function') throw new TypeError(`generate must be a function, not ${typeof generate}`)
 }
 
 async function unlessAbsent(promise, otherwise) {

@@ -9,6 +9,7 @@
 
 import { Backend } from './ai-backend.js'
 import { messagesOf } from './ai-messages.js'
+import { checkNoOthers, quoted } from './arguments.js'
 import { Follower } from './conversation-follower.js'
 import { TURNS_DEFAULT, checkCount } from './conversation.js'
 import { randomId } from './platform.js'
@@ -34,10 +35,9 @@ export class ConversationTransport {
   #rejoining = new WeakMap() // a request's metadata -> its exchange
 
   constructor({ id, api = '/api/chat', last = TURNS_DEFAULT, headers, body, credentials, fetch, ...others } = {}) {
-    const [unknown] = Object.keys(others)
-    if (unknown) throw new TypeError(`ConversationTransport has no option ${unknown}`)
+    checkNoOthers(others)
     const isId = typeof id === 'string' && !['', '.', '..'].includes(id)
-    if (!isId) throw new TypeError(`id must be a string that names the chat, not ${JSON.stringify(id)}`)
+    if (!isId) throw new TypeError(`id must be a string that names the chat, got ${quoted(id)}`)
     checkCount('last', last)
     const route = api.replace(/\/?(\?|$)/, (_, mark) => `/${encodeURIComponent(id)}${mark}`)
     this.#backend = new Backend(route, { headers, body, credentials, fetch })
@@ -46,7 +46,7 @@ export class ConversationTransport {
   }
 
   follow(chat, onState) {
-    if (this.#chat) throw new TypeError('a transport must follow one chat at a time')
+    if (this.#chat) throw new TypeError('a transport must follow one chat at a time: make a ConversationTransport for each')
     this.#chat = chat
     this.#onState = onState
     this.#follower = new Follower(this.#backend, this.#fetch, () => this.#planUpdate())
@@ -101,7 +101,7 @@ export class ConversationTransport {
 
   #ask({ chatId, messages, trigger, messageId, headers, body }) {
     const question = messages.find(({ id }) => id === messageId) ?? messages.at(-1)
-    if (!question) throw new TypeError('the chat must have a message to send')
+    if (!question) throw new TypeError('the chat must have a message to send, got none: pass one to sendMessage')
     const isAskedAgain = (turn) => turn.question?.role === 'user' && [question.id, messageId].includes(turn.question.id)
     const turn = { id: randomId(), question, replaces: this.#follower.turns.find(isAskedAgain)?.id }
     this.#recover()

@@ -5,6 +5,7 @@
  * `signal` and stays as its reason. From then on no message is accepted, and the attempt can't end as complete.
  */
 
+import { quoted } from './arguments.js'
 import { leaseFor } from './lease.js'
 import { Outbox } from './outbox.js'
 import { abort, abortError, randomId, throwIfAborted } from './platform.js'
@@ -16,10 +17,10 @@ const CANCEL_MS_MAX = 5000 // then the lease ends the stream
 const STEP_NAME = /^(?! )[ -~]{0,255}[!-~]$/ // a header loses the spaces at its ends
 const FAILURES = ['failed', 'cancelled', 'abandoned']
 const LOSSES = {
-  abandoned: "the writer's lease has lapsed: it could not reach the bus, or its event loop was blocked",
-  absent: 'the stream was deleted, or has expired',
-  lost: 'the bus has lost a part of this answer, as after a restore',
-  superseded: 'another attempt has taken the stream',
+  abandoned: "the writer's lease has lapsed: it could not reach the bus, or its event loop was blocked. Retry, or raise the option lease",
+  absent: 'the stream was deleted, or has expired: create it again, or give up this answer',
+  lost: 'the bus has lost a part of this answer, as after a restore: write it again, with again: "restart"',
+  superseded: "another attempt has taken the stream: stop this one, and don't retry it",
 }
 
 export class Attempt {
@@ -244,11 +245,11 @@ export class Attempt {
 export function checkStepName(name) {
   if (typeof name === 'string' && STEP_NAME.test(name)) return
   const rule = 'a string of 1 to 256 printable ASCII characters, with no space at its ends'
-  throw new TypeError(`a step's name must be ${rule}, not ${JSON.stringify(name)}`)
+  throw new TypeError(`a step's name must be ${rule}, got ${quoted(name)}`)
 }
 
 function lossOf(outcome) {
-  return new StreamError(outcome, LOSSES[outcome] ?? `the attempt has ended as ${outcome}`)
+  return new StreamError(outcome, LOSSES[outcome] ?? `the attempt has ended as ${outcome}, and takes no more messages`)
 }
 
 function refusalOf({ outcome, attempt }, again) {

@@ -98,7 +98,7 @@ export class BatchReader {
     const { results } = response.ok ? JSON.parse(text) : {}
     if (results?.length === reads.length) return results
     if (!isTemporary(response.status)) this.#unsupportedUntil = performance.now() + UNSUPPORTED_MS
-    throw new Error(`a batch read got ${response.status}`)
+    throw new Error(`a read of several streams at once got status ${response.status} and no results: check the bus and its proxy`)
   }
 
   #settle(read, response) {

@@ -4,6 +4,7 @@
  * Both become batches: `{ messages, offset, cursor, isAtTail, isLast, attempt, end }`.
  */
 
+import { quoted } from './arguments.js'
 import { notAStream, parseJson } from './http.js'
 import { StreamError } from './retries.js'
 
@@ -15,7 +16,9 @@ export function batchOfPage({ status, headers }, text) {
   const isEmpty = status === 204
   const type = headers.get('content-type')
   const isJson = /^application\/json\s*(;|$)/i.test(type)
-  if (!isEmpty && !isJson) throw new StreamError('unreadable', `readStream reads JSON, and this stream has ${type}`)
+  if (!isEmpty && !isJson) {
+    throw new StreamError('unreadable', `a stream for readStream must have the type application/json, got ${quoted(type)}`)
+  }
   const isLast = headers.has('stream-closed')
   return {
     messages: isEmpty ? [] : messagesOf(text),

@@ -188,7 +188,7 @@ export class Connection {
   /** Ends the connection. After a batch, silence is no failure: the loop may be slow, or the tab hidden. */
   #onSilence() {
     if (this.#awaitsFirstEvent) this.#source.mustPoll = true // a node sends one at once, so something buffers them
-    this.#end(this.#isAnswered ? ENDED : new Error(`no response came within ${SILENCE_MS_MAX / 1000} s`))
+    this.#end(this.#isAnswered ? ENDED : new Error(`no response came within ${SILENCE_MS_MAX / 1000} s: check the URL and the network`))
   }
 
   #end(reason) {

@@ -1,5 +1,6 @@
 /** The streams and turns of a conversation, as pages and backends see them (docs/reference/conversations.md). */
 
+import { quoted } from './arguments.js'
 import { notAStream, parseJson, readUrl } from './http.js'
 
 export const TURNS_DEFAULT = 20
@@ -16,12 +17,12 @@ export function answerUrl(conversation, turnId) {
 
 export function checkTurnId(id) {
   if (isTurnId(id)) return
-  throw new TypeError(`a turn's id must have 1 to 64 letters, digits, - or _, not ${JSON.stringify(id)?.slice(0, 80)}`)
+  throw new TypeError(`a turn's id must have 1 to 64 letters, digits, - or _, got ${quoted(id)}`)
 }
 
 export function checkCount(option, count) {
   const isValid = Number.isSafeInteger(count) && count >= 1
-  if (!isValid) throw new RangeError(`${option} must be a whole number from 1, not ${JSON.stringify(count)}`)
+  if (!isValid) throw new RangeError(`${option} must be a whole number from 1, got ${quoted(count)}`)
 }
 
 /** Returns the turns of a log that are neither repeated nor replaced. With `hasEarlier`, it lacks its beginning. */

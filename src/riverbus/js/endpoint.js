@@ -1,5 +1,6 @@
 /** Sends a writer's requests to a stream's URL. Each may be repeated, and is until it gets an answer. */
 
+import { checkNoOthers, checkRetryMs, concealed } from './arguments.js'
 import { addressOf, checkedFetch, notAStream, parseJson, readUrl, responseError } from './http.js'
 import { abort, reasonOf, throwIfAborted, unlessAborted } from './platform.js'
 import { Credential, RETRY_MS_DEFAULT, Retries, StreamError } from './retries.js'
@@ -15,13 +16,16 @@ export class Endpoint {
   #retryMs
 
   constructor(url, { secret, token, fetch, retryMs = RETRY_MS_DEFAULT, ...others }) {
-    const [unknown] = Object.keys(others)
-    if (unknown) throw new TypeError(`there is no option ${unknown}`)
+    checkNoOthers(others)
     this.url = addressOf(url)
-    if (secret !== undefined && token !== undefined) throw new TypeError('give only one of secret and token')
+    if (secret !== undefined && token !== undefined) {
+      throw new TypeError('only one of secret and token must be given, got both')
+    }
     const isSecret = typeof secret === 'string' && /^[ -~]+$/.test(secret.trim())
-    if (secret !== undefined && !isSecret) throw new TypeError("secret is the app's secret, in printable ASCII")
-    if (!(retryMs >= 0)) throw new RangeError('retryMs is a number of milliseconds')
+    if (secret !== undefined && !isSecret) {
+      throw new TypeError(`secret must be the app's secret, in printable ASCII, got ${concealed(secret)}`)
+    }
+    checkRetryMs(retryMs)
     this.identity = secret ?? token
     this.#credential = new Credential(this.identity)
     this.#fetch = checkedFetch(fetch)
@@ -79,7 +83,8 @@ export class Endpoint {
 async function withTimeout(ms, signal, run) {
   const aborter = new AbortController()
   const onAbort = () => abort(aborter, reasonOf(signal))
-  const timer = setTimeout(() => abort(aborter, new Error(`no response came within ${ms / 1000} s`)), ms)
+  const onTimeout = () => abort(aborter, new Error(`no response came within ${ms / 1000} s: check the URL and the network`))
+  const timer = setTimeout(onTimeout, ms)
   signal?.addEventListener('abort', onAbort)
   try {
     return await unlessAborted(run(aborter.signal), aborter.signal)
@@ -92,7 +97,7 @@ async function withTimeout(ms, signal, run) {
 function errorOf(response, text) {
   const error = responseError(response, text)
   if ([400, 501].includes(error.status) && OF_LEVEL_12.test(text)) {
-    return new StreamError('unsupported', 'steps need Riverbus 0.6 at every node, and level 13', error)
+    return new StreamError('unsupported', 'steps need Riverbus 0.6 at every node, and level 13: finish the upgrade', error)
   }
   const isOldNode = error.status === 400 && OF_OLD_NODE.test(text)
   if (error.status !== 501 && !isOldNode) return error

@@ -5,6 +5,7 @@
  * and most of its methods throw.
  */
 
+import { checkFunction, concealed, quoted, typeOf } from './arguments.js'
 import { StreamError } from './retries.js'
 
 const ABSOLUTE = /^https?:\/\/([^/?#]+)/i
@@ -14,15 +15,26 @@ const READ_PARAMETER = /^(offset|live|cursor)(=|$)/
 
 /** Returns a stream's absolute URL, without a fragment. Throws if no request to it could succeed. */
 export function addressOf(url) {
-  if (typeof url !== 'string' && !(url instanceof URL)) throw new TypeError("the first argument is a stream's URL")
+  if (typeof url !== 'string' && !(url instanceof URL)) {
+    throw new TypeError(`a stream's URL must be a string or a URL, got ${typeOf(url)}`)
+  }
   const [given] = String(url).trim().split('#')
   const base = globalThis.location?.href
   const address = base && !ABSOLUTE.test(given) ? new URL(given, base).href : given
   const [, host] = ABSOLUTE.exec(address) ?? []
-  if (!host) throw new TypeError("a stream's URL begins with http: or https:")
-  if (host.includes('@')) throw new TypeError("a stream's URL has no user or password: pass a token")
-  new URL(address) // throws for a malformed host or port
+  if (!host) throw new TypeError(`a stream's URL must begin with http:// or https:// and a host, got ${concealed(given)}`)
+  if (host.includes('@')) throw new TypeError("a stream's URL must have no user or password: pass the option token instead")
+  if (!isUrl(address)) throw new TypeError(`a stream's URL must have a valid host and port, got ${quoted(host)}`)
   return address
+}
+
+/** Stands in for `URL.canParse`, which React Native lacks. */
+function isUrl(address) {
+  try {
+    return Boolean(new URL(address))
+  } catch {
+    return false
+  }
 }
 
 /** Splits a stream's address. Where a proxy hides `/streams/KEY/`, the origin stands for the app, and there is no name. */
@@ -42,11 +54,11 @@ export function readUrl(address, parameters) {
 
 /** Returns a `fetch` that may be called as a method, which a browser's may not, and that checks its result. */
 export function checkedFetch(fetch = globalThis.fetch) {
-  if (typeof fetch !== 'function') throw new TypeError('fetch is a function')
+  checkFunction('fetch', fetch)
   return async (url, init) => {
     const response = await fetch(url, init)
     const isResponse = typeof response?.text === 'function' && typeof response.headers?.get === 'function'
-    if (!isResponse) throw new StreamError('unreadable', 'fetch must return a Response')
+    if (!isResponse) throw new StreamError('unreadable', `fetch must return a Response, got ${typeOf(response)}`)
     return response
   }
 }

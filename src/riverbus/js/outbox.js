@@ -1,5 +1,7 @@
 /** Holds a writer's messages until the bus has them, in batches that each fit one request. */
 
+import { typeOf } from './arguments.js'
+
 const MIB = 1024 * 1024
 const BODY_BYTES_MAX = 8 * MIB
 const BATCH_BYTES_MAX = MIB / 2 // a message and its comma have two bytes or more, and a body may have 262,144
@@ -34,8 +36,10 @@ export class Outbox {
     const text = jsonOf(message)
     const size = encoder.encode(text).length
     const sizeMax = text.startsWith('[') ? BODY_BYTES_MAX - '[]'.length : BODY_BYTES_MAX
-    if (size > sizeMax) throw new RangeError(`a message may have ${sizeMax} bytes as JSON, and this one has ${size}`)
-    if (this.#bytes + size > BYTES_MAX) throw new RangeError(`${BYTES_MAX} bytes wait for the bus: await each append`)
+    if (size > sizeMax) throw new RangeError(`a message must have at most ${sizeMax} bytes as JSON, got ${size}`)
+    if (this.#bytes + size > BYTES_MAX) {
+      throw new RangeError(`unsent messages must not exceed ${BYTES_MAX} bytes: await each append`)
+    }
     const bytes = size + ','.length
     if (!this.last?.hasRoomFor(bytes)) this.#batches.push(new Batch())
     this.last.texts.push(text)
@@ -102,6 +106,6 @@ export function handled(promise) {
 function jsonOf(message) {
   const losesContent = ArrayBuffer.isView(message) || NOT_JSON.some((type) => message instanceof type)
   const text = losesContent ? undefined : JSON.stringify(message)
-  if (text === undefined) throw new TypeError(`a message is a JSON value, not ${message?.constructor?.name}`)
+  if (text === undefined) throw new TypeError(`a message must be a JSON value, got ${typeOf(message)}`)
   return text
 }

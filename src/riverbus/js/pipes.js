@@ -1,5 +1,6 @@
 /** Feeds an attempt from models, and closes them. A pipe's failure is the answer's, unless the program awaits it. */
 
+import { typeOf } from './arguments.js'
 import { handled } from './outbox.js'
 import { ASYNC_ITERATOR, throwIfAborted, unlessAborted } from './platform.js'
 
@@ -71,5 +72,5 @@ function iteratorOf(source) {
   }
   const iterate = source?.[ASYNC_ITERATOR] ?? source?.[Symbol.iterator]
   if (iterate && typeof source !== 'string') return iterate.call(source)
-  throw new TypeError('pipe takes an iterable of messages, an async iterable or a ReadableStream')
+  throw new TypeError(`pipe must get an iterable of messages, an async iterable or a ReadableStream, got ${typeOf(source)}`)
 }

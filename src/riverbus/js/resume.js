@@ -13,6 +13,7 @@ const HISTORY_EVENTS_MAX = 1000 // as in core/pusher/subscribing.py
 const FETCH_MS_MAX = 15000 // a backend that never answers must not stop all later attempts
 const TOKEN_PAUSE_MS_MAX = 30000 // between requests to the backend, while it fails or its tokens are refused
 const TOKEN_LIFE_MS_MAX = 86400000 // a longer one is renewed sooner, or its timer could overflow
+const QUOTED_LENGTH_MAX = 80
 const resuming = new WeakSet() // the objects that `resumable` was called with
 const positions = new WeakMap() // a channel of pusher-js -> { start, isSent, id }: what it asks for, and how far it is
 
@@ -48,7 +49,9 @@ export function resumable(pusher) {
  */
 export function withHistory(channel, history) {
   const own = channel?.subscription ?? channel // Echo wraps the channel of pusher-js
-  if (!resuming.has(own?.pusher)) throw new TypeError('withHistory needs a channel of a resumable(pusher)')
+  if (!resuming.has(own?.pusher)) {
+    throw new TypeError('withHistory must get a channel of a resumable Pusher: call resumable(pusher) first')
+  }
   const start = startOf(history)
   const position = positionOf(own)
   if (position.id !== undefined || (position.isSent && position.start !== start)) {
@@ -75,7 +78,9 @@ export function lastEventId(channel) {
  */
 export function withToken(pusher, fetchToken) {
   const { config, connection } = pusher
-  if (typeof fetchToken !== 'function') throw new TypeError('withToken needs a function that fetches a token')
+  if (typeof fetchToken !== 'function') {
+    throw new TypeError(`fetchToken of withToken must be a function, got ${typeof fetchToken}`)
+  }
   if (!config.channelAuthorizer) throw new TypeError('withToken needs pusher-js 7.1 or later')
   // An asker is a channel, or `pusher.user`.
   let unanswered = new WeakMap() // by asker: the token that it has sent
@@ -224,7 +229,7 @@ class TokenSource {
 function within(ms, fetchToken) {
   let timer
   return new Promise((resolve, reject) => {
-    timer = setTimeout(() => reject(new Error(`no token came within ${ms / 1000} s`)), ms)
+    timer = setTimeout(() => reject(new Error(`no token came within ${ms / 1000} s: check the route that fetchToken asks`)), ms)
     Promise.resolve(fetchToken()).then(resolve, reject)
   }).finally(() => clearTimeout(timer))
 }
@@ -238,7 +243,10 @@ function readToken(text, previous) {
     claims = JSON.parse(decodeURIComponent(escaped)) // React Native has no TextDecoder
   } catch {} // the parser's error could quote the token
   const lifeMs = 1000 * (claims?.exp - claims?.iat)
-  if (!(lifeMs > 0)) throw new TypeError('fetchToken must return the text of a JWT that has iat and exp')
+  if (!(lifeMs > 0)) {
+    const got = typeof text === 'string' ? `another string of ${text.length} characters` : typeof text
+    throw new TypeError(`fetchToken must return the text of a JWT that has iat and exp, got ${got}`)
+  }
   const now = Date.now()
   const isRepeated = text.trim() === previous?.text
   const expiresAt = isRepeated ? previous.expiresAt : now + lifeMs // at the latest, whatever the clock's error
@@ -255,14 +263,22 @@ function readToken(text, previous) {
 /** The `since` of `pusher:subscribe`. A node could not say which channel has a malformed one, so it is checked here. */
 function startOf(history) {
   const { last, since } = history ?? {}
-  if ((last === undefined) === (since === undefined)) throw new TypeError('history is either { last: N } or { since: id }')
+  if ((last === undefined) === (since === undefined)) {
+    throw new TypeError(`history must be either { last: N } or { since: id }, got ${last === undefined ? 'neither' : 'both'}`)
+  }
   if (since === undefined) {
     if (Number.isInteger(last) && last >= 0 && last <= HISTORY_EVENTS_MAX) return last ? `-${last}` : 'now'
-    throw new RangeError(`last is a whole number from 0 to ${HISTORY_EVENTS_MAX}, not ${JSON.stringify(last)}`)
+    throw new RangeError(`last must be a whole number from 0 to ${HISTORY_EVENTS_MAX}, got ${quoted(last)}`)
   }
   const isId = typeof since === 'string' && /^\d{1,20}(-\d{1,20})?$/.test(since)
   if (isId && since.split('-').every((part) => part.padStart(20, '0') <= '18446744073709551615')) return since
-  throw new TypeError(`since is an event's id, such as "1700000000000-0", not ${JSON.stringify(since)}`)
+  throw new TypeError(`since must be an event's id, such as "1700000000000-0", got ${quoted(since)}`)
+}
+
+/** Returns a number or the start of a string as it is written, and the type of anything else. */
+function quoted(value) {
+  if (typeof value === 'string') return JSON.stringify(value.slice(0, QUOTED_LENGTH_MAX))
+  return typeof value === 'number' || value === null ? String(value) : typeof value
 }
 
 function keepPositions(pusher) {

@@ -1,5 +1,6 @@
 /** What readers and writers of streams share: their error, their credential, and when they repeat a request. */
 
+import { concealed } from './arguments.js'
 import { throwIfAborted } from './platform.js'
 
 export const RETRY_MS_DEFAULT = 120000
@@ -30,7 +31,7 @@ export class Credential {
   constructor(token) {
     const isFixed = typeof token === 'string' && /^[ -~]+$/.test(token.trim())
     if (!isFixed && typeof token !== 'function' && token !== undefined) {
-      throw new TypeError('token is a function that fetches a token, or the text of one')
+      throw new TypeError(`token must be a function that fetches a token, or one in printable ASCII, got ${concealed(token)}`)
     }
     if (typeof token === 'function') this.fetchToken = () => askForToken(token, this.#refusal)
     else this.text = token?.trim()
@@ -38,8 +39,11 @@ export class Credential {
 
   async headers() {
     if (this.fetchToken && !this.text) {
-      const text = String(await this.fetchToken()).trim()
-      if (!/^[\w-]+\.[\w-]+\.[\w-]+$/.test(text)) throw new TypeError('token() must return the text of a JWT')
+      const fetched = await this.fetchToken()
+      const text = String(fetched).trim()
+      if (!/^[\w-]+\.[\w-]+\.[\w-]+$/.test(text)) {
+        throw new TypeError(`token() must return the text of a JWT, got ${concealed(fetched)}`)
+      }
       this.text = text
     }
     return this.text ? { Authorization: `Bearer ${this.text}` } : {}

@@ -5,6 +5,7 @@
  * to another connection from the last batch's offset, or to an error.
  */
 
+import { checkFunction, checkNoOthers, checkRetryMs, quoted } from './arguments.js'
 import { Connection, DISPLACED } from './connection.js'
 import { addressOf, checkedFetch } from './http.js'
 import { ASYNC_ITERATOR, throwIfAborted } from './platform.js'
@@ -21,11 +22,10 @@ const FAILURES = {
 
 export function readStream(url, options = {}) {
   const { token, fetch, signal, retryMs = RETRY_MS_DEFAULT, onRetry, onRestart, last, from, since, ...others } = options
-  const [unknown] = Object.keys(others)
-  if (unknown) throw new TypeError(`readStream has no option ${unknown}`)
-  if (!(retryMs >= 0)) throw new RangeError('retryMs is a number of milliseconds')
-  if (onRestart !== undefined && typeof onRestart !== 'function') throw new TypeError('onRestart is a function')
-  if (onRetry != null && typeof onRetry !== 'function') throw new TypeError('onRetry is a function')
+  checkNoOthers(others)
+  checkRetryMs(retryMs)
+  if (onRestart !== undefined) checkFunction('onRestart', onRestart)
+  if (onRetry != null) checkFunction('onRetry', onRetry)
   const source = { url: addressOf(url), credential: new Credential(token), fetch: checkedFetch(fetch), mustPoll: false }
   return new StreamReader(source, offsetOf(last, from, since), { signal, retryMs, onRetry, onRestart })
 }
@@ -33,15 +33,16 @@ export function readStream(url, options = {}) {
 function offsetOf(last, from, since) {
   const given = [last, from, since].filter((start) => start !== undefined)
   if (given.length === 0) return '-1'
-  if (given.length > 1) throw new TypeError('give only one of last, from and since')
+  if (given.length > 1) throw new TypeError(`only one of last, from and since must be given, got ${given.length} of them`)
   if (last !== undefined) {
     if (Number.isSafeInteger(last) && last >= 0) return last ? `last:${last}` : 'now'
-    throw new RangeError(`last is a whole number from 0, not ${JSON.stringify(last)}`)
+    throw new RangeError(`last must be a whole number from 0, got ${quoted(last)}`)
   }
   if (EVENT_ID.test(since)) return since.replace('.end', '')
   const [id] = given
   if (/^\d+-\d+$/.test(id)) return from ? `from:${id}` : id
-  throw new TypeError(`an id is what XADD returns, such as "1700000000000-0", not ${JSON.stringify(id)}`)
+  const option = from === undefined ? 'since' : 'from'
+  throw new TypeError(`${option} must be a message's id, such as "1700000000000-0", got ${quoted(id)}`)
 }
 
 class StreamReader {
@@ -61,7 +62,7 @@ class StreamReader {
   }
 
   async *[ASYNC_ITERATOR]() {
-    if (this.#isReading) throw new TypeError('another loop is using this reader')
+    if (this.#isReading) throw new TypeError('another loop is using this reader: call readStream once for each loop')
     this.#isReading = true
     try {
       yield* this.#takeUnread()

@@ -1,5 +1,6 @@
 /** Runs a program's function as the writer of a stream. writer.d.ts describes the interface. */
 
+import { checkFunction, quoted } from './arguments.js'
 import { Attempt, checkStepName } from './attempt.js'
 import { Endpoint } from './endpoint.js'
 import { notAStream } from './http.js'
@@ -37,7 +38,7 @@ export async function stop(url, options = {}) {
 }
 
 export async function writeStream(url, options, write) {
-  if (typeof write !== 'function') throw new TypeError('writeStream takes a URL, options, and a function that writes')
+  checkFunction('the third argument of writeStream', write)
   const { again, fromStep, create, lease, retryWithin, ttl, name, signal, ...access } = options ?? {}
   const terms = termsOf({ again, fromStep, create, lease, retryWithin, ttl, name })
   const attempt = new Attempt(new Endpoint(url, access))
@@ -53,13 +54,17 @@ export async function writeStream(url, options, write) {
 }
 
 function termsOf({ again, fromStep, create = true, lease = LEASE_S_DEFAULT, retryWithin = 0, ttl, name }) {
-  if (![undefined, 'restart', 'continue'].includes(again)) throw new TypeError('again is "restart" or "continue"')
+  if (![undefined, 'restart', 'continue'].includes(again)) {
+    throw new TypeError(`again must be "restart" or "continue", got ${quoted(again)}`)
+  }
   const isName = typeof name === 'string' && /^[ -~]{0,256}$/.test(name)
-  if (name !== undefined && !isName) throw new TypeError('name has up to 256 printable ASCII characters')
-  if (typeof create !== 'boolean') throw new TypeError(`create must be true or false, not ${create}`)
+  if (name !== undefined && !isName) {
+    throw new TypeError(`name must have at most 256 printable ASCII characters, got ${quoted(name)}`)
+  }
+  if (typeof create !== 'boolean') throw new TypeError(`create must be true or false, got ${quoted(create)}`)
   if (fromStep !== undefined) {
     checkStepName(fromStep)
-    if (again !== 'continue') throw new TypeError(`with fromStep, again must be "continue", not ${again}`)
+    if (again !== 'continue') throw new TypeError(`with fromStep, again must be "continue", got ${quoted(again)}`)
   }
   return {
     again,
@@ -74,7 +79,9 @@ function termsOf({ again, fromStep, create = true, lease = LEASE_S_DEFAULT, retr
 
 function millisecondsOf(option, seconds, least, most) {
   const isValid = typeof seconds === 'number' && seconds >= least && seconds <= most
-  if (!isValid) throw new RangeError(`${option} is a number of seconds from ${least} to ${most}`)
+  if (!isValid) {
+    throw new RangeError(`${option} must be a number of seconds from ${least} to ${most}, got ${quoted(seconds)}`)
+  }
   return Math.round(1000 * seconds)
 }
 

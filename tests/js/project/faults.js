@@ -153,7 +153,22 @@ test("the last event tells the end, however it is cut", async () => {
 
 test("bad options throw at once", () => {
   const bad = [{ last: -1 }, { last: "5" }, { from: "" }, { last: 1, since: "1-0" }, { token: Promise.resolve() }, { offset: "-1" }, { retryMs: NaN }, { onRestart: true }, { onRetry: 1 }, { fetch: {} }];
-  for (const options of bad) assert.throws(() => readStream(ADDRESS, options), new RegExp(`${Object.keys(options)[0]}|an id`));
+  for (const options of bad) assert.throws(() => readStream(ADDRESS, options), new RegExp(Object.keys(options)[0]));
+});
+
+test("an error says what an argument must be, and what it was unless that may be secret", () => {
+  const cases = [
+    [ADDRESS, { onRetry: 1 }, "onRetry must be a function, got number"],
+    [ADDRESS, { retryMs: NaN }, "retryMs must be 0 or more milliseconds, got NaN"],
+    [ADDRESS, { last: "5" }, 'last must be a whole number from 0, got "5"'],
+    [ADDRESS, { last: 5n }, "last must be a whole number from 0, got bigint"],
+    [ADDRESS, { from: "x".repeat(999) }, /^from must .* got "x{80}"\.{3} \(999 characters\)$/],
+    [ADDRESS, { token: Promise.resolve() }, /^token must .* got Promise$/],
+    [ADDRESS, { token: "sécret" }, /^token must .* got a string of 6 characters$/],
+    ["/a?token=secret", {}, /URL must .* got a string of 15 characters$/],
+    ["http://127.0.0.1:port/a?token=secret", {}, /URL must .* got "127.0.0.1:port"$/],
+  ];
+  for (const [url, options, message] of cases) assert.throws(() => readStream(url, options), { message });
 });
 
 /** Returns a `fetch` whose responses have no `body`. It adds each request's query to the list. */

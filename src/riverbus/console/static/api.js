@@ -56,7 +56,8 @@ async function send(method, path, body, signal) {
   } catch (error) {
     if (signal?.aborted) throw error
     isAnswering = false
-    throw new Refused(0, [method === 'GET' ? 'the node does not answer' : 'the node has not answered: this may be done, or not'])
+    if (method === 'GET') throw new Refused(0, ['the node does not answer: check that it is running'])
+    throw new Refused(0, ['the node has not answered: check whether the change was made before you try again'])
   }
   let said = text.trim()
   try {
