@@ -1,7 +1,7 @@
 """What every benchmark stands on: rows, interleaved pairs, child processes, ports, compiled helpers.
 
 A figure of one system says little on a shared machine, so each question is asked of all in turn, A B A B, each time of
-servers freshly started; a row gives two medians and the median of the pairs' ratios. Children are started by path and
+servers freshly started; a row gives two medians and the ratio of these. Children are started by path and
 stopped by their own process id, everything waits with a deadline, and all files live in one temporary directory.
 """
 
@@ -110,17 +110,21 @@ class Row:
         return self.verdict == "error" or (self.verdict == "below floor" and not budget.is_quick)
 
     def take(self, ours: Sequence[float], peer: Sequence[float]) -> Row:
-        """Fill in medians and the median of the pairs' ratios."""
+        """Fills in both medians, and their ratio."""
         self.samples_ours, self.samples_peer = list(ours), list(peer)
         if ours:
             self.ours = statistics.median(ours)
         if peer:
             self.peer = statistics.median(peer)
-        is_upright = self.is_more_better or self.judged == "share"
-        pairs = [(a, b) if is_upright else (b, a) for a, b in zip(ours, peer, strict=False)]
-        if pairs and all(lower > 0 for _, lower in pairs):
-            self.ratio = statistics.median(upper / lower for upper, lower in pairs)
+        if self.ours is not None and self.peer is not None:
+            self.ratio = self.ratio_of(self.ours, self.peer)
         return self
+
+    def ratio_of(self, ours: float, peer: float) -> float | None:
+        """Returns the ratio of two figures, the way up that `ratio` has it, or None if the divisor is not positive."""
+        is_upright = self.is_more_better or self.judged == "share"
+        upper, lower = (ours, peer) if is_upright else (peer, ours)
+        return upper / lower if lower > 0 else None
 
 
 Measure = Callable[[], dict[str, float]]

@@ -33,7 +33,6 @@ PER_EDGE = 50_000  # the default of limits.sessions
 BUSY = 0.6  # the share of a core that a process may use
 HOMES = 2  # three nodes, of which one is down
 ENTRIES = 100  # a second. A node with time to spare commits more often, and a busier one less
-TOKEN_RATE = 20  # appends a second to one answer
 VISIT_SECONDS = 600  # for which a user stays signed in
 MEMBER_BYTES = MEMBER_COST + ROOM_COST + 180  # as the budget charges a member with its own room, names and info
 AUDIENCES = {"all in one channel": math.inf, "rooms of 100": 100, "a channel each": 1}
@@ -47,7 +46,7 @@ _SUMMARY = """\
 |---|---:|---:|---:|
 {rates}
 
-A token is an XADD with its EXPIRE. At {token_rate} a second, one cluster streams **{answers} AI answers at once**.
+Here each token is an XADD with its EXPIRE, as a plain Redis client sends it.
 
 **{millions:g} million connections need {fleet.edges} edges**, with a core each and {edge_gib} GiB in all.
 Their messages decide how many clusters they need. Here each gets one every {fleet.seconds:g} s.
@@ -287,8 +286,6 @@ def summary(costs: Costs) -> str:
     members_gib = 1e6 * MEMBER_BYTES / _GIB
     return _SUMMARY.format(
         rates="\n".join(rates),
-        answers=_rounded(planned_rate(costs.token_entry, costs.token) / TOKEN_RATE),
-        token_rate=TOKEN_RATE,
         millions=largest.connections / 1e6,
         fleet=largest,
         edge_gib=_rounded(largest.edge_bytes / _GIB),

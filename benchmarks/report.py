@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -43,28 +43,12 @@ EQUAL_PEERS = "**Against peers that also sync to a majority's disks:**"
 _EQUAL_PEER_NAMES = (NATS_SYNCED, VALKEY_SYNCED)
 EQUAL_HEADLINES = {
     "3 nodes, 50 publishers to 100 channels": "3 nodes, 50 publishers that each wait for the reply",
-    "3 nodes, 1 publisher, 256 in flight": "3 nodes, one publisher with 256 in flight",
     "3 nodes, publish to deliver at 1,000/s, p50": "3 nodes, publish to deliver at 1,000/s, p50",
-    "3 nodes, publish to deliver at 1,000/s, p99": "3 nodes, publish to deliver at 1,000/s, p99",
-    "3 nodes, at the leader: SET EX, 50 ": "3 nodes, `SET` from 50 clients",
-    "3 nodes, at the leader: SET EX, 1 ": "3 nodes, `SET` from one client",
-    "3 nodes, at the leader: XADD": "3 nodes, `XADD` and `EXPIRE` to 5,000 blocked readers",
-    "3 nodes, at the leader: MULTI": "3 nodes, `MULTI` of four writes",
-    "3 nodes, at the leader: a script": "3 nodes, a script of `XADD`, `EXPIRE` and `PUBLISH`",
-    "3 nodes, at the leader: a queue": "3 nodes, a queue's script of 10 calls",
-    "3 zones, one connection: a limiter": "3 zones, scripts, reads and writes on one connection",
 }
-_FAILOVER = "Even with `WAITAOF`, Valkey's failover [can lose writes](docs/benchmarks/README.md#the-same-promise)."
 WEAKER_PEERS = "**What durability costs**, against peers that sync to one disk or to none:"
 WEAKER_HEADLINES = {
     "1 node, 1 publisher with 1,024 in flight to 100 ": "1 node, 100 subscribers, 1,024 in flight",
     "1 node, 1 publisher with 64 in flight to 10 ": "1 node, 10 subscribers, 64 in flight",
-    "rooms: ": "1 node, `PUBLISH` to 5,000 channels with a subscriber each",
-    "rooms, 3 nodes": "the same with 3 nodes",
-    "tokens: ": "1 node, `XADD` and `EXPIRE` to 5,000 blocked readers",
-    "BullMQ": "3 nodes, BullMQ's jobs with a concurrency of 20",
-    "3 nodes, POST /events": "3 nodes, `POST /events`",
-    "3 nodes, POST /events, against a stored history": "the same, against a stored history",
 }
 
 Entry = dict[str, Any]  # a row as results.json has it
@@ -132,8 +116,20 @@ def show(rows: Sequence[Row], console: Console) -> None:
 
 def _figures(row: Row) -> list[str]:
     peer = f"{_number(row.peer)} {row.peer_name}" if row.peer_name else ""
-    ratio = "" if row.ratio is None else f"{row.ratio:.3g} of it" if row.judged == "share" else f"{row.ratio:.2f}x"
-    return [row.figure, f"{_number(row.ours)} {row.unit}", peer, ratio]
+    return [row.figure, f"{_number(row.ours)} {row.unit}", peer, _ratio(row)]
+
+
+def _ratio(row: Row) -> str:
+    """Returns the ratio of the two figures as they are printed, so that a reader who divides them gets the same."""
+    if row.ours is None or row.peer is None:
+        return ""
+    ours, peer = (float(_number(value).replace(",", "")) for value in (row.ours, row.peer))
+    ratio = row.ratio_of(ours, peer)
+    if ratio is None:
+        return ""
+    if row.judged == "share":
+        return f"{ratio:.3g} of it"
+    return f"{ratio:.2f}x" if ratio >= 0.1 else f"{ratio:#.2g}x"
 
 
 def _bound(row: Row, bound: float | None) -> str:
@@ -263,7 +259,7 @@ def headlines(entries: Sequence[Entry]) -> str:
     weaker = _headline_table([row for row in rows if row.peer_name not in _EQUAL_PEER_NAMES], WEAKER_HEADLINES)
     machines = dict.fromkeys("{cores} cores ({cpu})".format_map(entry["on"]) for entry in entries)
     where = f"Servers and load generator shared {' or '.join(machines)}."
-    return "\n\n".join([EQUAL_PEERS, equal, _FAILOVER, WEAKER_PEERS, weaker, where]) + "\n"
+    return "\n\n".join([EQUAL_PEERS, equal, WEAKER_PEERS, weaker, where]) + "\n"
 
 
 def _headline_table(rows: Sequence[Row], texts: dict[str, str]) -> str:
@@ -275,8 +271,9 @@ def _headline_table(rows: Sequence[Row], texts: dict[str, str]) -> str:
         worst = min(rows, key=_advantage)
         text = next((text for text, row in chosen.items() if row is worst), worst.figure)
         chosen.pop(text, None)
-        chosen[f"the worst against such peers: {text}"] = worst
-    cells = ([text, *_figures(row)[1:]] for text, row in chosen.items())
+        chosen[f"**the worst:** {text}"] = worst
+    # No shares here: in every row, a ratio above 1 is better.
+    cells = ([text, *_figures(replace(row, judged="ratio"))[1:]] for text, row in chosen.items())
     return "\n".join(_table(("load", "Riverbus", "peer", "ratio"), cells, "---:"))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -31,8 +32,8 @@ def test_a_bound_of_less_is_better_is_judged_by_our_figure(ours: float, verdict:
     assert row.verdict == verdict
 
 
-def test_ratios_are_taken_per_pair_and_turned_when_less_is_better() -> None:
-    assert a_row().take([2.0, 30.0, 4.0], [1.0, 10.0, 1.0]).ratio == 3.0
+def test_a_ratio_is_that_of_the_medians_and_turned_when_less_is_better() -> None:
+    assert a_row().take([2.0, 30.0, 4.0], [1.0, 10.0, 1.0]).ratio == 4.0
     assert a_row(is_more_better=False).take([2.0], [8.0]).ratio == 4.0
 
 
@@ -96,24 +97,28 @@ def test_a_merged_benchmark_names_its_own_commit_and_machine(tmp_path, monkeypat
     assert "(another)" in report.headlines(report.recorded(tmp_path))
 
 
-@pytest.mark.parametrize(("cost", "worst"), [(1.0, "3 nodes, `POST /events`"), (3.0, "a cost")])
-def test_the_headlines_end_with_the_worst_row(cost, worst):
+@pytest.mark.parametrize(
+    ("cost", "worst", "ratio"), [(1.0, "1 node, 100 subscribers", "0.50x"), (4.0, "a cost", "0.25x")]
+)
+def test_the_headlines_end_with_the_worst_row(cost, worst, ratio):
+    wide, narrow = report.WEAKER_HEADLINES
     rows = [
-        replace(a_row(), figure="3 nodes, POST /events").take([1.0], [2.0]),
-        replace(a_row(), figure="rooms: PUBLISH").take([2.0], [1.0]),
+        replace(a_row(), figure=wide).take([1.0], [2.0]),
+        replace(a_row(), figure=narrow).take([2.0], [1.0]),
         replace(a_row(judged="share", is_more_better=False), figure="a cost").take([cost], [1.0]),
     ]
     *_, table, _ = report.headlines(report.entries_of(rows, ON)).split("\n\n")
-    _, _, first, *_, last = lines = table.splitlines()
-    assert first.startswith(f"| {report.WEAKER_HEADLINES['rooms: ']} | 2 deliveries/s | 1 redis | 2.00x |")
-    assert last.startswith(f"| the worst against such peers: {worst} |")
-    assert sum("POST /events" in line for line in lines) == 1
+    *_, other, last = lines = table.splitlines()
+    assert other.startswith(f"| {report.WEAKER_HEADLINES[narrow]} | 2 deliveries/s | 1 redis | 2.00x |")
+    assert last.startswith(f"| **the worst:** {worst}")
+    assert last.endswith(f"| {ratio} |")
+    assert sum("100 subscribers" in line for line in lines) == 1
 
 
 def test_only_a_peer_that_syncs_to_a_majority_stands_in_the_first_table():
     load = replace(a_row(), figure="3 nodes, 1 publisher, 256 in flight")
     rows = [load.take([1.0], [2.0]), replace(load, peer_name=report.NATS_SYNCED).take([1.0], [0.5])]
-    _, equal, _, _, weaker, _ = report.headlines(report.entries_of(rows, ON)).split("\n\n")
+    _, equal, _, weaker, _ = report.headlines(report.entries_of(rows, ON)).split("\n\n")
     assert [line.split("|")[-2] for line in equal.splitlines()[2:]] == [" 2.00x "]
     assert [line.split("|")[-2] for line in weaker.splitlines()[2:]] == [" 0.50x "]
 
@@ -121,9 +126,30 @@ def test_only_a_peer_that_syncs_to_a_majority_stands_in_the_first_table():
 def test_each_table_ends_with_the_worst_row_of_its_own_peers():
     ratios = {report.NATS_SYNCED: 0.8, report.VALKEY_SYNCED: 0.4, "redis": 0.1, "Centrifugo": 0.2}
     rows = [replace(a_row(), peer_name=name).take([ratio], [1.0]) for name, ratio in ratios.items()]
-    _, equal, _, _, weaker, _ = report.headlines(report.entries_of(rows, ON)).split("\n\n")
+    _, equal, _, weaker, _ = report.headlines(report.entries_of(rows, ON)).split("\n\n")
     assert equal.endswith(f"{report.VALKEY_SYNCED} | 0.40x |")
     assert weaker.endswith("redis | 0.10x |")
+
+
+@pytest.mark.parametrize("page", [report.README, report.RESULTS / "results.md", report.RESULTS / "history.md"])
+def test_each_printed_ratio_is_that_of_the_figures_beside_it(page):
+    def number(cell):
+        return float(cell.split()[0].replace(",", ""))
+
+    lines = re.findall(r"^\| .+ \| (.+) \| (.+) \| (.*\d(?:x| of it)) \|$", page.read_text(), re.M)
+    assert len(lines) >= 4
+    for ours, peers, ratios in lines:
+        for peer, ratio in zip(peers.split("<br>"), ratios.split("<br>"), strict=True):
+            printed = ratio.removesuffix("x").removesuffix(" of it")
+            digits = len(printed.partition(".")[2])
+            quotients = [number(ours) / number(peer), number(peer) / number(ours)]
+            assert printed in [f"{each:.{digits}f}" for each in quotients], (ours, peer)
+
+
+def test_each_headline_names_a_recorded_load():
+    figures = [each["figure"] for each in report.recorded(report.RESULTS)]
+    for start in report.EQUAL_HEADLINES | report.WEAKER_HEADLINES:
+        assert any(figure.startswith(start) for figure in figures), start
 
 
 def test_the_readme_shows_every_fan_out():

@@ -7,15 +7,18 @@ import pytest
 from benchmarks import report, same_promise
 from benchmarks.application_loads import SET
 from benchmarks.applications import compare
-from benchmarks.harness import QUICK, BenchmarkError
+from benchmarks.harness import QUICK, BenchmarkError, Row
 from benchmarks.peers import VALKEY, VALKEY_SYNCED, riverbus_node
 from tests.benchmarks.test_quick import missing
 
 
-def test_the_readme_shows_every_row_against_valkey():
+def test_the_readme_shows_whichever_row_against_valkey_is_worst():
     texts = {case.text for case in same_promise.CASES.values() if case.peer == VALKEY_SYNCED}
     assert len(texts) == 6
-    assert all(text.startswith(tuple(report.EQUAL_HEADLINES)) for text in texts)
+    on = report.recorded(report.RESULTS)[0]["on"]
+    for worst in texts:
+        rows = [Row("same_promise", text, "", VALKEY_SYNCED).take([1 if text == worst else 2], [3]) for text in texts]
+        assert f"**the worst:** {worst} |" in report.headlines(report.entries_of(rows, on))
 
 
 @pytest.mark.variation

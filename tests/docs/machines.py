@@ -65,6 +65,7 @@ class Machine:
         self._lan = lan
         self._name = name
         self.home = home
+        self.environment = environment
         for folder in ("opt", "backups", "var/lib", "etc/riverbus", "client"):
             (home / folder).mkdir(parents=True)
         for link in (".venv", "opt/riverbus"):

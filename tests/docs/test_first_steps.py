@@ -53,10 +53,18 @@ def test_the_readme_follows_a_channel_publishes_and_reads_it(laptop):
     assert re.fullmatch(r"\d+-\d+\n", laptop.run(publish))
     follower.wait_for("hello\n").stop()
     assert laptop.run(read).endswith("hello\n")
+    assert block("README", "FastAPI()") == (ROOT / "examples/hello/main.py").read_text()
+    install, serve = block("README", "uvicorn").splitlines()
+    laptop.environment.install(install)
+    (laptop.home / "examples").symlink_to(ROOT / "examples")
+    backend = laptop.start(serve).wait_for("Uvicorn running")
+    laptop.run("curl --silent --fail --request POST 127.0.0.1:8000/say?text=again")
+    assert laptop.run(read).endswith("hello\nagain\n")
     links = re.findall(r"<(http://127\S+)>", GUIDES["README"].read_text())
     assert links
     for link in links:
         assert "<title>" in laptop.run(f"curl --silent --fail --location {link}")
+    backend.stop()
 
 
 def test_all_blocks_of_redis_commands_are_accepted(laptop):
