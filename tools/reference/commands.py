@@ -31,7 +31,7 @@ _HEAD = """# Redis commands
 Riverbus answers these commands as Redis 7.2 does, in RESP2 and RESP3, with its error texts. If the column "since" names
 a newer version, it is as in that one. See also the [differences from Redis](differences-from-redis.md).
 
-Other commands do not exist: `ERR unknown command`. There are no geo indexes, functions or TTLs of hash fields.
+Other commands do not exist: `ERR unknown command`. There are no geo indexes or TTLs of hash fields.
 [The tests of Redis clients](#tests-of-redis-clients) show what that means for libraries.
 """
 _SUITES = """
