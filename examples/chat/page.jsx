@@ -22,7 +22,7 @@ function Chat({ id }) {
         <a href={location.href} target="_blank">Open again</a>
         <a href="/">New</a>
       </header>
-      <main>
+      <main tabIndex={0}>
         <div role="log" aria-busy={isBusy}>
           {isEmpty && <Welcome ask={ask} />}
           {chat.hasEarlier && <button onClick={chat.loadEarlier}>Show earlier messages</button>}

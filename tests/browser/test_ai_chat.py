@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.browser.accessibility import AXE, check_accessibility
 from tests.browser.chromium import CHROMIUM, chromium
 from tests.browser.test_retried_jobs import started
 from tests.browser.test_streams import reload
@@ -21,7 +22,7 @@ from tests.kit.js import CHAT, CHAT_MODULES, NODE_22, ROOT, link_modules
 from tests.kit.ports import free_ports
 from tests.kit.proxies import is_listening
 
-pytestmark = [pytest.mark.needs(CHROMIUM, NODE_22, CHAT_MODULES), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.needs(CHROMIUM, AXE, NODE_22, CHAT_MODULES), pytest.mark.timeout(300)]
 
 FRAMEWORKS = ROOT / ".venv-clients/ai"
 BACKENDS = {
@@ -108,6 +109,8 @@ class Devices:
             await tab.until(script, 40)
 
     async def shoot(self, name):
+        await check_accessibility(self.laptop, ["light"])
+        await check_accessibility(self.phone, ["dark"])
         if folder := os.environ.get("SHOTS"):
             for device, tab in {"laptop": self.laptop, "phone": self.phone}.items():
                 shot = Path(folder, f"{self.project.name}-{name}-{device}.png")

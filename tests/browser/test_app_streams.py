@@ -11,13 +11,14 @@ import pytest
 from redis.asyncio import Redis
 
 from riverbus.messages.tokens import Rights, issue
+from tests.browser.accessibility import AXE
 from tests.browser.chromium import CHROMIUM, Tab, chromium
 from tests.browser.test_apps import CONFIG, CONFIGURED_SECRET, RECORDING, TOKEN, enter, fill, follow, logs, unfold
 from tests.browser.test_console import HOSTILE, click, look, shows
 from tests.kit.deadlines import deadline
 from tests.kit.edges import with_edges
 
-pytestmark = pytest.mark.needs(CHROMIUM)
+pytestmark = pytest.mark.needs(CHROMIUM, AXE)
 
 NAME = "answers/ann/7f3a91"
 KEY = f"1:stream:{NAME}"

@@ -22,6 +22,7 @@ from starlette.routing import Route
 
 from riverbus.runtime.asgi import asgi_server
 from riverbus.runtime.config.units import Address
+from tests.browser.accessibility import AXE
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
 from tests.browser.test_chat import PUSHER_JS
 from tests.browser.test_console import HOSTILE, click, console_of, look, shows
@@ -30,7 +31,7 @@ from tests.kit.cluster import KEEP_EVERYTHING, Node
 from tests.kit.edges import with_edges
 from tests.kit.processes import dev, read_line, started
 
-pytestmark = pytest.mark.needs(CHROMIUM)
+pytestmark = pytest.mark.needs(CHROMIUM, AXE)
 
 TOKEN = "token-for-operators"
 CONFIGURED_SECRET = "the secret of the configured app"

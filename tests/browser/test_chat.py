@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import riverbus
+from tests.browser.accessibility import AXE, check_accessibility
 from tests.browser.chromium import CHROMIUM, Tab, chromium
 from tests.kit.processes import dev
 from tests.runtime.pusher.edges import serving
@@ -41,7 +42,7 @@ RESUMABLE = """import('/resume.js').then(({ resumable }) => new Promise((resolve
   news.bind('message', (data) => heard.push(String(data)))
 }))"""
 
-pytestmark = pytest.mark.needs(CHROMIUM, PUSHER_JS)
+pytestmark = pytest.mark.needs(CHROMIUM, AXE, PUSHER_JS)
 
 
 async def say(tab: Tab, text: str) -> None:
@@ -106,7 +107,7 @@ SPLIT_WORDS = r"""[...document.querySelectorAll('li, li b, code, code span')].fl
     range.setEnd(text, word.index + word[0].length)
     return range.getClientRects().length > 1
   }).map(String))"""
-TOO_WIDE = """[...document.querySelectorAll('html, ol, ul, form, footer')]
+TOO_WIDE = """[...document.querySelectorAll('html, ol, aside, form, footer')]
   .filter((each) => each.scrollWidth > each.clientWidth).map((each) => each.tagName)"""
 
 
@@ -121,6 +122,7 @@ async def test_the_chat_fits_a_phone_and_splits_only_words_longer_than_a_line(tm
                 (tmp_path / f"{width}.png").write_bytes(await tab.picture())
                 assert await tab.run(TOO_WIDE) == []
                 assert set(await tab.run(SPLIT_WORDS)) == {"x" * 80}
+                await check_accessibility(tab)
 
 
 async def test_a_browser_on_another_origin_connects_with_credentials_headers_and_a_subprotocol(tmp_path: Path) -> None:

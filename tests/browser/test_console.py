@@ -9,7 +9,7 @@ import asyncio
 import os
 import re
 import signal
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from io import BytesIO
 from itertools import count
@@ -20,6 +20,7 @@ from redis.asyncio import Redis, RedisError
 from websockets.asyncio.client import connect
 
 import riverbus
+from tests.browser.accessibility import AXE, THEMES, check_accessibility, set_theme
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
 from tests.faults.workload import come_too_late
 from tests.kit.cluster import Cluster, Node, make_cluster, supervised
@@ -90,7 +91,7 @@ HOLD = """{
   }
 }"""
 
-pytestmark = pytest.mark.needs(CHROMIUM)
+pytestmark = pytest.mark.needs(CHROMIUM, AXE)
 
 
 def shows(text: str, where: str = "main") -> str:
@@ -109,8 +110,9 @@ def console_of(cluster) -> str:
     return url
 
 
-async def keep(tab: Tab, name: str) -> None:
-    """Pictures of this view, if somebody wants them."""
+async def keep(tab: Tab, name: str, checked_themes: Sequence[str] = THEMES) -> None:
+    """Checks this view's accessibility, and keeps pictures of it if somebody wants them."""
+    await check_accessibility(tab, checked_themes)
     if PICTURES is None:
         return
     from PIL import Image  # it comes with matplotlib
@@ -120,8 +122,8 @@ async def keep(tab: Tab, name: str) -> None:
         Image.open(BytesIO(png)).quantize(160, dither=Image.Dither.NONE).save(path, optimize=True)  # a third as large
 
     await tab.run("document.querySelector('#news p')?.style.setProperty('opacity', 0)")  # it would cover the view
-    for theme in ("light", "dark"):
-        await tab.do("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
+    for theme in THEMES:
+        await set_theme(tab, theme)
         await asyncio.to_thread(save, await tab.picture(), Path(PICTURES) / f"{name}-{theme}.png")
 
 
@@ -179,6 +181,7 @@ async def read_a_channel(tab: Tab, bus: riverbus.Bus) -> None:
     await tab.do("Input.insertText", text="orders")
     await tab.do("Input.dispatchKeyEvent", type="keyDown", key="Enter", text="\r")
     await tab.until(shows("1 channel fits."))
+    await keep(tab, "channels")
     await tab.run(click("orders.eu"))
     await tab.until(shows("first", ".messages"))
     await tab.run("document.querySelector('.publish textarea').value = " + repr(HOSTILE))
@@ -235,6 +238,7 @@ async def see_the_others(tab: Tab) -> None:
     await tab.until(shows("is disconnected.", "#news"))
     await tab.run(click("Groups", "nav"))
     await tab.until(shows("workers"))
+    await keep(tab, "groups")
     await tab.run(click("workers"))
     await tab.until(shows("the-stuck-one", ".pending"))
     await tab.run("window.prompt = () => 'the-other-one'")
@@ -252,6 +256,7 @@ async def come_as_a_stranger(browser: Chromium, url: str) -> None:
         await keep(tab, "phone")
         await tab.run(click("Channels", "nav"))
         await tab.until(shows("This is for operators"))
+        await keep(tab, "sign-in")
         assert not await tab.run(shows("orders"))
         await tab.run(f"document.querySelector('[name=token]').value = {url.partition('=')[2]!r}")
         await tab.run(click("Sign in"))
@@ -397,12 +402,12 @@ OPERATED = '[admin]\noperator_token = "token-for-operators"\n'
 
 async def look(tab: Tab, name: str) -> None:
     """The view fits a phone. It is kept in both widths."""
-    for width, height, suffix in ((390, 844, "-phone"), (1280, 900, "")):
+    for width, height, suffix, theme in ((390, 844, "-phone", "dark"), (1280, 900, "", "light")):
         await tab.do(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=2, mobile=False
         )
         assert await tab.run("document.querySelector('main').scrollWidth") <= width
-        await keep(tab, name + suffix)
+        await keep(tab, name + suffix, [theme])
 
 
 async def choose(tab: Tab, label: str, value: str, event: str = "change") -> None:

@@ -3,12 +3,13 @@
 import pytest
 
 from riverbus.runtime.pusher import demo_answer
+from tests.browser.accessibility import AXE
 from tests.browser.chromium import CHROMIUM, chromium
 from tests.browser.test_console import keep
 from tests.browser.test_streams import DEMO_STATE, DEMO_TEXT
 from tests.runtime.pusher.edges import serving
 
-pytestmark = pytest.mark.needs(CHROMIUM)
+pytestmark = pytest.mark.needs(CHROMIUM, AXE)
 
 NOTE_STATES = f"""new MutationObserver(() => states += {DEMO_STATE})
   .observe(document.getElementById('state'), {{ childList: true, subtree: true }})"""

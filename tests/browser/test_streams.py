@@ -12,6 +12,7 @@ import pytest
 from examples.answer_fastapi import CANNED
 from riverbus.contrib.pusher import App
 from riverbus.runtime.pusher.demo_answer import TEXT
+from tests.browser.accessibility import AXE, check_accessibility
 from tests.browser.chromium import CHROMIUM, Tab, chromium
 from tests.browser.test_chat import kill_node_of
 from tests.client.test_examples import started, until_it_serves
@@ -22,7 +23,7 @@ from tests.kit.processes import dev
 from tests.kit.proxies import TLS_SAMPLES, http_proxy
 from tests.runtime.pusher.edges import serving
 
-pytestmark = pytest.mark.needs(CHROMIUM)
+pytestmark = pytest.mark.needs(CHROMIUM, AXE)
 
 SHOWN = "document.querySelector('p')?.textContent"
 DEMO_TEXT = """[...document.getElementById('answer')?.childNodes ?? []].map((node) => node.data ?? '').join('')"""
@@ -138,6 +139,7 @@ async def test_the_demo_goes_on_after_a_reload_and_fits_a_phone(tmp_path: Path) 
         assert await tab.run("location.href") == address
         too_wide = "[...document.querySelectorAll('html, main, aside')].some((it) => it.scrollWidth > it.clientWidth)"
         assert not await tab.run(too_wide)
+        await check_accessibility(tab)
         assert tab.errors == []
 
 

@@ -104,5 +104,5 @@ function connection(id, { socket_id: socket, process, address, transport, age_s:
       stream && h('a', { href: appLink(id, { part: 'streams', stream }) }, `reads ${stream}`),
       h('span', { class: 'soft' }, channels.length > CHANNELS_SHOWN ? 'and more' : !channels.length && transport !== 'stream' && 'no channels')),
     h('span', {}, `${transport} for ${duration(Math.max(1, Math.round(age)) * 1000)}`, h('small', {}, `from ${address}`), h('small', {}, `at ${processName(process)}`)),
-    h('a', { href: appLink(id, { socket_id: socket }), 'aria-label': `The log of ${socket}` }, 'Its log'))
+    h('a', { href: appLink(id, { socket_id: socket }), 'aria-label': `Its log: ${socket}` }, 'Its log'))
 }

@@ -62,7 +62,7 @@ function one(page) {
           h('span', {}, each.consumer || 'given back'),
           h('span', { class: 'minor' }, `delivered ${each.deliveries === 1 ? 'once' : `${count(each.deliveries)} times`}`),
           h('span', { class: 'when' }, each.idle < 0 ? '' : `held for ${duration(each.idle)}`),
-          h('button', { type: 'button', class: 'plain', 'aria-label': `Give ${each.id} to another consumer`, onclick: () => claim(each, consumers) }, 'Give to …'))))])
+          h('button', { type: 'button', class: 'plain', 'aria-label': `Give to another consumer: ${each.id}`, onclick: () => claim(each, consumers) }, 'Give to …'))))])
   }
 
   page.every(2000, poll)

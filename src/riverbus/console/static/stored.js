@@ -41,7 +41,7 @@ export function inline({ text, hex: digits }) {
 }
 
 /** One of many on a page. */
-export const small = (value) => (/^\s*[{[]/.test(value.text ?? '') ? payload(value.text) : h('div', { class: 'stored' }, inline(value)))
+export const small = (value) => (/^\s*[{[]/.test(value.text ?? '') ? payload(value.text) : h('div', { class: 'stored', tabindex: 0 }, inline(value)))
 
 /** The only one on a page. Binary data is a dump, whose offsets begin at `start`. */
 export function large({ text, hex: digits }, start = 0) {
