@@ -67,7 +67,7 @@ CLIENTS := .venv-clients
 NPM_CI := npm ci --no-audit --no-fund --ignore-scripts --loglevel=error
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python queues ai node programs site vite chat go asynq mobile php ruby suites)  ## the applications of others that the full tier runs
+clients: $(addprefix $(CLIENTS)/., python queues ai node programs site vite axe chat go asynq mobile php ruby suites)  ## the applications of others that the full tier runs
 
 $(CLIENTS)/.python: tests/clients/requirements.lock
 	$(PYTHON) -m venv $(CLIENTS)
@@ -90,7 +90,8 @@ $(CLIENTS)/.node: $(wildcard tests/clients/node/package*.json)
 $(CLIENTS)/.programs: $(wildcard tests/programs/node/package*.json)
 $(CLIENTS)/.site: $(wildcard tests/programs/site/package*.json)
 $(CLIENTS)/.vite: $(wildcard tests/js/project/package*.json)
-$(CLIENTS)/.node $(CLIENTS)/.programs $(CLIENTS)/.site $(CLIENTS)/.vite: $(CLIENTS)/.%: | $(CLIENTS)/.python
+$(CLIENTS)/.axe: $(wildcard tests/browser/package*.json)
+$(addprefix $(CLIENTS)/., node programs site vite axe): $(CLIENTS)/.%: | $(CLIENTS)/.python
 	@mkdir -p $(CLIENTS)/$*
 	cp $^ $(CLIENTS)/$*/
 	@if command -v npm >/dev/null; \
@@ -220,7 +221,7 @@ new-seeds: bytecode  ## the simulator and malformed input, from a seed that no r
 	$(BIN)/riverbus sim --seed $(SEED) --seeds $(SEEDS) --chaos 5 --json
 
 check: setup  ## format, lint, types and the project's own rules
-	@$(MAKE) --no-print-directory --jobs 2 check-python check-crate
+	@$(MAKE) --no-print-directory --jobs 2 check-python check-crate check-js
 
 check-python: setup  ## that for Python
 	$(BIN)/ruff format --check .
@@ -233,6 +234,40 @@ check-python: setup  ## that for Python
 check-crate: setup  ## that for Rust
 	cargo fmt --manifest-path native/Cargo.toml --check
 	$(CARGO) clippy $(CARGO_FLAGS) --all-targets -- -D warnings
+
+# These tools have a folder of their own, because .ci/run makes `check` and `clients` at the same time.
+JS_TOOLS := .venv-js
+JS_BIN := $(JS_TOOLS)/node_modules/.bin
+DEMO_PAGES := src/riverbus/runtime/pusher/static
+DEMO_SCRIPTS := $(patsubst $(DEMO_PAGES)/%,$(JS_TOOLS)/%.mjs,$(wildcard $(DEMO_PAGES)/*.html))
+
+$(JS_TOOLS)/.installed: $(wildcard tools/js/package*.json)
+	@command -v npm >/dev/null || { echo "The checks of JavaScript need npm, and Node.js 20.19 or newer" >&2; exit 1; }
+	@mkdir -p $(JS_TOOLS)
+	cp $^ $(JS_TOOLS)/
+	cd $(JS_TOOLS) && $(NPM_CI)
+	@touch $@
+
+# The linter reads no HTML. It gets a page's script, with the same line numbers.
+$(JS_TOOLS)/%.mjs: $(DEMO_PAGES)/% | $(JS_TOOLS)/.installed
+	@awk '/<\/script>/ { inside = 0 } { print inside ? $$0 : "" } /<script/ { inside = 1 }' $< > $@
+
+check-js: $(JS_TOOLS)/.installed $(DEMO_SCRIPTS)  ## that for JavaScript
+	$(JS_BIN)/oxlint --deny-warnings --report-unused-disable-directives benchmarks examples src tests $(DEMO_SCRIPTS)
+	$(JS_BIN)/tsc --project tools/js/tsconfig.json
+	$(JS_BIN)/tsc --project tools/js/tsconfig.console.json
+
+DOCS_TOOLS := .venv-docs
+
+$(DOCS_TOOLS)/.installed: tools/site/requirements.lock
+	$(PYTHON) -m venv --clear $(DOCS_TOOLS)
+	$(DOCS_TOOLS)/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
+	@touch $@
+
+docs: $(DOCS_TOOLS)/.installed  ## the manual as a site with search, in build/docs/site; it fails at a broken link
+	$(DOCS_TOOLS)/bin/python -m tools.site.pages
+	$(DOCS_TOOLS)/bin/zensical build --strict --config-file build/docs/mkdocs.yml
+	@echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory build/docs/site"
 
 # Both wheels are built from the source distribution. Zig links the native one for the glibc of 2018 and later.
 ZIG := ziglang==0.17.1
@@ -418,4 +453,4 @@ lock: setup  ## locks the newest versions that pyproject.toml allows; commit the
 	$(BIN)/python -m tools.lock
 
 clean:  ## removes environments, builds and caches
-	rm -rf $(VENV) $(CLIENTS) $(PEERS) $(PREVIOUS) $(LOWEST) $(NEWEST) $(PYTHONS) native/target src/riverbus/_native*.so .mypy_cache .ruff_cache .pytest_cache
+	rm -rf $(VENV) $(CLIENTS) $(PEERS) $(PREVIOUS) $(LOWEST) $(NEWEST) $(PYTHONS) $(JS_TOOLS) $(DOCS_TOOLS) native/target src/riverbus/_native*.so .mypy_cache .ruff_cache .pytest_cache

@@ -1,6 +1,6 @@
 """Writes requirements.lock: all that pyproject.toml asks for, directly or not, at the versions pip picks now.
 
-And requirements-run.lock, the part of it that running needs; and the locks in the folders of tests/, each of
+And requirements-run.lock, the part of it that running needs; and the locks in tests/ and tools/site, each of
 the requirements.txt beside it. Versions only: no index and no hash, so that any mirror can serve them. Run by
 `make lock`; with names of lock files, writes only those.
 """
@@ -18,9 +18,11 @@ INSTALLER = "pip>=25.1,<27"  # what a new venv brings may be too old for depende
 OURS = Path("requirements.lock")
 RUN = Path("requirements-run.lock")
 CLIENTS = tuple(Path(f"tests/{folder}/requirements.lock") for folder in ("ai", "clients", "programs"))
+SITE = Path("tools/site/requirements.lock")
 HEADS = {
     OURS: "# Made by `make lock` from pyproject.toml. Installed by `make setup`.\n",
     RUN: "# Made by `make lock` from pyproject.toml. Installed by `make run`.\n",
+    SITE: "# Made by `make lock` from requirements.txt. Installed by `make docs`.\n",
     **dict.fromkeys(CLIENTS, "# Made by `make lock` from requirements.txt. Installed by `make clients`.\n"),
 }
 
@@ -34,7 +36,7 @@ def resolve(wanted: list[str]) -> dict[str, str]:
 
 
 def wanted(lock: Path) -> list[str]:
-    if lock in CLIENTS:
+    if lock in (*CLIENTS, SITE):
         lines = (ROOT / lock).with_suffix(".txt").read_text().splitlines()
         return [line.partition("  #")[0] for line in lines if line and not line.startswith("#")]
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())

@@ -184,7 +184,7 @@ scenario("a Stop ends the connections of silent models", async (url) => {
   const ofNode = new PassThrough();
   const ofSdk = {
     controller: new AbortController(),
-    async *[Symbol.asyncIterator]() {
+    async *[Symbol.asyncIterator]() { // oxlint-disable-line require-yield
       await aborted(this.controller);
     },
   };

@@ -65,6 +65,7 @@ export class Exchange {
       const reader = readStream(url, options)
       const onBatch = () => reader.end || onOpen()
       const onRestart = () => this.#restart()
+      // @ts-expect-error: streams.d.ts has only the public methods
       for await (const chunk of reader.readWith({ ...options, signal: this.#aborter.signal, onBatch, onRestart })) {
         this.draft.chunks.push(chunk)
         if (!reader.end) this.draft.wakeReaders() // a finished answer is built in one go

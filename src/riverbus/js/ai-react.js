@@ -7,8 +7,11 @@ import { useEffect, useMemo, useRef, useState } from 'react'
 import { valueOf } from './ai-backend.js'
 import { ConversationTransport } from './ai.js'
 
-export function useConversation({ id, api, last, headers, body, credentials, fetch, ...chatOptions } = {}) {
-  const latest = useRef()
+/** @import { ConversationState, TransportOptions } from './ai.js' */
+
+/** @param {TransportOptions} options */
+export function useConversation({ id, api, last, headers, body, credentials, fetch, ...chatOptions } = /** @type {any} */ ({})) {
+  const latest = useRef({ headers, body, fetch })
   useEffect(() => {
     latest.current = { headers, body, fetch }
   })
@@ -22,7 +25,7 @@ export function useConversation({ id, api, last, headers, body, credentials, fet
     return new ConversationTransport({ id, api, last, credentials, ...ofLatestRender })
   }, [id, api, last, credentials])
   const chat = useChat({ ...chatOptions, id, transport })
-  const [shown, show] = useState()
+  const [shown, show] = useState(/** @type {{ transport: object, state: ConversationState } | null} */ (null))
   useEffect(() => transport.follow(chat, (state) => show({ transport, state })), [transport, chat.setMessages])
 
   const state = shown?.transport === transport ? shown.state : transport.state

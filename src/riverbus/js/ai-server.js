@@ -9,6 +9,9 @@ import { addressOf } from './http.js'
 import { StreamError, sleep } from './retries.js'
 import { createStream, createToken, stop, writeStream } from './server.js'
 
+/** @import { ConversationOptions, RespondOptions } from './ai-server.js' */
+/** @import { TokenOptions } from './server.js' */
+
 const TTL_S_DEFAULT = 30 * 86400
 const ATTEMPTS_DEFAULT = 3
 const RETRY_PAUSE_MS = 500 // doubles with each attempt
@@ -27,7 +30,11 @@ export class Conversation {
   #ttl
   #turns
 
-  constructor(name, { streams, publicStreams = streams, secret, ttl = TTL_S_DEFAULT, ...others } = {}) {
+  /**
+   * @param {string} name
+   * @param {Partial<ConversationOptions>} options
+   */
+  constructor(name, { streams, publicStreams, secret, ttl = TTL_S_DEFAULT, ...others } = {}) {
     if (typeof streams !== 'string') {
       throw new TypeError(`streams must be the URL up to the app's key, got ${typeOf(streams)}`)
     }
@@ -35,12 +42,17 @@ export class Conversation {
     const path = pathOf(name)
     this.#name = name
     this.#url = addressOf(streams.replace(/\/?$/, path))
-    this.#publicUrl = publicStreams.replace(/\/?$/, path)
+    this.#publicUrl = (publicStreams ?? streams).replace(/\/?$/, path)
     this.#access = { secret, ...others }
     this.#ttl = ttl
     this.#turns = new Endpoint(turnsUrl(this.#url), this.#access)
   }
 
+  /**
+   * @param {Request} request
+   * @param {Function} generate
+   * @param {RespondOptions} options
+   */
   async respond(request, generate, { user, ...options } = {}) {
     checkFunction('generate', generate)
     checkCount('attempts', options.attempts ?? ATTEMPTS_DEFAULT)
@@ -58,6 +70,7 @@ export class Conversation {
     }
   }
 
+  /** @param {Pick<TokenOptions, 'user' | 'ttl'>} options */
   async open({ user, ttl } = {}) {
     const token = createToken(this.#access.secret, { user, ttl, read: `${this.#name}/*`, stop: `${this.#name}/answers/*` })
     await this.#create(this.#turns.url)
@@ -104,7 +117,9 @@ export class Conversation {
   }
 
   /** Answers in the background. Resolves once there is a lease, by which pages would learn of this process's death. */
-  async #begin(body, generate, { attempts = ATTEMPTS_DEFAULT, onEnd, onError = console.error, waitUntil, ...options }) {
+  async #begin(body, generate, given) {
+    const { attempts = ATTEMPTS_DEFAULT, onEnd, onError = console.error, waitUntil, ...options } = given
+    /** @type {PromiseWithResolvers<void>} */
     const { promise: begun, resolve, reject } = Promise.withResolvers()
     let hasBegun = false
     const onBegin = () => {
@@ -155,6 +170,7 @@ export class Conversation {
     const stored = await unlessAbsent(new Endpoint(answerUrl(this.#url, turn.id), this.#access).readAll(), [])
     const chunks = joinDeltas(stored.filter((chunk) => chunk?.type)).map((chunk) => withMessageId(chunk, turn))
     let message = baseOf(turn)
+    // @ts-expect-error: Node.js has ReadableStream.from, and the DOM's types lack it
     for await (const state of statesOf(turn, ReadableStream.from(chunks))) message = state
     return message
   }
@@ -167,6 +183,7 @@ function chunksOf(result, turn) {
   if (!chunks?.[Symbol.asyncIterator]) {
     throw new TypeError(`generate must return the result of streamText, or a stream of chunks, got ${typeOf(result)}`)
   }
+  // @ts-expect-error: Node.js has ReadableStream.from, and the DOM's types lack it
   const stream = chunks instanceof ReadableStream ? chunks : ReadableStream.from(chunks)
   return stream.pipeThrough(failingAtErrors((chunk) => withMessageId(chunk, turn)))
 }

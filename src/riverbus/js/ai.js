@@ -34,6 +34,7 @@ export class ConversationTransport {
   #builtByChat = new WeakSet() // exchanges
   #rejoining = new WeakMap() // a request's metadata -> its exchange
 
+  /** @param {Partial<import('./ai.js').TransportOptions>} options */
   constructor({ id, api = '/api/chat', last = TURNS_DEFAULT, headers, body, credentials, fetch, ...others } = {}) {
     checkNoOthers(others)
     const isId = typeof id === 'string' && !['', '.', '..'].includes(id)

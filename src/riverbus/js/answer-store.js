@@ -17,6 +17,7 @@ export class AnswerStore {
   #reader
   #reading = Promise.resolve()
   #messages = []
+  /** @type {unknown[] | undefined} */
   #copy = [] // of the messages, until they change
   #progress = { state: 'reading', error: undefined }
   #stopError

@@ -50,7 +50,7 @@ export class EventDecoder {
     const batches = []
     for (const line of lines) {
       const [prefix, name] = FIELD.exec(line) ?? []
-      if (name) this.#fields[name].push(line.slice(prefix.length).trimEnd())
+      if (prefix) this.#fields[name].push(line.slice(prefix.length).trimEnd())
       else if (!line.trim()) this.#endEvent(batches)
     }
     return batches

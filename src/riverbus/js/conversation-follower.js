@@ -117,6 +117,7 @@ export class Follower {
     const onRetry = () => this.#report({ isReconnecting: true })
     try {
       const reader = readStream(url, { ...this.#readOptions, since })
+      // @ts-expect-error: streams.d.ts has only the public methods
       for await (const turn of reader.readWith({ ...this.#readOptions, signal, onBatch, onRetry })) {
         this.#log.push(turn)
         this.#arrange()

@@ -15,6 +15,10 @@ export class Endpoint {
   #fetch
   #retryMs
 
+  /**
+   * @param {string | URL} url
+   * @param {Omit<import('./writer.js').CreateOptions, 'ttl' | 'signal'>} options
+   */
   constructor(url, { secret, token, fetch, retryMs = RETRY_MS_DEFAULT, ...others }) {
     checkNoOthers(others)
     this.url = addressOf(url)

@@ -40,19 +40,23 @@ function isUrl(address) {
 /** Splits a stream's address. Where a proxy hides `/streams/KEY/`, the origin stands for the app, and there is no name. */
 export function partsOf(address) {
   const [, appUrl, name] = APP_AND_NAME.exec(address) ?? []
-  return { appUrl: appUrl ?? ABSOLUTE.exec(address)[0], name, urlToken: URL_TOKEN.exec(address)?.[1] }
+  return { appUrl: appUrl ?? ABSOLUTE.exec(address)?.[0], name, urlToken: URL_TOKEN.exec(address)?.[1] }
 }
 
 /** Returns the URL of a read. Parameters without a value are left out, and those of others, such as `token`, stay. */
 export function readUrl(address, parameters) {
-  const [, path, query] = /^([^?]*)\??(.*)/.exec(address)
+  const [path, query = ''] = address.split(/\?(.*)/)
   const kept = query.split('&').filter((pair) => pair && !READ_PARAMETER.test(pair))
   const given = Object.entries(parameters).filter(([, value]) => value)
   const added = given.map(([name, value]) => `${name}=${encodeURIComponent(value)}`)
   return `${path}?${[...kept, ...added].join('&')}`
 }
 
-/** Returns a `fetch` that may be called as a method, which a browser's may not, and that checks its result. */
+/**
+ * Returns a `fetch` that may be called as a method, which a browser's may not, and that checks its result.
+ *
+ * @param {(url: string, init: RequestInit) => Promise<Response>} fetch
+ */
 export function checkedFetch(fetch = globalThis.fetch) {
   checkFunction('fetch', fetch)
   return async (url, init) => {

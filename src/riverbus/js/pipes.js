@@ -33,6 +33,7 @@ function watched(promise, onAwait) {
   const plain = () => Promise.prototype.then.call(promise)
   return Object.assign(promise, {
     constructor: Object, // `await` calls `then` only if this is not Promise
+    // oxlint-disable-next-line no-thenable -- it must notice whether it is awaited
     then(onValue, onError) {
       if (onValue && onError) onAwait()
       return watched(plain().then(onValue, onError), onAwait)

@@ -48,7 +48,7 @@ export function abortError(message) {
 /** Returns an id that no other writer has. Without `crypto`, the time tells apart two phones with the same seed. */
 export function randomId() {
   const bytes = new Uint8Array(ID_BYTES)
-  if (globalThis.crypto?.getRandomValues) return hexOf(crypto.getRandomValues(bytes))
+  if (typeof globalThis.crypto?.getRandomValues === 'function') return hexOf(crypto.getRandomValues(bytes))
   return Date.now().toString(16) + hexOf(bytes.map(() => 256 * Math.random()))
 }
 

@@ -153,14 +153,19 @@ export function withToken(pusher, fetchToken) {
 /** Holds one token, and decides when to fetch the next. It asks the backend only while there is a connection. */
 class TokenSource {
   constructor(connection, fetchToken, onToken) {
-    Object.assign(this, { connection, fetchToken, onToken, waiting: new Map(), requests: 0, pauseMs: 0 })
+    this.connection = connection
+    this.fetchToken = fetchToken
+    this.onToken = onToken
+    this.waiting = new Map()
+    this.requests = 0
+    this.pauseMs = 0
     connection.bind('state_change', ({ previous, current }) => {
       if (previous === 'connected') {
         this.waiting.clear() // pusher-js asks again for the next connection
-        this.timer = clearTimeout(this.timer)
+        this.cancelPlan()
       }
       if (current === 'disconnected') this.token = this.request = undefined // the next user may be another
-      if (current === 'connected' && this.token) this.planRenewal()
+      if (current === 'connected' && this.token) this.planRenewal(this.token)
     })
   }
 
@@ -185,13 +190,18 @@ class TokenSource {
     this.plan(this.pauseMs * (0.75 + Math.random() / 2), Math.min(2 * this.pauseMs || 1000, TOKEN_PAUSE_MS_MAX))
   }
 
-  planRenewal() {
-    this.plan(this.token.renewAt - Date.now(), 1000)
+  planRenewal(token) {
+    this.plan(token.renewAt - Date.now(), 1000)
+  }
+
+  cancelPlan() {
+    clearTimeout(this.timer)
+    this.timer = undefined
   }
 
   /** `pauseMs` goes before the attempt after this one. */
   plan(delayMs, pauseMs) {
-    this.timer = clearTimeout(this.timer)
+    this.cancelPlan()
     if (this.connection.state !== 'connected') return
     this.timer = setTimeout(() => {
       Object.assign(this, { timer: undefined, pauseMs })
@@ -201,6 +211,7 @@ class TokenSource {
 
   async fetch() {
     const number = (this.request = ++this.requests)
+    /** @type {Error | null} */
     let error = null
     let token
     const { fetchToken, refusal } = this
@@ -215,7 +226,7 @@ class TokenSource {
     if (token) {
       this.token = token
       this.refusal = undefined
-      this.planRenewal()
+      this.planRenewal(token)
       this.onToken(token)
     } else if (this.token) {
       this.planAttempt()

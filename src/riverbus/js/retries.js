@@ -132,7 +132,11 @@ function describe(error) {
   return isResponse(error) ? `${error.status} ${error.text ?? ''}`.trim() : String(error?.message ?? error)
 }
 
-/** Waits for so long, or until the signal aborts. */
+/**
+ * Waits for so long, or until the signal aborts.
+ *
+ * @returns {Promise<void>}
+ */
 export function sleep(ms, signal) {
   return new Promise((resolve) => {
     const wake = () => {

@@ -12,6 +12,7 @@ const RIGHTS_MAX = 100
 const TTL_S_MAX = 86400
 const USER_LENGTH_MAX = 128
 
+/** @type {typeof import('./server.js').createToken} */
 export function createToken(secret, options = {}) {
   if (typeof secret !== 'string' || !secret) {
     throw new TypeError(`createToken must get the app's secret as a string, got ${concealed(secret)}`)

@@ -81,7 +81,7 @@ class StreamReader {
     }
   }
 
-  /** Returns the reader, whose next loop has another token, signal and handlers. Only answer-store.js calls this. */
+  /** Returns the reader, whose next loop has another token, signal and handlers. It is not public. */
   readWith({ token, signal, onBatch, onRetry, onRestart }) {
     this.#source.credential = new Credential(token)
     Object.assign(this.#options, { signal, onBatch, onRetry, onRestart })

@@ -12,6 +12,7 @@ const DAY_S = 86400
 const TTL_S_MAX = 100 * 365 * DAY_S
 const LEASE_S_DEFAULT = 20
 
+/** @type {typeof import('./writer.js').createStream} */
 export async function createStream(url, options = {}) {
   const { ttl = DAY_S, signal, ...access } = options
   const headers = { 'Stream-TTL': Math.ceil(millisecondsOf('ttl', ttl, 1, TTL_S_MAX) / 1000) }
@@ -25,6 +26,7 @@ export async function createStream(url, options = {}) {
   }
 }
 
+/** @type {typeof import('./writer.js').stop} */
 export async function stop(url, options = {}) {
   const { signal, ...access } = options
   const endpoint = new Endpoint(url, access)
@@ -37,6 +39,7 @@ export async function stop(url, options = {}) {
   }
 }
 
+/** @type {typeof import('./writer.js').writeStream} */
 export async function writeStream(url, options, write) {
   checkFunction('the third argument of writeStream', write)
   const { again, fromStep, create, lease, retryWithin, ttl, name, signal, ...access } = options ?? {}

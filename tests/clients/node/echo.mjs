@@ -22,7 +22,7 @@ await tell(async () => {
         authEndpoint: new URL("/broadcasting/auth", NODES[i]).href,
       }),
   );
-  const [ann, bob] = pages;
+  const [ann] = pages;
   for (const [i, page] of pages.entries()) {
     page.channel(named("orders")).listen("OrderShipped", (event) => outcome.heard.push([i, event.order]));
     page.private(named("room")).listenForWhisper("typing", (event) => outcome.whispers.push([i, event.who]));

@@ -7,7 +7,7 @@ const socketId = process.env.SOCKET_ID;
 const [chat, secret, sealed, room] = process.env.CHANNELS.split(",");
 const client = (appSecret) =>
   new Pusher({
-    ...{ appId: "1", key: "app-key", secret: appSecret, host, port },
+    appId: "1", key: "app-key", secret: appSecret, host, port,
     encryptionMasterKeyBase64: Buffer.alloc(32, 7).toString("base64"),
   });
 const tell = (outcome) => console.log(JSON.stringify(outcome));

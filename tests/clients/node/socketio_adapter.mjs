@@ -49,7 +49,7 @@ await tell(async () => {
   const servers = await Promise.all(URLS.map(serve));
   const received = [[], [], [], []];
   const clients = await Promise.all(
-    [0, 0, 1, 2].map(async ({}, i) => {
+    [0, 0, 1, 2].map(async (_node, i) => {
       const client = io(`http://127.0.0.1:${servers[[0, 0, 1, 2][i]].port}`, { transports: ["websocket"] });
       client.on("said", (...values) => {
         if (/^\d+-\d+$/.test(values.at(-1))) values.pop(); // the offset that recovery adds

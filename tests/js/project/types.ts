@@ -29,7 +29,7 @@ await writeStream<string>("/", {}, (answer) => answer.append(1));
 // @ts-expect-error: a token must be renewable
 withToken(pusher, "token");
 // @ts-expect-error: the channel keeps its type
-withHistory(pusher.subscribe("chat"), { last: 1 }).listen;
+void withHistory(pusher.subscribe("chat"), { last: 1 }).listen;
 // @ts-expect-error: two starts
 readStream("/", { last: 1, from: "1-0" });
 // @ts-expect-error: a message has its type

@@ -27,7 +27,8 @@ export function takeToken() {
 export class Refused extends Error {
   constructor(status, reasons) {
     super(reasons.join('; '))
-    Object.assign(this, { status, reasons })
+    this.status = status
+    this.reasons = reasons
   }
 }
 
@@ -36,7 +37,7 @@ export const ask = (path, given = {}, signal = null) => send('GET', `${path}?${n
 export const post = (path, given, signal = null) => send('POST', path, JSON.stringify(given), signal)
 
 /** In users' data, an integer that JavaScript would round keeps its digits for `JSON.stringify`. */
-const exactly = (_, value, { source } = {}) =>
+const exactly = (_, value, { source = '' } = {}) =>
   (Number.isInteger(value) && !Number.isSafeInteger(value) && source ? JSON.rawJSON(source) : value)
 const USERS_DATA = /\/(log|members)\?/
 

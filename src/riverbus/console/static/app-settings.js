@@ -92,7 +92,8 @@ export function settingsPart(page, shown) {
   }
 
   /** `name` is the setting's path, as the node's reasons begin with it. */
-  function control(name, [label, hint], value, change) {
+  function control(name, words, value, change) {
+    const [label, hint] = words
     const isWrong = reasons.some((reason) => reason.startsWith(`${name}:`) || reason.startsWith(`${name}.`))
     const help = [h('code', {}, name.split('.').at(-1)), hint && `: ${hint}`]
     if (typeof value === 'boolean') {

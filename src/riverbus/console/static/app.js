@@ -53,14 +53,16 @@ const wave = () => h('svg', { viewBox: '0 0 32 32', width: 26, height: 26, 'aria
 
 function find(event) {
   event.preventDefault()
-  location.hash = link('channels', { match: $('find').value.trim() })
-  $('find').value = ''
+  const field = event.target.elements.find
+  location.hash = link('channels', { match: field.value.trim() })
+  field.value = ''
 }
 
 document.addEventListener('keydown', (event) => {
-  const isTyping = /^(INPUT|TEXTAREA|SELECT)$/.test(event.target.tagName)
-  if (event.key === 'Escape' && isTyping) event.target.blur()
-  if (event.target.id === 'search') moveAmongRows(event)
+  const target = /** @type {HTMLElement} */ (event.target)
+  const isTyping = /^(INPUT|TEXTAREA|SELECT)$/.test(target.tagName)
+  if (event.key === 'Escape' && isTyping) target.blur()
+  if (target.id === 'search') moveAmongRows(event)
   if (isTyping || event.ctrlKey || event.metaKey || event.altKey) return
   if (event.key === '/' && rights?.may_operate) {
     event.preventDefault()
@@ -74,7 +76,7 @@ function moveAmongRows(event) {
   const stops = [$('search'), ...document.querySelectorAll('a.row, summary.row')].filter(Boolean)
   const at = stops.indexOf(document.activeElement)
   const next = stops[at + { ArrowDown: 1, ArrowUp: -1 }[event.key]]
-  if (at < 0 || !next) return
+  if (at < 0 || !(next instanceof HTMLElement)) return
   event.preventDefault()
   next.focus()
 }

@@ -67,7 +67,7 @@ function add(page) {
   async function submit(event) {
     event.preventDefault()
     if (isBusy) return
-    const stated = [...new FormData(event.target)].map(([name, value]) => [name, value.trim()]).filter(([, value]) => value)
+    const stated = [...new FormData(event.target)].map(([name, value]) => [name, String(value).trim()]).filter(([, value]) => value)
     isBusy = true
     draw()
     reasons = await page.reasons(async () => reveal(await post('api/apps', Object.fromEntries(stated)))) // also if the view has ended

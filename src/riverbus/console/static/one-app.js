@@ -14,6 +14,7 @@ import { h } from './dom.js'
 import { many } from './figures.js'
 import { link } from './page.js'
 
+/** @type {Map<string, [title: string, start: Function]>} */
 const PARTS = new Map([
   ['', ['Log', logPart]],
   ['channels', ['Channels', channelsPart]],

@@ -18,7 +18,9 @@ export class Page {
 
   /** `given`: what its address says. `again` starts the console anew, for somebody whose rights have changed. */
   constructor(view, given, rights, again) {
-    Object.assign(this, { view, given, rights })
+    this.view = view
+    this.given = given
+    this.rights = rights
     this.#again = again
   }
 
@@ -91,6 +93,7 @@ export class Page {
   }
 }
 
+/** @returns {Promise<void>} */
 const pause = (ms, signal) => new Promise((resolve) => {
   const end = () => {
     clearTimeout(timer)

@@ -56,6 +56,7 @@ async function send() {
 async function poll() {
   if (!sending && unchecked() <= 0) return
   const began = performance.now()
+  /** @type {Record<string, string | number>} */
   const asked = { channel: CHANNEL, text: run, limit: 200, ...(last && { after: last }) }
   const messages = []
   do {
@@ -100,7 +101,7 @@ const result = () => h('p', {},
 /** `redraw` shows a change at once. */
 export const trial = (redraw) => h('section', { class: 'trial' },
   h('div', { class: 'head' }, h('h2', {}, 'Take a node away, and watch'),
-    h('button', { type: 'button', class: sending ? 'plain' : '', onclick: () => { sending ? stop() : start(); redraw() } }, sending ? 'Stop' : 'Send messages')),
+    h('button', { type: 'button', class: sending ? 'plain' : '', onclick: () => { if (sending) stop(); else start(); redraw() } }, sending ? 'Stop' : 'Send messages')),
   sent
     ? [bars([...Array(SHOWN - newest.length).fill({ value: 0 }), ...newest.map(bar)], 3.5, 'trip'),
       h('div', { class: 'caption' }, `A bar is one message's wait, on a log scale. Orange is over ${duration(SLOW_MS)}.`),

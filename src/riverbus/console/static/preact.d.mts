@@ -1,0 +1,2 @@
+// The types of preact.mjs, for `make check-js`.
+export * from 'preact'
