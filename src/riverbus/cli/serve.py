@@ -146,7 +146,7 @@ def _stop_at_signal(event: str, stop: Callable[[], object]) -> None:
 
 def _run_node(config: Config, reread: Callable[[], Config]) -> None:
     """Run the node. If it can't start, or fails, log the reason and raise typer.Exit: 4 if it was removed, else 1."""
-    from riverbus._native import LogError, RaftError
+    from riverbus._native import LogDamaged, LogError, RaftError
     from riverbus.runtime import collector
     from riverbus.runtime.admin import logs
     from riverbus.runtime.config.config import ConfigError
@@ -187,6 +187,9 @@ def _run_node(config: Config, reread: Callable[[], Config]) -> None:
         return
     except ConfigError as error:
         _refuse(error.problems)
+    except LogDamaged as error:
+        remedy = "Check the disk. Then run `riverbus member replace`, or without a majority `riverbus salvage`"
+        reason = f"the log in {config.node.data}: {error}. {remedy}"
     except LogError as error:
         reason = f"the log in {config.node.data}: {error}"
     except Removed as error:

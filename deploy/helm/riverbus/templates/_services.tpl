@@ -32,7 +32,7 @@ gets a second Service, NAME-public.
 {{- $name := print .name "-public" | trunc 63 }}
 {{ include "riverbus.service" (merge (dict "name" $name "ports" $public "number" $.role.service.port "options" .role.service) $pods) }}
 {{- else if .role.service.port }}
-  {{- fail "service.port is the number of a single public port: set service.type, and one of service.publicPorts" }}
+  {{- fail "service.port must come with a single public port: set service.type, and one of service.publicPorts" }}
 {{- end }}
 {{- end }}
 
