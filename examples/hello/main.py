@@ -13,7 +13,7 @@ async def say(text: str) -> None:
 
 
 @app.get("/", response_class=HTMLResponse)
-def page() -> str:
+def index() -> str:
     return """<title>Chat</title>
     <input placeholder="Say something" onchange="say(this.value); this.value = ''"><pre id="log"></pre>
     <script>

@@ -22,8 +22,8 @@ def shows(text):
     return f"window.log?.textContent === {text!r}"
 
 
-async def test_a_line_reaches_its_own_page_and_one_that_is_opened_later(tmp_path):
-    async with running(tmp_path, count=1) as cluster, chromium(tmp_path / "profile") as browser:
+async def test_two_tabs_miss_no_line_while_their_node_is_killed(tmp_path):
+    async with running(tmp_path, count=3) as cluster, chromium(tmp_path / "profile") as browser:
         source = block("README", "FastAPI()").replace(":6001/", f":{cluster.nodes[0].http_port}/")
         (tmp_path / "main.py").write_text(re.sub(r'redis://[^"]+', cluster.url, source))
         backend = runpy.run_path(str(tmp_path / "main.py"))
@@ -32,14 +32,17 @@ async def test_a_line_reaches_its_own_page_and_one_that_is_opened_later(tmp_path
         server = uvicorn.Server(uvicorn.Config(backend["app"], ws="none", log_config=None))
         serving = asyncio.create_task(server.serve([listener]))
         try:
-            async with backend["bus"] as bus, browser.tab(url) as first:
+            async with backend["bus"], browser.tab(url) as first:
                 await first.until(f"{shows('')} && document.readyState === 'complete'")
                 await first.run("document.querySelector('input').focus()")
                 await first.do("Input.insertText", text=TEXT)
                 await first.do("Input.dispatchKeyEvent", type="keyDown", key="Enter", text="\r")
                 await first.until(shows(f"{TEXT}\n"))
                 async with browser.tab(url) as second:
-                    await bus.publish("chat", "hello")
+                    await second.until(shows(f"{TEXT}\n"))
+                    await cluster.nodes[0].kill()
+                    assert await second.run("say('hello').then(({ ok }) => ok)")
+                    await cluster.nodes[0].start()
                     for tab in (first, second):
                         await tab.until(shows(f"{TEXT}\nhello\n"))
                         assert tab.errors == []

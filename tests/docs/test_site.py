@@ -18,9 +18,10 @@ def test_a_linked_folder_and_its_source_become_pages(tmp_path):
     assert "```py\ncalls[0](x)\n```" in (pages / "examples/a.py.md").read_text()
 
 
-def test_a_broken_link_is_named(tmp_path):
-    (tmp_path / "README.md").write_text("[a](gone.py)")
-    with pytest.raises(FileNotFoundError, match=r"README\.md links to gone\.py"):
+@pytest.mark.parametrize("link", ["[a](gone.png)", '<img src="gone.png" width="300">'])
+def test_a_broken_link_is_named(tmp_path, link):
+    (tmp_path / "README.md").write_text(link)
+    with pytest.raises(FileNotFoundError, match=r"README\.md links to gone\.png"):
         collect(tmp_path, tmp_path / "pages")
 
 

@@ -19,7 +19,7 @@ HOME = Path("README.md")
 CONTENTS = Path("docs/README.md")
 _ASSETS = (".png", ".svg", ".json", ".csv")  # copied as they are
 _FENCED = re.compile(r"(^ *```.*?^ *```)", re.MULTILINE | re.DOTALL)
-_LINKED_PATH = re.compile(r"(?<=\]\()[^\s#:)]+(?=[#)])")
+_LINKED_PATH = re.compile(r'(?<=\]\()[^\s#:)]+(?=[#)])|(?<=<img src=")[^":]+(?=")')
 _TABLE_ROW = re.compile(r"^\|.*", re.MULTILINE)
 _CODE = re.compile(r"`[^`]+`")
 _LIST_ITEM = re.compile(r"^(?P<marker>- |\d+\. )(?P<first>.*)(?P<rest>(?:\n+  .*)+)", re.MULTILINE)
