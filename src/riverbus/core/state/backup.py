@@ -191,7 +191,7 @@ class BackupReader:
         self._expected = End(self.bytes, self._digest.hexdigest())
         self._next = _decode(self._payload(), Section | TreeHead | End)
         if isinstance(self._next, End) and self._next.failure:
-            raise BadBackup(f"the node could not finish this backup: {self._next.failure}")
+            raise BadBackup(f"the node could not finish this backup: {self._next.failure}. Take a new one")
 
     def _payload(self) -> bytes:
         return self._frame()[FRAME.size :]

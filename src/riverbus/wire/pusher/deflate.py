@@ -107,4 +107,5 @@ def _inflate(payload: bytes, bytes_max: int) -> bytes:
         rest = inflater.unused_data
         if rest in (b"", _ENDING):  # some senders add no empty block to a final one
             return data
-    raise _UnreadableError(_TOO_LARGE, f"a message must have at most {limits.DEFLATE_FINAL_BLOCKS_MAX} final blocks")
+    rule = f"a compressed message must have at most {limits.DEFLATE_FINAL_BLOCKS_MAX} final blocks"
+    raise _UnreadableError(_TOO_LARGE, f"{rule}: deflate it in one piece, or not at all")
