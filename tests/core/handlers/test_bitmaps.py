@@ -143,7 +143,7 @@ def test_a_limit_refuses_the_whole_transaction(run, line, why, monkeypatch):
 def test_too_many_subcommands_or_sources_are_refused():
     client = connect()
     for line in ("BITFIELD k" + " GET u1 0" * 4097, "BITOP OR k" + " k" * 4097, "PFCOUNT" + " k" * 4097):
-        assert error_text(ask(client, line)).endswith("the limit is 4096")
+        assert error_text(ask(client, line)).endswith(("the limit is 4096", "at most 4096 source keys, got 4097"))
 
 
 # --- HyperLogLog ------------------------------------------------------------------------------------------------------

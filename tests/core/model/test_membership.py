@@ -81,7 +81,7 @@ def test_an_invitation_is_taken_back_without_a_trace() -> None:
         (lambda: THREE.remove(1).remove(2).turn(3, "learner"), "node 3 is the last voter"),
         (lambda: entered(THREE, 4), "run `riverbus member add 4`"),
         (lambda: THREE.invite(3, "learner"), "`riverbus member demote 3` changes that"),
-        (lambda: THREE.invite(0), "from 1 to 4294967295, not 0"),
+        (lambda: THREE.invite(0), "from 1 to 4294967295, got 0"),
         (
             lambda: THREE.drain(1, True).drain(2, True).drain(3, True),
             "node 3 is the last one that may lead: end the drain of another one first",

@@ -208,11 +208,11 @@ async def test_a_node_that_joins_has_its_cluster_and_its_life_on_disk(tmp_path: 
     fresh.close()
     again = open_identity(tmp_path, 3, 8, (1, 2, 3, 4))  # the configuration names them no more
     again.invariants()
-    assert (again.peer, again.others, again.is_caught_up, "it has caught up") == (2**32 + 3, (1, 2), False)
+    assert (again.peer, again.others, again.is_caught_up) == (2**32 + 3, (1, 2), False)
     again.seat()
     again.adopt(membership.invite(4).enter(4, "dd" * 16, NodeFacts("d:1")))
     assert not again.is_caught_up, "that is not on the disk yet"
-    await until(lambda: again.is_caught_up)
+    await until(lambda: again.is_caught_up, "it has caught up")
     again.close()
     last = open_identity(tmp_path, 3, 8, (3,))
     assert (last.others, last.is_caught_up, last.cluster_id) == ((1, 2, 4), True, cluster_id_of({1: A, 2: B, 3: C}))
