@@ -116,7 +116,7 @@ def repeated_classes(package: list[Module]) -> Iterator[str]:
 
 def missing_files(root: Path, found: list[Module]) -> Iterator[str]:
     """A name with folders is the end of a path. A bare name is some file's name. Web addresses are left out."""
-    folders = (*SOURCES, "native/src", "docs", ".ci")
+    folders = (*SOURCES, "native/src", "docs", ".ci", ".cargo")
     paths = [path.relative_to(root) for folder in folders for path in (root / folder).rglob("*.*")]
     paths += [path.relative_to(root) for folder in (root, root / "native") for path in folder.glob("*.*")]
     ends = {"/".join(path.parts[start:]) for path in paths for start in range(len(path.parts))}

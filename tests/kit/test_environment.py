@@ -1,5 +1,8 @@
 """A run does not depend on the user's variables."""
 
+import os
+
+import pytest
 from hypothesis import given, strategies
 
 from tests.kit.environment import keep_proxy_for_installers
@@ -21,6 +24,7 @@ def test_a_proxy_for_plain_http_is_not_used_for_registries():
     assert environment == {}
 
 
+@pytest.mark.skipif("TEST_SEED" in os.environ, reason="this run asks for other examples")
 def test_hypothesis_draws_the_same_examples_each_time():
     runs = []
 
