@@ -313,24 +313,24 @@ class Group(_Items[Item]):
         dead_letters: Name | None = None,
     ) -> None:
         """Like `riverbus.Group.consume`. The handler is called in this thread."""
-        group = self._group
-        policy = group._policy_for(handler, max_tries, retry_delay, dead_letters)
+        retries = self._group._retries
+        policy = retries.policy_for(handler, max_tries, retry_delay, dead_letters)
         while True:
             try:
                 message = cast(Message, self._next_arrived(None))
             except StopIteration:
                 return
             if message.tries > max_tries:
-                background.run(group._on_failed(policy, message, None))
+                background.run(retries.on_failed(policy, message, None))
                 continue
             try:
-                result = handler(group.read(message))
+                result = handler(self._group.read(message))
                 if inspect.iscoroutine(result):
                     background.run(result)
             except Exception as error:  # noqa: BLE001 - it is logged, and the message is tried again
-                background.run(group._on_failed(policy, message, error))
+                background.run(retries.on_failed(policy, message, error))
             else:
-                background.run(group._finish(message))
+                background.run(retries.finish(message))
 
 
 class Hub:

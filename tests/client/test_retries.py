@@ -133,7 +133,7 @@ async def test_dead_letters_keep_any_content_beyond_the_history_of_channels():
 
 
 async def test_a_consumer_pauses_when_too_many_messages_wait(monkeypatch, caplog):
-    monkeypatch.setattr("riverbus.client.group.GROUP_RETRIES_MAX", 2)
+    monkeypatch.setattr("riverbus.client.retries.GROUP_RETRIES_MAX", 2)
     async with riverbus.embedded() as bus:
         await bus.publish_many("orders", ["bad"] * 5)
         async with working(bus, retry_delay=3600) as calls:

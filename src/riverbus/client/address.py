@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl, unquote
 
 from riverbus.certificates import client_context
 from riverbus.limits import CLIENT_NAME_BYTES_MAX
+from riverbus.quoting import echoed
 from riverbus.units import parse_seconds
 
 PORT_DEFAULT = 6380
@@ -84,7 +85,7 @@ def _options(query: str) -> dict[str, str]:
 def _client_name(name: str | None) -> str | None:
     """Checks a client's name, which stands in a line of CLIENT LIST."""
     if name is not None and not all("!" <= each <= "~" for each in name):
-        raise ValueError(f"client_name must be printable ASCII without spaces, got {name!r:.100}")
+        raise ValueError(f"client_name must be printable ASCII without spaces, got {echoed(name)}")
     if name is not None and len(name) > CLIENT_NAME_BYTES_MAX:
         raise ValueError(f"client_name must have at most {CLIENT_NAME_BYTES_MAX} characters, got {len(name)}")
     return name

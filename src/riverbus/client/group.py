@@ -9,8 +9,7 @@ A message stays a consumer's own until it is acknowledged, however long the work
 seconds that it is alive. The messages of a dead consumer go to others after `lost_after` seconds. Those of a consumer
 that has left go to them at once. So a message may be worked on twice, and none is forgotten.
 
-`consume` is that loop with retries. A failed message stays the consumer's own during its delay, and is then given back.
-A dead letter is stored before its message is acknowledged. That needs no transaction, so they may be in two shards.
+`consume` is that loop with retries. See retries.py.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from riverbus.client.dialer import program_name
 from riverbus.client.history import Position, message_of
 from riverbus.client.items import Item, Items
 from riverbus.client.lifetime import Home
-from riverbus.client.retries import DELAY_S, TRIES, RetryPolicy
+from riverbus.client.retries import DELAY_S, TRIES, Retries
 from riverbus.client.values import (
     Channel,
     Message,
@@ -42,7 +41,7 @@ from riverbus.client.values import (
     name_from_bytes,
     name_of,
 )
-from riverbus.limits import GROUP_RETRIES_MAX, WRITE_ITEMS_MAX
+from riverbus.limits import WRITE_ITEMS_MAX
 from riverbus.messages import BusError, MessageId, OutcomeUnknown, Unavailable
 
 if TYPE_CHECKING:
@@ -109,9 +108,7 @@ class Group(Items[Item]):
         self._question = encode_command(*words)
         self._buffer: deque[Message] = deque()
         self._held: dict[MessageId, None] = {}  # not acknowledged yet
-        self._prefetch = prefetch
-        self._delays: set[asyncio.Task[None]] = set()  # each gives a failed message back
-        self._delay_slots = asyncio.Semaphore(GROUP_RETRIES_MAX)
+        self._retries = Retries(bus, self._channel, self._group, prefetch, self._finish, self._release)
         self._asking: asyncio.Task[None] | None = None
         self._keeping: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[None] | None = None
@@ -161,57 +158,30 @@ class Group(Items[Item]):
         messages go on meanwhile. After `max_tries`, including those that killed their process, it is moved to the
         stream `dead_letters`: by default `CHANNEL:GROUP:dead`.
         """
-        policy = self._policy_for(handler, max_tries, retry_delay, dead_letters)
+        policy = self._retries.policy_for(handler, max_tries, retry_delay, dead_letters)
         while True:
             try:
                 message = await self.take()
             except StopAsyncIteration:
                 return
             if message.tries > max_tries:
-                await self._on_failed(policy, message, None)
+                await self._retries.on_failed(policy, message, None)
                 continue
             try:
                 result = handler(self.read(message))
                 if inspect.isawaitable(result):
                     await result
             except Exception as error:  # noqa: BLE001 - it is logged, and the message is tried again
-                await self._on_failed(policy, message, error)
+                await self._retries.on_failed(policy, message, error)
             else:
-                await self._finish(message)
+                await self._retries.finish(message)
 
-    def _policy_for(
-        self, handler: object, max_tries: int, retry_delay: float, dead_letters: Name | None
-    ) -> RetryPolicy:
-        """Checks the arguments of `consume`."""
-        if not callable(handler):
-            raise TypeError(f"handler must be a function, got {type(handler).__name__}")
-        if self._prefetch != 1:
-            raise ValueError(
-                f"prefetch must be 1 for consume, got {self._prefetch}: a crash would count against a whole batch"
-            )
-        stream = name_of(b"%b:%b:dead" % (self._channel, self._group) if dead_letters is None else dead_letters)
-        if stream == self._channel:
-            raise ValueError(f"dead_letters must differ from the group's channel, got {dead_letters!r}")
-        return RetryPolicy(max_tries, retry_delay, stream)
-
-    async def _on_failed(self, policy: RetryPolicy, message: Message, error: Exception | None) -> None:
-        """Schedules the next try, or moves the message to the dead letters. Without an error, it had no try left."""
-        what = f"message {message.id} of {message.channel}"
-        delay_s = policy.delay_after(message.tries)
-        if error is not None:
-            logger.warning("%s has failed in try %d of %d", what, message.tries, policy.max_tries, exc_info=error)
-        if message.tries < policy.max_tries:
-            await self._retry_later(message, delay_s)
-            return
-        stream = name_from_bytes(policy.dead_letters)
-        try:
-            await self._bus.execute(*policy.dead_letter_command(self._group, message, error), is_read=True)
-        except BusError as refusal:
-            logger.error("%s stays pending until it can be added to the dead letters in %s: %s", what, stream, refusal)
-            await self._retry_later(message, max(delay_s, DELAY_S))
-        else:
-            logger.error("%s has no tries left, and was moved to the dead letters in %s", what, stream)
-            await self._finish(message)
+    async def _release(self, message: Message) -> None:
+        """Lets any consumer have a message again: at once, or after `lost_after` if the bus is out of reach."""
+        id_ = cast(MessageId, message.id)
+        self._held.pop(id_, None)
+        with suppress(BusError):
+            await self._say("XNACK", "FAIL", "IDS", 1, id_.to_bytes())
 
     async def _finish(self, message: Message) -> None:
         """Acknowledges a message. In an outage it lets the message go instead, to come back after `lost_after`."""
@@ -220,27 +190,6 @@ class Group(Items[Item]):
         except Unavailable as error:
             self._held.pop(cast(MessageId, message.id), None)
             logger.warning("message %s of %s may come again, as its ack failed: %s", message.id, message.channel, error)
-
-    async def _retry_later(self, message: Message, delay_s: float) -> None:
-        if self._delay_slots.locked():
-            logger.warning("%r pauses: %d failed messages already wait for their next try", self, len(self._delays))
-        await self._delay_slots.acquire()
-        if self._is_closed:  # it has given the message back
-            self._delay_slots.release()
-            return
-        delay = asyncio.create_task(self._give_back_after(cast(MessageId, message.id), delay_s))
-        self._delays.add(delay)
-        delay.add_done_callback(self._on_delay_done)
-
-    def _on_delay_done(self, delay: asyncio.Task[None]) -> None:
-        self._delays.remove(delay)
-        self._delay_slots.release()
-
-    async def _give_back_after(self, id_: MessageId, delay_s: float) -> None:
-        await asyncio.sleep(delay_s)
-        self._held.pop(id_, None)
-        with suppress(BusError):  # then it comes back after `lost_after`
-            await self._say("XNACK", "FAIL", "IDS", 1, id_.to_bytes())
 
     async def close(self) -> None:
         """Idempotent. Messages that are not acknowledged go to other consumers at once."""
@@ -255,7 +204,7 @@ class Group(Items[Item]):
 
     async def _give_back(self) -> None:
         self._buffer.clear()
-        tasks = [task for task in (self._asking, self._keeping, *self._delays) if task is not None]
+        tasks = [task for task in (self._asking, self._keeping, *self._retries.stop()) if task is not None]
         for task in tasks:
             task.cancel()
         if tasks:

@@ -30,7 +30,7 @@ from riverbus.messages import (
     OutOfMemory,
     Overloaded,
 )
-from riverbus.quoting import escape_record
+from riverbus.quoting import echoed, escape_record
 
 if TYPE_CHECKING:  # type checkers know this module without its being installed
     from typing_extensions import TypeForm, TypeVar
@@ -278,7 +278,7 @@ def id_from_bytes(data: bytes) -> MessageId:
         found = int(ms), int(seq or 0)
         if found[0] | found[1] <= SEQ_MAX:
             return tuple.__new__(MessageId, found)  # in half the time of a call of the class
-    raise ValueError(f"a message id must look like 1766500000000-0, got {name_from_bytes(data)!r:.100}")
+    raise ValueError(f"a message id must look like 1766500000000-0, got {echoed(name_from_bytes(data))}")
 
 
 def id_from(value: MessageId | str | bytes) -> MessageId:

@@ -23,6 +23,7 @@ from riverbus.client.writing.leases import LeaseKeeper, Tenant
 from riverbus.limits import LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN, STREAM_HEADER_BYTES_MAX
 from riverbus.messages import ID_MIN, MessageId, OutcomeUnknown
 from riverbus.messages.http_streams import FAILURES
+from riverbus.quoting import echoed
 
 Again: TypeAlias = Literal["restart", "continue"] | None
 LEASE_S = LEASE_MS_DEFAULT / 1000
@@ -53,7 +54,7 @@ class WriterOptions:
             raise ValueError(f"retry_within must be 0 to {most_s} seconds, got {self.retry_within!r}")
         if self.name is not None and self.name != _printable(self.name):
             raise ValueError(
-                f"name must have at most {STREAM_HEADER_BYTES_MAX} printable ASCII characters, got {self.name!r:.100}"
+                f"name must have at most {STREAM_HEADER_BYTES_MAX} printable ASCII characters, got {echoed(self.name)}"
             )
         if self.from_step is not None:
             step_name(self.from_step)
@@ -75,7 +76,7 @@ def step_name(name: object) -> bytes:
         return name.encode()
     raise ValueError(
         f"a step's name must be a string of 1 to {STREAM_HEADER_BYTES_MAX} printable ASCII characters, "
-        f"with no space at its ends, got {name!r:.100}"
+        f"with no space at its ends, got {echoed(name)}"
     )
 
 
