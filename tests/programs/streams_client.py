@@ -8,7 +8,7 @@ import asyncio
 import json
 import sys
 
-import httpx2
+import httpx
 from durable_streams import AsyncDurableStream, DurableStreamError, SeqConflictError
 
 WRITES_MAX = 3000
@@ -33,7 +33,7 @@ async def append(handle, number, position):
         except SeqConflictError:
             assert attempt > 1, "only an earlier attempt can have stored it"
             return attempt
-        except (httpx2.TransportError, DurableStreamError) as error:
+        except (httpx.TransportError, DurableStreamError) as error:
             await wait_after(error)
         else:
             return attempt
@@ -50,7 +50,7 @@ async def follow(handle, live):
                     offset = event.next_offset
                     if numbers[-1:] == [END]:
                         return numbers[:-1]
-        except (httpx2.TransportError, DurableStreamError) as error:
+        except (httpx.TransportError, DurableStreamError) as error:
             await wait_after(error)
     raise AssertionError("the stream can't be read")
 
