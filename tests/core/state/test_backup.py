@@ -95,5 +95,5 @@ def test_other_files_and_newer_formats_are_named() -> None:
         with pytest.raises(BadBackup, match="a part of the backup is damaged"):
             read(BackupWriter().begin(header))
     for shards in (0, -1, 10**9):
-        with pytest.raises(BadBackup, match=f"a backup of {shards} shards"):
+        with pytest.raises(BadBackup, match=f"it names {shards} shards"):
             read(BackupWriter().begin(Header(CLUSTER, "0.1.0", shards, 0)))
