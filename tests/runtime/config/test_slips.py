@@ -60,6 +60,15 @@ def test_any_other_list_of_globs_is_in_doubt(text):
     assert doubt.suspends == (Action.EVICTION,)
 
 
+@pytest.mark.parametrize("name", ["RIVERBUS_EVICTION_DATABASES", "RIVERBUS_EVICTION_PATTERNS"])
+@pytest.mark.parametrize("text", ["", " ", ","])
+def test_an_empty_variable_does_not_open_all_keys_to_eviction(name, text):
+    [doubt] = load(environ=IN_USE | {name: text}).doubts
+    assert (doubt.name, doubt.suspends) == (name, (Action.EVICTION,))
+    assert load(environ=IN_USE | {name: text} | {"RIVERBUS_EVICTION_PATTERNS": "*"}).doubts == ()
+    assert load(environ={name: text}).doubts == ()
+
+
 def test_databases_are_read_in_any_notation_but_brackets_alone_do_not_mean_all():
     for text in ("[1, 2]", '"1,2"', "1 2", "1;2"):
         assert load(environ={"RIVERBUS_EVICTION_DATABASES": text}).eviction.databases == (1, 2)
@@ -72,6 +81,11 @@ def test_databases_are_read_in_any_notation_but_brackets_alone_do_not_mean_all()
     [
         ({"to": "bucket/bus", "region": "auto"}, "is the folder", {"to": "s3://bucket/bus"}),
         ({"to": "/backups", "region": "auto"}, "is the folder", {"to": "file:///backups"}),
+        ({"to": "ann@host:/backups"}, "taken as the folder", {"to": "./ann@host:/backups"}),
+        ({"to": "r2:bucket/bus"}, "taken as the folder", {"to": "/mnt/r2:bucket"}),
+        ({"to": "bucket.s3.amazonaws.com/bus"}, "taken as the folder", {"to": "/backups/example.com"}),
+        ({"to": "${BUCKET}/bus"}, "taken as the folder", {"to": "backups"}),
+        ({"to": "~/backups"}, "taken as the folder", {"to": "file:///home/ann/backups"}),
         ({"to": "", "region": "auto"}, "is not set", {"region": ""}),
         ({"keep": "3m"}, "m means minutes", {"keep": "3min"}),
         ({"keep": "12m", "every": "1m"}, "m means minutes", {"keep": "12 minutes"}),
@@ -80,6 +94,8 @@ def test_databases_are_read_in_any_notation_but_brackets_alone_do_not_mean_all()
         ({"passphrase": "k7"}, "fewer than 8", {"passphrase": "", "passphrase_file": "/run/k7"}),
         ({"passphrase": "'open sesame'"}, "has quotes", {"passphrase": "open sesame"}),
         ({"passphrase": "${BACKUP_PASSPHRASE}"}, "placeholder", {"passphrase": "$open{sesame}"}),
+        ({"passphrase": "$BACKUP_PASSPHRASE"}, "placeholder", {"passphrase": "$Open-sesame"}),
+        ({"passphrase": __file__}, "path of a file", {"passphrase": "/" + "x" * 5000}),
         ({"passphrase_file": ""}, "set but empty", {"passphrase": "open sesame"}),
         ({"passphrase": ""}, "set but empty", {"plaintext": "true"}),
         ({"passphrase": ""}, "set but empty", {"to": "/backups"}),
@@ -108,7 +124,11 @@ def test_a_commands_flags_are_judged_instead_of_the_settings():
 @pytest.mark.parametrize(
     ("name", "value", "words"),
     [
-        ("EVICTION_DATABASES", "", "evicts from all keys"),
+        ("EVICTION_PATTERNS", "cache:", "one glob for whole keys"),
+        ("EVICTION_PATTERNS", "^cache:.*", "one glob for whole keys"),
+        ("EVICTION_PATTERNS", "!jobs:*", "one glob for whole keys"),
+        ("EVICTION_PATTERNS", "${PATTERNS}", "one glob for whole keys"),
+        ("EVICTION_PATTERNS", '["cache:*,view:*"]', "one glob for whole keys"),
         ("BACKUP_TO", "s3://shop/a,s3://shop/b", "one destination"),
         ("BACKUP_TO", "s3://shop/a # nightly", "one destination"),
     ],
@@ -117,3 +137,13 @@ def test_an_odd_value_that_works_as_documented_gets_a_warning(name, value, words
     environ = IN_USE | {f"RIVERBUS_{name}": value}
     [warning] = node_warnings(load(environ=environ), environ)
     assert words in warning
+
+
+@pytest.mark.parametrize(
+    ("storage", "age", "advice"),
+    [("disk", "3m", ["90d"]), ("disk", "30m", []), ("disk", "3d", []), ("memory", "3m", [])],
+)
+def test_a_few_minutes_of_history_on_disk_get_a_warning(storage, age, advice):
+    rule = {"match": "*", "storage": storage, "history": {"age": age}}
+    warnings = node_warnings(load(flags={"channel": [rule]}, environ={}), {})
+    assert [warning.split()[-1] for warning in warnings] == advice

@@ -5,11 +5,13 @@ It goes by how a value is written, so each value also has a spelling that is not
 
 from __future__ import annotations
 
+import os.path
 import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from riverbus.core.model.eviction import NO_EVICTION
 from riverbus.limits import MIB
 from riverbus.quoting import echoed
 from riverbus.runtime.config.backup_section import FILE_SCHEME, Backup
@@ -27,7 +29,10 @@ _ROOM_BYTES_MIN = MIB  # less is plausible as a number of megabytes
 _MONTHS_MAX = 24  # 30m is more likely half an hour
 _BUCKET_KEYS = ("endpoint", "region", "access_key", "access_key_file", "role")
 _CUT = "as when Compose or a shell has cut it at a $ or a #"
-_PLACEHOLDER = re.compile(r"\$\{.+\}|\$\(.+\)|\{\{.+\}\}")
+_SCOPE_VARIABLES = ("RIVERBUS_EVICTION_DATABASES", "RIVERBUS_EVICTION_PATTERNS")
+_PLACEHOLDER = re.compile(r"\$\{.+\}|\$\(.+\)|\{\{.+\}\}|\$[A-Z_]+|<no value>|undefined")
+# The start of a folder's name: as for scp or rclone, a host's name, or something that a shell should have replaced.
+_NO_FOLDER = re.compile(r"[^/]+:|[\w.-]+\.(com|net|io)(/|$)|[$~]")
 _SPELT_OUT = re.compile(r"sec|min|hour|day|week|byte", re.IGNORECASE)
 
 
@@ -40,13 +45,16 @@ class Written(NamedTuple):
 
 
 def eviction_doubts(section: EvictionSection, written: Written) -> Iterator[Doubt]:
-    """Yields the doubts about [eviction]. They also count without a policy, since CONFIG SET can bring one."""
+    """Yields the doubts about [eviction]. Most also count without a policy, since CONFIG SET can bring one."""
     yield from misspelt_for_eviction(section, written.ignored)
     patterns = written.values.get("patterns")
     if isinstance(patterns, str) and are_globs_ambiguous(patterns):
         cause = f"is {echoed(patterns)}, whose blanks, quotes, brackets or separators would be part of a glob"
         remedy = 'write cache:*,view:* or, for globs with such characters, a JSON list such as ["my cache:*"]'
         yield Doubt("eviction.patterns", cause, remedy, (Action.EVICTION,))
+    covers_all_keys = section.policy != NO_EVICTION and not (section.databases or section.patterns)
+    if covers_all_keys:
+        yield from _of_empty_scope(section.policy, written.environ)
 
 
 def backup_doubts(
@@ -73,6 +81,15 @@ def backup_doubts(
         yield from _of_empty_passphrase(written.environ)
 
 
+def _of_empty_scope(policy: str, environ: Mapping[str, str]) -> Iterator[Doubt]:
+    """Doubts a variable that should confine eviction, and is empty: Compose makes that of a missing one."""
+    cause = f"is set but empty, so {policy} would evict from all keys, also jobs and sessions"
+    remedy = "name the cache or, if all keys are one, remove the variable or set RIVERBUS_EVICTION_PATTERNS=*"
+    for name in _SCOPE_VARIABLES:
+        if name in environ:
+            yield Doubt(name, cause, remedy, (Action.EVICTION,))
+
+
 def _of_folder(section: Backup, is_container: bool) -> Iterator[Doubt]:
     of_bucket = ", ".join(f"backup.{key}" for key in _BUCKET_KEYS if getattr(section, key))
     if section.to is None:
@@ -85,6 +102,9 @@ def _of_folder(section: Backup, is_container: bool) -> Iterator[Doubt]:
     if of_bucket:
         cause = f"is the folder {echoed(section.to)} on this machine, but a bucket is configured ({of_bucket})"
         yield Doubt("backup.to", cause, f"write s3://BUCKET/PREFIX, {insisting}", (Action.EXPIRY,))
+    elif _NO_FOLDER.match(section.to):
+        cause = f"is {echoed(section.to)}, which is taken as the folder {echoed(str(folder))} on this machine"
+        yield Doubt("backup.to", cause, f"write s3://BUCKET/PREFIX or a full path, {insisting}", (Action.EXPIRY,))
     elif is_container and not is_on_volume(folder):
         cause = f"is the folder {echoed(section.to)} on no volume, so the backups end with this container"
         yield Doubt("backup.to", cause, f"mount a volume there, or write s3://BUCKET/PREFIX, {insisting}")
@@ -123,6 +143,9 @@ def _of_passphrase(passphrase: str) -> Iterator[Doubt]:
     elif _PLACEHOLDER.fullmatch(passphrase.strip()):
         cause = "is a placeholder such as ${NAME}, which nothing has replaced"
         remedy = "give the value itself"
+    elif passphrase.startswith("/") and os.path.isfile(passphrase.strip()):  # Path would raise at a long name
+        cause = "is the path of a file, and that path itself would be the passphrase"
+        remedy = f"rename the variable to {_PASSPHRASE}_FILE"
     elif len(passphrase.strip()) < _PASSPHRASE_CHARS_MIN:
         cause = f"has fewer than {_PASSPHRASE_CHARS_MIN} characters, {_CUT}"
         remedy = "put it in single quotes, choose a longer one"

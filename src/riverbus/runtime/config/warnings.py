@@ -10,10 +10,10 @@ it also finds the rules of BUS.RULE.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from string import ascii_lowercase, digits
 
-from riverbus.core.model.eviction import NO_EVICTION
 from riverbus.core.model.glob import Glob, literal
 from riverbus.core.model.rules import ChannelRule
 from riverbus.core.ports.view import ClusterView
@@ -31,6 +31,10 @@ from riverbus.runtime.reload import changed
 
 _NODE_BYTES_MIN = 64 * KIB  # less is useless for a node, and plausible as a number of megabytes
 _CHANNEL_BYTES_MIN = 4 * KIB
+_MINUTE_MS = 60_000
+_MONTHS_MAX = 12
+# No wildcard, as in a prefix; the start of a regular expression or of a negation; or several globs in one.
+_NO_GLOB = re.compile(r"^[^*?\[]*$|^[!^]|\*[, ]")
 _OF_NODES = ("[[", "node.", "peer.", "sentinel.", "acl.", "history.", "durable.", "limits.failed_logins")
 _OF_EDGES = ("node.leave", "node.relative_to", "node.data", "node.container")  # the image sets the last two
 RuleOf = Callable[[bytes], ChannelRule]
@@ -46,7 +50,8 @@ def node_warnings(config: Config, environ: Mapping[str, str] = os.environ) -> li
         *_small_sizes(config),
         *memory_warnings(config).values(),
         *of_apps,
-        *_of_eviction(config, environ),
+        *_of_patterns(config),
+        *_short_ages(config),
         *_of_destination(config),
         *_of_container(config, environ),
         *_ignored(config, environ),
@@ -60,12 +65,22 @@ def edge_warnings(config: Config, environ: Mapping[str, str] = os.environ) -> li
     return [*_small_sizes(config), *unused, *_ignored(config, environ)]
 
 
-def _of_eviction(config: Config, environ: Mapping[str, str]) -> Iterator[str]:
-    eviction = config.eviction
-    covers_all_keys = eviction.policy != NO_EVICTION and not (eviction.databases or eviction.patterns)
-    for name in ("RIVERBUS_EVICTION_DATABASES", "RIVERBUS_EVICTION_PATTERNS"):
-        if covers_all_keys and name in environ:
-            yield f"{name}: is empty, so {eviction.policy} evicts from all keys, also jobs and sessions"
+def _of_patterns(config: Config) -> Iterator[str]:
+    """Warns of patterns that probably match no key. They cost no data, but a full cache then refuses writes."""
+    if config.eviction.doubts:
+        return
+    for pattern in config.eviction.patterns:
+        if _NO_GLOB.search(pattern):
+            yield f"eviction.patterns: {echoed(pattern)} is read as one glob for whole keys, such as cache:*"
+
+
+def _short_ages(config: Config) -> Iterator[str]:
+    """Warns of history on disk that lasts a few minutes, since `3m` may have been meant as months."""
+    for number, rule in enumerate(config.channel):
+        minutes, rest_ms = divmod(rule.history.age or 0, _MINUTE_MS)
+        is_on_disk = (rule.storage or config.history.storage) == "disk"
+        if is_on_disk and not rest_ms and 0 < minutes <= _MONTHS_MAX:
+            yield f"channel.{number}.history.age: is only {minutes} min; for months, write {30 * minutes}d"
 
 
 def _of_destination(config: Config) -> Iterator[str]:
