@@ -38,6 +38,13 @@ def test_a_misspelt_variable_suspends_what_it_was_to_guard(name, meant, action):
     assert load(environ=IN_USE | {name: ""}).doubts == ()
 
 
+def test_an_ignored_variable_of_any_name_brings_out_the_protections_that_are_off():
+    environ = IN_USE | {"RIVERBUS_CACHE_DATABASES": "1"}
+    names = [warning.partition(":")[0] for warning in node_warnings(load(environ=environ), environ)]
+    assert names == ["RIVERBUS_CACHE_DATABASES", "eviction.databases", "backup.passphrase"]
+    assert node_warnings(load(environ=IN_USE), IN_USE) == []
+
+
 def test_variables_of_other_programs_are_in_no_doubt():
     own = ["VERSION", "BACKEND_URL", "BACKUP_SCRIPT", "ELECTION_KEY", "CACHE_DATABASE", "DATABASE", "PASSWORD"]
     links = ["BACKUP_S3_SERVICE_HOST", "BACKUP_PORT", "EVICTION_PORT_80_TCP"]

@@ -425,6 +425,10 @@ class EvictionSection(DoubtableSection):
         tuple[Annotated[str, Field(min_length=1, max_length=limits.SHORT_NAME_BYTES_MAX)], ...], _if_text(parse_globs)
     ] = Field(default=(), description="evict only keys that match one of these globs: cache:*,view:*. Empty: all keys")
 
+    @property
+    def covers_all_keys(self) -> bool:
+        return self.policy != NO_EVICTION and not (self.databases or self.patterns)
+
 
 class Durable(Section):
     """Subscribers whose client name begins with `durable:` (docs/use/durable-subscriptions.md)."""

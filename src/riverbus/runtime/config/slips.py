@@ -11,7 +11,6 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from riverbus.core.model.eviction import NO_EVICTION
 from riverbus.limits import MIB
 from riverbus.quoting import echoed
 from riverbus.runtime.config.backup_section import FILE_SCHEME, Backup
@@ -52,8 +51,7 @@ def eviction_doubts(section: EvictionSection, written: Written) -> Iterator[Doub
         cause = f"is {echoed(patterns)}, whose blanks, quotes, brackets or separators would be part of a glob"
         remedy = 'write cache:*,view:* or, for globs with such characters, a JSON list such as ["my cache:*"]'
         yield Doubt("eviction.patterns", cause, remedy, (Action.EVICTION,))
-    covers_all_keys = section.policy != NO_EVICTION and not (section.databases or section.patterns)
-    if covers_all_keys:
+    if section.covers_all_keys:
         yield from _of_empty_scope(section.policy, written.environ)
 
 

@@ -26,6 +26,7 @@ from riverbus.runtime.config.channel_rules import rules_of
 from riverbus.runtime.config.config import Config, ignored_in
 from riverbus.runtime.config.container import is_on_volume
 from riverbus.runtime.config.machine import memory_warnings
+from riverbus.runtime.config.misspelt import states_encryption
 from riverbus.runtime.config.variables import LOGIN_PASSWORD, RESP_PASSWORD
 from riverbus.runtime.reload import changed
 
@@ -55,6 +56,7 @@ def node_warnings(config: Config, environ: Mapping[str, str] = os.environ) -> li
         *_of_destination(config),
         *_of_container(config, environ),
         *_ignored(config, environ),
+        *_unprotected(config, environ),
     ]
 
 
@@ -102,6 +104,17 @@ def _of_container(config: Config, environ: Mapping[str, str]) -> Iterator[str]:
 def _ignored(config: Config, environ: Mapping[str, str]) -> list[str]:
     in_doubt = {doubt.name for doubt in config.doubts}
     return [f"{name}: is not a setting, and is ignored" for name in ignored_in(environ) if name not in in_doubt]
+
+
+def _unprotected(config: Config, environ: Mapping[str, str]) -> Iterator[str]:
+    """Names the protections that are off while a variable is ignored: it may have been meant as one, by any name."""
+    if config.doubts or not ignored_in(environ):
+        return
+    eviction, backup = config.eviction, config.backup
+    if eviction.covers_all_keys:
+        yield f"eviction.databases: is not set, so {eviction.policy} may evict any key, also jobs and sessions"
+    if backup.to is not None and not states_encryption(backup):
+        yield "backup.passphrase: is not set, so the backups are not encrypted"
 
 
 def _of_apps(config: Config) -> Iterator[str]:
