@@ -148,6 +148,40 @@ async def test_a_forgotten_writer_at_the_source_does_not_hide_the_switch(old, ne
     assert "the last copy has already run" in await refusal(old, new)
 
 
+@pytest.mark.parametrize("part", [{}, {"databases": {0: 0}}, {"pattern": b"[qj]*"}])
+@pytest.mark.parametrize("of_cache", ["SET page 1", "FLUSHDB"])
+async def test_a_cache_that_stays_in_use_at_the_source_does_not_hide_the_switch(old, new, part, of_cache):
+    await add_jobs(old)
+    await copy(old, new, **LAST, **part)
+    await old.run("SELECT 1", of_cache, "FLUSHDB", "SELECT 0")
+    await new("LPUSH queue newer")
+    assert "the last copy has already run" in await refusal(old, new, **LAST, **part)
+
+
+@pytest.mark.parametrize("others", [[], ["SET session x"]])
+async def test_a_repeated_copy_does_not_bring_finished_jobs_back_in_silence(old, new, others):
+    await old.run("RPUSH queue a b", *others)
+    await copy(old, new, **LAST)
+    await new("LPOP queue 2")
+    assert "only the source has (1) may be finished jobs" in await refusal(old, new)
+    [warning] = (await copy(old, new, is_dry=True)).warnings
+    assert "may be finished jobs" in warning
+    await new("FLUSHALL")
+    assert (await copy(old, new, **LAST)).is_ok
+
+
+async def test_the_second_pass_follows_a_cleared_cache_unless_the_flush_may_have_hit_much_data(old, new):
+    clear_cache = ("SELECT 1", "FLUSHDB", "SET page 1", "SELECT 0")
+    await old.run("RPUSH queue a b c", *clear_cache)
+    await copy(old, new)
+    await old.run("LPOP queue 3", *clear_cache)
+    assert (await copy(old, new, **LAST)).deleted == 1
+    await add_jobs(old)
+    await copy(old, new)
+    await old("FLUSHDB")
+    assert "has run FLUSHDB since" in await refusal(old, new)
+
+
 async def test_a_target_in_use_is_refused(old, new, monkeypatch):
     await old("SET visits 7")
     await new("SET visits 1")

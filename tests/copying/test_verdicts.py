@@ -9,6 +9,7 @@ import pytest
 from riverbus.client.globs import compile_glob
 from riverbus.copying.copier import SOURCE
 from riverbus.copying.report import EVICTED, MISSING
+from riverbus.copying.usage import REFUSED_BY_RIVERBUS
 from riverbus.core.model.glob import Glob
 from tests.copying.sides import Side, after, copy, named, rewrite
 from tests.copying.test_command import copy as command
@@ -35,6 +36,14 @@ async def test_many_kinds_of_commands_are_checked_in_pieces_that_0_6_takes(old, 
     report = await copy(old, new, is_dry=True)
     assert {"GEOADD", "SCRIPT DEBUG"} <= set(report.missing_commands)
     assert max(len(words[2:]) for [words] in asked) == 64
+
+
+async def test_a_command_that_is_listed_but_always_refused_counts_as_missing(old, new):
+    await old("SWAPDB 0 1")
+    assert (await copy(old, new, is_dry=True)).missing_commands == ["SWAPDB"]
+    documents = await new("COMMAND DOCS")
+    refused = {name.decode() for name, facts in documents.items() if facts[b"summary"].startswith(b"Refused")}
+    assert refused == REFUSED_BY_RIVERBUS
 
 
 async def test_a_refused_check_is_named_in_the_verdict(old, new):

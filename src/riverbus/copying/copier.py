@@ -56,7 +56,8 @@ class Copier:
             await self._choose_databases()
             lineage = Lineage(source, target, self.plan)
             await lineage.load()
-            if self.plan.is_guarded and self._totals[target]:
+            is_target_reset = not self._totals[target] and lineage.tallies[target].count("flushall", "flushdb") > 0
+            if not (self.plan.is_forced or is_target_reset):
                 await self._guard(lineage)
             if self.plan.is_dry:
                 await self._compare_sides(self._examine)
@@ -66,8 +67,9 @@ class Copier:
 
     async def _guard(self, lineage: Lineage) -> None:
         self.progress = Progress("checking what the target would lose", total=self._totals[self._target])
-        guard = Guard(self._source, self._target, self.plan, self.report)
-        await guard.watch_target(lineage)
+        guard = Guard(self._source, self._target, self.plan, self.report, self._totals[self._source])
+        if self.plan.is_destructive and self._totals[self._target]:
+            await guard.watch_target(lineage)
         async for _ in self._each_database():
             await guard.check(await lineage.relation(), self.progress)
 

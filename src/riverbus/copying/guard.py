@@ -1,7 +1,8 @@
 """Decides whether --replace and --delete would destroy the newer data, as with swapped URLs. It changes nothing.
 
 The evidence is, in this order: programs that write at the target, the notes of earlier copies, and how much of the
-target's data the source lacks. A run that would lose nothing is never refused.
+target's data the source lacks. A run that would undo nothing is never refused. Where the notes show that the target
+is newer, a key that it has deleted counts too: it may be a finished job. A copy without these options is only warned.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ _REASONS = {
     Relation.SWITCHED: "the last copy has already run, and programs have written at the target since",
     Relation.NEWER_TARGET: "the source is an earlier copy of the target, which has been written since",
 }
+_OF_FLUSH = "it has run FLUSHDB since the last copy, and does not show in which database"
 
 
 @dataclass
@@ -63,8 +65,9 @@ class Loss:
 
 
 class Guard:
-    def __init__(self, source: Server, target: Server, plan: Plan, report: Report) -> None:
+    def __init__(self, source: Server, target: Server, plan: Plan, report: Report, source_keys: int) -> None:
         self._source = source
+        self._source_keys = source_keys  # in all databases of the plan
         self._target = target
         self._plan = plan
         self._report = report
@@ -95,25 +98,54 @@ class Guard:
                 self._writes_by_database.setdefault(int(client.get("db", 0)), set()).add(client["cmd"])
 
     async def check(self, relation: Relation, progress: Progress) -> None:
-        """Adds a refusal to the report if the selected database of the target would lose data that is in doubt."""
+        """Adds a refusal to the report if the copy would undo newer writes in the selected database of the target."""
+        is_destructive = self._plan.is_destructive
+        refusal = await self._doubt_of_loss(relation, progress) if is_destructive else ""
+        if doubt := refusal or await self._doubt_of_return(relation):
+            findings = self._report.refusals if is_destructive else self._report.warnings
+            findings.append(f"db{self._target.database}: {doubt}")
+
+    async def _doubt_of_loss(self, relation: Relation, progress: Progress) -> str:
+        """Returns why the keys that would be deleted or replaced may be the newer ones, or ""."""
         reason = self._present_use() or _REASONS.get(relation)
         at_source = await self._source.require(b"DBSIZE")
         is_second_pass = relation is Relation.FILLED
         is_way_back = relation is Relation.RETURNING and at_source > 0
         if not reason and (is_second_pass or is_way_back):
-            return
+            return ""
         loss = await self._count_loss(progress, counts_own=self._plan.deletes_own and relation is Relation.UNKNOWN)
         if not loss.deleted and not loss.replaced:
-            return
-        if not reason and not at_source:
-            reason = "the source's database is empty"
-        if not reason and loss.is_lopsided:
-            reason = f"the source lacks {loss.absent_items:,} of their {loss.items:,} values and elements"
-        if reason:
-            self._report.refusals.append(
-                f"db{self._target.database}: of the target's {loss.keys:,} keys, {loss.deleted:,} would be deleted and "
-                f"{loss.replaced:,} replaced (the source has {at_source:,}), and {reason}"
-            )
+            return ""
+        reason = reason or self._doubt_by_counts(relation, loss, at_source)
+        if not reason:
+            return ""
+        return (
+            f"of the target's {loss.keys:,} keys, {loss.deleted:,} would be deleted and "
+            f"{loss.replaced:,} replaced (the source has {at_source:,}), and {reason}"
+        )
+
+    def _doubt_by_counts(self, relation: Relation, loss: Loss, at_source: int) -> str:
+        """Judges a loss for which the notes give no verdict. A flush of one database is usual: it clears a cache."""
+        lacks = f"the source lacks {loss.absent_items:,} of their {loss.items:,} values and elements"
+        is_partly_flushed = relation is Relation.FLUSHED_SOURCE and self._source_keys > 0
+        if is_partly_flushed:
+            return f"{lacks}: {_OF_FLUSH}" if loss.is_lopsided else ""
+        if not at_source:
+            return "the source's database is empty"
+        return lacks if loss.is_lopsided else ""
+
+    async def _doubt_of_return(self, relation: Relation) -> str:
+        """Returns why the keys that only the source has may be ones that the target has deleted, or ""."""
+        if relation not in _REASONS:
+            return ""
+        eviction = Eviction(self._target)
+        count = 0
+        async for names in self._source.scan(self._plan.pattern):
+            absent = await find_extra(self._target, self._source, of_users(names))
+            count += sum(not key.is_expiring and not eviction.allows(key) for key in absent)
+        if not count:
+            return ""
+        return f"the keys that only the source has ({count:,}) may be finished jobs, since {_REASONS[relation]}"
 
     def _present_use(self) -> str:
         writes = self._writes | self._writes_by_database.get(self._target.database, set())

@@ -19,6 +19,7 @@ from riverbus.copying.tally import Tally, tally_of
 class Relation(Enum):
     UNKNOWN = auto()
     FILLED = auto()  # the target got its keys from this source, and only copies have written there since
+    FLUSHED_SOURCE = auto()  # the same, but the source has run a FLUSHDB since, in this database or another
     RETURNING = auto()  # the source got its keys from the target, where only copies have written since
     STALE_SOURCE = auto()  # they were equal, and the source has not been written since
     SWITCHED = auto()  # a last copy has ended, and programs have written at the target since
@@ -63,10 +64,15 @@ class Lineage:
                 return Relation.UNKNOWN if was_emptied else Relation.RETURNING
             was_interrupted = self._run > 1 and not self._is_written
             return Relation.UNKNOWN if was_interrupted else Relation.NEWER_TARGET
-        if await self._holds(target, self._took_over_from(source)):
-            # With a part of the keys, the writes may be those of other programs.
-            return Relation.SWITCHED if self._is_written and self._plan.is_whole else Relation.UNKNOWN
-        return Relation.FILLED if is_filled and self.is_untouched else Relation.UNKNOWN
+        has_taken_over = await self._holds(target, self._took_over_from(source))
+        if has_taken_over and self._is_written:
+            return Relation.SWITCHED
+        may_be_written_unseen = has_taken_over and not self.tallies[target].is_whole  # at a node that the URL lacks
+        if may_be_written_unseen or not self.is_untouched:
+            return Relation.UNKNOWN
+        if is_filled:
+            return Relation.FILLED
+        return Relation.FLUSHED_SOURCE if await self._holds(target, self._copied_from(source)) else Relation.UNKNOWN
 
     async def note_begin(self) -> None:
         await _leave(self._target, self._of_run(self._run, "began"))
@@ -80,6 +86,7 @@ class Lineage:
         await _leave(self._target, self._of_run(self._run, "ended"))
 
     async def note_filled(self) -> None:
+        await self._note(self._copied_from(self._source))
         await self._note(self._filled_from(self._source))
 
     async def note_equal(self) -> None:
@@ -92,14 +99,19 @@ class Lineage:
     def _of_run(self, number: int, event: str) -> str:
         return f"run {number} into {self.tallies[self._target].identity} {event}"
 
-    def _filled_from(self, origin: Server) -> str:
-        """Words a note that holds until the origin restarts or is flushed."""
+    def _copied_from(self, origin: Server) -> str:
+        """Words a note that holds until the origin restarts, or runs FLUSHALL or SWAPDB."""
         tally = self.tallies[origin]
-        flushes = tally.count("flushall", "flushdb", "swapdb")
-        return f"was filled from db{origin.database} of {tally.identity} after {flushes} flushes"
+        resets = tally.count("flushall", "swapdb")
+        return f"was filled from db{origin.database} of {tally.identity} after {resets} resets"
+
+    def _filled_from(self, origin: Server) -> str:
+        """Words a note that also ends with a FLUSHDB. No count shows which database that has emptied."""
+        return f"{self._copied_from(origin)} and {self.tallies[origin].count('flushdb')} flushes"
 
     def _took_over_from(self, origin: Server) -> str:
-        return f"{self._filled_from(origin)}, by a last copy"
+        """Words a note that holds until the origin restarts."""
+        return f"took over from db{origin.database} of {self.tallies[origin].identity}"
 
     def _equal_to(self, origin: Server) -> str:
         tally = self.tallies[origin]

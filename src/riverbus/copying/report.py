@@ -36,8 +36,8 @@ class Plan(NamedTuple):
         return self.databases is None and self.pattern == b"*"
 
     @property
-    def is_guarded(self) -> bool:
-        return (self.replaces or self.deletes) and not self.is_forced
+    def is_destructive(self) -> bool:
+        return self.replaces or self.deletes
 
     def mends(self, reason: str) -> bool:
         """True if the copy may write an item that differs in this way."""

@@ -26,6 +26,7 @@ _NOT_USE = {
     "client|maint_notifications",
     "unknown",
 }
+REFUSED_BY_RIVERBUS = {"swapdb"}  # although COMMAND INFO has it
 _BUILT_IN_MODULES = {b"lua", b"vectorset"}
 _EVENTS = "notify-keyspace-events"
 _EVENT_CLASSES = "g$lshzxet"  # those of `A`, without that of modules
@@ -72,8 +73,9 @@ class _Usage:
         known = await calls.known_commands(self.target, used)
         if known is None:
             self.report.skip("the used commands", "the target refuses COMMAND INFO")
-        else:
-            self.report.missing_commands = [calls.shown(name) for name in sorted(used - known.keys())]
+            return
+        working = known.keys() - REFUSED_BY_RIVERBUS if self.target.is_riverbus else known.keys()
+        self.report.missing_commands = [calls.shown(name) for name in sorted(used - working)]
 
     def check_statistics(self) -> None:
         """Names the use that the source's counts of commands leave out."""
