@@ -372,7 +372,10 @@ def _print_start(header: Header, data: Path, node_id: int, config: Path | None) 
     else:
         guards = header.known_guards
         had = "may have had configured users" if guards is None else f"had {', '.join(guards)}"
-        output.say(f"The old cluster {had}, which no backup holds. Start the node with its file in place of OLD.toml:")
+        output.say(
+            f"The old cluster {had}, which no backup holds. If variables such as RIVERBUS_RESP_PASSWORD set that, keep "
+            "them and leave out --config. Otherwise start the node with its file in place of OLD.toml:"
+        )
         words += ["--config", "OLD.toml"]
     output.say(" ".join(map(shell_word, words)))
 

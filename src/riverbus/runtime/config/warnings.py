@@ -18,7 +18,7 @@ from riverbus.core.model.glob import Glob, literal
 from riverbus.core.model.rules import ChannelRule
 from riverbus.core.ports.view import ClusterView
 from riverbus.limits import KIB
-from riverbus.messages.credentials import trim_secret
+from riverbus.messages.credentials import trim_password, trim_secret
 from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.quoting import echoed, redis_word
 from riverbus.runtime.config.apps import apps_of
@@ -54,6 +54,7 @@ def node_warnings(config: Config, environ: Mapping[str, str] = os.environ) -> li
         *_of_patterns(config),
         *_short_ages(config),
         *_of_destination(config),
+        *_of_passphrase(config),
         *_of_container(config, environ),
         *_ignored(config, environ),
         *_unprotected(config, environ),
@@ -90,6 +91,16 @@ def _of_destination(config: Config) -> Iterator[str]:
     has_list_or_comment = to.count("://") > 1 or " #" in to
     if has_list_or_comment:
         yield f"backup.to: all of {echoed(to)} is the name of one destination; it can't have a list or a comment"
+
+
+def _of_passphrase(config: Config) -> Iterator[str]:
+    stated = config.backup.passphrase
+    passphrase = "" if stated is None else stated.get_secret_value()
+    if trim_password(passphrase) != passphrase:
+        yield (
+            "backup.passphrase: has a line end or a byte order mark, which is ignored; remove it before a rollback, "
+            "or 0.6 can't open the new backups"
+        )
 
 
 def _of_container(config: Config, environ: Mapping[str, str]) -> Iterator[str]:
