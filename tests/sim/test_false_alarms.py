@@ -9,10 +9,11 @@ import pytest
 from riverbus import limits
 from riverbus.core.consensus import route
 from riverbus.core.model.presence import MemberChange
-from riverbus.messages import MessageId, NotAccepted
+from riverbus.messages import ErrorReply, MessageId, NotAccepted
 from riverbus.sim.backups import Saved, inherited, save
 from riverbus.sim.checkers import TWIN, Event
 from riverbus.sim.presence_checkers import ROOM, PresenceChecker
+from riverbus.sim.scripts import Paced, lasting
 from riverbus.sim.swarm import Window
 from riverbus.sim.wait_checker import WaitChecker
 from riverbus.sim.workload import DurableSubscriber, Publisher
@@ -113,3 +114,23 @@ def test_a_refused_write_that_others_have_passed_may_fail_early(reason, broken):
     stage.begin()
     WaitChecker(stage.world).on_reply(stage.leader, stage.world.clock.now, NotAccepted(reason))
     assert [violation.rule for violation in stage.world.noticed] == broken
+
+
+@pytest.mark.parametrize(
+    ("error", "slices"), [("OOM no memory script: 5f, on @user_script:1.", 0), ("OOM no memory", 2)]
+)
+def test_a_script_that_breaks_off_does_not_last(error, slices):
+    """It would hold up a leader's draft, which it was to leave by a later command (P4)."""
+    waits = []
+
+    def run(script, caller):
+        yield 0
+        return ErrorReply(error)
+
+    def after(seconds, wake):
+        waits.append(seconds)
+        wake()
+
+    paced = Paced(SimpleNamespace(run=run), after, Random(0), share=0.0)
+    list(paced.run(SimpleNamespace(text=lasting(0.1)), None))
+    assert len(waits) == slices

@@ -23,6 +23,7 @@ end
 %b
 return reply"""
 _LASTS = b"-- lasts "
+_RAISED_AT = "@user_script:"  # only an error that a script raises names its line
 _DELAY_S_MAX = 0.001
 _SLICE_S = 0.05
 
@@ -57,7 +58,8 @@ class Paced:
         interpreter: Interpreter = self._delayed if self._random.random() < self._share else self._interpreter
         reply = yield from interpreter.run(script, caller)
         _, is_lasting, rest = script.text.partition(_LASTS)
-        seconds = float(rest.split()[0]) if is_lasting else 0.0
+        has_broken_off = isinstance(reply, ErrorReply) and _RAISED_AT in reply.text  # so it never got that far
+        seconds = float(rest.split()[0]) if is_lasting and not has_broken_off else 0.0
         for _slice in range(round(seconds / _SLICE_S)):
             yield from _delay(partial(self._after, _SLICE_S))
             yield 0  # as Lua pauses, so that the script is checked for conflicts
