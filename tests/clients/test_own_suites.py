@@ -59,21 +59,24 @@ def test_a_suite_ends_as_on_redis(suite: Suite, is_long, cluster: Cluster, redis
     ports = (urlsplit(redis_url).port or 0, cluster.nodes[1].resp_port)
     outcomes = run_both(suite, ports, tmp_path / "all", [*suite.files, *([] if is_long else ["-k", suite.short])])
     on_redis, on_riverbus = outcomes
-    ran = [outcome for outcome in on_redis.values() if outcome.result != "skipped"]
-    passed = sum(outcome.result == "passed" for outcome in ran)
-    assert len(ran) >= 5
-    assert passed >= 0.75 * len(ran), "Redis itself fails the suite"
-
     listed = {
         line.partition(" ")[2]: reason
         for line, reason in listed_differences().items()
         if line.split(" ")[0] == suite.project
     }
-    differences = differing(*outcomes)
-    unlisted = [id_ for id_ in differences if base_of(id_) not in listed]
+    unlisted = [id_ for id_ in differing(*outcomes) if base_of(id_) not in listed]
     if unlisted:
         again = run_both(suite, ports, tmp_path / "again", unlisted)
         unlisted = differing(*again)
+        on_redis |= again[0]
+        on_riverbus |= again[1]
+
+    ran = [outcome for outcome in on_redis.values() if outcome.result != "skipped"]
+    passed = sum(outcome.result == "passed" for outcome in ran)
+    assert len(ran) >= 5
+    assert passed >= 0.75 * len(ran), "Redis itself fails the suite"
+
+    differences = differing(*outcomes)
     stale = {base_of(id_) for id_ in on_riverbus} & listed.keys() - {base_of(id_) for id_ in differences}
     alike = len(on_redis.keys() | on_riverbus.keys()) - len(differences)
     print(f"\n{suite.name}: {alike} tests end as on Redis ({passed} pass there), {len(differences)} differ as listed")
