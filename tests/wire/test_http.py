@@ -123,3 +123,11 @@ def test_what_never_ends_is_refused_at_the_limit_of_a_head(start: bytes) -> None
 def test_nothing_is_read_behind_the_last_request(last: bytes) -> None:
     (request,), _ = read(b"GET / HTTP/1.1\r\n%b\r\n\r\n" % last + POST + b"\r\n")
     assert (request.keep_alive, request.is_websocket) == (False, b"upgrade" in last)
+
+
+@pytest.mark.parametrize("authority", [b"`", b"a\\b", b"a#b", b"a@b@c"])
+def test_an_absolute_url_needs_a_valid_authority(authority: bytes) -> None:
+    requests, refusal = read(b"GET http://%b/a HTTP/1.1\r\n\r\n" % authority)
+    assert (requests, refusal.status) == ([], 400)
+    [request], _ = read(b"GET http://ann:x%20y@[::1]:80/a?b=` HTTP/1.1\r\n\r\n")
+    assert request.path == "/a"

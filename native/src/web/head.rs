@@ -163,7 +163,7 @@ fn head_of(method: &'static str, request: &httparse::Request, bytes_max: usize) 
     if method == "CONNECT" {
         return Err(refusal(501, "this server is not a proxy: it does not implement CONNECT"));
     }
-    if !url.is_ascii() || !(url.starts_with(['/', '*']) || behind_scheme(url).is_some()) {
+    if !url.is_ascii() || !(url.starts_with(['/', '*']) || behind_scheme(url).is_some_and(has_valid_authority)) {
         return Err(invalid("invalid URL"));
     }
     let mut headers = joined(request.headers);
@@ -188,6 +188,13 @@ fn head_of(method: &'static str, request: &httparse::Request, bytes_max: usize) 
 pub fn behind_scheme(url: &str) -> Option<&str> {
     let rest = url.trim_start_matches(|letter: char| letter.is_ascii_alphabetic());
     rest.strip_prefix("://").filter(|_| rest.len() < url.len())
+}
+
+/// Checks the characters before the path (RFC 3986, section 3.2). With others, a proxy may see another path than we do.
+fn has_valid_authority(rest: &str) -> bool {
+    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._~%!$&'()*+,;=:@[]".contains(letter);
+    authority.chars().all(is_allowed) && authority.matches('@').count() <= 1
 }
 
 fn joined(parsed: &[Header]) -> Vec<(String, Vec<u8>)> {
