@@ -44,6 +44,8 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     for marker in MARKERS:
         config.addinivalue_line("markers", marker)
+    # A false alarm of Hypothesis: after the `gc.freeze` below, it can't see who refers to its own generator.
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed an object")
     config.stash[CASES_SEEN] = Counter()
     # A shell's background job ignores SIGINT. All children would inherit that, and no test could interrupt one.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
