@@ -33,7 +33,7 @@ from riverbus.runtime.reload import changed
 _NODE_BYTES_MIN = 64 * KIB  # less is useless for a node, and plausible as a number of megabytes
 _CHANNEL_BYTES_MIN = 4 * KIB
 _MINUTE_MS = 60_000
-_MONTHS_MAX = 12
+_SHORT_AGE_MINUTES_MAX = 12  # a longer age is more likely meant as minutes
 # No wildcard, as in a prefix; the start of a regular expression or of a negation; or several globs in one.
 _NO_GLOB = re.compile(r"^[^*?\[]*$|^[!^]|\*[, ]")
 _OF_NODES = ("[[", "node.", "peer.", "sentinel.", "acl.", "history.", "durable.", "limits.failed_logins")
@@ -82,7 +82,7 @@ def _short_ages(config: Config) -> Iterator[str]:
     for number, rule in enumerate(config.channel):
         minutes, rest_ms = divmod(rule.history.age or 0, _MINUTE_MS)
         is_on_disk = (rule.storage or config.history.storage) == "disk"
-        if is_on_disk and not rest_ms and 0 < minutes <= _MONTHS_MAX:
+        if is_on_disk and not rest_ms and 0 < minutes <= _SHORT_AGE_MINUTES_MAX:
             yield f"channel.{number}.history.age: is only {minutes} min; for months, write {30 * minutes}d"
 
 
