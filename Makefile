@@ -332,7 +332,8 @@ peers: servers $(PEERS)/.nats $(PEERS)/bin/durable-streams-server $(PEERS)/bin/v
 sockudo: $(PEERS)/bin/sockudo  ## the peer of the busy site; it takes some 15 minutes to build
 
 $(PEERS)/bin/sockudo:
-	@command -v protoc >/dev/null || { echo "Sockudo is built with protoc: apt-get install protobuf-compiler" >&2; exit 1; }
+	@protoc --descriptor_set_out=/dev/null google/protobuf/timestamp.proto 2>/dev/null \
+		|| { echo "Sockudo needs protoc and its standard types: apt-get install protobuf-compiler libprotobuf-dev" >&2; exit 1; }
 	cargo install --quiet --locked --features redis --root $(PEERS) $(SOCKUDO)
 
 $(PEERS)/bin/visitors: $(wildcard benchmarks/visitors/*)
