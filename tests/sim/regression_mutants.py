@@ -4,6 +4,7 @@ from unittest.mock import patch
 
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.consensus.clocks import Clocks
+from riverbus.core.consensus.replica import Replica
 from riverbus.core.delivery.durable.connection import DurableConnection
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.state import cursors
@@ -59,6 +60,10 @@ def abandoned_connection_keeps_its_offset():
     return patch.object(cursors, "DATABASES_AND_SCRIPTS", LEVEL + 1)
 
 
+def handover_outlives_its_successor():
+    return patch.object(Replica, "_abort_transfer_to", lambda *_: None)
+
+
 REGRESSION_MUTANTS = {
     forgotten_channels_have_no_gap: stories.messages_grow_too_old_before_a_snapshot_brings_them,
     learners_count_for_the_time: stories.a_voter_alone_takes_writes_though_its_learner_is_gone,
@@ -69,4 +74,5 @@ REGRESSION_MUTANTS = {
     shards_drop_a_node_that_has_clients: stories.a_removed_node_serves_the_clients_that_have_not_left_yet,
     each_shard_begins_a_pattern_by_itself: stories.a_durable_pattern_that_one_shard_knows_resumes_in_all,
     abandoned_connection_keeps_its_offset: stories.an_abandoned_opening_of_a_durable_name_brings_no_repeats,
+    handover_outlives_its_successor: stories.a_leader_takes_writes_again_when_its_successor_dies,
 }

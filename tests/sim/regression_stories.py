@@ -111,3 +111,15 @@ def an_abandoned_opening_of_a_durable_name_brings_no_repeats(stage):
     stage.play("bob hangs up", "wait 0.5")
     arrived = stage.play(f"lea: {NAME}", "lea< SUBSCRIBE news", "wait 0.5", "lea?")
     expect(arrived, "[subscribe, news, (integer) 1]")
+
+
+def a_leader_takes_writes_again_when_its_successor_dies(stage):
+    """Raft alone would hold them for an election timeout, which slow disks and links stretch to seconds."""
+    stage.begin()
+    successor = stage.followers[-1]
+    replica = replica_of(stage.leader)
+    stage.play(f"pause {successor.id}")
+    stage.leader.input().shards[0].replica.transfer(successor.id)
+    stage.play("ann< SET k v", "wait 0.1")
+    assert replica.is_transferring
+    expect(stage.play(f"crash {successor.id}", "wait 0.4", "ann?"), "OK")

@@ -331,7 +331,15 @@ class Replica:
         self.raft.report(peer, "unreachable")
         # A leader waits for a report of the snapshot that it has sent. The report may be lost with the link.
         self.raft.report(peer, "snapshot_failed")
+        self._abort_transfer_to(peer)
         self.advance()
+
+    def _abort_transfer_to(self, peer: int) -> None:
+        """Ends a transfer of leadership to this peer, so that writes need not wait for Raft's timeout."""
+        is_successor = self.is_transferring and self.raft.status()["transferee"] == peer
+        may_lead_on = self.node in self.electorate.halves[0]
+        if is_successor and may_lead_on:
+            self.raft.transfer(self.node)  # Raft takes a transfer to the leader itself as an abort
 
     @property
     def needs_ticks(self) -> bool:
