@@ -38,6 +38,7 @@ _MEASURED = (
     "Measured on {measured} at commit {riverbus}, on {cores} cores ({cpu}) with {memory} of memory. Linux {kernel}, "
     "Python {python}, Redis {redis-server}, Valkey {valkey-server}, NATS {nats-server}."
 )
+_STEAL = "*Steal* marks a row in which the host's other tenants took so much CPU time that its ratio may be far off."
 _HEADLINE = re.compile(r"(?<=<!-- benchmarks.report -->\n).*?(?=<!-- end -->)", re.DOTALL)
 # The README's tables. The first has all rows beside Sockudo. The others name results by the start of their text.
 SITE = (
@@ -245,6 +246,7 @@ def markdown(entries: Sequence[Entry]) -> str:
         f"figures are medians of {FULL.pairs} interleaved pairs, with servers and load generator on the same",
         "cores. A ratio above 1 means that Riverbus is better. *Of it* marks a cost as a share of the peer's, where",
         "less is better. [results.json](results.json) has every sample, and a [chart](results.png) the ratios.",
+        _STEAL,
         *_where_and_when([entry for entry in entries if entry["on"] == usual]),
     ]
     for benchmark, group in groupby(entries, itemgetter("benchmark")):
@@ -265,8 +267,8 @@ def headlines(entries: Sequence[Entry]) -> str:
     equal = _headline_table([row for row in rows if row.peer_name in _EQUAL_PEER_NAMES], EQUAL_HEADLINES)
     weaker = _headline_table([row for row in rows if row.peer_name not in _EQUAL_PEER_NAMES], WEAKER_HEADLINES)
     machines = dict.fromkeys("{cores} cores ({cpu})".format_map(entry["on"]) for entry in entries)
-    where = f"Servers and load generator shared {' or '.join(machines)}."
-    of_site = [_figures(row) for row in rows if row.peer_name == SOCKUDO]
+    where = f"Servers and load generator shared {' or '.join(machines)}.\n{_STEAL}"
+    of_site = [_headline(row.figure, row) for row in rows if row.peer_name == SOCKUDO]
     site = [SITE, "\n".join(_table(("load", "Riverbus", "peer", "ratio"), of_site, "---:"))] if of_site else []
     return "\n\n".join([*site, EQUAL_PEERS, equal, WEAKER_PEERS, weaker, where]) + "\n"
 
@@ -282,8 +284,18 @@ def _headline_table(rows: Sequence[Row], texts: dict[str, str]) -> str:
         chosen.pop(text, None)
         chosen[f"**the worst:** {text}"] = worst
     # No shares here: in every row, a ratio above 1 is better.
-    cells = ([text, *_figures(replace(row, judged="ratio"))[1:]] for text, row in chosen.items())
+    cells = (_headline(text, replace(row, judged="ratio")) for text, row in chosen.items())
     return "\n".join(_table(("load", "Riverbus", "peer", "ratio"), cells, "---:"))
+
+
+def _headline(text: str, row: Row) -> list[str]:
+    return [_with_steal(text, row), *_figures(row)[1:]]
+
+
+def _with_steal(text: str, row: Row) -> str:
+    """Adds the row's steal to the text of its load, if that was more than a sample may have."""
+    steal = row.steal_percent or 0.0
+    return f"{text} (steal {steal:.0f} %)" if steal > FULL.steal_max else text
 
 
 def _advantage(row: Row) -> float:
@@ -321,9 +333,9 @@ def _by_load(entries: Sequence[Entry]) -> Iterable[list[Row]]:
 
 def _result(rows: Sequence[Row]) -> list[str]:
     """One line for a load, with all of its peers."""
-    loads, ours, peers, ratios = zip(*map(_figures, rows), strict=True)
+    _, ours, peers, ratios = zip(*map(_figures, rows), strict=True)
     outcomes = [f"**error**: {row.error}" if row.error else ratio for row, ratio in zip(rows, ratios, strict=True)]
-    return [loads[0], ours[0], "<br>".join(peers), "<br>".join(outcomes)]
+    return [_with_steal(rows[0].figure, rows[0]), ours[0], "<br>".join(peers), "<br>".join(outcomes)]
 
 
 def details_of(row: Row) -> str:

@@ -115,6 +115,13 @@ def test_the_headlines_end_with_the_worst_row(cost, worst, ratio):
     assert sum("100 subscribers" in line for line in lines) == 1
 
 
+@pytest.mark.parametrize(("steal", "load"), [(None, "to 10"), (5.0, "to 10"), (12.9, "to 10 (steal 13 %)")])
+@pytest.mark.parametrize("page", [report.markdown, report.headlines])
+def test_a_row_from_a_busy_host_says_so(page, steal, load):
+    row = a_row(steal_percent=steal).take([1.0], [2.0])
+    assert f" {load} | 1 deliveries/s |" in page(report.entries_of([row], ON))
+
+
 def test_only_a_peer_that_syncs_to_a_majority_stands_in_the_first_table():
     load = replace(a_row(), figure="3 nodes, 1 publisher, 256 in flight")
     rows = [load.take([1.0], [2.0]), replace(load, peer_name=report.NATS_SYNCED).take([1.0], [0.5])]
