@@ -147,15 +147,37 @@ describe('conversations', { concurrency: true }, () => {
     await shows([page], 'old', 'a', 'kept', 'b', 're b')
   })
 
-  test('an answer that was refused is read again after a new login', async (t) => {
-    const { open, post } = site(t)
+  /** Opens a page that may not read a running answer. It would get an ended one from the log, without reading that stream. */
+  async function refusedAnswer(t) {
+    const end = Promise.withResolvers()
+    t.after(end.resolve)
+    const { open, post } = site(t, async function* () {
+      yield* say('Hel')
+      await end.promise
+      yield* say('lo')
+    })
     await post(bodyOf('a'))
     let isRefused = true
     const page = open({ intercept: (url, init, send) => (isRefused && url.includes('answers') ? new Response('', { status: 403 }) : send()) })
     await until(() => page.transport.state.error?.status === 403 && !page.transport.state.isLoading)
-    isRefused = false
+    return { page, logIn: () => (isRefused = false), endAnswer: end.resolve }
+  }
+
+  test('an answer that was refused is read again after a new login', async (t) => {
+    const { page, logIn, endAnswer } = await refusedAnswer(t)
+    logIn()
     await page.chat.resumeStream()
-    await shows([page], 'a', 're a')
+    await shows([page], 'a', 'Hel')
+    assert.equal(page.transport.state.error, undefined)
+    endAnswer()
+    await shows([page], 'a', 'Hello')
+  })
+
+  test('an answer that was refused is shown without an error once the log has it', async (t) => {
+    const { page, endAnswer } = await refusedAnswer(t)
+    endAnswer()
+    await shows([page], 'a', 'Hello')
+    assert.deepEqual([page.transport.state.status, page.transport.state.error], ['ready', undefined])
   })
 
   test('questions before the history has loaded each give the model what came before them', async (t) => {
