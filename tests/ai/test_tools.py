@@ -85,6 +85,21 @@ async def test_a_late_job_leaves_an_answer_that_a_page_has_resumed(chat):
     assert (late.called, payer.payments, text_of(resumed), (await chat.messages())[-1]) == (False, 1, "Done", resumed)
 
 
+async def test_a_resume_counts_only_for_the_turn_that_its_page_saw_interrupted(chat):
+    async def resuming(turn_id, interrupted):
+        return asking(turn_id, await chat.message(T1), resumes=True, continues=interrupted)
+
+    payer = Payer(failures=2)
+    with pytest.raises(ConnectionError):
+        await exchange(chat, T1, payer.model, attempts=1)
+    with pytest.raises(ConnectionError):
+        await exchange(chat, await resuming("t2", "t1"), payer.model, attempts=1)
+    with pytest.raises(BadTurn, match="resumed already") as refusal:
+        await chat.ask(await resuming("late", "t1"))
+    resumed = await exchange(chat, await resuming("t3", "t2"), payer.model)
+    assert (refusal.value.status, payer.payments, text_of(resumed)) == (409, 1, "Done")
+
+
 @pytest.mark.parametrize("steps", range(0, 120, 8))
 async def test_jobs_that_race_pay_at_most_once(bus, steps):
     chat, payer = Conversation(bus, APP, "chat/7"), Payer()

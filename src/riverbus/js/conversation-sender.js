@@ -147,6 +147,7 @@ export class Sender {
       turn.epoch = backend.opening.epoch
       turn.resumes = ask.resumes
       turn.skipsAnswer = ask.skipsAnswer
+      if (ask.resumes) turn.continues = ask.writer?.turn.id
       if (view.earlier.length) turn.earlier = view.earlier
       if (answered.length && question.role === 'user') turn.answered = answered
     }

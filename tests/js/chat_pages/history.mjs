@@ -206,6 +206,31 @@ describe('histories', { concurrency: true }, () => {
     })
   }
 
+  test("a resume that arrives after another device's has failed runs no model", async (t) => {
+    const { open, agree, atBus, ended } = site(t, () => ReadableStream.from([FAILURE]))
+    const sent = Promise.withResolvers()
+    const arrival = Promise.withResolvers()
+    async function delay(send) {
+      sent.resolve()
+      await arrival.promise
+      return send()
+    }
+    const quick = open()
+    const slow = open({ intercept: (url, init, send) => (isTurn(url, init) ? delay(send) : send()) })
+    await quick.chat.sendMessage({ text: 'q' })
+    await until(() => slow.transport.state.error && !slow.transport.state.isLoading)
+    const resuming = slow.chat.resumeStream()
+    await sent.promise
+    await quick.chat.resumeStream()
+    await until(() => ended.length === 2)
+    arrival.resolve()
+    await resuming
+    await agree(quick, slow)
+    const entries = await (await atBus('GET', 'turns?offset=-1')).json()
+    assert.equal(entries.filter(({ resumes }) => resumes).length, 1)
+    await until(() => slow.transport.state.error?.code === 'failed')
+  })
+
   test('bad options are refused', () => {
     for (const bad of [{ resume: 'yes' }, { runsTools: 0 }, { safeToRepeat: 'place' }]) {
       assert.throws(() => new ConversationTransport({ id: '1', ...bad }), /must be .*, got/)

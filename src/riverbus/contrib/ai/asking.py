@@ -39,7 +39,9 @@ async def record_turn(view: ChatView, posted: Json) -> bool:
             return False
         for message in posted.get("answered", ()):
             await continuing.record_outputs(view, message)
-        await _append(view, await _placed(view, turn))
+        turn = await _placed(view, turn)
+        continuing.check_resume(posted, turn)
+        await _append(view, turn)
     except LogGone:
         raise _deleted() from None
     return True

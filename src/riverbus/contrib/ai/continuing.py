@@ -57,6 +57,13 @@ async def continuation(view: ChatView, turn: Json, own: Json | None) -> Json:
     return {"continues": previous["id"], "continuesAttempt": answer["attempt"], "question": question}
 
 
+def check_resume(posted: Json, placed: Json) -> None:
+    """Raises BadTurn if a client asks to resume one turn, and the placed turn would resume a later one."""
+    interrupted = posted.get("resumes") and posted.get("continues")
+    if interrupted and interrupted != placed.get("continues"):
+        raise stale("a request to resume an answer that has been resumed already")
+
+
 async def record_outputs(view: ChatView, posted: Json) -> None:
     """Adds the outputs of a client's tools to a recorded answer, without continuing it."""
     history = view.history()

@@ -31,6 +31,12 @@ export async function continuationOf(chat, snapshot, history, turn) {
   return { ...link, question: await keptMessage(chat, previous, ours) }
 }
 
+/** Throws if a page asks to resume one turn, and the fitted `turn` would resume a later one. */
+export function checkResume(posted, turn) {
+  const interrupted = posted.resumes && posted.continues
+  if (interrupted && interrupted !== turn.continues) throw stale('its answer has been resumed already')
+}
+
 /** Records the outputs that a page's tools have added to an answer which no turn has continued. */
 export async function recordOutputs(chat, snapshot, theirs) {
   const known = snapshot.messages[indexOf(snapshot.messages, theirs.id)]

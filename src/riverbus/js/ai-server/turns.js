@@ -1,6 +1,6 @@
 /** Records what a page posts: a turn, fitted to the backend's history, or the claim of a tool call. */
 
-import { continuationOf, recordOutputs } from './continuation.js'
+import { checkResume, continuationOf, recordOutputs } from './continuation.js'
 import { undoTurn } from './deleting.js'
 import { Snapshot, indexOf, withoutSystem } from './history.js'
 import { settle } from './records.js'
@@ -28,6 +28,7 @@ export async function recordTurn(chat, posted) {
 
   const snapshot = await Snapshot.take(chat, log, unrecorded)
   const turn = asJson({ ...(await fitted(chat, snapshot, posted)), epoch })
+  checkResume(posted, turn)
   await mapBounded(posted.answered ?? [], (message) => recordOutputs(chat, snapshot, message))
   const [logWithTurn] = await Promise.all([append(chat, turn), store.renewMessages(snapshot.messages)])
   await stopDropped(store, new Snapshot(logWithTurn, undefined, unrecorded), snapshot, logWithTurn.turns.get(turn.id))
