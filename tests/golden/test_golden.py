@@ -17,7 +17,7 @@ import riverbus
 from riverbus._native import Run, Volume
 from riverbus.commands import HGetAll, LRange, SMembers, Transaction, Ttl, XLen, XPending, ZMScore, ZRange
 from riverbus.commands.sorted_sets import RangeEnd
-from riverbus.core.model.levels import KNOWN_GUARDS
+from riverbus.core.model.levels import KNOWN_GUARDS, LEVEL
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.core.state.entries import BATCH, decode_entry, encode_batch
@@ -26,6 +26,7 @@ from riverbus.core.state.operations import TYPES, refusal_at
 from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, Totals
+from riverbus.core.state.snapshot.records import CLUSTER
 from riverbus.core.state.snapshot.writer import FRAME, RECORD, RECORD_END
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.config.added_apps import read_app
@@ -59,16 +60,23 @@ def volume_of(stored: Path, scratch: Path) -> Volume:
     return Volume.open(scratch, 1 << 20, 1000)
 
 
+def records_in(slices):
+    """Yields the type and the payload of each record of a snapshot."""
+    data, at = b"".join(each[FRAME.size :] for each in slices), 0
+    while at < len(data):
+        kind, size = RECORD.unpack_from(data, at)
+        at += RECORD.size + size
+        yield kind, data[at - size : at]
+
+
 def state_of(machine: StateMachine) -> list[object]:
     """Its snapshot. Trees differ among replicas, so what they hold stands for the records about them."""
     slices, store = list(slices_of(machine)), machine.keyspace.store
     if not store.stored_max:
         return slices
-    data, at, found = b"".join(each[FRAME.size :] for each in slices), 0, [Totals.of(machine.keyspace)]
-    while at < len(data):
-        kind, size = RECORD.unpack_from(data, at)
-        at += RECORD.size + size
-        found.append(kind if kind in (ARCHIVE, PINNED, RECORD_END) else (kind, data[at - size : at]))
+    found = [Totals.of(machine.keyspace)]
+    for kind, payload in records_in(slices):
+        found.append(kind if kind in (ARCHIVE, PINNED, RECORD_END) else (kind, payload))
     for each in sorted((channel for channel in store if channel.is_on_disk), key=lambda channel: channel.name):
         found.append((each.name, each.last_id, each.dropped_id, each.added, store.catalog.keys.encode(each)))
         found.append(machine.range(each.name, ID_MIN, ID_MAX))
@@ -153,6 +161,14 @@ def test_a_stored_backup_has_the_state_of_its_log_before_and_after_a_restore(bac
         found = [(machine.level, state_of(machine)) for _, machine in states(reader)]
     left = torn(replayed, found[1][0])
     assert [slices for _, slices in found] == [state_of(machine) for machine in (replayed, left)]
+
+
+def test_the_last_release_reads_a_snapshots_level_before_any_record_that_it_lacks(tmp_path: Path) -> None:
+    released = Path(__file__).with_name(f"level-{LEVEL - 1}") / "snapshot.txt"
+    known = {kind for kind, _ in records_in(map(bytes.fromhex, released.read_text().split()))}
+    machine = snapshot_of(SETS[-1], volume_of(SETS[-1], tmp_path))
+    written = [kind for kind, _ in records_in(slices_of(machine))]
+    assert set(written[: written.index(CLUSTER)]) <= known
 
 
 def test_stored_collections_and_streams_apart_hold_what_was_written() -> None:

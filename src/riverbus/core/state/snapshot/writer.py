@@ -2,7 +2,10 @@
 
     slice  := u32 payload_bytes, u64 xxh3_64(payload), payload          the payloads, joined, are a stream of records:
     record := u8 type, u32 bytes, ...                                   a record may span slices
-    stream := HEAD, archive, SHARE?, START?, RESTORE_GAPS?, TOMBSTONES*, (CHANNEL, CHUNK*)*, keyspace, END
+    stream := HEAD, archive, SHARE?, RESTORE_GAPS?, TOMBSTONES*, (CHANNEL, CHUNK*)*, keyspace, START?, END
+
+A new type of record belongs behind the keyspace's CLUSTER, which has the level. An older release then refuses that
+level, and does not take the unknown record for damage.
 
 A channel or key that is about to change, and is not written yet, is copied first. That is cheap: chunks never change,
 and blocks of pending entries are copied before they do. Partitions are written one by one, so neither the beginning nor
@@ -233,7 +236,8 @@ class SnapshotWriter:
             self.archive = self._store.catalog.archive.frozen()
         keys = chain.from_iterable(map(records_of, self._frozen(self._key_partitions, self._saved_keys, self._let_go)))
         keyspace = starmap(_record, chain(self._keyspace_records, keys))
-        for record in chain(self._stream_start(pinned), self._stream_channels(), keyspace):
+        history_start = [] if self._start_id == ID_MIN else [_record(RECORD_START, START.pack(*self._start_id))]
+        for record in chain(self._stream_start(pinned), self._stream_channels(), keyspace, history_start):
             digest.update(record)
             chunks += record[0] == RECORD_CHUNK
             yield record
@@ -245,8 +249,6 @@ class SnapshotWriter:
             yield from starmap(_record, archive_records(self.archive.manifest, self._totals, pinned))
         if self._share:
             yield _record(RECORD_SHARE, SHARE.pack(self._share))
-        if self._start_id != ID_MIN:
-            yield _record(RECORD_START, START.pack(*self._start_id))
         since = self._restore_gaps.due_since
         if self._restore_gaps.gaps or since is not None:
             gaps = starmap(RESTORE_GAP.pack, self._restore_gaps.gaps)
