@@ -148,6 +148,38 @@ async def test_a_forgotten_writer_at_the_source_does_not_hide_the_switch(old, ne
     assert "the last copy has already run" in await refusal(old, new)
 
 
+@pytest.mark.parametrize("restarted", [["source"], ["target"], ["source", "target"]], ids="+".join)
+async def test_a_restart_does_not_hide_the_switch(tmp_path_factory, restarted):
+    async with (
+        running(tmp_path_factory.mktemp("source"), count=1) as source,
+        running(tmp_path_factory.mktemp("target"), count=1) as target,
+    ):
+        async with Side(source.url) as old, Side(target.url) as new:
+            await add_jobs(old)
+            await copy(old, new, **LAST)
+            await old("SET cron 1")
+            await new("LPUSH queue newer")
+        for side in restarted:
+            [node] = {"source": source, "target": target}[side].nodes
+            await node.stop()
+            await node.start()
+            await node.wait_ready()
+        async with Side(source.url) as old, Side(target.url) as new:
+            assert "the last copy has already run" in await refusal(old, new)
+            await new("FLUSHALL")
+            await copy(old, new)
+            await old("LPOP queue")
+            assert (await copy(old, new, **LAST)).replaced == 1
+
+
+async def test_a_copy_says_when_nothing_shows_which_side_is_newer(old, new):
+    await old("SET visits 1")
+    await new("SET visits 2")
+    assert "which side has the newer data" in (await copy(old, new, **LAST)).not_checked
+    await old("SET visits 3")
+    assert (await copy(old, new, **LAST)).not_checked == {}
+
+
 @pytest.mark.parametrize("part", [{}, {"databases": {0: 0}}, {"pattern": b"[qj]*"}])
 @pytest.mark.parametrize("of_cache", ["SET page 1", "FLUSHDB"])
 async def test_a_cache_that_stays_in_use_at_the_source_does_not_hide_the_switch(old, new, part, of_cache):

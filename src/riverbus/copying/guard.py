@@ -28,6 +28,7 @@ _NEARLY_ALL = 0.9
 _REASONS = {
     Relation.STALE_SOURCE: "the source has not been written since both were equal, so the target has the newer data",
     Relation.SWITCHED: "the last copy has already run, and programs have written at the target since",
+    Relation.MAYBE_SWITCHED: "the last copy has already run, and a restart or another URL hides the target's writes",
     Relation.NEWER_TARGET: "the source is an earlier copy of the target, which has been written since",
 }
 _OF_FLUSH = "it has run FLUSHDB since the last copy, and does not show in which database"
@@ -118,6 +119,8 @@ class Guard:
             return ""
         reason = reason or self._doubt_by_counts(relation, loss, at_source)
         if not reason:
+            if relation is Relation.UNKNOWN:
+                self._report.skip("which side has the newer data", "no earlier copy shows it")
             return ""
         return (
             f"of the target's {loss.keys:,} keys, {loss.deleted:,} would be deleted and "

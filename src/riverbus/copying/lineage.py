@@ -23,6 +23,7 @@ class Relation(Enum):
     RETURNING = auto()  # the source got its keys from the target, where only copies have written since
     STALE_SOURCE = auto()  # they were equal, and the source has not been written since
     SWITCHED = auto()  # a last copy has ended, and programs have written at the target since
+    MAYBE_SWITCHED = auto()  # a last copy has ended, and a restart of the target hides what was written since
     NEWER_TARGET = auto()  # the source got its keys from the target, where programs have written since
 
 
@@ -64,9 +65,12 @@ class Lineage:
                 return Relation.UNKNOWN if was_emptied else Relation.RETURNING
             was_interrupted = self._run > 1 and not self._is_written
             return Relation.UNKNOWN if was_interrupted else Relation.NEWER_TARGET
-        has_taken_over = await self._holds(target, self._took_over_from(source))
+        has_taken_over = await self._holds(target, *self._took_over_from(source))
         if has_taken_over and self._is_written:
             return Relation.SWITCHED
+        has_other_processes = self._run == 1 and self.tallies[target].writes is not None
+        if has_taken_over and has_other_processes:
+            return Relation.MAYBE_SWITCHED
         may_be_written_unseen = has_taken_over and not self.tallies[target].is_whole  # at a node that the URL lacks
         if may_be_written_unseen or not self.is_untouched:
             return Relation.UNKNOWN
@@ -92,7 +96,8 @@ class Lineage:
     async def note_equal(self) -> None:
         await self.note_filled()
         if self._plan.replaces and self._plan.deletes:
-            await self._note(self._took_over_from(self._source))
+            for fact in self._took_over_from(self._source):
+                await self._note(fact)
         if self.tallies[self._source].is_whole:
             await self._note(self._equal_to(self._source))
 
@@ -109,9 +114,10 @@ class Lineage:
         """Words a note that also ends with a FLUSHDB. No count shows which database that has emptied."""
         return f"{self._copied_from(origin)} and {self.tallies[origin].count('flushdb')} flushes"
 
-    def _took_over_from(self, origin: Server) -> str:
-        """Words a note that holds until the origin restarts."""
-        return f"took over from db{origin.database} of {self.tallies[origin].identity}"
+    def _took_over_from(self, origin: Server) -> list[str]:
+        """Words notes of which one holds while the origin keeps its processes or its addresses."""
+        names = self.tallies[origin].identity, *(f"{host}:{port}" for host, port in origin.address.hosts)
+        return [f"took over from db{origin.database} of {name}" for name in names]
 
     def _equal_to(self, origin: Server) -> str:
         tally = self.tallies[origin]
@@ -120,8 +126,10 @@ class Lineage:
     async def _note(self, fact: str) -> None:
         await _leave(self._target, _of_keys(self._target, self._plan.pattern, fact))
 
-    async def _holds(self, server: Server, fact: str) -> bool:
-        return await _has(server, _of_keys(server, b"*", fact), _of_keys(server, self._plan.pattern, fact))
+    async def _holds(self, server: Server, *facts: str) -> bool:
+        """Returns whether a server has a note of any of these facts."""
+        patterns = b"*", self._plan.pattern
+        return await _has(server, *(_of_keys(server, pattern, fact) for pattern in patterns for fact in facts))
 
 
 def _of_keys(server: Server, pattern: bytes, fact: str) -> str:
