@@ -7,6 +7,9 @@ import sys
 
 import pytest
 
+from riverbus.runtime.config.config import load
+from riverbus.runtime.reload import merged
+
 WARNING_SCRIPT = """
 import resource, sys
 from riverbus.runtime.descriptors import shortage
@@ -64,3 +67,11 @@ def test_a_limit_that_lets_in_fewer_clients_than_somebody_wants_is_a_warning(
     )
     assert done.stdout.startswith(warning)
     assert bool(warning) == bool(done.stdout.strip())
+
+
+@pytest.mark.parametrize("was_stated", [False, True])
+@pytest.mark.parametrize("is_stated", [False, True])
+def test_after_a_reload_only_a_stated_limit_counts_as_stated(was_stated, is_stated):
+    old, new = (load(environ={"RIVERBUS_LIMITS_SESSIONS": "900"} if each else {}) for each in (was_stated, is_stated))
+    limits = merged(old, new, 1).limits
+    assert (limits.sessions, "sessions" in limits.model_fields_set) == (new.limits.sessions, is_stated)

@@ -69,8 +69,15 @@ def _taking(old: Config, new: Config, whole: Iterable[str], keys: Mapping[str, I
     """`old` with some whole sections of `new`, and some keys of others."""
     sections = {name: getattr(new, name) for name in whole}
     for name, some in keys.items():
-        sections[name] = getattr(old, name).model_copy(update={key: getattr(getattr(new, name), key) for key in some})
+        sections[name] = _with_keys(getattr(old, name), getattr(new, name), set(some))
     return old.model_copy(update=sections)
+
+
+def _with_keys(old: Section, new: Section, keys: set[str]) -> Section:
+    """Returns `old` with some keys of `new`. A default stays one: some warnings are only for a stated value."""
+    values = dict(old) | {key: getattr(new, key) for key in keys}
+    stated = (old.model_fields_set - keys) | (new.model_fields_set & keys)
+    return old.model_construct(stated, **values)
 
 
 def changed(old: Config, new: Config) -> list[str]:
