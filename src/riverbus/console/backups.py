@@ -24,11 +24,14 @@ def age_text(age: int | None) -> str:
 def summary(facts: Facts) -> list[str]:
     """Returns lines on the backups' age, destination, number and encryption, and on what has not been checked."""
     age, machines = age_s(facts), facts.machines.values()
-    if age is None and not any(each.backup.every_s for each in machines):
+    has_schedule = any(each.backup.every_s for each in machines)
+    if age is None and not has_schedule:
         return ["backups were not checked: no node that answered has backup.to, or knows of a `riverbus backup run`"]
     lines = [age_text(age)]
     if age is not None and any(_doubts_backups(each) for each in machines):
         lines = [f"the last backup is {span(age)} old, but its settings are in doubt"]
+    if not has_schedule:
+        lines.append("no node that answered takes backups by itself: none has backup.to")
     listings = [(each.backup.inventory, each) for each in machines if each.backup.inventory is not None]
     destinations: dict[tuple[str, str], str] = {}
     for inventory, machine in sorted(listings, key=lambda listing: listing[0].checked_at):

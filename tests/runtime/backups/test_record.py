@@ -51,6 +51,7 @@ async def test_only_operators_see_a_runs_destination_and_warnings(tmp_path):
         await admin.post("/backup/result", json={"inventory": inventory})
         said = (await admin.get("/api/doctor")).text
         assert "the bucket s3://shop has 3 backups of this cluster, 1 of them not encrypted" in said
+        assert "no node that answered takes backups by itself" in said
         assert "shop keeps versions" in said
         for path in ("/status", "/api/status", "/api/machine", "/metrics"):
             assert "shop" not in (await admin.get(path, headers={"authorization": ""})).text

@@ -115,6 +115,15 @@ def test_nodes_and_commands_doubt_a_slip_until_the_operator_insists(slip, cause,
     assert load(environ=variables(**slip | insisting)).doubts == ()
 
 
+@pytest.mark.parametrize("placeholder", ["${PASSPHRASE}", "$PASSPHRASE", "{{ passphrase }}"])
+def test_a_placeholder_as_a_files_passphrase_is_in_doubt_unless_the_variable_overrides_it(tmp_path, placeholder):
+    file = tmp_path / "riverbus.toml"
+    file.write_text(f'[backup]\npassphrase = "{placeholder}"\n')
+    [doubt] = load(file, environ=IN_USE).doubts
+    assert (doubt.name, doubt.suspends) == ("backup.passphrase", (Action.EXPIRY,))
+    assert load(file, environ=variables(passphrase="open sesame")).doubts == ()
+
+
 @pytest.mark.parametrize("is_mounted", [False, True])
 def test_a_containers_folder_must_be_on_a_volume(monkeypatch, is_mounted):
     monkeypatch.setattr(slips, "is_on_volume", lambda _: is_mounted)

@@ -28,6 +28,10 @@ _ROOM_BYTES_MIN = MIB  # less is plausible as a number of megabytes
 _MONTHS_MAX = 24  # 30m is more likely half an hour
 _BUCKET_KEYS = ("endpoint", "region", "access_key", "access_key_file", "role")
 _CUT = "as when Compose or a shell has cut it at a $ or a #"
+_UNREPLACED = "is a placeholder such as ${NAME}, which nothing has replaced"
+_IF_PASSPHRASE_IS_MEANT = (
+    "or use backup.passphrase_file if you mean it. Backups so far open only with the present value"
+)
 _SCOPE_VARIABLES = ("RIVERBUS_EVICTION_DATABASES", "RIVERBUS_EVICTION_PATTERNS")
 _PLACEHOLDER = re.compile(r"\$\{.+\}|\$\(.+\)|\{\{.+\}\}|\$[A-Z_]+|<no value>|undefined")
 # The start of a folder's name: as for scp or rclone, a host's name, or something that a shell should have replaced.
@@ -75,6 +79,9 @@ def backup_doubts(
         yield Doubt(ROOM, f"is only {section.room} bytes", remedy, (Action.EXPIRY,))
     if passphrase := written.environ.get(_PASSPHRASE):
         yield from _of_passphrase(passphrase)
+    elif _PLACEHOLDER.fullmatch(str(written.values.get("passphrase")).strip()):
+        remedy = f"set {_PASSPHRASE} instead, {_IF_PASSPHRASE_IS_MEANT}"
+        yield Doubt("backup.passphrase", _UNREPLACED, remedy, (Action.EXPIRY,))
     elif is_bucket and not states_encryption(section):
         yield from _of_empty_passphrase(written.environ)
 
@@ -139,7 +146,7 @@ def _of_passphrase(passphrase: str) -> Iterator[Doubt]:
         cause = "has quotes as part of its value, as from docker run --env-file"
         remedy = "remove them"
     elif _PLACEHOLDER.fullmatch(passphrase.strip()):
-        cause = "is a placeholder such as ${NAME}, which nothing has replaced"
+        cause = _UNREPLACED
         remedy = "give the value itself"
     elif passphrase.startswith("/") and os.path.isfile(passphrase.strip()):  # Path would raise at a long name
         cause = "is the path of a file, and that path itself would be the passphrase"
@@ -149,5 +156,4 @@ def _of_passphrase(passphrase: str) -> Iterator[Doubt]:
         remedy = "put it in single quotes, choose a longer one"
     else:
         return
-    insisting = "or use backup.passphrase_file if you mean it. Backups so far open only with the present value"
-    yield Doubt(_PASSPHRASE, cause, f"{remedy}, {insisting}", (Action.EXPIRY,))
+    yield Doubt(_PASSPHRASE, cause, f"{remedy}, {_IF_PASSPHRASE_IS_MEANT}", (Action.EXPIRY,))
