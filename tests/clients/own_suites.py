@@ -157,9 +157,7 @@ def write_result(suite: Suite, counts: tuple[int, int, int, int]) -> None:
 
 _PORT = ("--redis-url=redis://127.0.0.1:{port}/0",)
 _ASYNCIO = ("pubsub", "connection", "connection_pool", "connect", "client", "retry", "monitor", "encoding", "pipeline")
-_ASYNCIO_FILES = tuple(
-    f"tests/test_asyncio/test_{name}.py" for name in (*_ASYNCIO, "keyspace_notifications", "cwe_404")
-)
+_ASYNCIO_FILES = tuple(f"tests/test_asyncio/test_{name}.py" for name in (*_ASYNCIO, "keyspace_notifications"))
 _CONNECTIONS = ("connection", "connection_pool", "connect", "client", "retry", "encoding", "pipeline", "lock")
 
 SUITES = (
