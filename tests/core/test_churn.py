@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import tracemalloc
 from collections import Counter
 
@@ -13,6 +12,7 @@ from riverbus.core.state.channels import store
 from riverbus.core.state.machine import StateMachine
 from tests.core.churn import Churn, Node
 from tests.faults.tables import table_sizes
+from tests.kit.cycles import cycles_left
 from tests.kit.plugin import variation
 
 LIFE_S = 2  # of channels and keys
@@ -30,15 +30,10 @@ def test_what_came_and_went_leaves_nothing_behind(shards: int, monkeypatch: pyte
     churn = Churn(node, 0.2, LIFE_S)
     churn.run(3 * LIFE_S + 12)  # a shard without traffic of its own sweeps every CLOCK_ENTRY_S
     before = _largest_sizes(node, churn)
-    gc.collect()
-    gc.disable()
-    try:
+    with cycles_left() as cycles:
         after = _largest_sizes(node, churn)
-        garbage = gc.collect()
-    finally:
-        gc.enable()
     assert not node.counts["errors"]
-    assert garbage == 0, "nobody collects cycles that lived long (runtime/collector.py)"
+    assert not cycles
     grown = {name: (before[name], size) for name, size in after.items() if size > 1.25 * before[name] + 20}
     assert not grown.keys() - BOUNDED, grown
     assert after["SnapshotWriter._key_partitions"] <= 1024

@@ -1,13 +1,11 @@
 """A gateway and its home leave no reference cycles behind, because nobody collects them (runtime/collector.py)."""
 
-import gc
-from collections import Counter
-
 from riverbus import limits
 from riverbus.messages.http_streams import OLDEST
 from tests.core.gateway.test_http_streams import Get
 from tests.core.gateway.test_pages import enter, sign_in
 from tests.core.pusher.browser import say
+from tests.kit.cycles import cycles_left
 
 
 def _visit(home, linked):
@@ -38,16 +36,9 @@ def _visit(home, linked):
 
 def test_clients_and_links_that_have_gone_leave_nothing(home, linked):
     _visit(home, linked)
-    gc.collect()
-    gc.set_debug(gc.DEBUG_SAVEALL)
-    try:
+    with cycles_left() as cycles:
         _visit(home, linked)
-        gc.collect()
-        garbage = Counter(type(each).__qualname__ for each in gc.garbage if "riverbus" in type(each).__module__)
-    finally:
-        gc.set_debug(0)
-        gc.garbage.clear()
-    assert not garbage
+    assert not cycles
     assert (len(linked.feed.watches), linked.gateway.history.known, linked.gateway.rooms.known) == (0, {}, {})
     assert not linked.registry.by_id
     assert not home.registry.by_id

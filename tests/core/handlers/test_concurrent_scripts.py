@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import random
 from collections.abc import Generator
 from functools import partial
@@ -21,6 +20,7 @@ from tests.core.handlers.test_scripts import call, run_some_turns, run_until_wri
 from tests.core.line_scripts import LineInterpreter
 from tests.core.seeds import seeds
 from tests.core.shapes import newest_level
+from tests.kit.cycles import cycles_left
 
 
 def read(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
@@ -279,14 +279,10 @@ def test_a_script_outlives_the_connection_of_the_one_before_it(steps_before):
 def test_scripts_leave_no_reference_cycles():
     client = connect("XADD b 1 f 1", "XGROUP CREATE b g 0")
     scripts = [eval_of("INCR a", line) for line in ("XACK b g 1", "LASTSAVE", "PUBLISH small 12345", "DEL b")]
-    gc.collect()
-    gc.disable()
-    try:
+    with cycles_left() as cycles:
         overtaken(client, scripts[:1], "INCR a")
         client.do(*scripts)
-        assert gc.collect() == 0
-    finally:
-        gc.enable()
+    assert not cycles
 
 
 LINES = (

@@ -1,6 +1,5 @@
 """What a leader's draft must preserve of direct execution, and when the leader sends a script back."""
 
-import gc
 from pathlib import Path
 from typing import get_args
 
@@ -17,6 +16,7 @@ from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import commands_of, eval_of, multi, script
 from tests.core.handlers.test_scripts import run_some_turns, run_until_write
 from tests.core.line_scripts import LineInterpreter
+from tests.kit.cycles import cycles_left
 
 
 class Recording(LineInterpreter):
@@ -252,13 +252,9 @@ def test_scripts_that_are_undone_leave_no_reference_cycles(monkeypatch):
     monkeypatch.setattr(limits, "DRAFT_WORK", 3)
     client = cold_client()
     lines = "XDEL s 2", "PING abort", "LASTSAVE", "PING\nPING\nPING"
-    gc.collect()
-    gc.disable()
-    try:
+    with cycles_left() as cycles:
         assert len(client.do(*[eval_of("INCR a", line) for line in lines])) == len(lines)
-        assert gc.collect() == 0
-    finally:
-        gc.enable()
+    assert not cycles
 
 
 # --- streams on disk --------------------------------------------------------------------------------------------------
