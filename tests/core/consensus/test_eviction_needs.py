@@ -18,6 +18,7 @@ from tests.clients.random_commands import Generator
 from tests.core.consensus.test_evictor import BUDGET, LARGE, PAGE, cache, fill, info, measure, parsed, present
 from tests.core.fakes import ask
 from tests.core.real_scripts import with_lua
+from tests.kit.cycles import cycles_left
 
 BOARD = "ZADD board " + " ".join(f"{n} player{n}" for n in range(1000))
 ADDING_LITTLE = {
@@ -84,6 +85,18 @@ def test_a_result_that_is_sure_to_fit_is_computed_once():
         fill(client, count=140)
         assert ask(client, "ZUNIONSTORE other 1 board") == 1000
         assert combine.call_count == 1
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("count", [140, 190], ids=["with room", "full"])
+def test_measuring_leaves_no_reference_cycles(count, way):
+    """A node would never free such a draft, nor the files of a replaced state that it refers to."""
+    client = cache()
+    ask(client, BOARD)
+    fill(client, count=count)
+    with cycles_left() as cycles:
+        assert "Error" not in repr(do(client, *WAYS[way](["ZUNIONSTORE new 1 board", "COPY board second"])))
+    assert not cycles
 
 
 def test_a_transaction_that_builds_a_key_and_copies_it_gets_room_for_both():

@@ -102,11 +102,11 @@ class _MeasuringDraft(Draft):
         self.freeable = flushed_memory(space)
         self.store.memory_max = self.store.explicit_bytes = self._bytes_before = space.store.explicit_bytes
         self._ceiling = space.store.memory_max  # with the evictable keys that are counted so far
-        self._uncounted = self._evictable_sizes()
         self._unflushed: set[int | None] = {None, *range(limits.DATABASES)}
         self.combined_bytes = _HYPERLOGLOG_BYTES  # at most, of one key with the contents of all copies
         self._operands: set[bytes] = set()
         self._replaced: set[bytes] = set()
+        self._uncounted = _evictable_sizes(space, self._operands)
 
     @property
     def need(self) -> Need:
@@ -187,10 +187,14 @@ class _MeasuringDraft(Draft):
         store.memory_max = max(store.memory_max, store.explicit_bytes + memory)
         return True
 
-    def _evictable_sizes(self) -> Iterator[int]:
-        """Yields the memory of each key that could be evicted for these writes."""
-        assert self._real.evictable is not None
-        for number in compress(range(PARTITIONS), self._real.evictable.names):
-            for key in self._real.evictable_in(number):
-                if key.name not in self._operands:
-                    yield key.memory
+
+def _evictable_sizes(space: Keyspace, operands: set[bytes]) -> Iterator[int]:
+    """Yields the memory of each key that could be evicted for writes with these operands.
+
+    As a method, it would form a reference cycle with the draft, which a node may never collect (runtime/collector.py).
+    """
+    assert space.evictable is not None
+    for number in compress(range(PARTITIONS), space.evictable.names):
+        for key in space.evictable_in(number):
+            if key.name not in operands:
+                yield key.memory
