@@ -19,6 +19,7 @@ from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.config.config import load
 from riverbus.runtime.config.warnings import node_warnings
 from riverbus.runtime.security.accounts import read_edge_secrets, user_of
+from tests.kit.jwt_keys import hmac_key
 
 LOCAL = SimpleNamespace(is_remote=False)
 SECRET = "a sécret that is long enough for tokens"
@@ -42,7 +43,7 @@ def saved(request, tmp_path, monkeypatch):
 def test_app_add_and_token_read_the_same_secret(saved, capsys, text, encoding):
     assert _given([], saved(text.encode(encoding)), None) == {"secret": SECRET}
     token.__wrapped__(LOCAL, user="ann", ttl=60, secret_file=saved(text.encode(encoding)))
-    assert jwt.decode(capsys.readouterr().out.strip(), SECRET, ["HS256"])["sub"] == "ann"
+    assert jwt.decode(capsys.readouterr().out.strip(), hmac_key(SECRET), ["HS256"])["sub"] == "ann"
 
 
 @pytest.mark.parametrize("text", PADDED, ids=ascii)
@@ -50,7 +51,7 @@ def test_variables_and_fields_are_trimmed_like_files(monkeypatch, capsys, text):
     monkeypatch.setenv("RIVERBUS_APP_SECRET", text)
     assert _given([], None, "RIVERBUS_APP_SECRET") == _given([f"secret={text}"], None, None) == {"secret": SECRET}
     token.__wrapped__(LOCAL, user="ann", ttl=60)
-    assert jwt.decode(capsys.readouterr().out.strip(), SECRET, ["HS256"])["sub"] == "ann"
+    assert jwt.decode(capsys.readouterr().out.strip(), hmac_key(SECRET), ["HS256"])["sub"] == "ann"
 
 
 def test_a_password_keeps_its_blanks_and_a_refusal_says_so(saved):

@@ -23,6 +23,7 @@ from tests.docs.guides import block, commands
 from tests.kit.cluster import running
 from tests.kit.deadlines import deadline, within
 from tests.kit.js import CHAT, PACKAGE, ROOT
+from tests.kit.jwt_keys import hmac_key
 from tests.kit.launcher import die_with_parent
 from tests.kit.proxies import HTTP_SAMPLES, http_proxy
 
@@ -119,7 +120,7 @@ def test_a_token_that_its_getter_has_cached_is_renewed_in_time(project):
 @needs_project
 def test_tokens_have_the_claims_and_limits_of_those_from_python(project):
     def claims(token):
-        found = jwt.decode(token, SECRET, ["HS256"], options={"verify_sub": False, "verify_exp": False})
+        found = jwt.decode(token, hmac_key(SECRET), ["HS256"], options={"verify_sub": False, "verify_exp": False})
         return found | {"iat": 0, "exp": found["exp"] - found["iat"]}
 
     rights = ["a"] * limits.TOKEN_RIGHTS_MAX

@@ -24,13 +24,16 @@ class Signer:
             self.key = ec.generate_private_key(CURVES[algorithm])
         else:
             self.key = ed25519.Ed25519PrivateKey.generate()
-        self.jwk = jwt.get_algorithm_by_name(algorithm).to_jwk(self.key.public_key(), as_dict=True) | {"kid": kid}
+        to_jwk = jwt.get_algorithm_by_name(algorithm).to_jwk
+        self.jwk = to_jwk(self.key.public_key(), as_dict=True) | {"kid": kid}
+        self._private_jwk = jwt.PyJWK(to_jwk(self.key, as_dict=True), algorithm)
 
     def token(self, now_s: float, header: dict | None = None, **claims: object) -> str:
         """Signs a token. A claim or a field of the header that is None is left out."""
         usual = {"iss": PROVIDER.issuer, "aud": "bus", "sub": "ann", "iat": now_s, "exp": now_s + 3600}
         payload = json.dumps(_stated(usual | claims)).encode()
-        return jwt.api_jws.encode(payload, self.key, self.algorithm, _stated({"kid": self.kid, **(header or {})}))
+        fields = _stated({"kid": self.kid, **(header or {})})
+        return jwt.api_jws.encode(payload, self._private_jwk, self.algorithm, fields)
 
 
 def _stated(fields: dict) -> dict:

@@ -17,6 +17,7 @@ from riverbus.core.access.tokens import Grant, Tokens
 from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.messages.tokens import Rights, issue
 from tests.core.access.signers import PROVIDER, Signer, jwks
+from tests.kit.jwt_keys import hmac_key
 
 NOW = 1_800_000_000
 APP = App(id="1", key="key", secret="s" * 32, prefix=b"1:", provider=PROVIDER)
@@ -62,7 +63,7 @@ BAD = [
     ("no key of", EC.token(NOW, {"kid": "other"})),
     ("nor by its provider", with_header(b'{"alg":"none"}')),
     ("nor by its provider", with_header(b'{"alg":[]}')),
-    ("nor by its provider", jwt.encode({"iss": PROVIDER.issuer}, RSA.jwk["n"], headers={"kid": "rsa"})),
+    ("nor by its provider", jwt.encode({"iss": PROVIDER.issuer}, hmac_key(RSA.jwk["n"]), headers={"kid": "rsa"})),
     ("no crit", with_header(b'{"alg":"RS256","crit":["x"]}')),
     ("a kid of", with_header(b'{"alg":"RS256","kid":[1]}')),
 ]

@@ -21,6 +21,7 @@ from riverbus.core.access.tokens import Grant, Tokens
 from riverbus.messages.pusher import App
 from riverbus.messages.tokens import Rights, issue
 from riverbus.runtime.config.apps import BUILT_IN
+from tests.kit.jwt_keys import hmac_key
 
 APP = App(id="1", key="key", secret="s" * 32, prefix=b"1:")
 NOW = 1_800_000_000
@@ -128,7 +129,7 @@ def test_a_bad_token_is_refused_with_its_cause_and_is_not_quoted(text: str, caus
         token(sub=..., rights=...),
         token(rights={"read": ["a"] * 100}),
         raw(header=b'{"alg":"HS256","kid":"1","typ":"at+jwt"}'),
-        jwt.encode(CLAIMS, APP.secret),
+        jwt.encode(CLAIMS, hmac_key(APP.secret)),
     ],
     ids=lambda _: "",
 )
@@ -199,7 +200,7 @@ def test_tokens_in_a_loop_are_parsed_once_at_most_and_the_cache_is_bounded(monke
 
 def test_a_library_reads_what_a_backend_issues() -> None:
     text = issue(APP.secret, Rights(read=("a",)), "42", {"name": "Zoë"}, NOW + 0.7, 60)
-    claims = jwt.decode(text, APP.secret, ["HS256"], options={"verify_iat": False, "verify_exp": False})
+    claims = jwt.decode(text, hmac_key(APP.secret), ["HS256"], options={"verify_iat": False, "verify_exp": False})
     assert claims == CLAIMS | {"info": {"name": "Zoë"}, "rights": {"read": ["a"]}}
     assert (type(claims["iat"]), type(claims["exp"])) == (int, int)
 

@@ -18,6 +18,7 @@ from riverbus.messages.pusher import App
 from tests.core.state.shard import limit_table
 from tests.kit import processes
 from tests.kit.deadlines import within
+from tests.kit.jwt_keys import hmac_key
 from tests.kit.ports import free_ports
 from tests.kit.processes import riverbus
 from tests.kit.waiting import until
@@ -115,7 +116,8 @@ def test_the_client_makes_no_token_that_a_node_would_refuse(wrong, cause) -> Non
 @pytest.mark.full
 def test_the_command_signs_with_the_secret_that_it_is_given(tmp_path) -> None:
     def claims(secret: str, *flags: object) -> dict:
-        return jwt.decode(riverbus("token", *map(str, flags)).stdout.strip(), secret.ljust(32, "\0"), ["HS256"])
+        token = riverbus("token", *map(str, flags)).stdout.strip()
+        return jwt.decode(token, hmac_key(secret.ljust(32, "\0")), ["HS256"])
 
     (config := tmp_path / "riverbus.toml").write_text(CONFIG + '[[app]]\nid = "2"\nkey = "k"\nsecret = "short"')
     (file := tmp_path / "secret").write_text(APP.secret + "\n")

@@ -8,6 +8,7 @@ import jwt
 from riverbus.commands import StreamWrite
 from riverbus.messages.http_streams import JSON
 from riverbus.messages.refusals import CAUSES
+from tests.kit.jwt_keys import hmac_key
 from tests.runtime.streams.streaming import APP, URL, append, streaming, submit, token
 
 
@@ -26,7 +27,7 @@ async def test_a_404_names_the_key_and_says_nothing_of_other_keys():
 
 def signed(secret=APP.secret, **claims):
     now_s = time.time_ns() // 10**9
-    return jwt.encode({"iat": now_s, "exp": now_s + 60, "rights": {"read": ["runs/7"]}} | claims, secret)
+    return jwt.encode({"iat": now_s, "exp": now_s + 60, "rights": {"read": ["runs/7"]}} | claims, hmac_key(secret))
 
 
 async def test_each_cause_of_a_tokens_refusal_has_its_advice():

@@ -226,8 +226,9 @@ def _read(app_id: str, secret: str, token: str) -> Grant | Reason:
     import jwt  # it loads `cryptography`, which only servers need. They import it at their start
 
     # HMAC pads a key with zeros itself. So this changes no signature, and PyJWT does not warn of the built-in secret.
-    key = secret.encode().ljust(limits.TOKEN_SECRET_BYTES_MIN, b"\0")
+    padded = secret.encode().ljust(limits.TOKEN_SECRET_BYTES_MIN, b"\0")
     try:
+        key = jwt.PyJWK(jwt.algorithms.HMACAlgorithm.to_jwk(padded, as_dict=True), ALGORITHM)
         parts = jwt.api_jws.decode_complete(token, key, [ALGORITHM])
     except jwt.InvalidKeyError:
         return Cause.SECRET_IS_PUBLIC_KEY()
