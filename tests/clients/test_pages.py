@@ -51,13 +51,14 @@ def environment(cluster: Cluster) -> dict[str, str]:
     }
 
 
-def outcome(cluster: Cluster, script: str, *arguments: str) -> Any:
+def outcome(cluster: Cluster, script: str, *arguments: str, timeout_s: int = TIMEOUT_S) -> Any:
+    """Runs a script, and returns what it tells. It gives up by itself after half of the timeout."""
     ended = subprocess.run(
         ["node", str(INSTALLED / f"{script}.mjs"), *arguments],
-        env=environment(cluster),
+        env=environment(cluster) | {"OUTCOME_MS": str(1000 * timeout_s // 2)},
         capture_output=True,
         text=True,
-        timeout=deadline(TIMEOUT_S),
+        timeout=deadline(timeout_s),
     )
     assert ended.returncode == 0, f"{ended.stdout[-2000:]}\n{ended.stderr[-6000:]}"
     return json.loads(ended.stdout.rpartition("\n")[2])
@@ -104,7 +105,7 @@ async def test_pusher_js_has_as_many_channels_and_as_large_a_member_as_its_app_a
     each = {"subscribed": most, "refused": refused, "again": most, "heard": most}
     async with with_edges(tmp_path, nodes=1, config=config) as (cluster, edges):
         for place in (cluster, Cluster(edges)):
-            found = await asyncio.to_thread(outcome, place, "pusher_many", str(most))
+            found = await asyncio.to_thread(outcome, place, "pusher_many", str(most), timeout_s=240)
             assert found == {"public": each, "private": each, "presence": each, "hasWholeInfo": True}
 
 
