@@ -25,14 +25,14 @@ pytestmark = pytest.mark.needs(CHROMIUM, PUSHER_JS, ECHO_JS)
 
 APP = App("app-key", "app-secret", prefix="")
 ROOMS = [f"room.{number}" for number in range(40)]
-# `listen(name)` subscribes with history. `heard` and `errors` are by channel.
+# `listen(name)` subscribes with history. `heard` and `errors` are by channel. `tokens` counts the backend's answers.
 OPEN = """import('/resume.js').then(({ resumable, withHistory, withToken }) => {
   const address = { wsHost: location.hostname, wsPort: location.port }
   const options = { cluster: '-', ...address, forceTLS: false, enabledTransports: ['ws'] }
   const echo = USES_ECHO && new (Echo.default ?? Echo)({ broadcaster: 'pusher', key: 'app-key', ...options })
   window.pusher = echo ? echo.connector.pusher : new Pusher('app-key', options)
-  withToken(resumable(pusher), () => fetch(BACKEND).then((answer) => answer.text()))
-  Object.assign(window, { heard: {}, errors: {}, connections: 0 })
+  withToken(resumable(pusher), () => fetch(BACKEND).then((answer) => answer.text()).finally(() => tokens++))
+  Object.assign(window, { heard: {}, errors: {}, connections: 0, tokens: 0 })
   pusher.connection.bind('connected', () => connections++)
   window.listen = (name) => {
     const [hear, fail] = [heard[name] = [], errors[name] = []].map((list) => (data) => list.push(data))
@@ -127,7 +127,7 @@ async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_af
             await APP.trigger(bus, "private-room.1", "number", number)
             await pace(0.08)
         backend.ttl, count = 3600, len(requests)
-        await until(lambda: len(requests) > count, "the next renewal")
+        await tab.until(f"tokens > {count}")  # a renewal that is still on its way would cost the next step a refusal
         await tab.until("heard['room.1'].includes(99)")
         assert count >= 2
         assert await tab.run("[heard['room.1'], connections]") == [list(range(100)), 1]
