@@ -127,6 +127,7 @@ what only a bus does.
 _PUSHER = """
 ## The Pusher protocol
 
+The suite waits 5 s for a message that must come. Where none may come, it listens for 1 s.
 [Differences from soketi](differences-from-soketi.md) has the answers that differ.
 """
 

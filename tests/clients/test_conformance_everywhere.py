@@ -4,10 +4,13 @@ With TEST_WORKERS=2 or TEST_EDGE=1, all other tests of real processes go through
 """
 
 import asyncio
+import random
+from contextlib import AsyncExitStack
 
 import pytest
 
 from riverbus.client.address import parse_url
+from riverbus.conformance.pusher import site
 from riverbus.conformance.pusher.promises import judged
 from riverbus.conformance.pusher.questions import answers
 from riverbus.conformance.pusher.site import site_of
@@ -15,7 +18,8 @@ from riverbus.conformance.redis.suite import check_redis
 from riverbus.conformance.verdicts import Verdict
 from tests.clients.conformance_page import RIVERBUS
 from tests.clients.test_conformance import everything, explained, wrong
-from tests.kit.cluster import Cluster, make_cluster, supervised
+from tests.faults.proxy import CLIENTS, Network, Weather
+from tests.kit.cluster import Cluster, make_cluster, running, supervised
 from tests.kit.edges import home_of, new_edge, take_edges
 from tests.runtime.certificates import Authority
 
@@ -52,3 +56,16 @@ async def test_all_promises_are_kept(tmp_path, place, has_tls, is_long):
         assert {name: verdict for name, (verdict, _) in found.items()} == expected, found
         assert wrong(judged(of_pusher)) == {}
         assert "a worker has ended" not in nodes[0].log_text()
+
+
+@pytest.mark.full
+async def test_a_server_that_answers_late_keeps_its_promises(tmp_path, monkeypatch):
+    monkeypatch.setattr(site, "QUIET_S", 0.05)
+    network = Network(random.Random(1))
+    async with running(tmp_path, count=1) as cluster, AsyncExitStack() as stack:
+        stack.push_async_callback(network.close)
+        node = cluster.nodes[0]
+        port = await network.open(CLIENTS, node.id, node.http_port)
+        with network.under([(node.id, CLIENTS)], Weather(delay_s=0.1, jitter_s=0.2)):
+            found = await answers(site_of(f"http://127.0.0.1:{port}"))
+    assert wrong(judged(found)) == {}

@@ -18,7 +18,7 @@ from websockets.exceptions import WebSocketException
 
 from riverbus.conformance.pusher.site import Backend, Message, Site, WebClient, connected, in_words
 
-STORY_S = 30.0
+STORY_S = 60.0
 ANN, BOB = '{"user_id":1,"user_info":{"name":"Ann"}}', '{"user_id":"bob"}'
 SEALED = '{"nonce":"bm9uY2U=","ciphertext":"c2VjcmV0"}'  # nobody but the app's own backend can read such data
 UNREADABLE = (OSError, ValueError, LookupError, httpx2.HTTPError, WebSocketException)  # no answer, or a malformed one
@@ -62,6 +62,14 @@ ON_A_CLIENT: dict[str, Callable[[WebClient], list[Message | str]]] = {
     "sign in": lambda client: [client.sign_in('{"id":"dan"}')],
     "sign in with a wrong signature": lambda client: [client.sign_in('{"id":"dan"}', "guessed")],
     "sign in without an id": lambda client: [client.sign_in("{}")],
+}
+# How many messages a right answer has at least, where that is not one.
+DUE = {
+    "subscribe to a cache channel without events": 2,
+    "unsubscribe": 0,
+    "an event that nobody knows": 0,
+    "a message that is no JSON": 0,
+    "a client event of 30 KB": 2,
 }
 
 
@@ -119,7 +127,7 @@ async def connecting(site: Site) -> Answers:
         kinds = " ".join(type(data[name]).__name__ for name in ("socket_id", "activity_timeout"))
         return {
             "connect": f"{client.first['event']} {kinds}",
-            "an unknown key": f"{in_words(stranger.first)}, {await stranger.heard()}",
+            "an unknown key": f"{in_words(stranger.first)}, {await stranger.heard(due=1)}",
         }
 
 
@@ -130,17 +138,17 @@ async def members_come_and_go(site: Site) -> Answers:
         await ann.join("presence-e", ANN)
         async with connected(site) as bob:
             await bob.join("presence-e", BOB)
-            found["a user comes to a presence channel"] = await ann.heard()
+            found["a user comes to a presence channel"] = await ann.heard(due=1)
             async with connected(site) as again:
                 await again.join("presence-e", BOB)
                 found["he comes with a second page"] = await ann.heard()
             found["he closes one of them"] = await ann.heard()
             await bob.say(bob.client_event("presence-e"))
-            found["he sends a client event"] = await ann.heard()
+            found["he sends a client event"] = await ann.heard(due=1)
             await ann.say(ann.client_event("presence-e"))
-            found["a user whose id is a number sends a client event"] = await bob.heard()
+            found["a user whose id is a number sends a client event"] = await bob.heard(due=1)
             await bob.say(bob.unsubscribe("presence-e"))
-            found["he leaves the channel"] = await ann.heard()
+            found["he leaves the channel"] = await ann.heard(due=1)
     return found
 
 
@@ -148,42 +156,43 @@ async def many_client_events(site: Site) -> Answers:
     async with connected(site) as client:
         await client.join("private-f")
         await client.say(*[client.client_event("private-f")] * 12)
-        return {"12 client events at once": await client.heard()}
+        return {"12 client events at once": await client.heard(due=1)}
 
 
 async def user_is_ended(site: Site, backend: Backend) -> Answers:
     user = site.own("eve")
     async with connected(site) as client:
         await client.say(client.sign_in(json.dumps({"id": user})))
-        await client.heard()
+        await client.heard(due=1)
         await client.say({"event": "pusher:subscribe", "data": {"channel": f"#server-to-user-{user}"}})
-        await client.heard()
+        await client.heard(due=1)
         await backend.post("/events", {**event(site), "channel": f"#server-to-user-{user}"})
-        for_user = await client.heard()
+        for_user = await client.heard(due=1)
         await backend.post(f"/users/{user}/terminate_connections", {})
-        return {"an event for a signed-in user": for_user, "`terminate_connections` of this user": await client.heard()}
+        at_the_end = await client.heard(due=2)
+        return {"an event for a signed-in user": for_user, "`terminate_connections` of this user": at_the_end}
 
 
 async def events_of_a_backend(site: Site, backend: Backend) -> Answers:
     async with connected(site) as client, connected(site) as other:
         for each in (client, other):
             await each.say(each.subscribe("g-news"), each.subscribe("private-encrypted-g"))
-        await asyncio.gather(client.heard(), other.heard())
+        await asyncio.gather(client.heard(due=2), other.heard(due=2))
         batch = [{**event(site, "g-news"), "name": name} for name in "abcde"]
         await backend.post("/batch_events", {"batch": batch})
-        found = {"a batch of 5 events": await client.heard()}
-        await other.heard()
+        found = {"a batch of 5 events": await client.heard(due=len(batch))}
+        await other.heard(due=len(batch))
         await backend.post("/events", {**event(site, "g-news"), "socket_id": client.socket_id})
-        heard = await asyncio.gather(client.heard(), other.heard())
+        heard = await asyncio.gather(client.heard(), other.heard(due=1))
         found["an event with the `socket_id` of one of two pages"] = " and ".join(heard)
         await backend.post("/events", {**event(site, "private-encrypted-g"), "data": SEALED})
-        return {**found, "an event of an encrypted channel": await client.heard()}
+        return {**found, "an event of an encrypted channel": await client.heard(due=1)}
 
 
 async def cached_event(site: Site, backend: Backend) -> Answers:
     await backend.post("/events", event(site, "cache-g"))
     async with connected(site) as client:
-        return {"subscribe to a cache channel with an event": await client.join("cache-g")}
+        return {"subscribe to a cache channel with an event": await client.join("cache-g", due=2)}
 
 
 async def occupied_channel(site: Site, backend: Backend) -> Answers:
@@ -219,7 +228,7 @@ async def answers(site: Site) -> Answers:
     async def on_a_client(title: str, messages: Callable[[WebClient], list[Message | str]]) -> Answers:
         async with connected(site) as client:
             await client.say(*messages(client))
-            return {title: await client.heard()}
+            return {title: await client.heard(DUE.get(title, 1))}
 
     async def by_backend(title: str, path: str, body: object) -> Answers:
         return {title: site.short(await ask(backend, path, body))}

@@ -26,6 +26,7 @@ from websockets.exceptions import ConnectionClosed
 from riverbus.messages.pusher import App
 
 QUIET_S = 1.0  # after so long nothing more is expected
+DUE_S = 5.0  # the wait for a message that the protocol promises
 _KIND = re.compile(r"(?:#server-to-user-|private-|presence-|encrypted-|cache-)*")
 
 Message = Mapping[str, object]
@@ -136,12 +137,12 @@ class WebClient:
         for message in messages:
             await self._connection.send(message if isinstance(message, str) else json.dumps(message))
 
-    async def heard(self) -> str:
-        """All that comes before it is quiet."""
-        said = []
+    async def heard(self, due: int = 0) -> str:
+        """Returns all that comes before it is quiet. It waits longer for the first `due` messages."""
+        said: list[str] = []
         try:
             while True:
-                async with asyncio.timeout(QUIET_S):
+                async with asyncio.timeout(DUE_S if len(said) < due else QUIET_S):
                     said.append(in_words(json.loads(await self._connection.recv())))
         except TimeoutError:
             pass
@@ -149,9 +150,9 @@ class WebClient:
             said.append(f"closed {end.rcvd.code if end.rcvd else ''}")
         return self._site.short(", ".join(said)) or "nothing"
 
-    async def join(self, channel: str, member: str | None = None) -> str:
+    async def join(self, channel: str, member: str | None = None, due: int = 1) -> str:
         await self.say(self.subscribe(channel, member))
-        return await self.heard()
+        return await self.heard(due)
 
 
 @asynccontextmanager
