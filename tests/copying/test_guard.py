@@ -1,5 +1,7 @@
 """--replace and --delete refuse to destroy the newer data, and still do what the guide asks of them."""
 
+from contextlib import asynccontextmanager
+
 import pytest
 
 from riverbus.client.values import Refused
@@ -9,6 +11,8 @@ from riverbus.limits import COPY_WATCH_S
 from tests.copying.sides import Side, after, copy, named, rewrite
 from tests.copying.test_command import copy as command
 from tests.kit.cluster import running
+from tests.kit.ports import free_ports
+from tests.kit.redis_server import redis_server
 
 pytestmark = pytest.mark.needs("redis-server")
 LAST = {"replaces": True, "deletes": True}
@@ -18,6 +22,13 @@ JOBS = [f"job:{number}" for number in range(100)]
 async def add_jobs(side):
     await side.run(*(f"HSET {job} state waiting" for job in JOBS))
     await side("RPUSH queue", *JOBS)
+
+
+async def restart(cluster):
+    [node] = cluster.nodes
+    await node.stop()
+    await node.start()
+    await node.wait_ready()
 
 
 async def refusal(source, target, **options):
@@ -59,7 +70,7 @@ async def test_a_move_there_and_back_runs_only_in_the_right_direction(old, new):
     assert "an earlier copy of the target" in await refusal(new, old)
     assert (await copy(old, new, **LAST)).is_ok
     await new("SET session y")
-    assert "the target has the newer data" in await refusal(old, new)
+    assert "the last copy has already run" in await refusal(old, new)
     await new("DEL queue", *JOBS)
     assert not (await copy(new, old)).is_ok
     assert (await copy(new, old, **LAST)).deleted == 101
@@ -160,16 +171,58 @@ async def test_a_restart_does_not_hide_the_switch(tmp_path_factory, restarted):
             await old("SET cron 1")
             await new("LPUSH queue newer")
         for side in restarted:
-            [node] = {"source": source, "target": target}[side].nodes
-            await node.stop()
-            await node.start()
-            await node.wait_ready()
+            await restart({"source": source, "target": target}[side])
         async with Side(source.url) as old, Side(target.url) as new:
             assert "the last copy has already run" in await refusal(old, new)
             await new("FLUSHALL")
             await copy(old, new)
             await old("LPOP queue")
             assert (await copy(old, new, **LAST)).replaced == 1
+
+
+@asynccontextmanager
+async def saving_redis(directory, port):
+    """Yields a redis-server that has the keys of the last one in this directory."""
+    with redis_server(directory, port=port):
+        async with Side(f"redis://127.0.0.1:{port}") as side:
+            yield side
+            await side("SAVE")
+
+
+@pytest.mark.parametrize("first", [{}, LAST], ids=["rehearsal", "last copy"])
+async def test_a_restart_of_redis_hides_no_swap_and_stops_no_move(new, tmp_path, first):
+    [port] = free_ports(1)
+    async with saving_redis(tmp_path, port) as old:
+        await add_jobs(old)
+        await copy(old, new, **first)
+        await old.run("LPOP queue", "SET session x")
+    async with saving_redis(tmp_path, port) as old:
+        assert "shows no writes of its own" in await refusal(new, old)
+        assert (await copy(old, new, **LAST)).is_ok
+    await new("LPOP queue")
+    async with saving_redis(tmp_path, port) as old:
+        assert (await copy(new, old, **LAST)).replaced == 1
+
+
+@pytest.mark.parametrize("has_switched", [False, True])
+async def test_after_a_restart_of_both_sides_only_a_last_copy_opens_the_way_back(tmp_path_factory, has_switched):
+    directory, [port] = tmp_path_factory.mktemp("redis"), free_ports(1)
+    async with running(tmp_path_factory.mktemp("bus"), count=1) as cluster:
+        async with saving_redis(directory, port) as old, Side(cluster.url) as new:
+            await add_jobs(old)
+            await copy(old, new, **(LAST if has_switched else {}))
+            await (new if has_switched else old)("LPOP queue")
+        await restart(cluster)
+        async with saving_redis(directory, port) as old, Side(cluster.url) as new:
+            report = await copy(new, old, **LAST)
+    assert (report.replaced, len(report.refusals)) == ((1, 0) if has_switched else (0, 1))
+
+
+async def test_a_cleared_cache_hides_no_swap(old, new):
+    await add_jobs(old)
+    await copy(old, new)
+    await old.run("LPOP queue", "SELECT 1", "FLUSHDB")
+    assert "shows no writes of its own" in await refusal(new, old)
 
 
 async def test_a_copy_says_when_nothing_shows_which_side_is_newer(old, new):
@@ -196,10 +249,64 @@ async def test_a_repeated_copy_does_not_bring_finished_jobs_back_in_silence(old,
     await copy(old, new, **LAST)
     await new("LPOP queue 2")
     assert "only the source has (1) may be finished jobs" in await refusal(old, new)
-    [warning] = (await copy(old, new, is_dry=True)).warnings
-    assert "may be finished jobs" in warning
+    assert "only the source has (1) may be finished jobs" in await refusal(old, new, replaces=False)
+    assert (await copy(old, new, is_forced=True)).copied == 1
     await new("FLUSHALL")
     assert (await copy(old, new, **LAST)).is_ok
+
+
+async def test_a_plain_copy_brings_no_finished_jobs_back_after_the_way_back(old, new):
+    await old("SET cron 1")
+    await copy(old, new, **LAST)
+    await new("RPUSH queue a b")
+    await copy(new, old, **LAST)
+    await old("LPOP queue 2")
+    assert "may be finished jobs" in await refusal(new, old, replaces=False)
+
+
+async def test_without_a_last_copy_a_plain_one_adds_deleted_keys_again_with_a_warning(old, new):
+    await old("RPUSH queue a b")
+    await copy(old, new)
+    await new("LPOP queue 2")
+    report = await copy(old, new)
+    [warning] = report.warnings
+    assert (report.is_ok, report.copied) == (True, 1)
+    assert "may be finished jobs" in warning
+    await new("LPOP queue")
+    assert "the target has the newer data" in await refusal(old, new)
+
+
+@pytest.mark.parametrize("is_rehearsed", [True, False])
+@pytest.mark.parametrize(
+    ("first", "forgotten", "database"),
+    [({"databases": {0: 0}}, {"databases": {2: 2}}, 2), ({"pattern": b"[qj]*"}, {"pattern": b"session:*"}, 0)],
+)
+async def test_a_forgotten_part_does_not_delete_what_came_after_the_switch(
+    old, new, is_rehearsed, first, forgotten, database
+):
+    await add_jobs(old)
+    await old.run(f"SELECT {database}", "SET session:ann x")
+    if is_rehearsed:
+        await copy(old, new)
+    await old("SET session:bob x")
+    assert (await copy(old, new, **LAST, **first)).is_ok
+    await new.run(f"SELECT {database}", "SET session:cas x")
+    assert "the last copy of another part" in await refusal(old, new, **LAST, **forgotten)
+    await copy(old, new, **forgotten)
+    assert "the last copy of another part" in await refusal(old, new, **LAST, **forgotten)
+    await new(f"SELECT {database}")
+    assert await new("EXISTS session:ann session:bob session:cas") == 3
+
+
+async def test_programs_may_move_one_after_the_other(old, new):
+    await old.run("SET a 1", "SELECT 2", "SET b 1", "SET c 1")
+    assert (await copy(old, new, databases={0: 0}, **LAST)).is_ok
+    await new("SET a 2")
+    await copy(old, new, databases={2: 2})
+    await old.run("SET b 2", "DEL c")
+    await new("SET a 3")
+    report = await copy(old, new, databases={2: 2}, **LAST)
+    assert (report.is_ok, report.replaced, report.deleted) == (True, 1, 1)
 
 
 async def test_the_second_pass_follows_a_cleared_cache_unless_the_flush_may_have_hit_much_data(old, new):

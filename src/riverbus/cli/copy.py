@@ -27,7 +27,10 @@ TARGET_VARIABLE = "COPY_TARGET_URL"
 PROGRESS_S = 2.0
 ITEMS_SHOWN = 10
 PAUSE = "Writers and workers must pause before the last copy, until they use the target."
-SWAPPED = "Check the URLs: the first is read, and the second is overwritten. To give up that data, add --force."
+SWAPPED = (
+    "Check the URLs: the first is read, and the second is overwritten. If a database is not meant, name the others "
+    "with --database. To accept the loss, add --force."
+)
 _REMEDIES = {
     **dict.fromkeys(CONFLICTS, "--replace overwrites it"),
     EXTRA: "--delete removes it",
@@ -60,7 +63,7 @@ def copy(
         bool, typer.Option("--delete-all", help="Like --delete, but also answers, conversations and streams over HTTP.")
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Replace and delete even if the target seems to have the newer data.")
+        bool, typer.Option("--force", help="Copy, replace and delete even if the target seems to have the newer data.")
     ] = False,
     database: Annotated[
         list[str] | None,

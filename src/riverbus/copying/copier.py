@@ -165,7 +165,7 @@ class Copier:
         holds_only_copies = True
         async for _ in self._each_database():
             if await self._is_target_vacant():
-                await lineage.note_filled()
+                await lineage.note_vacant()
             elif await lineage.relation() not in (Relation.FILLED, Relation.RETURNING):
                 holds_only_copies = False
         await lineage.note_begin()

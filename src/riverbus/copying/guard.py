@@ -2,7 +2,8 @@
 
 The evidence is, in this order: programs that write at the target, the notes of earlier copies, and how much of the
 target's data the source lacks. A run that would undo nothing is never refused. Where the notes show that the target
-is newer, a key that it has deleted counts too: it may be a finished job. A copy without these options is only warned.
+is newer, a key that it has deleted counts too: it may be a finished job. A copy without these options is refused for
+that only after a last copy, and is warned otherwise.
 """
 
 from __future__ import annotations
@@ -31,6 +32,15 @@ _REASONS = {
     Relation.MAYBE_SWITCHED: "the last copy has already run, and a restart or another URL hides the target's writes",
     Relation.NEWER_TARGET: "the source is an earlier copy of the target, which has been written since",
 }
+# These are no proof that the target is newer, so they speak only against deleting and replacing.
+_DOUBTS = {
+    Relation.UNUSED_SOURCE: "the source is an earlier copy of the target, and shows no writes of its own since",
+    Relation.PARTLY_SWITCHED: (
+        "programs may have written these since the last copy of another part: "
+        "without --replace and --delete, the copy only adds keys"
+    ),
+}
+_AFTER_LAST_COPY = (Relation.SWITCHED, Relation.MAYBE_SWITCHED)
 _OF_FLUSH = "it has run FLUSHDB since the last copy, and does not show in which database"
 
 
@@ -79,7 +89,7 @@ class Guard:
         """Looks for programs that write at the target, or wait there for jobs."""
         target = self._target
         before = await calls.count_writes(target)
-        if not lineage.is_untouched:
+        if not lineage.into_target.is_untouched:
             await asyncio.sleep(COPY_WATCH_S)
         writes = await calls.writes_since(target, before)
         clients = await target.clients() or []
@@ -103,12 +113,13 @@ class Guard:
         is_destructive = self._plan.is_destructive
         refusal = await self._doubt_of_loss(relation, progress) if is_destructive else ""
         if doubt := refusal or await self._doubt_of_return(relation):
-            findings = self._report.refusals if is_destructive else self._report.warnings
+            must_refuse = is_destructive or relation in _AFTER_LAST_COPY
+            findings = self._report.refusals if must_refuse else self._report.warnings
             findings.append(f"db{self._target.database}: {doubt}")
 
     async def _doubt_of_loss(self, relation: Relation, progress: Progress) -> str:
         """Returns why the keys that would be deleted or replaced may be the newer ones, or ""."""
-        reason = self._present_use() or _REASONS.get(relation)
+        reason = self._present_use() or _REASONS.get(relation) or _DOUBTS.get(relation)
         at_source = await self._source.require(b"DBSIZE")
         is_second_pass = relation is Relation.FILLED
         is_way_back = relation is Relation.RETURNING and at_source > 0

@@ -10,10 +10,13 @@ from __future__ import annotations
 
 from enum import Enum, auto
 from hashlib import sha1
+from typing import NamedTuple
 
 from riverbus.copying.report import Plan
 from riverbus.copying.server import Server
 from riverbus.copying.tally import Tally, tally_of
+
+_FILLED_LATER = "was filled after the last copy of another part"  # programs are moving one after the other
 
 
 class Relation(Enum):
@@ -25,6 +28,17 @@ class Relation(Enum):
     SWITCHED = auto()  # a last copy has ended, and programs have written at the target since
     MAYBE_SWITCHED = auto()  # a last copy has ended, and a restart of the target hides what was written since
     NEWER_TARGET = auto()  # the source got its keys from the target, where programs have written since
+    UNUSED_SOURCE = auto()  # the source got its keys from the target, and no program seems to have moved to it
+    PARTLY_SWITCHED = auto()  # a last copy of other keys has ended, and programs may have written these since
+
+
+class Runs(NamedTuple):
+    """The copies into a side's present processes. After an interrupted one, no flag holds."""
+
+    begun: int = 0
+    is_untouched: bool = False  # the side is as the last of them has left it
+    is_written: bool = False  # it is not
+    is_first: bool = False  # the side counts its writes, and has had no copy since its start
 
 
 class Lineage:
@@ -35,74 +49,115 @@ class Lineage:
         self._target = target
         self._plan = plan
         self.tallies: dict[Server, Tally] = {}  # at the start of the run
-        self._run = 1  # its number among the copies into the target's present processes
-        self.is_untouched = False  # the target is as the last run has left it
-        self._is_written = False  # it is not. After no run, or an interrupted one, neither holds
+        self.into_target = Runs()
+        self._into_source = Runs()
 
     async def load(self) -> None:
-        target = self._target
-        self.tallies = {side: await tally_of(side) for side in (self._source, target)}
-        tally = self.tallies[target]
-        if tally.writes is None:
-            return
-        while await _has(target, self._of_run(self._run, "began")):
-            self._run += 1
-        if await _has(target, self._of_run(self._run - 1, "ended")):
-            self.is_untouched = await _has(target, self._of_run(self._run - 1, f"left {tally.writes}"))
-            self._is_written = not self.is_untouched
+        self.tallies = {side: await tally_of(side) for side in (self._source, self._target)}
+        self.into_target = await self._runs_into(self._target)
+        self._into_source = await self._runs_into(self._source)
+
+    async def _runs_into(self, side: Server) -> Runs:
+        writes = self.tallies[side].writes
+        if writes is None:
+            return Runs()
+        count = 0
+        while await _has(side, self._of_run(side, count + 1, "began")):
+            count += 1
+        if not await _has(side, self._of_run(side, count, "ended")):
+            return Runs(count, is_first=count == 0)
+        is_untouched = await _has(side, self._of_run(side, count, f"left {writes}"))
+        return Runs(count, is_untouched, is_written=not is_untouched)
 
     async def relation(self) -> Relation:
-        source, target = self._source, self._target
+        source, target, runs = self._source, self._target, self.into_target
         is_as_copied_from = await self._holds(source, self._equal_to(target))
         is_filled = await self._holds(target, self._filled_from(source))
-        if is_filled and self.is_untouched and self.tallies[target].is_whole:
+        if is_filled and runs.is_untouched and self.tallies[target].is_whole:
             return Relation.FILLED
+        has_taken_over = await self._holds(target, *self._took_over_from(source))
+        switch = self._switch_after_last_copy() if has_taken_over else None
         if await self._holds(target, self._equal_to(source)):
-            return Relation.STALE_SOURCE
+            return switch or Relation.STALE_SOURCE
         if self.tallies[target].is_whole and await self._holds(source, self._filled_from(target)):
-            if is_as_copied_from or self.is_untouched:
+            if is_as_copied_from or runs.is_untouched:
                 was_emptied = self.tallies[source].count("flushall") > 0  # as after a rehearsal: notes outlast that
                 return Relation.UNKNOWN if was_emptied else Relation.RETURNING
-            was_interrupted = self._run > 1 and not self._is_written
+            was_interrupted = runs.begun > 0 and not runs.is_written
             return Relation.UNKNOWN if was_interrupted else Relation.NEWER_TARGET
-        has_taken_over = await self._holds(target, *self._took_over_from(source))
-        if has_taken_over and self._is_written:
-            return Relation.SWITCHED
-        has_other_processes = self._run == 1 and self.tallies[target].writes is not None
-        if has_taken_over and has_other_processes:
-            return Relation.MAYBE_SWITCHED
+        if switch:
+            return switch
+        if await self._is_source_unused_copy():
+            return Relation.UNUSED_SOURCE
+        if await self._has_other_part_switched():
+            return Relation.PARTLY_SWITCHED
         may_be_written_unseen = has_taken_over and not self.tallies[target].is_whole  # at a node that the URL lacks
-        if may_be_written_unseen or not self.is_untouched:
+        if may_be_written_unseen or not runs.is_untouched:
             return Relation.UNKNOWN
         if is_filled:
             return Relation.FILLED
         return Relation.FLUSHED_SOURCE if await self._holds(target, self._copied_from(source)) else Relation.UNKNOWN
 
+    def _switch_after_last_copy(self) -> Relation | None:
+        """Returns what the target's counts say of programs that write there, or None if they show none."""
+        if self.into_target.is_written:
+            return Relation.SWITCHED
+        return Relation.MAYBE_SWITCHED if self.into_target.is_first else None
+
+    async def _is_source_unused_copy(self) -> bool:
+        """Returns whether the source was filled from the target, and nothing shows that programs have moved to it."""
+        source, target, runs = self._source, self._target, self._into_source
+        if not await self._holds(source, *self._once_filled_from(target)):
+            return False
+        if runs.is_written:
+            return False
+        is_surely_unused = runs.is_untouched and self.tallies[source].is_whole
+        return is_surely_unused or not await self._holds(source, *self._took_over_from(target))
+
+    async def _has_other_part_switched(self) -> bool:
+        """Returns whether programs may use the target since a last copy. No count shows which keys they write."""
+        if self._switch_after_last_copy() is None:
+            return False
+        if not await _has(self._target, *self._took_part_from(self._source)):
+            return False
+        return not await self._holds(self._target, _FILLED_LATER)
+
     async def note_begin(self) -> None:
-        await _leave(self._target, self._of_run(self._run, "began"))
+        await self._note_run("began")
 
     async def note_end(self, holds_only_copies: bool) -> None:
         """Notes the run's end. Only a target without data of its own gets the tally by which the next run trusts it."""
-        may_have_others = self._is_written and not self._plan.is_whole  # in a part that this run has not seen
-        if holds_only_copies and not may_have_others:
+        may_have_unseen_writes = self.into_target.is_written and not self._plan.is_whole
+        if holds_only_copies and not may_have_unseen_writes:
             tally = await tally_of(self._target)
-            await _leave(self._target, self._of_run(self._run, f"left {tally.writes}"))
-        await _leave(self._target, self._of_run(self._run, "ended"))
+            await self._note_run(f"left {tally.writes}")
+        await self._note_run("ended")
 
-    async def note_filled(self) -> None:
-        await self._note(self._copied_from(self._source))
-        await self._note(self._filled_from(self._source))
+    async def note_vacant(self) -> None:
+        await self._note_filled()
+        if await _has(self._target, *self._took_part_from(self._source)):
+            await self._note(_FILLED_LATER)
 
     async def note_equal(self) -> None:
-        await self.note_filled()
+        await self._note_filled()
         if self._plan.replaces and self._plan.deletes:
             for fact in self._took_over_from(self._source):
                 await self._note(fact)
+            for note in self._took_part_from(self._source):
+                await _leave(self._target, note)
         if self.tallies[self._source].is_whole:
             await self._note(self._equal_to(self._source))
 
-    def _of_run(self, number: int, event: str) -> str:
-        return f"run {number} into {self.tallies[self._target].identity} {event}"
+    async def _note_filled(self) -> None:
+        source = self._source
+        for fact in (self._copied_from(source), self._filled_from(source), *self._once_filled_from(source)):
+            await self._note(fact)
+
+    async def _note_run(self, event: str) -> None:
+        await _leave(self._target, self._of_run(self._target, self.into_target.begun + 1, event))
+
+    def _of_run(self, side: Server, number: int, event: str) -> str:
+        return f"run {number} into {self.tallies[side].identity} {event}"
 
     def _copied_from(self, origin: Server) -> str:
         """Words a note that holds until the origin restarts, or runs FLUSHALL or SWAPDB."""
@@ -114,10 +169,19 @@ class Lineage:
         """Words a note that also ends with a FLUSHDB. No count shows which database that has emptied."""
         return f"{self._copied_from(origin)} and {self.tallies[origin].count('flushdb')} flushes"
 
+    def _once_filled_from(self, origin: Server) -> list[str]:
+        return [f"was once filled from db{origin.database} of {name}" for name in self._names_of(origin)]
+
     def _took_over_from(self, origin: Server) -> list[str]:
-        """Words notes of which one holds while the origin keeps its processes or its addresses."""
-        names = self.tallies[origin].identity, *(f"{host}:{port}" for host, port in origin.address.hosts)
-        return [f"took over from db{origin.database} of {name}" for name in names]
+        return [f"took over from db{origin.database} of {name}" for name in self._names_of(origin)]
+
+    def _took_part_from(self, origin: Server) -> list[str]:
+        """Words notes on the whole server, not on a database."""
+        return [f"took over keys of {name}" for name in self._names_of(origin)]
+
+    def _names_of(self, side: Server) -> list[str]:
+        """Returns names of which one holds while a side keeps its processes or its addresses."""
+        return [self.tallies[side].identity, *(f"{host}:{port}" for host, port in side.address.hosts)]
 
     def _equal_to(self, origin: Server) -> str:
         tally = self.tallies[origin]

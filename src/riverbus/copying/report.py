@@ -86,7 +86,7 @@ class Report:
     source_writes: list[str] = field(default_factory=list)  # commands that ran there during the comparison
     warnings: list[str] = field(default_factory=list)
     tolerated: Findings = field(default_factory=Findings)  # differences that are no failure: EVICTED and OWN
-    refusals: list[str] = field(default_factory=list)  # why --replace or --delete must not run
+    refusals: list[str] = field(default_factory=list)  # why the copy must not run
     not_checked: dict[str, str] = field(default_factory=dict)  # each with its reason
     left_behind: dict[str, int] = field(default_factory=dict)  # the source's keys outside the plan, by database
     is_equal: bool = False
