@@ -65,6 +65,14 @@ def test_no_variable_of_a_command_breaks_a_configuration(tmp_path):
     assert json.loads(run("config", "check", file, "--json", env=environ))["ok"]
 
 
+def test_a_check_of_the_configuration_says_that_it_has_not_asked_the_bucket(tmp_path):
+    environ = {"RIVERBUS_BACKUP_TO": "s3://shop/bus", "RIVERBUS_BACKUP_PASSPHRASE": "a passphrase of some length"}
+    assert "not checked: whether the bucket takes backups" in run("config", "check", env=environ)
+    found = json.loads(run("config", "check", "--json", env=environ))
+    assert (found["ok"], list(found["not_checked"])) == (True, ["whether the bucket takes backups"])
+    assert "not checked" not in run("config", "check", env={"RIVERBUS_BACKUP_TO": str(tmp_path)})
+
+
 @pytest.mark.parametrize(
     ("flags", "written", "is_ours", "expected"),
     [

@@ -101,6 +101,7 @@ def check(
 
     problems: list[str] = []
     warnings: list[str] = []
+    not_checked: dict[str, str] = {}
     try:
         config = load(file, check=edge_problems if edge else node_problems)
         warnings = edge_warnings(config) if edge else node_warnings(config)
@@ -115,15 +116,21 @@ def check(
             user_of(user)
         if config.backup.to is not None and not edge:
             problems += _unreadable_secrets(config.backup)
+            if config.backup.is_bucket:
+                not_checked["whether the bucket takes backups"] = "`riverbus doctor` shows it once a node runs"
     except ConfigError as error:
         problems += error.problems
     if json:
-        output.print_json({"ok": not problems, "problems": problems} | ({"warnings": warnings} if warnings else {}))
+        remarks = {"warnings": warnings, "not_checked": not_checked}
+        given = {name: remark for name, remark in remarks.items() if remark}
+        output.print_json({"ok": not problems, "problems": problems, **given})
         raise typer.Exit(output.USAGE if problems else 0)
     for warning in warnings:
         output.errors.print(f"warning: {warning}")
     if problems:
         output.fail(*problems, code=output.USAGE)
+    for check, reason in not_checked.items():
+        output.errors.print(f"not checked: {check} ({reason})")
     output.say(f"{file or 'the environment'}: ok")
 
 

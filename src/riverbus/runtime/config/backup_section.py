@@ -112,6 +112,10 @@ class Backup(DoubtableSection):
         return getattr(self, key) is not None or getattr(self, f"{key}_file") is not None
 
     @property
+    def is_bucket(self) -> bool:
+        return (self.to or "").startswith("s3://")
+
+    @property
     def at_ms(self) -> int:
         """`at`, in milliseconds after midnight."""
         hours, minutes = map(int, self.at.split(":"))

@@ -65,10 +65,9 @@ def backup_doubts(
     """Yields the doubts about [backup]. `to` and `keep` are a command's flags, which override the section."""
     if to:
         section = section.model_copy(update={"to": to})
-    is_bucket = (section.to or "").startswith("s3://")
     is_folder_meant = to.startswith(("/", ".", FILE_SCHEME)) if to else FILE_SCHEME in str(written.values.get("to"))
     yield from misspelt_for_backup(section, written.ignored)
-    if not (is_bucket or is_folder_meant):
+    if not (section.is_bucket or is_folder_meant):
         yield from _of_folder(section, is_container)
     if keep is not None:
         yield from _of_months("--keep", keep)
@@ -82,7 +81,7 @@ def backup_doubts(
     elif _PLACEHOLDER.fullmatch(str(written.values.get("passphrase")).strip()):
         remedy = f"set {_PASSPHRASE} instead, {_IF_PASSPHRASE_IS_MEANT}"
         yield Doubt("backup.passphrase", _UNREPLACED, remedy, (Action.EXPIRY,))
-    elif is_bucket and not states_encryption(section):
+    elif section.is_bucket and not states_encryption(section):
         yield from _of_empty_passphrase(written.environ)
 
 
