@@ -70,7 +70,7 @@ async def test_a_move_there_and_back_runs_only_in_the_right_direction(old, new):
     assert "an earlier copy of the target" in await refusal(new, old)
     assert (await copy(old, new, **LAST)).is_ok
     await new("SET session y")
-    assert "the last copy has already run" in await refusal(old, new)
+    assert "the target has the newer data" in await refusal(old, new)
     await new("DEL queue", *JOBS)
     assert not (await copy(new, old)).is_ok
     assert (await copy(new, old, **LAST)).deleted == 101
@@ -255,13 +255,51 @@ async def test_a_repeated_copy_does_not_bring_finished_jobs_back_in_silence(old,
     assert (await copy(old, new, **LAST)).is_ok
 
 
-async def test_a_plain_copy_brings_no_finished_jobs_back_after_the_way_back(old, new):
-    await old("SET cron 1")
-    await copy(old, new, **LAST)
-    await new("RPUSH queue a b")
-    await copy(new, old, **LAST)
-    await old("LPOP queue 2")
-    assert "may be finished jobs" in await refusal(new, old, replaces=False)
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_a_plain_copy_brings_no_finished_jobs_back_after_the_way_back(old, tmp_path, is_restarted):
+    async with running(tmp_path, count=1) as cluster:
+        async with Side(cluster.url) as new:
+            await old("SET cron 1")
+            await copy(old, new, **LAST)
+            await new("RPUSH queue a b")
+            await copy(new, old, **LAST)
+            await old("LPOP queue 2")
+        if is_restarted:
+            await restart(cluster)
+        async with Side(cluster.url) as new:
+            assert "may be finished jobs" in await refusal(new, old, replaces=False)
+
+
+async def test_a_plain_copy_brings_back_no_jobs_that_were_finished_at_a_node_outside_its_url(old, tmp_path):
+    async with running(tmp_path, count=2) as cluster:
+        urls = [f"redis://127.0.0.1:{node.resp_port}" for node in cluster.nodes]
+        async with Side(urls[0]) as new, Side(urls[1]) as worker:
+            await old("RPUSH queue a b")
+            await copy(old, new, **LAST)
+            await worker("LPOP queue 2")
+            assert "may be finished jobs" in await refusal(old, new, replaces=False)
+
+
+async def test_a_forgotten_database_is_copied_only_once(old, new):
+    await old.run("RPUSH queue a b", "SELECT 2", "SET session x")
+    await copy(old, new, databases={2: 2}, **LAST)
+    assert (await copy(old, new, databases={0: 0})).is_ok
+    await new("LPOP queue 2")
+    assert "may be finished jobs" in await refusal(old, new, databases={0: 0})
+
+
+@pytest.mark.parametrize("options", [{}, LAST], ids=["rehearsal", "last copy"])
+async def test_a_target_that_was_flushed_and_restarted_after_a_trial_takes_the_real_move(old, tmp_path, options):
+    await add_jobs(old)
+    async with running(tmp_path, count=1) as cluster:
+        async with Side(cluster.url) as new:
+            await copy(old, new, **LAST)
+            await new("FLUSHALL")
+        await old("LPOP queue")
+        await restart(cluster)
+        async with Side(cluster.url) as new:
+            report = await copy(old, new, **options)
+    assert (report.is_ok, report.copied) == (True, 101)
 
 
 async def test_without_a_last_copy_a_plain_one_adds_deleted_keys_again_with_a_warning(old, new):
@@ -272,8 +310,6 @@ async def test_without_a_last_copy_a_plain_one_adds_deleted_keys_again_with_a_wa
     [warning] = report.warnings
     assert (report.is_ok, report.copied) == (True, 1)
     assert "may be finished jobs" in warning
-    await new("LPOP queue")
-    assert "the target has the newer data" in await refusal(old, new)
 
 
 @pytest.mark.parametrize("is_rehearsed", [True, False])

@@ -29,7 +29,7 @@ ITEMS_SHOWN = 10
 PAUSE = "Writers and workers must pause before the last copy, until they use the target."
 SWAPPED = (
     "Check the URLs: the first is read, and the second is overwritten. If a database is not meant, name the others "
-    "with --database. To accept the loss, add --force."
+    "with --database. Only if the source has the newer data, add --force."
 )
 _REMEDIES = {
     **dict.fromkeys(CONFLICTS, "--replace overwrites it"),
@@ -76,7 +76,7 @@ def copy(
 ) -> None:
     """Copy keys and functions from Redis or Valkey to Riverbus, or back, and compare both sides.
 
-    It can be run again at any time. Pause all writers before the last run, and give that --replace and --delete.
+    Rehearse as often as you like. Pause all writers before the last run, and give that --replace and --delete.
 
     The options for the user, the password and TLS are for the target. Those of the source go into its URL.
 

@@ -44,6 +44,7 @@ class Copier:
         self._target = Server(TARGET, plan.target)
         self._databases: dict[int, int] = {}  # the target's by the source's
         self._totals: dict[Server, int] = {}  # of keys in these
+        self._is_target_empty = False  # in all of its databases
         self._unseen: Counter[int] = Counter()  # the source's keys that no scan has given yet, by database
 
     async def run(self) -> Report:
@@ -71,7 +72,7 @@ class Copier:
         if self.plan.is_destructive and self._totals[self._target]:
             await guard.watch_target(lineage)
         async for _ in self._each_database():
-            await guard.check(await lineage.relation(), self.progress)
+            await guard.check(lineage, self.progress, self._is_target_empty)
 
     async def _compare_sides(self, compare_keys: Callable[[], Awaitable[None]]) -> None:
         """Handles the libraries, compares the keys, and gives the verdict."""
@@ -115,6 +116,7 @@ class Copier:
         asked = self.plan.databases or {number: number for number in sorted(at_source | at_target)}
         self._databases = {}
         self._unseen = Counter(at_source)
+        self._is_target_empty = not at_target
         for number, new_number in asked.items():
             if not await self._source.select(number):
                 if number in at_source or self.plan.databases:

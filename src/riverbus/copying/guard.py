@@ -36,11 +36,10 @@ _REASONS = {
 _DOUBTS = {
     Relation.UNUSED_SOURCE: "the source is an earlier copy of the target, and shows no writes of its own since",
     Relation.PARTLY_SWITCHED: (
-        "programs may have written these since the last copy of another part: "
-        "without --replace and --delete, the copy only adds keys"
+        "programs may have written these since the last copy of another part "
+        "(if they have, copy without --replace and --delete, which only adds keys)"
     ),
 }
-_AFTER_LAST_COPY = (Relation.SWITCHED, Relation.MAYBE_SWITCHED)
 _OF_FLUSH = "it has run FLUSHDB since the last copy, and does not show in which database"
 
 
@@ -108,12 +107,14 @@ class Guard:
             if client.get("cmd") in writing:
                 self._writes_by_database.setdefault(int(client.get("db", 0)), set()).add(client["cmd"])
 
-    async def check(self, relation: Relation, progress: Progress) -> None:
+    async def check(self, lineage: Lineage, progress: Progress, is_target_empty: bool) -> None:
         """Adds a refusal to the report if the copy would undo newer writes in the selected database of the target."""
+        relation = await lineage.relation()
         is_destructive = self._plan.is_destructive
         refusal = await self._doubt_of_loss(relation, progress) if is_destructive else ""
         if doubt := refusal or await self._doubt_of_return(relation):
-            must_refuse = is_destructive or relation in _AFTER_LAST_COPY
+            may_be_flushed = is_target_empty and relation is Relation.MAYBE_SWITCHED  # before its restart
+            must_refuse = (is_destructive or lineage.is_after_last_copy) and not may_be_flushed
             findings = self._report.refusals if must_refuse else self._report.warnings
             findings.append(f"db{self._target.database}: {doubt}")
 

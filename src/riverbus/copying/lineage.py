@@ -51,11 +51,13 @@ class Lineage:
         self.tallies: dict[Server, Tally] = {}  # at the start of the run
         self.into_target = Runs()
         self._into_source = Runs()
+        self.is_after_last_copy = False  # one from this source to this target has succeeded, of any keys
 
     async def load(self) -> None:
         self.tallies = {side: await tally_of(side) for side in (self._source, self._target)}
         self.into_target = await self._runs_into(self._target)
         self._into_source = await self._runs_into(self._source)
+        self.is_after_last_copy = await _has(self._target, *self._took_part_from(self._source))
 
     async def _runs_into(self, side: Server) -> Runs:
         writes = self.tallies[side].writes
@@ -75,18 +77,19 @@ class Lineage:
         is_filled = await self._holds(target, self._filled_from(source))
         if is_filled and runs.is_untouched and self.tallies[target].is_whole:
             return Relation.FILLED
-        has_taken_over = await self._holds(target, *self._took_over_from(source))
-        switch = self._switch_after_last_copy() if has_taken_over else None
         if await self._holds(target, self._equal_to(source)):
-            return switch or Relation.STALE_SOURCE
+            return Relation.STALE_SOURCE
         if self.tallies[target].is_whole and await self._holds(source, self._filled_from(target)):
             if is_as_copied_from or runs.is_untouched:
                 was_emptied = self.tallies[source].count("flushall") > 0  # as after a rehearsal: notes outlast that
                 return Relation.UNKNOWN if was_emptied else Relation.RETURNING
             was_interrupted = runs.begun > 0 and not runs.is_written
             return Relation.UNKNOWN if was_interrupted else Relation.NEWER_TARGET
-        if switch:
-            return switch
+        has_taken_over = await self._holds(target, *self._took_over_from(source))
+        if has_taken_over and runs.is_written:
+            return Relation.SWITCHED
+        if has_taken_over and runs.is_first:
+            return Relation.MAYBE_SWITCHED
         if await self._is_source_unused_copy():
             return Relation.UNUSED_SOURCE
         if await self._has_other_part_switched():
@@ -97,12 +100,6 @@ class Lineage:
         if is_filled:
             return Relation.FILLED
         return Relation.FLUSHED_SOURCE if await self._holds(target, self._copied_from(source)) else Relation.UNKNOWN
-
-    def _switch_after_last_copy(self) -> Relation | None:
-        """Returns what the target's counts say of programs that write there, or None if they show none."""
-        if self.into_target.is_written:
-            return Relation.SWITCHED
-        return Relation.MAYBE_SWITCHED if self.into_target.is_first else None
 
     async def _is_source_unused_copy(self) -> bool:
         """Returns whether the source was filled from the target, and nothing shows that programs have moved to it."""
@@ -116,9 +113,8 @@ class Lineage:
 
     async def _has_other_part_switched(self) -> bool:
         """Returns whether programs may use the target since a last copy. No count shows which keys they write."""
-        if self._switch_after_last_copy() is None:
-            return False
-        if not await _has(self._target, *self._took_part_from(self._source)):
+        may_be_written = self.into_target.is_written or self.into_target.is_first
+        if not (self.is_after_last_copy and may_be_written):
             return False
         return not await self._holds(self._target, _FILLED_LATER)
 
@@ -135,7 +131,7 @@ class Lineage:
 
     async def note_vacant(self) -> None:
         await self._note_filled()
-        if await _has(self._target, *self._took_part_from(self._source)):
+        if self.is_after_last_copy:
             await self._note(_FILLED_LATER)
 
     async def note_equal(self) -> None:
