@@ -17,10 +17,11 @@ from tests.browser.chromium import CHROMIUM, Tab, chromium
 from tests.browser.test_chat import kill_node_of
 from tests.client.test_examples import started, until_it_serves
 from tests.docs.guides import block
-from tests.kit.cluster import running
+from tests.kit.cluster import Cluster, Node, running
 from tests.kit.ports import free_ports
 from tests.kit.processes import dev
 from tests.kit.proxies import TLS_SAMPLES, http_proxy
+from tests.kit.waiting import until
 from tests.runtime.pusher.edges import serving
 
 pytestmark = pytest.mark.needs(CHROMIUM, AXE)
@@ -53,6 +54,11 @@ async def reload(tab: Tab) -> None:
     await tab.until("!window.isOld")
 
 
+async def only_node_with_readers(cluster: Cluster) -> Node | None:
+    nodes = [node for node in cluster.nodes if (await node.status())["apps"]["1"]["connected"]]
+    return nodes[0] if len(nodes) == 1 else None
+
+
 async def test_a_reload_and_a_killed_node_in_the_middle_of_an_answer_leave_the_same_text(tmp_path: Path) -> None:
     """The example shows it, and so does the guide's `EventSource`, with and without its call of `close`."""
     whole = f"What if I reload?\n\n{' '.join(CANNED.split())} "
@@ -72,7 +78,7 @@ async def test_a_reload_and_a_killed_node_in_the_middle_of_an_answer_leave_the_s
             await reload(tab)
             await tab.until(f"{SHOWN}?.length > 100")
             backend.send_signal(signal.SIGSTOP)  # on a slow machine, the answer would end before the kill
-            [victim] = [node for node in cluster.nodes if (await node.status())["apps"]["1"]["connected"]]
+            victim = await until(lambda: only_node_with_readers(cluster), "the reader from before the reload is gone")
 
             name = "answers/" + (await tab.run("location.search")).removeprefix("?answer=")
             token = App("app-key", "app-secret", prefix="").token(read=[name])
