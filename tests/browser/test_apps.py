@@ -28,8 +28,10 @@ from tests.browser.test_chat import PUSHER_JS
 from tests.browser.test_console import HOSTILE, click, console_of, look, shows
 from tests.browser.test_tokens import ECHO_JS
 from tests.kit.cluster import KEEP_EVERYTHING, Node
+from tests.kit.deadlines import deadline
 from tests.kit.edges import with_edges
 from tests.kit.processes import dev, read_line, started
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.needs(CHROMIUM, AXE)
 
@@ -302,13 +304,26 @@ async def see_hostile_text(tab: Tab, echo: Tab, backend: Backend) -> None:
     assert set(kinds) == {"refused"}
 
 
-async def rotate(tab: Tab, echo: Tab, backend: Backend) -> None:
+async def until_the_edge_refuses(edge: Node, backend: Backend) -> None:
+    """Waits until the backend's secret is void at the edge. The console shows what its own node knows."""
+    url = f"http://127.0.0.1:{edge.http_port}/streams/{backend.key}/absent"
+    headers = {"authorization": f"Bearer {backend.secret}"}
+
+    async def refuses() -> bool:
+        return (await client.get(url, headers=headers)).status_code == 401
+
+    async with httpx2.AsyncClient(timeout=deadline(30), trust_env=False) as client:
+        await until(refuses, "the edge has dropped the old secret")
+
+
+async def rotate(tab: Tab, echo: Tab, edge: Node, backend: Backend) -> None:
     await follow(tab, "Setup", ".parts")
     await tab.until(f"{shows('Not shown.')} && {shows('SECRET=your-secret')}")
     await follow(tab, "Rotate the secret")
     secret = (await read_env(tab))["APP_SECRET"]
     await follow(tab, "Drop the old secret")
     await tab.until(shows("Rotate the secret"))
+    await until_the_edge_refuses(edge, backend)
     await echo.run("errors.length = here.length = 0; join()")
     await echo.until("errors.join() === '401'")
     backend.secret = secret
@@ -386,7 +401,7 @@ async def test_an_app_is_added_and_its_log_shows_why_echo_gets_no_events(tmp_pat
             await see_hostile_text(tab, echo, backend)
             seen = await tab.run("answered.join() + document.body.innerHTML + JSON.stringify({ ...sessionStorage })")
             assert [it for it in (env["APP_SECRET"], CONFIGURED_SECRET, *backend.signatures) if it in seen] == []
-            await rotate(tab, echo, backend)
+            await rotate(tab, echo, edge, backend)
             await disable_and_remove(tab, echo, env["APP_ID"])
         assert await tab.run("document.title") == "Apps · Riverbus"
         assert tab.errors == []
