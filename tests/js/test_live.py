@@ -36,7 +36,7 @@ async def test_pusher_js_echo_and_event_sources_at_a_node(tmp_path):
     async with running(tmp_path, count=1, config=CONFIG) as cluster:
         ports = str(cluster.nodes[0].http_port), str(cluster.nodes[0].resp_port)
         report = await asyncio.to_thread(run, make_project(tmp_path), *NODE, "at_node.mjs", *ports, SECRET)
-        assert "# pass 21\n" in report
+        assert "# pass 25\n" in report
 
 
 @pytest.mark.needs(CHROMIUM, INSTALLED / "react")

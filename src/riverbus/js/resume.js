@@ -460,6 +460,7 @@ function keepConnecting(connection) {
   let timer
   const again = () => {
     connection.updateStrategy()
+    connection.clearRetryTimer() // `retryIn` would forget it, and leave it running
     connection.retryIn(0)
     pause = Math.min(2 * pause, 16000)
     timer = setTimeout(again, pause * (0.75 + Math.random() / 2))
@@ -467,9 +468,14 @@ function keepConnecting(connection) {
   const watch = () => {
     clearTimeout(timer)
     const { state } = connection
-    if (state === 'connected') pause = 1000
-    else if (state === 'failed') again()
-    else if (state === 'connecting' || state === 'unavailable') timer = setTimeout(again, pause)
+    if (state === 'connected') {
+      pause = 1000
+      connection.clearRetryTimer() // one that `again` has just set would close this connection
+    } else if (state === 'failed') {
+      again()
+    } else if (state === 'connecting' || state === 'unavailable') {
+      timer = setTimeout(again, pause)
+    }
   }
   connection.bind('state_change', watch)
   watch()

@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 import { after, describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import Redis from "ioredis";
 import Echo from "laravel-echo";
 import Backend from "pusher";
@@ -14,6 +15,7 @@ import { live, resumable, withToken } from "riverbus";
 import { createToken } from "riverbus/server";
 import { until } from "./until.mjs";
 
+const RETRY_MS = 900;
 const [port, respPort, secret] = process.argv.slice(2);
 const host = "127.0.0.1";
 const url = `http://${host}:${port}/sse/app-key`;
@@ -121,6 +123,17 @@ describe("at a node", { concurrency: true }, () => {
         assert.deepEqual(pusher.allChannels(), []);
       });
     }
+
+    test(`resumable ${name} keeps a connection that opens while a retry is due`, async () => {
+      const source = make(await site());
+      const { connection } = resumable(source.connector?.pusher ?? source);
+      const states = [];
+      connection.bind("state_change", ({ current }) => states.push(current));
+      connection.retryIn(RETRY_MS); // as after a slow start
+      await until(() => states.includes("connected"));
+      await sleep(RETRY_MS + 1); // the retry's timer comes first
+      assert.deepEqual(states.slice(states.indexOf("connected")), ["connected"]);
+    });
 
     test(`resumable ${name} repeats auth requests without a view, but not a refused one`, async () => {
       const [failures, refusals] = [[200, 500, 429], [403, 403]];
