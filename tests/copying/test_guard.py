@@ -288,14 +288,14 @@ async def test_a_forgotten_database_is_copied_only_once(old, new):
     assert "may be finished jobs" in await refusal(old, new, databases={0: 0})
 
 
-@pytest.mark.parametrize("options", [{}, LAST], ids=["rehearsal", "last copy"])
-async def test_a_target_that_was_flushed_and_restarted_after_a_trial_takes_the_real_move(old, tmp_path, options):
+@pytest.mark.parametrize(("options", "since"), [({}, "LPOP queue"), (LAST, "LPOP queue"), (LAST, "PING")])
+async def test_a_target_that_was_flushed_and_restarted_after_a_trial_takes_the_real_move(old, tmp_path, options, since):
     await add_jobs(old)
     async with running(tmp_path, count=1) as cluster:
         async with Side(cluster.url) as new:
             await copy(old, new, **LAST)
             await new("FLUSHALL")
-        await old("LPOP queue")
+        await old(since)
         await restart(cluster)
         async with Side(cluster.url) as new:
             report = await copy(old, new, **options)

@@ -113,7 +113,8 @@ class Guard:
         is_destructive = self._plan.is_destructive
         refusal = await self._doubt_of_loss(relation, progress) if is_destructive else ""
         if doubt := refusal or await self._doubt_of_return(relation):
-            may_be_flushed = is_target_empty and relation is Relation.MAYBE_SWITCHED  # before its restart
+            has_restarted = lineage.is_after_last_copy and lineage.into_target.is_first
+            may_be_flushed = is_target_empty and has_restarted
             must_refuse = (is_destructive or lineage.is_after_last_copy) and not may_be_flushed
             findings = self._report.refusals if must_refuse else self._report.warnings
             findings.append(f"db{self._target.database}: {doubt}")
