@@ -15,7 +15,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from riverbus.cli import run
-from riverbus.runtime.process import Turning
+from riverbus.runtime.process import TurnDriver
 from riverbus.runtime.stalls import StallWatch
 
 RECORDED_FROM_MS = 2
@@ -24,7 +24,7 @@ IDLE_CHECK_S = 0.002
 
 def main() -> None:
     path = Path(sys.argv.pop(1))
-    end_turn, begin = Turning._end_turn, StallWatch.begin
+    end_turn, begin = TurnDriver._end_turn, StallWatch.begin
     ended = float("inf")
     is_serving = False
     idle_check: asyncio.TimerHandle | None = None
@@ -34,15 +34,15 @@ def main() -> None:
         begin(watch)
         is_serving, ended = True, time.thread_time()
 
-    def timed(process: Turning) -> None:
+    def timed(process: TurnDriver) -> None:
         end_turn(process)
         record(process)
 
-    def record_if_idle(process: Turning) -> None:
+    def record_if_idle(process: TurnDriver) -> None:
         if not process.turn._is_scheduled:
             record(process)
 
-    def record(process: Turning) -> None:
+    def record(process: TurnDriver) -> None:
         nonlocal ended, idle_check
         if idle_check is not None:
             idle_check.cancel()
@@ -54,7 +54,7 @@ def main() -> None:
 
     with (
         path.open("a", buffering=1) as file,
-        patch.object(Turning, "_end_turn", timed),
+        patch.object(TurnDriver, "_end_turn", timed),
         patch.object(StallWatch, "begin", on_serving),
     ):
         run()

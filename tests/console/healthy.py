@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from riverbus.console.facts import Facts, Held, Machine, Pace
+from riverbus.console.facts import Facts, Held, Machine, RecentActivity
 from riverbus.core.local.groups import GroupReport
 from riverbus.core.sessions.clients import Busiest, BusyChannel, ClientReport, GapReport, Lateness
 
 change = msgspec.structs.replace
 DAY_S = 86_400.0
-BUSY = Pace(seconds=60, processors=0.9, loop=0.7, idle=0.3, stolen=0.01, flushes=300, flush_ms=3, lag_ms=20)
+BUSY = RecentActivity(seconds=60, processors=0.9, loop=0.7, idle=0.3, stolen=0.01, flushes=300, flush_ms=3, lag_ms=20)
 CLIENT = ClientReport("7", "redis", "worker", "default", "10.0.0.9:1", "", 0, 1, ["a"], 0, 0, 0, 0, None)
 GROUP = GroupReport("jobs", "mail", 2, 5, 3, waits_s=2.0, silent_s=1.0, oldest_s=20.0, oldest_consumer="one")
 

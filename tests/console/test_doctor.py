@@ -7,9 +7,9 @@ import re
 import pytest
 
 from riverbus.cli.status import exit_code
+from riverbus.console.detectors import APP_RULE, CHANGE, REPLICAS, UPGRADE
 from riverbus.console.doctor import examine
 from riverbus.console.facts import Facts, Held
-from riverbus.console.signs import APP_RULE, CHANGE, REPLICAS, UPGRADE
 from riverbus.console.troubles import TROUBLES
 from riverbus.core.model.budgets import Fill
 from riverbus.core.model.rules import ChannelRule
@@ -21,8 +21,8 @@ from riverbus.core.model.status import (
     OutboxStatus,
     WebhookStatus,
 )
-from riverbus.core.pusher.added import UNSERVED_APPS
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
+from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.core.sessions.clients import GapReport, Lateness
 from tests.console.healthy import BUSY, CLIENT, DAY_S, GROUP, HEALTHY, change, machine
 

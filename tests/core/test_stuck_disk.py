@@ -3,7 +3,7 @@
 import pytest
 
 from riverbus import limits
-from riverbus.core.local.warming import Warmer
+from riverbus.core.local.write_prefetch import WritePrefetcher
 from riverbus.core.loop.cold_reads import STUCK_REPLY
 from tests.core.delivery.durable.test_connection import messages
 from tests.core.fakes import ask, error_text
@@ -15,7 +15,7 @@ from tests.core.pusher.browser import Browser, edge_of, say
 def node():
     node = filled()
     node.cool()
-    node.registry.warming = Warmer(node.local, node.storage.reads)
+    node.registry.warming = WritePrefetcher(node.local, node.storage.reads)
     node.is_disk_stuck = True
     yield node
     assert node.storage.volume.blocking_reads == 0

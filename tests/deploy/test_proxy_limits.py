@@ -16,7 +16,7 @@ from tests.kit.ports import free_ports
 from tests.kit.proxies import NGINX_FILES, NGINX_LIMITS, TLS_SAMPLES, http_proxy, is_listening, localized, upstreams
 from tests.kit.waiting import until
 from tests.runtime.certificates import strict_client
-from tests.runtime.pusher.test_pace import UPGRADE
+from tests.runtime.pusher.test_input_scheduler import UPGRADE
 
 NGINX = Path("/usr/sbin/nginx")
 DEBIAN = Path("/etc/nginx/nginx.conf")

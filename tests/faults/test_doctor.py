@@ -20,7 +20,7 @@ import pytest
 import riverbus
 from riverbus.cli import admin_client
 from riverbus.cli.options import TlsFiles
-from riverbus.console import signs
+from riverbus.console import detectors
 from riverbus.console.doctor import examined
 from tests.faults.preload import Control, built
 from tests.faults.proxy import Network
@@ -103,7 +103,7 @@ async def plant_by_clients(cluster: Cluster, bus: riverbus.Bus, sleeper: socket.
 @pytest.mark.timeout(150)
 async def test_each_planted_trouble_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"MINUTE_S": MINUTE_S - 0.5, "BEHIND_S": 2.0, "LOOP_FULL": 0.0}.items():
-        monkeypatch.setattr(signs, name, value)
+        monkeypatch.setattr(detectors, name, value)
     cluster, network = make_cluster(tmp_path, 3, SHARDS, USERS), Network(Random(1))
     asked, exposed, ill = cluster.nodes
     control = Control(built(tmp_path), tmp_path / "control")

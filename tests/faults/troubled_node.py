@@ -20,7 +20,7 @@ from riverbus import limits, system
 from riverbus.cli.main import main
 from riverbus.core.delivery import traffic
 from riverbus.core.state import machine as state
-from riverbus.runtime.admin import machine, patrol
+from riverbus.runtime.admin import machine, periodic_checks
 
 MINUTE_S = 3
 STARTED = time.monotonic()
@@ -44,7 +44,7 @@ def filling_disk(_):
 if __name__ == "__main__":
     vars(machine).update(_MINUTE_S=MINUTE_S, _TICKS_EVERY=1, _DISK_EVERY_S=0.0, _DISK_SAMPLES_MIN=MINUTE_S)
     vars(traffic).update(PERIOD_S=1.0)
-    vars(patrol).update(EVERY_S=0.0)
+    vars(periodic_checks).update(EVERY_S=0.0)
     vars(limits).update(HASH_EVERY=8)
     if sys.argv.pop(1) == "ill":
         vars(riverbus).update(__version__="99.0")

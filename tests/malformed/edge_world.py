@@ -133,7 +133,7 @@ class Page:
         self.transport = world.connect()
         self.send(_HANDSHAKE)
         world.run_once()
-        while world.server.pace._queue or world.server.pace._newcomers:
+        while world.server.scheduler._queue or world.server.scheduler._newcomers:
             world.run_once()
         switched, _, rest = self.transport.take().partition(b"\r\n\r\n")
         assert switched.startswith(b"HTTP/1.1 101 ")

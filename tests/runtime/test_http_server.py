@@ -29,7 +29,7 @@ from tests.kit.waiting import until
 from tests.runtime.certificates import Authority
 from tests.runtime.pusher.edges import serving
 from tests.runtime.pusher.serving import Backend
-from tests.runtime.pusher.test_pace import UPGRADE
+from tests.runtime.pusher.test_input_scheduler import UPGRADE
 
 pytestmark = pytest.mark.usefixtures("no_loop_errors")
 

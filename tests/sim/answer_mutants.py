@@ -3,7 +3,7 @@
 from unittest.mock import patch
 
 from riverbus.commands import StreamVerdict
-from riverbus.core.cluster import lapses
+from riverbus.core.cluster import expired_leases
 from riverbus.core.state.keys.leases import LeaseIndex
 from riverbus.core.state.streams import attempts, ends, http_producers
 from riverbus.sim.swarm import BACKUP
@@ -35,8 +35,8 @@ def writer_goes_on_behind_a_gap():
 
 
 def lease_lasts_twice_as_long():
-    has_lapsed = lapses._has_lapsed
-    return patch.object(lapses, "_has_lapsed", lambda lease, silent_s: has_lapsed(lease, silent_s / 2))
+    has_lapsed = expired_leases._has_lapsed
+    return patch.object(expired_leases, "_has_lapsed", lambda lease, silent_s: has_lapsed(lease, silent_s / 2))
 
 
 def renewal_is_ignored():

@@ -6,7 +6,7 @@ from unittest.mock import patch
 from riverbus.core.consensus import evictor
 from riverbus.core.state.growth import growth_bound
 from riverbus.core.state.keys.evictable import EvictableKeys
-from riverbus.core.state.measuring import Need
+from riverbus.core.state.memory_needs import Need
 from riverbus.sim.swarm import Window
 from tests.sim.mutants import Mutant
 

@@ -10,7 +10,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.forwarded_writes import ForwardedWrites
 from riverbus.core.feeds.cursor import FeedCursor, Watches
 from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.feeds import Liveness
@@ -59,7 +59,7 @@ def feed_resumes_off_by_one() -> Iterator[None]:
 @contextmanager
 def number_taken_twice() -> Iterator[None]:
     """The leader takes a batch again that comes by another home."""
-    with patch.object(Intake, "_is_next", lambda *_: True):
+    with patch.object(ForwardedWrites, "_is_next", lambda *_: True):
         yield
 
 

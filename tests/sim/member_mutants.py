@@ -9,9 +9,9 @@ from unittest.mock import patch
 
 from riverbus._native import ENTRY_CONF_CHANGE, Log, Raft
 from riverbus.commands import MembershipSet
-from riverbus.core.cluster import regrouping
+from riverbus.core.cluster import group_reconciler
 from riverbus.core.cluster.drain import Drain
-from riverbus.core.consensus.conf_change import ConfChange, RaftGroup, Ripeness, Transfer, Want, next_step
+from riverbus.core.consensus.conf_change import CatchUpTracker, ConfChange, RaftGroup, Transfer, Want, next_step
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
@@ -65,14 +65,14 @@ def removed_before_another_is_added() -> Iterator[None]:
             return ConfChange([("remove", min(drain))])
         return next_step(group, wants, ripe)
 
-    with patch.object(regrouping, "next_step", hasty):
+    with patch.object(group_reconciler, "next_step", hasty):
         yield
 
 
 @contextmanager
 def promoted_at_once() -> Iterator[None]:
     """A newcomer gets its vote before it has the log."""
-    with patch.object(Ripeness, "poll", lambda _, group, fit: frozenset(group.progress)):
+    with patch.object(CatchUpTracker, "poll", lambda _, group, fit: frozenset(group.progress)):
         yield
 
 

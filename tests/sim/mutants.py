@@ -16,11 +16,11 @@ from unittest.mock import Mock, patch
 
 from riverbus._native import Log, Raft
 from riverbus.commands import Publish
-from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.batch_numbers import SEQ_MASK
 from riverbus.core.consensus.clocks import Clocks
+from riverbus.core.consensus.config_agreement import ConfigAgreement
+from riverbus.core.consensus.forwarded_writes import ForwardedWrites
 from riverbus.core.consensus.group_commit import GroupCommit, ShardTurns
-from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.route import Route, Target
 from riverbus.core.engine import Engine
@@ -189,7 +189,7 @@ def forwarded_in_any_term() -> Iterator[None]:
 @contextmanager
 def forward_duplicated() -> Iterator[None]:
     """A leader takes a node's batch again when that is sent again, after a link was reset."""
-    with patch.object(Intake, "_is_next", lambda *_: True):
+    with patch.object(ForwardedWrites, "_is_next", lambda *_: True):
         yield
 
 
@@ -306,10 +306,10 @@ def receivers_counted_as_outcome() -> Iterator[None]:
 def one_configuration_holds() -> Iterator[None]:
     """A leader brings the channel rules of its own configuration, whatever those of the other nodes say."""
 
-    def wrong(agreement: Agreement) -> None:
+    def wrong(agreement: ConfigAgreement) -> None:
         agreement.rules = agreement._settings.rules
 
-    with patch.object(Agreement, "_count", wrong):
+    with patch.object(ConfigAgreement, "_count", wrong):
         yield
 
 

@@ -8,13 +8,13 @@ from typing import Any
 from unittest.mock import patch
 
 from riverbus.commands import Hook
-from riverbus.core.cluster.departed import Departed
+from riverbus.core.cluster.dead_processes import DeadProcessCleanup
 from riverbus.core.pusher import subscribing
-from riverbus.core.pusher.client_events import Sightings
+from riverbus.core.pusher.client_events import ClientWebhookEvents
 from riverbus.core.pusher.hooks import Hooks
 from riverbus.core.pusher.member_lists import MemberList, _answer_of
 from riverbus.core.pusher.members import Presence
-from riverbus.core.pusher.resuming import NamedSession, Returns
+from riverbus.core.pusher.resuming import NamedSession, NamedSessions
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.messages.pusher import SparingFrames
 from tests.sim.mutants import Mutant
@@ -29,7 +29,7 @@ _CALM: dict[str, object] = {"nodes": 3, "browsers": 12, "fault_kinds": ("reset",
 @contextmanager
 def dead_nodes_keep_their_members() -> Iterator[None]:
     """Nobody says of a node that died that its members are gone."""
-    with patch.object(Departed, "poll", lambda *_: None):
+    with patch.object(DeadProcessCleanup, "poll", lambda *_: None):
         yield
 
 
@@ -90,13 +90,13 @@ def since_off_by_one() -> Iterator[None]:
 @contextmanager
 def marks_without_answers() -> Iterator[None]:
     """A page has all that it was sent."""
-    on_end = Returns.on_end
+    on_end = NamedSessions.on_end
 
-    def hasty(returns: Returns, session: NamedSession) -> None:
+    def hasty(returns: NamedSessions, session: NamedSession) -> None:
         session.mark = returns.mark if session.number else session.mark
         on_end(returns, session)
 
-    with patch.object(Returns, "on_end", hasty):
+    with patch.object(NamedSessions, "on_end", hasty):
         yield
 
 
@@ -115,13 +115,13 @@ def any_signature_will_do() -> Iterator[None]:
 @contextmanager
 def pages_hear_before_the_log() -> Iterator[None]:
     """A page's event is passed on at once, and its webhook may die with the node."""
-    add = Sightings.add
+    add = ClientWebhookEvents.add
 
-    def hasty(sightings: Sightings, hook: Hook, told: Any) -> bool:
+    def hasty(sightings: ClientWebhookEvents, hook: Hook, told: Any) -> bool:
         told(True)
         return add(sightings, hook, lambda is_known: None)
 
-    with patch.object(Sightings, "add", hasty):
+    with patch.object(ClientWebhookEvents, "add", hasty):
         yield
 
 

@@ -6,9 +6,9 @@ from unittest.mock import patch
 from riverbus import limits
 from riverbus.core.consensus import read_lease
 from riverbus.core.consensus.barriers import Barriers
-from riverbus.core.consensus.promise import Promise
 from riverbus.core.consensus.read_lease import ReadLease
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.consensus.vote_promise import VotePromise
 from riverbus.messages.peer import ReleasePromise
 from riverbus.sim.node import SimNode
 from tests.sim import read_lease_stories as stories
@@ -49,7 +49,7 @@ def closed_link_ends_the_promise():
 
 
 def _unbound(for_own_steps):
-    when_free = Promise.when_free
+    when_free = VotePromise.when_free
 
     def hasty(promise, node, step):
         is_own = node == promise._replica.node
@@ -58,7 +58,7 @@ def _unbound(for_own_steps):
         else:
             when_free(promise, node, step)
 
-    return patch.object(Promise, "when_free", hasty)
+    return patch.object(VotePromise, "when_free", hasty)
 
 
 def bound_node_votes():
@@ -70,15 +70,15 @@ def bound_node_campaigns():
 
 
 def bound_node_times_out():
-    return patch.object(Promise, "is_running", False)
+    return patch.object(VotePromise, "is_running", False)
 
 
 def restart_ends_the_promise():
-    return patch.object(Promise, "on_restart", lambda _: None)
+    return patch.object(VotePromise, "on_restart", lambda _: None)
 
 
 def any_leader_gets_a_promise():
-    return patch.object(Promise, "_follows", lambda *_: True)
+    return patch.object(VotePromise, "_follows", lambda *_: True)
 
 
 def handover_keeps_the_lease():

@@ -2,7 +2,7 @@
 
 from unittest.mock import patch
 
-from riverbus.core.cluster.regrouping import Regrouping
+from riverbus.core.cluster.group_reconciler import GroupReconciler
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.delivery.durable.connection import DurableConnection
@@ -28,21 +28,21 @@ def learners_count_for_the_time():
 
 
 def node_ignores_its_removal():
-    return patch.object(Regrouping, "is_removed", False)
+    return patch.object(GroupReconciler, "is_removed", False)
 
 
 def removed_leader_waits_for_the_newest_membership():
-    on_tick = Regrouping.on_tick
+    on_tick = GroupReconciler.on_tick
 
     def as_a_member(regrouping, *arguments):
         with node_ignores_its_removal():
             on_tick(regrouping, *arguments)
 
-    return patch.object(Regrouping, "on_tick", as_a_member)
+    return patch.object(GroupReconciler, "on_tick", as_a_member)
 
 
 def shards_drop_a_node_that_has_clients():
-    return patch.object(Regrouping, "_have_removed_clients", lambda *_: False)
+    return patch.object(GroupReconciler, "_have_removed_clients", lambda *_: False)
 
 
 def each_shard_begins_a_pattern_by_itself():

@@ -4,7 +4,7 @@ import shlex
 from unittest.mock import patch
 
 from riverbus import limits
-from riverbus.core.consensus.screen import Screen
+from riverbus.core.consensus.damage_check import DamageCheck
 from riverbus.sim.script_workload import ASKS_NODE
 from riverbus.sim.scripts import lasting, script_calling
 from tests.sim.sequence_stories import Piper
@@ -67,7 +67,7 @@ def a_lone_node_was_screening_an_empty_entry(stage):
     def passed(screen, time_ms):
         return next(counts, len(screen._replica.submitted))
 
-    with patch.object(catalog, "has_cold", True), patch.object(Screen, "passed", passed):
+    with patch.object(catalog, "has_cold", True), patch.object(DamageCheck, "passed", passed):
         counts = iter([None] * 1000)
         stage.play(f"ann< {COUNT}", "wait 0.05", f"bob< {COUNT}", "wait 0.05")
         counts = iter([0])

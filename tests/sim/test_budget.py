@@ -6,7 +6,7 @@ from collections import defaultdict
 
 import pytest
 
-from riverbus.core.consensus.agreement import Agreement
+from riverbus.core.consensus.config_agreement import ConfigAgreement
 from riverbus.core.model.rules import Capacity, ChannelRule, Rules, fitted_budget
 from riverbus.sim.scenario import Story
 from tests.sim.test_retention import engines, length, publish
@@ -18,12 +18,12 @@ def capacities(monkeypatch):
     found = defaultdict(lambda: Capacity(1_000_000, True))
 
     def agreement(settings, *callbacks):
-        made = Agreement(settings, *callbacks)
+        made = ConfigAgreement(settings, *callbacks)
         made._capacity = found[settings.node]
         made._state(settings)
         return made
 
-    monkeypatch.setattr("riverbus.core.cluster.maintenance.Agreement", agreement)
+    monkeypatch.setattr("riverbus.core.cluster.maintenance.ConfigAgreement", agreement)
     return found
 
 

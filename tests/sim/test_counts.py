@@ -1,6 +1,6 @@
 """R1 accepts a cluster that loses frames of subscriber counts, and finds one that does not send them."""
 
-from riverbus.core.cluster.interest import CountSender
+from riverbus.core.cluster.subscriber_counts import CountSender
 from riverbus.messages.peer import SubscriberCounts
 from riverbus.sim.world import Options, World
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from unittest.mock import patch
 
 from riverbus.core.pusher import grants
-from riverbus.core.pusher.holders import TERMINATED, AccessHolders
 from riverbus.core.pusher.session import WebSession
+from riverbus.core.pusher.user_connections import TERMINATED, AccessHolders
 from tests.sim.mutants import Mutant
 
 _CALLS: dict[str, object] = {"nodes": 3, "shards": 1, "has_withdrawals": True, "has_upgrade": False}

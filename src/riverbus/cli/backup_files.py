@@ -30,8 +30,8 @@ from riverbus.messages.credentials import trim_secret
 from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.config.backup_section import Backup, without_file_scheme
 from riverbus.runtime.config.config import ConfigError, load_backup
-from riverbus.runtime.config.in_doubt import Action, why_suspended
-from riverbus.runtime.config.slips import ROOM
+from riverbus.runtime.config.lint import ROOM
+from riverbus.runtime.config.suspect_settings import Action, why_suspended
 from riverbus.runtime.disk.identity import read_identity
 from riverbus.runtime.disk.storage import room_of
 

@@ -18,9 +18,9 @@ from rich.table import Table
 from rich.text import Text
 
 from riverbus.cli import output
+from riverbus.console.detectors import span
 from riverbus.console.facts import Facts, Machine
 from riverbus.console.headroom import gauges
-from riverbus.console.signs import span
 from riverbus.core.sessions.clients import ClientReport
 
 SORTS = ("bytes", "messages", "name")

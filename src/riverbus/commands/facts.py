@@ -66,7 +66,7 @@ class Facts:
     needs_no_auth: bool = False
     is_for_subscribers: bool = False  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool = False  # is not queued by MULTI
-    is_followed: bool = False  # every node acts on it once it is applied (core/sessions/applied.py)
+    is_followed: bool = False  # every node acts on it once it is applied (core/sessions/applied_entries.py)
     cost_us: int = 5  # what it is charged to the turn's budget (core/loop/run_queue.py)
 
 

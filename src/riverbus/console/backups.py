@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from riverbus.console.detectors import IN_DOUBT, Fields, span
 from riverbus.console.facts import Facts, Machine
-from riverbus.console.signs import IN_DOUBT, Fields, span
 from riverbus.core.model.status import BackupInventory
 
 LATE_S = 7200  # after its due time, by which a backup should be stored and verified

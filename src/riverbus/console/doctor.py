@@ -9,9 +9,9 @@ from typing import Any, get_args
 import msgspec
 
 from riverbus.console import backups
+from riverbus.console.detectors import Fields, Severity
 from riverbus.console.facts import Facts, Machine
 from riverbus.console.headroom import Gauge, gauges
-from riverbus.console.signs import Fields, Severity
 from riverbus.console.troubles import TROUBLES
 from riverbus.core.delivery.reports import NO_ANSWER
 from riverbus.core.local.groups import GroupReport

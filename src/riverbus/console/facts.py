@@ -14,7 +14,7 @@ from riverbus.core.model.status import BackupStatus, GatewayStatus, LostEdge, Ou
 from riverbus.core.sessions.clients import Busiest, ClientReport, GapReport
 
 
-class Pace(msgspec.Struct, frozen=True, kw_only=True):
+class RecentActivity(msgspec.Struct, frozen=True, kw_only=True):
     """What a node did in the last `seconds`. Amounts are per second, and shares are from 0 to 1."""
 
     seconds: float = 0.0
@@ -50,8 +50,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     clock: int = 0  # in Unix seconds
     backup: BackupStatus = BackupStatus()
     processors: int = 1
-    now: Pace = Pace()  # over some seconds
-    minute: Pace = Pace()
+    now: RecentActivity = RecentActivity()  # over some seconds
+    minute: RecentActivity = RecentActivity()
     memory_bytes: int = 0  # of the process and its workers
     memory_bytes_max: int = 0  # of the machine or the container
     files: int = 0  # open descriptors
@@ -89,7 +89,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     edges_lost: list[LostEdge] = []
     workers_ended: dict[str, int] = {}  # by name: how often in the last ten minutes
     budgets: dict[str, Fill] = {}  # by name, without those that each worker has for itself
-    lasting_work: dict[str, float] = {}  # like `Pace.work`, over LOOP_MINUTES
+    lasting_work: dict[str, float] = {}  # like `RecentActivity.work`, over LOOP_MINUTES
     outboxes: dict[str, OutboxStatus] = {}  # by name
     webhooks: dict[str, WebhookStatus] = {}  # by app
 

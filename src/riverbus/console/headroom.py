@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
+from riverbus.console.detectors import DISK_BUDGET, Fields
 from riverbus.console.facts import Facts, Machine
-from riverbus.console.signs import DISK_BUDGET, Fields
 from riverbus.core.model.budgets import (
     BUDGETS,
     LOOP_REMEDIES,

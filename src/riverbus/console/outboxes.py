@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from riverbus.console.detectors import Fields, span
 from riverbus.console.facts import Facts
-from riverbus.console.signs import Fields, span
 from riverbus.core.model.status import OutboxStatus
 from riverbus.quoting import shell_word
 

@@ -12,18 +12,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from riverbus.console import backups, headroom, outboxes, signs, webhooks
+from riverbus.console import backups, detectors, headroom, outboxes, webhooks
+from riverbus.console.detectors import Alert, Fields, Trouble, Warned
 from riverbus.console.facts import Facts
-from riverbus.console.signs import Alert, Fields, Trouble, Warned
 from riverbus.core.model.budgets import BUDGETS, LOOP_MINUTES, LOOP_REMEDIES, LOOP_WARNS_ABOVE, OF_CLUSTER, OR_DELETE
 from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
-from riverbus.core.pusher.added import UNSERVED_APPS
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
+from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.core.state.streams.stream import MIXED
 
 
 def _other_warnings(facts: Facts) -> Iterator[Fields]:
-    return signs.other_warnings(facts, tuple(subject for warned in WARNED for subject in warned.subjects))
+    return detectors.other_warnings(facts, tuple(subject for warned in WARNED for subject in warned.subjects))
 
 
 def _nearly_full(names: Iterable[str]) -> str:
@@ -59,7 +59,7 @@ _GREEDY = "|".join((REPLIES_UNREAD, CLIENTS_MEMORY))
 TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "two_clusters",
-        signs.two_clusters,
+        detectors.two_clusters,
         "the nodes belong to different clusters: {who}",
         "clients get different messages and keys, depending on the node",
         "check the addresses; if a node has lost its disk and founded a new cluster, take a backup of it, stop it, "
@@ -68,7 +68,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "replicas_differ",
-        Warned(signs.REPLICAS, headline=None),
+        Warned(detectors.REPLICAS, headline=None),
         "{what}",
         "clients may get different messages and keys, depending on the node",
         "{cure}",
@@ -84,7 +84,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "node_down",
-        signs.down,
+        detectors.down,
         "node {node} does not answer, and no other node has a link to it",
         "the others go on; with {more} more down there is no majority, and nothing is accepted",
         "{admit}start it again; if it runs, mend its network; if its disk is lost for ever: "
@@ -100,7 +100,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "no_majority",
-        signs.no_majority,
+        detectors.no_majority,
         "node {missing} can't be reached from node {asked}, and without them there is no majority",
         "writes fail on node {asked}; if the others reach each other, they go on",
         "{admit}check their machines, because dead nodes and a cut network seem the same from here: start what is "
@@ -109,7 +109,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "node_cut_off",
-        signs.cut_off,
+        detectors.cut_off,
         "node {node} runs, but is cut off from the majority: it has no link to node {others}",
         "the others go on; node {node} takes no writes",
         "{admit}let it and the others reach each other's peer ports in both directions: check the network, "
@@ -118,7 +118,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "link_falls_silent",
-        signs.falling_silent,
+        detectors.falling_silent,
         "the link between node {one} and node {other} falls silent again and again, soon after it was made",
         "while one of them leads, writes are slow or fail for clients of the other",
         "perhaps large packets are lost (MTU): try `ping -M do -s 1472` from one machine to the other, and lower the "
@@ -127,7 +127,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "node_mute",
-        signs.mute,
+        detectors.mute,
         "node {node} has links to the others, but does not answer",
         "it starts, is stopped (SIGSTOP), or hangs: its clients wait",
         "see its log and GET /readyz on its admin port; if that does not answer either, restart it",
@@ -135,7 +135,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "link_cut",
-        signs.cut_links,
+        detectors.cut_links,
         "there is no link between node {one} and node {other}, though both run",
         "while one of them leads, clients of the other can't write",
         "{admit}let each reach the other's peer port in both directions (peer.listen, firewalls, routes)",
@@ -149,7 +149,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "disk_full",
-        signs.disk_full,
+        detectors.disk_full,
         "the disk of node {nodes} is full: {reasons}",
         "nodes with room take over; if there are none, only writes that remove data are accepted",
         "writes resume by themselves once there is room: enlarge the disk, or free it outside the data directory "
@@ -166,7 +166,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "unready",
-        signs.unready,
+        detectors.unready,
         "node {node} takes no writes: {reasons}",
         "it refuses what its clients write; clients that know other nodes go there",
         "mend what `riverbus status` names there; GET /readyz on its admin port says when all is well",
@@ -182,7 +182,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "flush_stalled",
-        signs.each(signs.flush_stalled),
+        detectors.each(detectors.flush_stalled),
         "the disk of node {node} has not finished a flush for {time}",
         "publishes wait for the disks of the other nodes; if those are no majority, publishes fail",
         "check the disk (dmesg, iostat -x 1); until it is well: riverbus drain {number}",
@@ -190,7 +190,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "certificate_over",
-        signs.certificates(is_over=True),
+        detectors.certificates(is_over=True),
         "the certificate {setting} of node {node} expired {time} ago",
         "whoever checks certificates can't connect",
         "replace the file: the node reads it within 10 s",
@@ -198,7 +198,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "history_damaged",
-        Warned(signs.DAMAGED, headline=None, poll=signs.each(signs.history_damaged)),
+        Warned(detectors.DAMAGED, headline=None, poll=detectors.each(detectors.history_damaged)),
         "the history of node {node} is damaged: {damage}",
         "commands that need that part fail at this node",
         "check the disk (dmesg), and keep a copy of the data directory. The node repairs itself from the others. If "
@@ -216,7 +216,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "history_full",
-        Warned(signs.DISK_BUDGET, headline=None),
+        Warned(detectors.DISK_BUDGET, headline=None),
         "{what}",
         "clients get -OOM",
         f"raise limits.stored if the disks have room, {OR_DELETE}",
@@ -272,14 +272,14 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "disk_soon_full",
-        signs.each(signs.disk_soon_full),
+        detectors.each(detectors.disk_soon_full),
         "the disk of node {node} will be full in {time} at the present rate: {free} are free",
         "publishes are refused then",
         f"enlarge the disk, or free it outside the data directory, {OR_DELETE}",
     ),
     Trouble(
         "unwritten",
-        Warned(*signs.FILES, headline=None, poll=signs.unwritten),
+        Warned(*detectors.FILES, headline=None, poll=detectors.unwritten),
         "on node {node}, {text}",
         "it serves now; publishes are refused once the log has filled the disk, and the next start may fail",
         "make room on its disk, outside the data directory (df, df -i, quotas), and let the node's user write there; "
@@ -293,14 +293,14 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "change_stalled",
-        Warned(signs.CHANGE, headline=None),
+        Warned(detectors.CHANGE, headline=None),
         "{what}",
         "until it is done, the cluster may survive fewer failures than you expect",
         "{cure}",
     ),
     Trouble(
         "workers_ending",
-        signs.each(signs.workers_ending),
+        detectors.each(detectors.workers_ending),
         "workers of node {node} have ended {times} times in ten minutes ({names})",
         "each time their clients are disconnected, and come back to another worker",
         "the node's log says how they ended: report a traceback; if they were killed, memory may be short (dmesg)",
@@ -313,7 +313,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "edge_lost",
-        signs.edges_lost(is_back=False),
+        detectors.edges_lost(is_back=False),
         "edge {edge} left node {home} {time} ago without being stopped, and has come to no other node",
         "its clients ({clients}) are disconnected, or get nothing",
         "if it was killed, start it again: memory may have been short (dmesg). If it runs, GET /readyz on its admin "
@@ -327,7 +327,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "edge_restarted",
-        signs.edges_lost(is_back=True),
+        detectors.edges_lost(is_back=True),
         "edge {edge} ended {time} ago without being stopped, and was started again",
         "its clients ({clients}) were disconnected",
         "its log says how it ended; if it was killed, memory may be short (dmesg)",
@@ -335,7 +335,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "gateway_behind",
-        signs.gateways_behind,
+        detectors.gateways_behind,
         "{gateway} of node {node} is {time} behind",
         "its clients ({clients}) get their messages that late, and lose those that leave the history meanwhile",
         "check its processor time, and for an edge its network; if it is busy, add workers or edges",
@@ -348,14 +348,14 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "late_subscriber",
-        signs.late_subscribers,
+        detectors.late_subscribers,
         "the subscriber {who} on node {node} is {late} behind in {channel}",
         "{loses}, and is notified of the gap",
         "make it faster, or raise the limits of the channel's present rule (BUS.RULE LIST), and keep its other fields",
     ),
     Trouble(
         "short_history",
-        signs.gaps,
+        detectors.gaps,
         "subscribers of {channel} came too late for its history ({times} in the last hour, the last one {client})",
         "they missed messages, and were notified of the gap",
         "{cure}",
@@ -369,7 +369,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "rule_misses_app",
-        Warned(signs.APP_RULE, headline="a rule misses the channels of an app"),
+        Warned(detectors.APP_RULE, headline="a rule misses the channels of an app"),
         "{what}",
         "another rule holds for the app's channels, which may keep less than you expect",
         "{cure}",
@@ -448,7 +448,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "setting_in_doubt",
-        Warned(signs.IN_DOUBT, headline="there is a {subject}", poll=signs.in_doubt),
+        Warned(detectors.IN_DOUBT, headline="there is a {subject}", poll=detectors.in_doubt),
         "a setting of node {node} is in doubt: {cause}",
         "taken as it is written, it could lose or expose data",
         "{remedy}. Then reload the node, or restart it for a variable",
@@ -488,21 +488,21 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "open_users",
-        signs.each(signs.open_users),
+        detectors.each(detectors.open_users),
         "other machines reach node {node}, and users need no password there ({count})",
         "whoever reaches resp.listen can use the bus",
         "ACL SETUSER NAME resetpass >PASSWORD, or off; ACL LIST shows who has nopass",
     ),
     Trouble(
         "certificate",
-        signs.certificates(is_over=False),
+        detectors.certificates(is_over=False),
         "the certificate {setting} of node {node} expires in {time}",
         "then whoever checks certificates can't connect",
         "replace the file: the node reads it within 10 s",
     ),
     Trouble(
         "clock",
-        Warned(signs.CLOCK, headline=None, poll=signs.clocks),
+        Warned(detectors.CLOCK, headline=None, poll=detectors.clocks),
         "{text}",
         "with 10 s or more the node leads no shard while another one can",
         "run NTP on the machine of node {node}: timedatectl set-ntp true",
@@ -516,7 +516,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "disks_slow",
-        signs.each(signs.disks_slow),
+        detectors.each(detectors.disks_slow),
         "the disks of most nodes take a second or more for a flush, as node {node} measures",
         "commands wait for up to two flushes, and another leader would not help",
         "check the storage that the nodes share, and its quota of IOPS (iostat -x 1); "
@@ -524,7 +524,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "flush_slow",
-        signs.each(signs.flush_slow),
+        detectors.each(detectors.flush_slow),
         "a flush to the disk of node {node} takes {ms} ms",
         "each acknowledgement waits for the disks of a majority",
         "give the log a disk of its own, or a faster one (node.data); iostat -x 1 shows who else uses it",
@@ -539,7 +539,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "behind",
-        signs.behind,
+        detectors.behind,
         "node {node} is {time} behind its leader",
         "its subscribers get their messages that late, and it can't take over from a node that fails",
         "check its processor time, disk and network in `riverbus top`",
@@ -553,56 +553,56 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "group_unread",
-        signs.unread,
+        detectors.unread,
         "{count} of {stream} wait for the group {group}, the first for {time}, and no consumer asks",
         "they are not worked on, and the stream can't be trimmed to what all groups have read",
         "start its consumers; to list those that it has had: {select}XINFO CONSUMERS {names}",
     ),
     Trouble(
         "group_pending",
-        signs.pending,
+        detectors.pending,
         "the consumer {consumer} of group {group} has had an entry of {stream} for {time} without XACK",
         "nobody else works on it; {count} entries are pending",
         "let others take over what is that old: {select}XAUTOCLAIM {names} CONSUMER {ms} 0",
     ),
     Trouble(
         "loop_held",
-        signs.each(signs.loop_held),
+        detectors.each(detectors.loop_held),
         "something held the event loop of node {node} {times} times in ten minutes, up to {ms} ms, in {location}",
         "all clients of the node wait meanwhile",
         "its log has the whole stack (`the event loop was held`): report it, with what clients did then",
     ),
     Trouble(
         "stolen",
-        signs.each(signs.stolen),
+        detectors.each(detectors.stolen),
         "other machines on the same host take {share} of the processor time of node {node} (steal)",
         "everything on the node is late, and may be so at any moment",
         "move it to another host, or to a machine with processors of its own",
     ),
     Trouble(
         "crowded",
-        signs.each(signs.crowded),
+        detectors.each(detectors.crowded),
         "other programs use all processors of the machine of node {node}: its loop is up to {lag} ms late",
         "its clients wait that long, too",
         "end or move the others, or give the node precedence (CPUWeight= of its service)",
     ),
     Trouble(
         "busy_channel",
-        signs.busy_channel,
+        detectors.busy_channel,
         "the channel {channel} has {share} of all traffic, and node {node} has no time left",
         "all other channels wait with it; every node applies every message, so more nodes or channels do not help",
         "let its publishers send many messages at once (pipelines), or give it a cluster of its own",
     ),
     Trouble(
         "uneven",
-        signs.uneven,
+        detectors.uneven,
         "node {most} leads {many} shards, and node {least} leads {few}",
         "node {most} has more work than it needs to have",
         "if somebody has moved them: riverbus transfer SHARD auto; `riverbus member list` shows who leads what",
     ),
     Trouble(
         "releases",
-        signs.releases,
+        detectors.releases,
         "nodes run different releases: {releases}",
         "what only the newer one has is refused until the upgrade is finished",
         "riverbus upgrade status says what to do next",
@@ -616,7 +616,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "upgrade_unfinished",
-        Warned(signs.UPGRADE, headline=None, poll=signs.unfinalized),
+        Warned(detectors.UPGRADE, headline=None, poll=detectors.unfinalized),
         "the upgrade is not finished",
         "you can still roll back, and these wait: {features}",
         "once all nodes and edges run the new release, and you will not go back: riverbus upgrade finalize",
@@ -631,7 +631,9 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "configurations",
-        Warned(signs.CONFIGURATION, headline="the {subject} differs from this node's", poll=signs.configurations),
+        Warned(
+            detectors.CONFIGURATION, headline="the {subject} differs from this node's", poll=detectors.configurations
+        ),
         "{text}",
         "clients find different users and limits, depending on the node",
         "make the files equal, taking the rules and limits that keep more, then on each node: riverbus config reload",
@@ -651,7 +653,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     ),
     Trouble(
         "python",
-        signs.each(signs.slow_python),
+        detectors.each(detectors.slow_python),
         "the Python {python} of node {node} was compiled without its optimisations",
         "the node is about a quarter slower",
         "use your distribution's Python, or compile it with --enable-optimizations --with-lto",

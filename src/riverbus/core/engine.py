@@ -29,10 +29,10 @@ from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.cluster.full_leader import FullLeader
 from riverbus.core.cluster.held_scripts import HeldScripts
 from riverbus.core.cluster.idle_streams import IdleStreams
-from riverbus.core.cluster.interest import CountSender, CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.membership_keeper import MembershipKeeper
 from riverbus.core.cluster.relay import Relayer
+from riverbus.core.cluster.subscriber_counts import CountSender, CountWatcher
 from riverbus.core.cluster.successors import Successors
 from riverbus.core.cluster.use_reports import UseReports
 from riverbus.core.consensus.barriers import last_of
@@ -40,10 +40,10 @@ from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
 from riverbus.core.consensus.evictor import Evictor
+from riverbus.core.consensus.forwarded_writes import ForwardedWrites
 from riverbus.core.consensus.group_commit import ShardTurns
-from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.latencies import Latencies
-from riverbus.core.consensus.reach import Contact
+from riverbus.core.consensus.reachability import PeerReachability
 from riverbus.core.consensus.replica import LogBatches
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings, Shard, bootstrap
@@ -65,7 +65,7 @@ from riverbus.core.observe.explain.explain import Explain
 from riverbus.core.ports.interfaces import Done, Links, Snapshots, Topology
 from riverbus.core.ports.writes import Write
 from riverbus.core.pusher.service import PusherService
-from riverbus.core.sessions.everywhere import OtherNodes
+from riverbus.core.sessions.broadcast import OtherNodes
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.keys.uses import KeyUses
 from riverbus.core.state.machine import StateMachine
@@ -103,7 +103,7 @@ class Engine(CoreBase):
         bootstrap(settings, log)
         self.batches = LogBatches(log, self)
         self.disk = DiskWatch()
-        self._contact = Contact(links)
+        self._contact = PeerReachability(links)
         self.latencies = Latencies(self.members, links, self._contact)
         self.questions = Questions(links, self.timers)
         self.shard_of = ShardMap(settings.shards).shard_of
@@ -177,7 +177,7 @@ class Engine(CoreBase):
             self._full_leader.pauses_writes,
             touch,
         )
-        self.intake = Intake(self.shards, self.turns, self.disk)
+        self.intake = ForwardedWrites(self.shards, self.turns, self.disk)
         # What `CoreBase` needs to submit writes.
         self.routes = [shard.route for shard in self.shards]
         self._replicas = [shard.replica for shard in self.shards]

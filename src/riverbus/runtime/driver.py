@@ -35,7 +35,7 @@ from riverbus.runtime.config.restored import completed
 from riverbus.runtime.disk.identity import Identity, open_identity, open_log
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import DiskStorage, room_of
-from riverbus.runtime.process import Turning
+from riverbus.runtime.process import TurnDriver
 from riverbus.runtime.security.accounts import Accounts
 from riverbus.runtime.turn import Histogram
 from riverbus.wire.redis.encoders import ENCODERS, Resp2Encoder, Resp3Encoder
@@ -45,7 +45,7 @@ _POLL_S = 1.0
 _SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
 
 
-class Driver(Turning):
+class Driver(TurnDriver):
     """Runs an engine on an event loop, with its log, snapshots and Redis clients.
 
     `engine` is None before the start, after the end, and after an exception in it.

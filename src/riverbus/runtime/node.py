@@ -3,7 +3,7 @@
 `Node.start` opens the data directory and links up with the other nodes. Once the cluster is founded, it starts the
 engine (driver.py). It lets clients, workers and edges in when its data is at a served level (cluster/level_gate.py).
 The admin endpoints answer from the beginning, so that a node that waits can say what it waits for. A node that is asked
-to stop hands over its shards first, then its clients (`leave`). The operator's side of it is in operated.py.
+to stop hands over its shards first, then its clients (`leave`). The operator's side of it is in admin_node.py.
 
 An internal error, such as a broken invariant or a failed disk, stops the process. It logs the reason first.
 """
@@ -25,10 +25,11 @@ from riverbus.core.consensus.shard import BOOTSTRAP_TERM
 from riverbus.core.engine import Engine
 from riverbus.core.model.levels import RELEASES, SERVED_MIN
 from riverbus.core.model.membership import Membership
-from riverbus.core.pusher.added import collision_of
+from riverbus.core.pusher.served_apps import collision_of
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import AdminServer, application
+from riverbus.runtime.admin_node import AdminNode
 from riverbus.runtime.clients.balancers import balancers_of
 from riverbus.runtime.clients.drain import send_away
 from riverbus.runtime.clients.sentinel import SentinelPort
@@ -43,7 +44,6 @@ from riverbus.runtime.descriptors import descriptor_budget, shortage
 from riverbus.runtime.disk.storage import fitting_bytes
 from riverbus.runtime.feeds.port import FeedPort
 from riverbus.runtime.membership import LocalMember
-from riverbus.runtime.operated import OperatedNode
 from riverbus.runtime.peers.connection import spawn
 from riverbus.runtime.peers.joining import Removed
 from riverbus.runtime.peers.links import PeerLinks
@@ -64,7 +64,7 @@ class NodeFailure(Exception):
     """Why the node has stopped by itself. The text is for the operator."""
 
 
-class Node(OperatedNode):
+class Node(AdminNode):
     """A node with its own process, ports and data directory.
 
     Call `start`, then `run`, which lasts until `stop` or a failure, then `close`.

@@ -3,8 +3,8 @@
 Every input of the core belongs to a turn (turn.py), whose end acts on all of them at once. An exception in the core
 stops the process, because its state may be wrong from then on.
 
-Each class adds to the one before. An embedded node is only a `Turning`, a worker is a `Process`, and a node or an edge
-is a `Service`, which an operator runs.
+Each class adds to the one before. An embedded node is only a `TurnDriver`, a worker is a `Process`, and a node or an
+edge is a `Service`, which an operator runs.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ log = structlog.get_logger("riverbus.node")
 BEAT_S = 1.0
 
 
-class Turning(ABC):
+class TurnDriver(ABC):
     """Drives the turns, ticks and timers of an engine or a gateway on an event loop.
 
     A subclass sets `_running` to its core and its Redis clients. No turn does anything while that is None.
@@ -122,7 +122,7 @@ class Turning(ABC):
                 handle.cancel()
 
 
-class Process(Turning):
+class Process(TurnDriver):
     """A core with an event loop of its own. It runs until `stopped` is done: by `stop`, or with a failure."""
 
     failures: tuple[type[Exception], ...]  # their text is for the operator; any other error becomes the first

@@ -36,7 +36,7 @@ from riverbus.sim.swarm import (
     with_slowness,
     with_small_presence,
 )
-from riverbus.sim.wait_checker import Calm, WaitChecker
+from riverbus.sim.wait_checker import HealthyPeriods, WaitChecker
 
 WAITS_S = (10.0, 10.0, 3.0, 0.8)  # the short ones make more commands run out of time
 LEASE_SHARES = (0.0, 0.0, 0.7, 1.0, 1.0)
@@ -164,7 +164,7 @@ class SimCluster:
         # They acknowledge by BUS.ACK, which takes entries out of streams.
         self.has_acknowledged = self.swarm.members > 0
         self.gateways: list[SimGateway] = []
-        self.calm = Calm(self)
+        self.calm = HealthyPeriods(self)
         self.gateway_checker = GatewayChecker(self)
         self.read_checker = ReadChecker(self)
         self.waits = WaitChecker(self)

@@ -1,10 +1,10 @@
 """Judges what is special about gateways. What their clients see is also judged by all the other checkers.
 
 G1: a running gateway disconnects no non-durable subscriber, publisher or web client. Only after long trouble may it
-send web clients elsewhere, as a node does. G2: it refuses no publish if it has had calm (`Calm`) for some time by then.
-G3: a subscriber gets a shard's channels in the order of its log, unless it had to read on from history. G4: a channel
-is sent to no gateway without subscribers of it. G5: a home holds a bounded amount for a gateway, and nothing for one
-that is gone. G6: see `Counter` in gateway_workload.py. G7 and G8: see gateway_streams.py.
+send web clients elsewhere, as a node does. G2: it refuses no publish if it has had calm (`HealthyPeriods`) for some
+time by then. G3: a subscriber gets a shard's channels in the order of its log, unless it had to read on from history.
+G4: a channel is sent to no gateway without subscribers of it. G5: a home holds a bounded amount for a gateway, and
+nothing for one that is gone. G6: see `Counter` in gateway_workload.py. G7 and G8: see gateway_streams.py.
 """
 
 from __future__ import annotations

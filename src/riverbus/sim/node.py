@@ -18,7 +18,7 @@ from riverbus import limits
 from riverbus._native import HistoryDamaged, LogError, RaftError
 from riverbus.commands import LevelSet
 from riverbus.core.consensus.members import Electorate, Members
-from riverbus.core.consensus.reach import BusyTime
+from riverbus.core.consensus.reachability import BusyTime
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings

@@ -1,9 +1,9 @@
 """Judges how long commands wait, and why they fail.
 
 P6: while a node reaches a majority, or a gateway such a node, no command gets CLUSTERDOWN or UNKNOWN before it has
-waited for `limits.failover_wait`. P4: every command is answered by then; much sooner if the cluster is well (`Calm`),
-or if its node is cut off. Who reaches whom is taken from the simulated network, and not from what the nodes believe.
-Time spent on long entries does not count towards `limits.failover_wait`.
+waited for `limits.failover_wait`. P4: every command is answered by then; much sooner if the cluster is well
+(`HealthyPeriods`), or if its node is cut off. Who reaches whom is taken from the simulated network, and not from what
+the nodes believe. Time spent on long entries does not count towards `limits.failover_wait`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.core.consensus.reach import missing_majority
+from riverbus.core.consensus.reachability import missing_majority
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY
 from riverbus.sim.checkers import Violation
@@ -84,7 +84,7 @@ def _busy_since(node: SimNode, since: float) -> float:
     return busy_s
 
 
-class Calm:
+class HealthyPeriods:
     """Knows since when a node or a gateway could have served its clients: the ground truth for "a leader is back".
 
     A node has calm while every shard has the same leader with a majority, the network and all disks are well, no

@@ -22,8 +22,8 @@ from riverbus import limits
 from riverbus.commands import Publish
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import submit_one
-from riverbus.core.pusher.holders import TERMINATED
 from riverbus.core.pusher.signatures import TIMESTAMP_APART_S
+from riverbus.core.pusher.user_connections import TERMINATED
 from riverbus.core.pusher.withdrawals import CLUSTER, Unconfirmed, withdraw
 from riverbus.messages import BusError, Kind
 from riverbus.messages.revocations import EVERYTHING

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 
 from riverbus._native import LEADER, NotLeader, ProposalDropped
-from riverbus.core.consensus.conf_change import ConfChange, RaftGroup, Ripeness, Want, next_step, read_group
+from riverbus.core.consensus.conf_change import CatchUpTracker, ConfChange, RaftGroup, Want, next_step, read_group
 from tests.native.raft.cluster import BOOTSTRAP_INDEX, GROUP, Node
 
 PLACES = range(1, 8)
@@ -24,7 +24,7 @@ class Replica(Node):
         self.world = world
         super().__init__(number, voters, world.draw.randrange(1 << 30))
         self.log.sync()  # a founder that loses its first record has lost its disk
-        self.ripeness = Ripeness()
+        self.ripeness = CatchUpTracker()
         self.is_up = True
 
     def flush(self) -> int:

@@ -6,7 +6,15 @@ from collections.abc import Iterable, Mapping
 import pytest
 from msgspec.structs import replace
 
-from riverbus.core.consensus.conf_change import ConfChange, Progress, RaftGroup, Ripeness, Transfer, Want, next_step
+from riverbus.core.consensus.conf_change import (
+    CatchUpTracker,
+    ConfChange,
+    Progress,
+    RaftGroup,
+    Transfer,
+    Want,
+    next_step,
+)
 from tests.core.consensus.changing_group import PLACES, World
 
 ROUNDS_TO_HEAL = 1000
@@ -122,7 +130,7 @@ def test_nothing_happens_while_something_is_under_way_or_nobody_is_wanted() -> N
 
 
 def test_a_peer_is_ripe_when_three_looks_in_a_row_find_it_caught_up() -> None:
-    ripeness, start = Ripeness(), group([1, 2, 3], [4])
+    ripeness, start = CatchUpTracker(), group([1, 2, 3], [4])
     start.progress[3] = Progress(0, "probe")
     start.progress[4] = Progress(60, "snapshot", 80)
     assert [ripeness.poll(start, {2, 3, 4}) for _ in range(3)] == [frozenset(), frozenset(), frozenset({2})]
@@ -131,14 +139,14 @@ def test_a_peer_is_ripe_when_three_looks_in_a_row_find_it_caught_up() -> None:
 
 
 def test_who_is_far_behind_is_not_ripe_and_a_new_leader_looks_anew() -> None:
-    ripeness, start = Ripeness(), replace(group([1, 2, 3]), last=150)
+    ripeness, start = CatchUpTracker(), replace(group([1, 2, 3]), last=150)
     start.progress[2] = Progress(49, "replicate")
     assert [ripeness.poll(start, {2, 3}) for _ in range(3)][-1] == {3}
     assert ripeness.poll(replace(start, term=start.term + 1), {2, 3}) == frozenset()
 
 
 def test_a_peer_that_has_all_is_ripe_though_an_idle_group_never_replicates_to_it() -> None:
-    ripeness, start = Ripeness(), group([1], [2])
+    ripeness, start = CatchUpTracker(), group([1], [2])
     start.progress[2] = Progress(100, "probe")
     assert [ripeness.poll(start, {2}) for _ in range(3)][-1] == {2}
 

@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from riverbus.core.consensus.reach import Deadline
+from riverbus.core.consensus.reachability import Deadline
 from riverbus.limits import COMMAND_DEADLINE_S, FAILOVER_WAIT_S
 
 

@@ -10,7 +10,7 @@ from riverbus.core.model.eviction import Eviction
 from riverbus.core.state.execute import WRITES
 from riverbus.core.state.keys.evictable import EvictableKeys
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.measuring import measure as measure_need
+from riverbus.core.state.memory_needs import measure as measure_need
 from riverbus.wire.redis.table import parse
 from tests.clients.random_bitmaps import BitmapGenerator
 from tests.clients.random_collections import CollectionGenerator

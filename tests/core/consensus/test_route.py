@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from riverbus.commands import Append, Command, Del, Publish, SetString, Transaction, XReadGroup
 from riverbus.core.consensus.batch_numbers import RightsCheck, StaleRights
-from riverbus.core.consensus.intake import writes_in
+from riverbus.core.consensus.forwarded_writes import writes_in
 from riverbus.core.consensus.route import Route
 from riverbus.core.journal.journal import Journal
 from riverbus.core.model.counters import Counters

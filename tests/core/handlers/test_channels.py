@@ -9,7 +9,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import BusChannels, BusErased, BusSubscribe, Erase, Subscribe, XRange
-from riverbus.core.storage.reclaiming import Cleaning
+from riverbus.core.storage.log_space import ErasureCleanup
 from riverbus.messages import ID_MAX, ID_MIN
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
 
@@ -108,5 +108,5 @@ def test_a_node_whose_disk_has_it_or_that_is_behind_is_counted(make_node, node: 
     assert client.do(BusErased()) == 0
     client.do(publish(b"c", b"1"), Erase((b"c",)))
     assert client.do(BusErased()) == 2
-    with patch.object(Cleaning, "waiting", {}):  # the disks are clean
+    with patch.object(ErasureCleanup, "waiting", {}):  # the disks are clean
         assert client.do(BusErased()) == 1, "the other has not applied it"

@@ -13,7 +13,7 @@ from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.writes import Write
 from riverbus.core.state import scanning
 from riverbus.core.state.channels.catalog import Catalog
-from riverbus.core.state.channels.seeking import Prefixes, read_records
+from riverbus.core.state.channels.prefix_scan import Prefixes, read_records
 from tests.core.cold_node import ColdNode
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import commands_of, multi, overtaken

@@ -4,7 +4,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import OutboxPart
-from riverbus.core.local.warming import Warmer
+from riverbus.core.local.write_prefetch import WritePrefetcher
 from riverbus.core.model.levels import OUTBOXES
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.model.status import Status
@@ -160,7 +160,7 @@ def test_a_new_outbox_publishes_while_keys_fill_the_memory(no_reserves):
 
 def test_channels_on_disk_are_fetched_before_a_batch_needs_them():
     node = ColdNode()
-    node.registry.warming = Warmer(node.local, node.storage.reads)
+    node.registry.warming = WritePrefetcher(node.local, node.storage.reads)
     client, rows = user_with(node, "&* +@pubsub"), " ".join(f"{n} news{n} x" for n in range(200))
     ask(client, batch(1, rows))
     node.cool()

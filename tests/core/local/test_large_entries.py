@@ -10,7 +10,7 @@ from riverbus.core.ports.writes import Write
 from riverbus.core.state.channels import history
 from tests.core.fakes import ask, xadd
 from tests.core.handlers.test_admission import multi
-from tests.core.local.test_warming import Node
+from tests.core.local.test_write_prefetch import Node
 from tests.core.state.test_on_disk import PLENTY, make_cold
 
 ENTRY_BYTES = 100 * 1024

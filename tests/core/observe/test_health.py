@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from riverbus.core.consensus.members import Electorate, Members
-from riverbus.core.consensus.reach import leader_fault
+from riverbus.core.consensus.reachability import leader_fault
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.model.membership import NodeFacts, peer_of
 from riverbus.core.model.rules import Rules

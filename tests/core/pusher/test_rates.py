@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.pusher import tally
-from riverbus.core.pusher.tally import NOTHING, Rates, spend
+from riverbus.core.pusher import shared_limits
+from riverbus.core.pusher.shared_limits import NOTHING, Rates, spend
 
 
 def test_a_second_has_so_many_and_the_next_one_again() -> None:
@@ -23,7 +23,7 @@ def test_many_at_once_pass_if_nothing_was_before_them() -> None:
 
 
 def test_whoever_was_quiet_for_the_longest_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tally, "ADDRESSES_MAX", 2)
+    monkeypatch.setattr(shared_limits, "ADDRESSES_MAX", 2)
     held = Rates()
     assert [held.is_over(who, 1, 5.0) for who in ("ann", "bob", "cas", "cas", "ann")] == [
         *(False, False, False),

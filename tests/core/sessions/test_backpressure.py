@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from riverbus.commands import Command, Del, Exec, Multi, Publish, SetString
-from riverbus.core.consensus.pace import Pace
+from riverbus.core.consensus.flow_control import InFlightLimit
 from riverbus.limits import KIB, UNDER_WAY_S
 from riverbus.messages import Kind
 from tests.core.fakes import FakeNode, publish
@@ -95,7 +95,7 @@ def test_a_burst_goes_on_one_by_one_when_its_shard_stays_full(make_node) -> None
 
 
 def test_there_is_room_for_what_a_shard_gets_done_in_a_moment_and_less_when_it_is_late() -> None:
-    pace = Pace(KIB)
+    pace = InFlightLimit(KIB)
     for tick in range(1, 20):
         pace.done_bytes += 100 * KIB
         pace.on_tick(tick / 10, is_late=False)

@@ -20,7 +20,7 @@ from riverbus.cli.main import app as command_line
 from riverbus.commands import AppSet
 from riverbus.core.model.levels import HOOK_CONCURRENCY
 from riverbus.core.ports.writes import submit_one
-from riverbus.core.pusher.added import UNSERVED_APPS
+from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.messages import NotAccepted, OutcomeUnknown
 from riverbus.messages.pusher import App
 from riverbus.runtime.admin import apps as operations

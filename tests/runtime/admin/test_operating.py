@@ -23,10 +23,10 @@ from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from riverbus.runtime.admin.operating import Given, Operation, Refusal
 from riverbus.runtime.admin.server import AdminServer, application
+from riverbus.runtime.admin_node import AdminNode
 from riverbus.runtime.asgi import CONNECTIONS_MAX
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.operated import OperatedNode
 from riverbus.runtime.reload import Reloaded
 from tests.kit.deadlines import deadline, within
 
@@ -184,7 +184,7 @@ async def test_what_is_asked_is_a_json_object_of_bounded_size(
 ) -> None:
     asked: list[Given] = []
 
-    async def carry_out(node: OperatedNode, given: Given) -> object:
+    async def carry_out(node: AdminNode, given: Given) -> object:
         asked.append(given)
         return {}
 
@@ -226,7 +226,7 @@ async def test_a_field_that_is_misspelt_or_missing_changes_nothing(
 
 
 async def test_what_only_reads_needs_no_operator(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def carry_out(node: OperatedNode, given: Given) -> object:
+    async def carry_out(node: AdminNode, given: Given) -> object:
         raise Refusal("not yet")
 
     monkeypatch.setattr("riverbus.runtime.admin.server.OPERATIONS", (Operation("GET", "/members", carry_out, False),))

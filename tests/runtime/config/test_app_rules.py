@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from riverbus import limits
-from riverbus.console.signs import APP_RULE
-from riverbus.runtime.admin.patrol import MISSED_S, RuleWatch
+from riverbus.console.detectors import APP_RULE
+from riverbus.runtime.admin.periodic_checks import MISSED_S, RuleWatch
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config, contradictions
 from riverbus.runtime.config.warnings import node_warnings

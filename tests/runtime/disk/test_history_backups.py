@@ -13,7 +13,7 @@ from riverbus.core.state.backup import BackupReader, BadBackup, states
 from riverbus.core.state.machine import StateMachine
 from riverbus.runtime.disk import online_backup, salvage
 from riverbus.runtime.disk.restore import restore
-from tests.core.state.test_mending import flip, messages_of
+from tests.core.state.test_salvage_repair import flip, messages_of
 from tests.faults.test_backup import files_of
 from tests.kit.ports import free_ports
 from tests.kit.waiting import pace, until

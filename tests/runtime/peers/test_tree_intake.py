@@ -15,8 +15,8 @@ from riverbus.runtime.peers import snapshot_transfer
 from riverbus.runtime.peers.connection import PeerConnection
 from riverbus.wire.peers.frame_types import BulkChunk
 from tests.core.state.shard import body
-from tests.core.state.test_mending import filled, flip, messages_of
 from tests.core.state.test_on_disk import entry_of, finished
+from tests.core.state.test_salvage_repair import filled, flip, messages_of
 from tests.kit.waiting import until
 from tests.runtime.disk.snapshot_files import put
 from tests.runtime.peers.linked import Cluster

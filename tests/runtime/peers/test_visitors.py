@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from riverbus.limits import VISITOR_S, VISITORS_MAX
-from riverbus.runtime.peers.link import Visitors
+from riverbus.runtime.peers.link import RefusedPeers
 
 
 def test_the_latest_refusals_are_remembered_for_a_while_and_until_the_node_is_let_in() -> None:
     now = 0.0
-    visitors = Visitors(lambda: now)
+    visitors = RefusedPeers(lambda: now)
 
     def nodes() -> list[object]:
         return [told["node"] for told in visitors.report()]

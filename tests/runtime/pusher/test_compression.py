@@ -17,7 +17,7 @@ from websockets.exceptions import ConnectionClosed
 from riverbus import limits
 from riverbus.core.pusher.signatures import sign
 from riverbus.runtime.config.apps import BUILT_IN
-from riverbus.runtime.pusher import pace
+from riverbus.runtime.pusher import input_scheduler
 from riverbus.wire.pusher import deflate
 from riverbus.wire.pusher.deflate import Deflater
 from tests.kit.deadlines import within
@@ -177,7 +177,7 @@ async def test_small_frames_that_inflate_to_much_are_heard_over_many_turns(monke
 
     async with pages("deflate") as (_, (page,)):
         monkeypatch.setattr(deflate, "_inflate", note)
-        monkeypatch.setattr(pace, "perf_counter", lambda: len(inflated_in) * 2 * limits.WEB_TURN_S)
+        monkeypatch.setattr(input_scheduler, "perf_counter", lambda: len(inflated_in) * 2 * limits.WEB_TURN_S)
         for _ in range(40):
             page.socket.protocol.send_text(PING.ljust(limits.WEB_MESSAGE_BYTES_MAX).encode())
         page.socket.transport.write(b"".join(page.socket.protocol.data_to_send()))

@@ -8,11 +8,11 @@ from math import inf
 import pytest
 
 from riverbus import limits
-from riverbus.runtime.pusher import pace
+from riverbus.runtime.pusher import input_scheduler
 from tests.kit.waiting import until
 from tests.malformed.edge_world import Transport
 from tests.runtime.pusher.serving import Backend
-from tests.runtime.pusher.test_pace import UPGRADE
+from tests.runtime.pusher.test_input_scheduler import UPGRADE
 from tests.runtime.streams.streaming import APP, SECRET, URL, events, streaming
 
 STEP_S = 1 / 1024  # sums of it are exact
@@ -23,14 +23,14 @@ STREAM = f"{URL}?offset=-1&live=sse"
 
 
 class Process:
-    """A `Pace` with a loop and a clock of its own. Each piece of work takes one step."""
+    """An `InputScheduler` with a loop and a clock of its own. Each piece of work takes one step."""
 
     def __init__(self):
         self.now = 0.0
         self.done = []
         self.due = []
         self.call_soon = self.due.append
-        self.pace = pace.Pace(self)
+        self.scheduler = input_scheduler.InputScheduler(self)
 
     def time(self):
         return self.now
@@ -42,11 +42,11 @@ class Process:
 
     def hear(self, count, has_more=False):
         for _ in range(count):
-            self.pace.hear(Transport(), partial(self.work, "heard", has_more))
+            self.scheduler.submit(Transport(), partial(self.work, "heard", has_more))
 
     def arrive(self, names):
         for name in names:
-            self.pace.arrive(Visitor(self, name))
+            self.scheduler.arrive(Visitor(self, name))
 
     def turn(self):
         self.done = []
@@ -65,7 +65,7 @@ def process(monkeypatch):
     """A process that has no time left in this turn."""
     monkeypatch.setattr(limits, "WEB_TURN_S", STEPS * STEP_S)
     process = Process()
-    monkeypatch.setattr(pace, "perf_counter", process.time)
+    monkeypatch.setattr(input_scheduler, "perf_counter", process.time)
     process.hear(STEPS)
     return process
 
@@ -122,8 +122,8 @@ def overload(front, monkeypatch, wait_s):
     """Makes newcomers wait as if countless others were ahead of them."""
     monkeypatch.setattr(limits, "WEB_TURN_S", 0.0)
     monkeypatch.setattr(limits, "WEB_NEWCOMER_WAIT_S", wait_s)
-    monkeypatch.setattr(front.server.pace, "_left_s", 0.0)
-    monkeypatch.setattr(front.server.pace, "_admit_newcomers", lambda _: None)
+    monkeypatch.setattr(front.server.scheduler, "_left_s", 0.0)
+    monkeypatch.setattr(front.server.scheduler, "_admit_newcomers", lambda _: None)
 
 
 @pytest.mark.uvloop
@@ -172,8 +172,8 @@ async def test_a_newcomer_that_leaves_frees_its_place_and_gets_no_session(monkey
         overload(front, monkeypatch, wait_s=inf)
         _, writer = await asyncio.open_connection(*front.address)
         writer.write(request)
-        await until(lambda: server.pace._newcomers, "it waits")
+        await until(lambda: server.scheduler._newcomers, "it waits")
         writer.close()
         await until(lambda: server.http.connections <= others, "its connection is closed")
-        assert not server.pace._newcomers
+        assert not server.scheduler._newcomers
         assert counters.connections_opened == opened

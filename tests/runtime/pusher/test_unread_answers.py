@@ -12,7 +12,7 @@ from riverbus import limits
 from tests.kit.deadlines import within
 from tests.kit.waiting import until
 from tests.runtime.pusher.edges import serving
-from tests.runtime.pusher.test_pace import UPGRADE
+from tests.runtime.pusher.test_input_scheduler import UPGRADE
 
 pytestmark = [pytest.mark.uvloop, pytest.mark.usefixtures("no_loop_errors")]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.core.pusher.tally import CLIENTS, EVENTS, HOST_CLIENTS, Pool, Rates, Tally
+from riverbus.core.pusher.shared_limits import CLIENTS, EVENTS, HOST_CLIENTS, Pool, Rates, Tally
 
 
 class Worker:

@@ -1,7 +1,8 @@
 """The apps that operators have added: part of shard 0's replicated state.
 
 A replica reads only an app's id and key. Its settings are bytes, which each node makes an `App` of
-(core/pusher/added.py). So a new setting changes nothing here, and no configuration file decides what an entry does.
+(core/pusher/served_apps.py). So a new setting changes nothing here, and no configuration file decides what an entry
+does.
 
 An app's prefix is its id and a colon, and no id has a colon: no prefix begins like another. A removed app leaves its
 data behind, and perhaps clients that still try its key. So its row stays, without settings.

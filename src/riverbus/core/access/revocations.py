@@ -5,7 +5,8 @@ A row goes once all of those tokens have expired, and never to make room. That i
 provider's tokens last longer writes a second row for them (`long_term`).
 
 A *withdrawal* is a row whose scope is a channel, or everything. It also has a stamp, which rises with each withdrawal.
-By that a process knows which of its connections are older than the row, without a clock (core/pusher/holders.py).
+By that a process knows which of its connections are older than the row, without a clock
+(core/pusher/user_connections.py).
 
 Rows are kept in the order of their last change, which is the same at all replicas. A gateway gets them in that order.
 So one of its newest rows shows any home where to go on (core/feeds/revocations.py).

@@ -15,7 +15,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import MembershipSet
-from riverbus.core.consensus.agreement import Agreement
+from riverbus.core.consensus.config_agreement import ConfigAgreement
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.model.membership import Membership, Refusal, to_bytes
@@ -113,14 +113,14 @@ class Change:
 class MemberFacts:
     """Updates each member's addresses, release and supported levels in the membership.
 
-    The nodes report these to each other (consensus/agreement.py). Once a second the leader of the membership's shard
-    compares them, and writes all differences in one change. So nodes that start together cost one entry, and a node
-    with nothing new costs none.
+    The nodes report these to each other (consensus/config_agreement.py). Once a second the leader of the membership's
+    shard compares them, and writes all differences in one change. So nodes that start together cost one entry, and a
+    node with nothing new costs none.
     """
 
     _members: Members
     _shard: Shard  # it stores the membership
-    _agreement: Agreement
+    _agreement: ConfigAgreement
     _change_members: Callable[[Edit, Changed], None]
     _poll_at: float = 0.0
     _is_changing: bool = False

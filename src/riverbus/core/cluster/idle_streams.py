@@ -2,7 +2,7 @@
 
 A shard's leader finds such streams by one scan, when its term begins or an app turns the setting on. From then on it
 follows the applied entries. Nothing of this is replicated, so a new leader times every stream afresh, and only the time
-in which it serves counts (lapses.py).
+in which it serves counts (expired_leases.py).
 
 A timed name is only a candidate: its key is checked when it is due. If the names fill their memory, the scan waits,
 and another one finds those that were left out.
@@ -19,7 +19,7 @@ from typing import TypeGuard
 from riverbus import limits
 from riverbus._native import GlobIndex
 from riverbus.commands import StreamIdle, split_name
-from riverbus.core.cluster.lapses import ServedTime
+from riverbus.core.cluster.expired_leases import ServedTime
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task

@@ -21,7 +21,7 @@ from typing import cast
 
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.cluster.changes import Changed, Edit
-from riverbus.core.consensus.agreement import Agreement
+from riverbus.core.consensus.config_agreement import ConfigAgreement
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.model.levels import SERVED_MIN
@@ -37,7 +37,7 @@ class LevelGate:
 
     _members: Members
     _shards: Sequence[Shard]
-    _agreement: Agreement
+    _agreement: ConfigAgreement
     _change_members: Callable[[Edit, Changed], None]
 
     def __post_init__(self) -> None:

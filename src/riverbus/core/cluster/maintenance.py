@@ -5,10 +5,10 @@
   another node reaches more of the shard's members (successors.py).
 - The level of each shard's log follows the one that is in force for the cluster (core/model/levels.py).
 - Channel rules are replicated state, so all replicas trim alike. A leader proposes the rules that most configurations
-  ask for (consensus/agreement.py). It also copies rules that a command has set in shard 0 to the other shards.
+  ask for (consensus/config_agreement.py). It also copies rules that a command has set in shard 0 to the other shards.
 - Messages and keys expire when an entry brings a later time. A shard without traffic gets an empty entry for that.
-- A dead node's presence entries are removed after some seconds (departed.py).
-- The streams of a dead writer end when its lease lapses (lapses.py).
+- A dead node's presence entries are removed after some seconds (dead_processes.py).
+- The streams of a dead writer end when its lease lapses (expired_leases.py).
 - A follower may never report what became of a snapshot, and Raft would wait for ever. So it is sent the snapshot again.
 """
 
@@ -20,12 +20,12 @@ from dataclasses import dataclass
 
 from riverbus import limits
 from riverbus.commands import AppsBegin, LevelSet, MarkRestore, RulesCopy
-from riverbus.core.cluster.departed import Departed
-from riverbus.core.cluster.lapses import Lapses
+from riverbus.core.cluster.dead_processes import DeadProcessCleanup
+from riverbus.core.cluster.expired_leases import LeaseExpiry
 from riverbus.core.cluster.successors import SETTLED_S, Successors
-from riverbus.core.consensus.agreement import Agreement, AskNodes
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.conf_change import read_group
+from riverbus.core.consensus.config_agreement import AskNodes, ConfigAgreement
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.shard import Settings, Shard
@@ -43,7 +43,7 @@ from riverbus.core.model.rules import RULES_SHARD, commanded_to_bytes
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.storage.history.maintenance import HistoryMaintenance
 from riverbus.core.storage.history.repair import Repair, damage_of
-from riverbus.core.storage.reclaiming import Cleaning, Reclaiming
+from riverbus.core.storage.log_space import ErasureCleanup, LogSpaceReclaimer
 from riverbus.core.storage.retention import DiskBudget, Retention
 from riverbus.core.storage.sweeper import Sweeper
 from riverbus.messages.peer import Health, Stage
@@ -76,16 +76,18 @@ class Maintenance:
         self._next_at = self._unstalled_at = 0.0
         self.history = HistoryMaintenance(self._shards, self._settings.storage, self._timers, self._disk)
         self.repair = Repair(self._shards, self._settings.members, self._links, self._timers)
-        self.cleaning = Cleaning(self._shards, Reclaiming(self._shards, self._disk))
+        self.cleaning = ErasureCleanup(self._shards, LogSpaceReclaimer(self._shards, self._disk))
         self._health = Health(True, Stage.STARTS, self._settings.origin)  # this node's
         self._leads_since: dict[int, float] = {}  # by shard
         self._leaders: dict[int, int] = {}  # by shard: the last that was known
-        self.agreement = Agreement(self._settings, self._ask, self.on_agreement, self._is_restored, self._requests)
+        self.agreement = ConfigAgreement(
+            self._settings, self._ask, self.on_agreement, self._is_restored, self._requests
+        )
         self.retention = Retention(self._shards, self._timers, self.agreement)
         self.disk_budget = DiskBudget(self._shards, self.agreement)
         self.sweeper = Sweeper(self._shards, self._settings.storage, self._timers, self._clocks)
-        self._departed = Departed(self._timers)
-        self._lapses = defaultdict[int, Lapses](Lapses)  # by shard
+        self._departed = DeadProcessCleanup(self._timers)
+        self._lapses = defaultdict[int, LeaseExpiry](LeaseExpiry)  # by shard
         self._rules_proposed: dict[int, int] = {}  # by shard: the term in which this leader proposed its rules
         self._evicted: dict[int, dict[str, int]] = {}  # by shard and reason, as last counted
         self._clock_entry_at: dict[int, float] = {}  # by shard

@@ -10,10 +10,10 @@ from functools import partial
 
 from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edit, MemberFacts
 from riverbus.core.cluster.drain import ClientAddresses, Drain
-from riverbus.core.cluster.interest import CountWatcher
+from riverbus.core.cluster.group_reconciler import GroupReconciler
 from riverbus.core.cluster.level_gate import LevelGate
 from riverbus.core.cluster.maintenance import Maintenance
-from riverbus.core.cluster.regrouping import Regrouping
+from riverbus.core.cluster.subscriber_counts import CountWatcher
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.model.membership import Membership, Refusal, node_of
@@ -40,7 +40,7 @@ class MembershipKeeper:
         self._clocks = clocks
         self._count_watcher = count_watcher
         is_caught_up = not settings.is_joining
-        self.regrouping = Regrouping(
+        self.regrouping = GroupReconciler(
             members, shards, maintenance.successors, backend.await_strict_read_index, is_caught_up
         )
         self.follow_stored()  # the gate judges its level

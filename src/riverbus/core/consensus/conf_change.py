@@ -63,7 +63,7 @@ class Transfer(NamedTuple):
     peer: int
 
 
-class Ripeness:
+class CatchUpTracker:
     """Finds the peers that keep up with this leader."""
 
     def __init__(self) -> None:

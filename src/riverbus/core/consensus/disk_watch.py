@@ -7,7 +7,7 @@ A leader whose disk is full accepts only writes that free space. There are two s
 room: quotas, for one, can't be seen in another way. Or the file system has no *spare* space: none beyond the reserve,
 or beyond what the next snapshots, flushes and compactions need. Without those no space could ever come back.
 
-While little is spare, a leader slows its writes down, so that storage/reclaiming.py keeps up. A follower can't refuse
+While little is spare, a leader slows its writes down, so that storage/log_space.py keeps up. A follower can't refuse
 writes. It drops entries that would take the snapshots' space while it makes room, and Raft sends them again.
 """
 

@@ -6,7 +6,7 @@ the leader proposes an `Evict` in front of its next batches, and both share one 
 1. To keep a margin free. Batches go on at once if their bounds (state/growth.py) fit. A bound may be far too high, so
    all of them together make the leader evict at most one more margin.
 2. For the measured need of a batch whose bound is above both the room and the margin. That batch waits until the log
-   is applied, and then runs on a draft (state/measuring.py).
+   is applied, and then runs on a draft (state/memory_needs.py).
 
 So after an eviction and its writes, memory is nearly full. Batches that don't fit wait while victims are found, or
 until earlier entries are applied. If nothing can be evicted they go on, and the replicas decide as without eviction.
@@ -31,7 +31,7 @@ from riverbus.core.state.growth import growth_bound
 from riverbus.core.state.keys.evictable import EvictableKeys
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.victims import Victims
-from riverbus.core.state.measuring import Need, measure
+from riverbus.core.state.memory_needs import Need, measure
 from riverbus.core.state.work import Lookups
 
 _UNMEASURED = Need(0, set(), set())

@@ -31,7 +31,7 @@ from riverbus.core.consensus.evictor import Evictor
 from riverbus.core.consensus.large_writes import RaftClock, count_to_propose
 from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.members import Members
-from riverbus.core.consensus.reach import Contact, Deadline, leader_fault, missing_majority
+from riverbus.core.consensus.reachability import Deadline, PeerReachability, leader_fault, missing_majority
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.journal.journal import FOR_LEADER
@@ -174,7 +174,7 @@ class ShardTurns:
     _clocks: Clocks
     _timers: Timers
     _disk: DiskWatch
-    contact: Contact
+    contact: PeerReachability
     _latencies: Latencies
     pauses_writes: Callable[[Shard], bool]  # see cluster/full_leader.py
     _touch: Callable[[], None]  # asks for another turn
@@ -337,7 +337,7 @@ class ShardTurns:
             self.dirty.add(shard.number)
 
     def _propose(self, shard: Shard, time_ms: int, count: int, is_one_entry: bool = False) -> bool:
-        """Proposes the first submitted batches. False if a lone node has to read its disk first (screen.py)."""
+        """Proposes the first submitted batches. False if a lone node has to read its disk first (damage_check.py)."""
         replica = shard.replica
         if replica.prefetcher.catalog.has_cold and replica.is_alone:
             if (passed := shard.screen.passed(time_ms)) is None:

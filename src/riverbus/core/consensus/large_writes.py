@@ -5,7 +5,7 @@ Each node copies a large write several times, and heartbeats wait behind it in t
 - A leader replicates few of them at a time (`count_to_propose`). The others wait.
 - Between two of them, a route lets the small writes of other clients go first (`let_small_pass`).
 - While they are under way, a node waits longer for its peers (`RaftClock`). A lost link still counts at once.
-- While they are being applied, no command's time runs out (`BusyTime` in reach.py).
+- While they are being applied, no command's time runs out (`BusyTime` in reachability.py).
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from math import inf
 
 from riverbus import limits
 from riverbus.core.consensus.members import Members
-from riverbus.core.consensus.reach import Reachable
+from riverbus.core.consensus.reachability import Reachable
 from riverbus.core.ports.interfaces import Links
 from riverbus.messages.peer import FlushTime
 

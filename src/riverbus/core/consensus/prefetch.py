@@ -36,8 +36,8 @@ class FetchAttempts:
     it probes for what is missing (state/probing.py), a thread fetches that, and it probes again. The attempts end when
     nothing is missing, a fetch fails, or a limit is reached. Whatever is missing then is read on the event loop.
 
-    Commands wait so before they are submitted (local/warming.py), a lone node's batches before they are proposed
-    (screen.py), and entries before they are applied.
+    Commands wait so before they are submitted (local/write_prefetch.py), a lone node's batches before they are proposed
+    (damage_check.py), and entries before they are applied.
     """
 
     count: int = 0

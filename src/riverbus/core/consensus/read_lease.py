@@ -2,7 +2,7 @@
 
 Source: Raft thesis, section 6.4.1. Decision 56 has the argument. The rules:
 
-1. The lease lasts for READ_LEASE_S after a request was *sent* that a majority has answered (promise.py).
+1. The lease lasts for READ_LEASE_S after a request was *sent* that a majority has answered (vote_promise.py).
 2. The majority is of the voters at the time of the read, and its promises are of the present term.
 3. The clock is read anew for each read index, after its reads have arrived. The time of the turn would be too old if
    the process was frozen since.

@@ -45,7 +45,7 @@ _new = tuple.__new__  # makes a named tuple in half the time
 _ABSENT_KEY = b"unused"  # a meta key of the log that never has a value
 
 
-class Early(NamedTuple):
+class SpeculativeEntry(NamedTuple):
     """An entry that is applied and not committed yet: see `EarlyApplier`."""
 
     term: int
@@ -106,7 +106,7 @@ class Host(Protocol):
     replicas: Replicas
     batches: LogBatches
     meter: LoopMeter
-    wants_events: Callable[[], bool]  # see `Applied.wants_events`
+    wants_events: Callable[[], bool]  # see `AppliedEntries.wants_events`
 
     def mark(self, shard: int) -> None:
         """Notes that the shard has work for the end of the turn."""
@@ -212,7 +212,7 @@ class Replica:
         self.term = 0
         self.leader = 0  # node id, 0 while unknown
         self.applied_index = self.machine.applied_index  # of a committed entry; the state may also have `early` ones
-        self.early: deque[Early] = deque()
+        self.early: deque[SpeculativeEntry] = deque()
         self.is_stalled = self._is_paused = False
         self.is_early_paused = False  # a snapshot waits for a state with nothing early
         self.hashes: deque[tuple[int, bytes]] = deque(maxlen=limits.HASHES_MAX)  # after entries with a round index
@@ -575,7 +575,7 @@ class Replica:
         except BaseException as error:
             self._name_failure(error, self.term)
             raise
-        self.early.append(_new(Early, (self.term, applied, before)))
+        self.early.append(_new(SpeculativeEntry, (self.term, applied, before)))
         self.machine.early_count += 1
         self._host.on_applied(self, index, applied)
         meter.applying_s += max(0.0, meter.clock() - started - ENTRY_FIXED_S)

@@ -4,9 +4,9 @@ They wait in a queue until the shard has a leader. Those of one turn then travel
 seq). The sender learns the outcome from the entry that has this batch.
 
 If a link may have lost batches, they are sent again under their numbers: a leader takes each once, and in order
-(`Intake`). It takes only batches of its own term. So once an entry of a later term is applied, what has not appeared
-in the log is lost for certain, and goes to the new leader. Until then the new leader is sent nothing: later writes
-would overtake earlier ones. Clients notice only a pause. If it is too long (`Deadline`), the outcome is unknown.
+(`ForwardedWrites`). It takes only batches of its own term. So once an entry of a later term is applied, what has not
+appeared in the log is lost for certain, and goes to the new leader. Until then the new leader is sent nothing: later
+writes would overtake earlier ones. Clients notice only a pause. If it is too long (`Deadline`), the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from riverbus.commands import (
     argument_work,
     count_of,
 )
-from riverbus.core.consensus import cutting
+from riverbus.core.consensus import split_transactions
 from riverbus.core.consensus.batch_numbers import SEQ_MASK, RightsCheck, StaleRights
 from riverbus.core.consensus.disk_watch import frees_space
+from riverbus.core.consensus.flow_control import InFlightLimit
 from riverbus.core.consensus.large_writes import let_small_pass
-from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, SentBatch
 from riverbus.core.model.counters import Counters
@@ -71,7 +71,7 @@ _REFUSALS = {error.code: error for error in (BusError, OutOfMemory, WrongType)} 
 Target = tuple[int, int]  # a leader: node and term
 
 
-class Audience(Protocol):
+class ReceiverCounter(Protocol):
     """Counts the subscribers that a message goes to."""
 
     has_receivers: bool
@@ -130,7 +130,7 @@ class BaseRoute(ABC):
         self._blind_until = 0  # a snapshot has replaced the log up to here
         self.flying_bytes = 0
         self._has_hole = False  # batches were taken back. The leader takes a later one only as the first in flight
-        self._pace = Pace(limits.UNDER_WAY_BYTES_MIN // self._shards)
+        self._pace = InFlightLimit(limits.UNDER_WAY_BYTES_MIN // self._shards)
         self.pending_bytes = 0
         self.room_bytes: float = self._pending_bytes_max  # for what is pending; see `is_full`
         self.unknown_outcomes = 0
@@ -192,7 +192,7 @@ class BaseRoute(ABC):
     @property
     def is_cutting(self) -> bool:
         """True if the first queued write is a long transaction with parts left. Each `next_batch` encodes one."""
-        return bool(self._queue) and self.why == FOR_ROUND and cutting.has_parts_left(self._queue[0])
+        return bool(self._queue) and self.why == FOR_ROUND and split_transactions.has_parts_left(self._queue[0])
 
     def send_again(self) -> None:
         """Queues all batches in flight to be sent once more, because a link may have lost them."""
@@ -321,9 +321,9 @@ class BaseRoute(ABC):
 
     def _encode_next_part(self, write: Write) -> bool:
         """Encodes the next part of the first write in the queue, a long transaction. True if all were encoded."""
-        if (error := cutting.encode_next_part(write)) is not None:
+        if (error := split_transactions.encode_next_part(write)) is not None:
             self._fail_write(self._queue.popleft(), error)
-        return not cutting.has_parts_left(write)
+        return not split_transactions.has_parts_left(write)
 
     def _review_head(self) -> bool:
         """Checks that the first queued write still has its client and its rights. True if it may go as it is.
@@ -579,7 +579,7 @@ class Route(BaseRoute):
     """Takes a node's writes to a shard's leader, and learns their outcomes from the node's own replica."""
 
     _replica: Replica
-    _audience: Audience
+    _audience: ReceiverCounter
 
     _resent_seq = 0  # the batches up to this one were sent again, because an earlier one was late
 
@@ -588,12 +588,12 @@ class Route(BaseRoute):
         return self._replica.machine.level
 
     def _make_long(self, write: Write) -> None:
-        cutting.make_long(write)
+        split_transactions.make_long(write)
 
     def send_again(self) -> None:
         """Queues the batches in flight to be sent once more, unless this node is their leader.
 
-        A leader's own batches cross no link, and do not pass `Intake`: a second copy would be applied too.
+        A leader's own batches cross no link, and do not pass `ForwardedWrites`: a second copy would be applied too.
         """
         if self._target[0] != self._replica.node:
             super().send_again()
@@ -642,7 +642,9 @@ class Route(BaseRoute):
             self._finish(batch, results, messages)
 
 
-def results_of(batch: BatchResult, commands: Sequence[Command], audience: Audience) -> tuple[list[Reply], list[int]]:
+def results_of(
+    batch: BatchResult, commands: Sequence[Command], audience: ReceiverCounter
+) -> tuple[list[Reply], list[int]]:
     """Returns for each command its reply or a BusError, and how many messages it has appended."""
     receivers = audience.receivers if audience.has_receivers else None
     replies, messages = CODEC.results(commands, batch.outcomes, batch.appended, receivers, refusal_of)

@@ -15,20 +15,20 @@ from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
 from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.batch_numbers import RightsCheck
+from riverbus.core.consensus.damage_check import DamageCheck
 from riverbus.core.consensus.elections import ElectionTimer
 from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import EarlyApplier, MemoryAcks, Recovery
 from riverbus.core.consensus.prefetch import Prefetcher
-from riverbus.core.consensus.promise import Promise
-from riverbus.core.consensus.reach import BusyTime
+from riverbus.core.consensus.reachability import BusyTime
 from riverbus.core.consensus.read_indexes import ReadIndexes
 from riverbus.core.consensus.read_lease import ReadLease
 from riverbus.core.consensus.replica import Host, Replica
-from riverbus.core.consensus.route import Audience, Route
-from riverbus.core.consensus.screen import Screen
+from riverbus.core.consensus.route import ReceiverCounter, Route
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.consensus.snapshot_keeper import Descriptor, SnapshotKeeper, read_descriptor, write_descriptor
+from riverbus.core.consensus.vote_promise import VotePromise
 from riverbus.core.journal.journal import Journal
 from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.loop.timers import Timers
@@ -63,7 +63,7 @@ class Settings:
     snapshot_log_bytes: int = limits.LOG_TRAILING_BYTES  # of each shard
     snapshot_log_s: float = limits.LOG_TRAILING_S
     is_joining: bool = False  # some shards' states have to come from their leaders first
-    stated: Mapping[str, str] = field(default_factory=dict)  # see Statement.settings in agreement.py
+    stated: Mapping[str, str] = field(default_factory=dict)  # see Statement.settings in config_agreement.py
     facts: NodeFacts = field(default_factory=NodeFacts)  # this node's own facts
     started_ms: int = 0
     journal_bytes: int = limits.JOURNAL_BYTES_DEFAULT
@@ -85,14 +85,14 @@ class Shard:
     barriers: Barriers
     read_indexes: ReadIndexes
     lease: ReadLease
-    promise: Promise
+    promise: VotePromise
     election: ElectionTimer
     keeper: SnapshotKeeper
     install: SnapshotInstall
     memory_acks: MemoryAcks
     early: EarlyApplier
     recovery: Recovery
-    screen: Screen
+    screen: DamageCheck
     origin: int
     mark: Callable[[], None]  # the end of the turn has something to do here
     busy_time: BusyTime = field(default_factory=BusyTime)
@@ -295,7 +295,7 @@ def open_shard(
     snapshots: Snapshots,
     host: Host,
     timers: Timers,
-    audience: Audience,
+    audience: ReceiverCounter,
     counters: Counters,
     journal: Journal,
     rights: RightsCheck,
@@ -331,10 +331,10 @@ def open_shard(
     memory_acks = MemoryAcks(replica, route, log, links, host.batches)
     recovery = Recovery(replica, log, links, memory_acks.is_marked)
     memory_acks.on_rules()
-    screen = Screen(replica, partial(settings.storage.run, lane="apply", done=mark))
+    screen = DamageCheck(replica, partial(settings.storage.run, lane="apply", done=mark))
     clock = settings.lease_clock or (lambda: timers.now)
     lease = ReadLease(replica, links, clock)
-    promise = Promise(replica, links, timers, clock)
+    promise = VotePromise(replica, links, timers, clock)
     election = ElectionTimer(replica, latencies, host.batches, lambda: timers.now, settings.seed)
     indexes = ReadIndexes(replica, lease, memory_acks, links, counters, settings.origin)
     return Shard(

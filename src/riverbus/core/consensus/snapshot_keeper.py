@@ -3,7 +3,7 @@
 A snapshot shows the state at one moment. It is written slice by slice, one a turn, while traffic goes on. When its file
 is durable, the snapshot is recorded in the log's meta data and offered to Raft. Then the older part of the log is cut,
 but for a tail from which a restarted node can catch up without a snapshot. A snapshot is due after so many bytes of
-log, or after so much time if anything was logged. On a small disk, storage/reclaiming.py takes it sooner.
+log, or after so much time if anything was logged. On a small disk, storage/log_space.py takes it sooner.
 
 The log's record must always name a snapshot whose file is durable. So the file of the snapshot before it is deleted
 only when the new record is durable, too. The trees that a snapshot names are held for as long as its file.

@@ -1,7 +1,7 @@
 """This node's copy of the subscriber counts of other processes, for PUBLISH's reply.
 
-Each process has a `CountTable` of its own, so that its counts go at once when it does. cluster/interest.py updates
-those of peers, and feeds/cursor.py has those of gateways.
+Each process has a `CountTable` of its own, so that its counts go at once when it does. cluster/subscriber_counts.py
+updates those of peers, and feeds/cursor.py has those of gateways.
 """
 
 from __future__ import annotations

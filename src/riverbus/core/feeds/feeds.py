@@ -18,7 +18,7 @@ from riverbus._native import BadMessage, Runs
 from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost, WithdrawAccess
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.consensus.batch_numbers import FEED_NUMBERS, SEQ_MASK, batch_number_of, feed_of
-from riverbus.core.consensus.intake import Intake, header_of, writes_in
+from riverbus.core.consensus.forwarded_writes import ForwardedWrites, header_of, writes_in
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.cluster_query import Answered, OpenQuestions, Questions
 from riverbus.core.feeds.apps import APPS_IN_FORCE, report_in_force
@@ -64,7 +64,7 @@ class HomeNode(Protocol):
     members: Members
     shards: list[Shard]
     turns: ShardTurns
-    intake: Intake
+    intake: ForwardedWrites
     questions: Questions
 
     def is_unfit(self) -> bool: ...

@@ -19,7 +19,7 @@ import msgspec
 from riverbus import limits
 from riverbus._native import NotYet, Volume
 from riverbus.commands import Command, PresenceMember, Publish, PublishOnce, PublishRun
-from riverbus.core.consensus.reach import Deadline
+from riverbus.core.consensus.reachability import Deadline
 from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.gateway.home import NO_HOME, HomeLink
 from riverbus.core.loop.cold_reads import ColdReads, DiskStuck
@@ -311,7 +311,7 @@ class KnownStreams:
     """Knows which channels are streams, because a publish to a stream needs the right to write that key.
 
     Only users who lack that right make the gateway ask. An answer is believed for at most twice GATEWAY_STREAMS_S. It
-    is the sessions' `Warming`: a command waits in its pipeline until the answer is there.
+    is the sessions' `WritePrefetch`: a command waits in its pipeline until the answer is there.
     """
 
     def __init__(self, home: HomeLink) -> None:

@@ -20,7 +20,7 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.cluster.relay import ephemeral_replies
 from riverbus.core.consensus.batch_numbers import RightsCheck
 from riverbus.core.consensus.group_commit import GroupCommit
-from riverbus.core.consensus.reach import Deadline
+from riverbus.core.consensus.reachability import Deadline
 from riverbus.core.gateway.fetches import HomeReads, KnownStreams, Rooms
 from riverbus.core.gateway.follower import Follower, HomeAccess
 from riverbus.core.gateway.forwarding import Forwarding
@@ -110,7 +110,7 @@ class Gateway(CoreBase):
         self._apps: dict[str, App] | None = None  # by key
         self._pulse, self._pulse_at = _NO_PULSE, 0.0
         self._ticks = 0
-        self._stay = Stay(self._forwarding)
+        self._stay = FailoverPolicy(self._forwarding)
         self._handlers = self._record_handlers()
 
     def _set_shards(self, shards: int) -> None:
@@ -161,7 +161,7 @@ class Gateway(CoreBase):
 
     def on_link_up(self, link: FeedLink) -> None:
         self.on_link_down()
-        self._stay = Stay(self._forwarding)
+        self._stay = FailoverPolicy(self._forwarding)
         positions = self.follower.positions
         if self.is_started:
             self._home.on_up(link, [positions[shard] for shard in sorted(positions)], self.view.revocations.newest())
@@ -460,7 +460,7 @@ class Gateway(CoreBase):
             route.invariants()
 
 
-class Stay:
+class FailoverPolicy:
     """Decides when an edge gives up its home: that is silent, behind, without a leader, or about to stop.
 
     It counts ticks, not seconds. An edge that was stopped has heard nothing meanwhile, and its home is not to blame.

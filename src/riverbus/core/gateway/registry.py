@@ -32,7 +32,7 @@ from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.pipeline import Handler
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
-from riverbus.core.sessions.writing import Warming, with_node_size, write_to
+from riverbus.core.sessions.writing import WritePrefetch, with_node_size, write_to
 from riverbus.messages import ErrorReply, Reply, Status
 from riverbus.messages.feed import AskCluster, Monitored, Reported
 
@@ -43,7 +43,7 @@ _SLOW_MAX = 512  # entries for SLOWLOG in one report, of up to 5 kB each
 class GatewayRegistry(Registry):
     session_type = GatewaySession
 
-    def __init__(self, backend: Backend, reads: ColdReads, origin: int, home: HomeLink, warming: Warming) -> None:
+    def __init__(self, backend: Backend, reads: ColdReads, origin: int, home: HomeLink, warming: WritePrefetch) -> None:
         handlers = {kind: handler if kind in OWN_COMMANDS else _not_here for kind, handler in HANDLERS.items()}
         handlers |= dict.fromkeys(KEY_WRITES, _write) | {XRead: cast(Handler, xread)}
         direct = [*OWN_COMMANDS, *KEY_WRITES, XRead]

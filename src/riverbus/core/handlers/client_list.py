@@ -1,6 +1,6 @@
 """CLIENT LIST, KILL and UNBLOCK, over the clients of all nodes, workers and edges.
 
-Each is a job (core/sessions/everywhere.py) in three layers: the handler asks the nodes, a node asks its gateways, and
+Each is a job (core/sessions/broadcast.py) in three layers: the handler asks the nodes, a node asks its gateways, and
 each process searches its sessions. KILL and UNBLOCK fail if their client may be at a process that was not reached.
 A client never changes its process, so the one that has given out an id knows whether that client has left.
 
@@ -28,7 +28,7 @@ from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.refusals import NO_SUCH_CLIENT, UNBLOCKED
 from riverbus.core.ports.interfaces import NodeAddress
-from riverbus.core.sessions.everywhere import GATEWAY_WAIT_S, Gathered
+from riverbus.core.sessions.broadcast import GATEWAY_WAIT_S, BroadcastAnswers
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply, Verbatim
@@ -296,7 +296,7 @@ def _kill_again(registry: Registry, killing: _Killing, peers: Sequence[int]) -> 
     return sum(each.count for each in answers.values())
 
 
-def _unreached_at(registry: Registry, local_address: bytes, gathered: Gathered[_Killed]) -> dict[str, str]:
+def _unreached_at(registry: Registry, local_address: bytes, gathered: BroadcastAnswers[_Killed]) -> dict[str, str]:
     """Returns the unreached processes that may listen at an address: those of its node, or all if that is unknown."""
     address = text_of(local_address)
     owners = {name_of(node) for node, answer in gathered.answers.items() if answer.count or answer.has_address}

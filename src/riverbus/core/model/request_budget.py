@@ -1,8 +1,8 @@
 """Derives the limits of commands, transactions, scripts and replies from one size, which follows the memory.
 
 Every node copies a request several times on its way through the log, and again when a start replays it. So the node
-with the least memory decides for all: nodes state their size to each other (consensus/agreement.py), and a home passes
-the result on to its gateways. Requests are refused before the log, so no entry's result depends on this budget.
+with the least memory decides for all: nodes state their size to each other (consensus/config_agreement.py), and a home
+passes the result on to its gateways. Requests are refused before the log, so no entry's result depends on this budget.
 
 At the full size, the limits are those of limits.py.
 """

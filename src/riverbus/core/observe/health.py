@@ -8,14 +8,14 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from riverbus._native import LEADER, Log
-from riverbus.core.cluster.interest import CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.membership_keeper import MembershipKeeper
+from riverbus.core.cluster.subscriber_counts import CountWatcher
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.members import Members
-from riverbus.core.consensus.reach import missing_majority
+from riverbus.core.consensus.reachability import missing_majority
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.delivery.reports import Given, ask_gateways
 from riverbus.core.loop.steps import Task
@@ -51,7 +51,7 @@ class BadMessages(Protocol):
     last_bad_message: str | None
 
 
-class Reporting(Clock, Protocol):
+class StatusSource(Clock, Protocol):
     """The engine, as its status and its readiness need it."""
 
     settings: Settings
@@ -73,7 +73,7 @@ class Reporting(Clock, Protocol):
     def inbox(self) -> BadMessages: ...
 
 
-def node_status(engine: Reporting) -> Status:
+def node_status(engine: StatusSource) -> Status:
     """Returns the status of a node's engine.
 
     The runtime adds what only it knows, such as the process id. See also `apps_status`.
@@ -166,7 +166,7 @@ def apps_status(pusher: PusherService) -> Totals:
     return pusher.registry.gateways.with_apps(pusher.status())
 
 
-def outboxes_status(engine: Reporting) -> dict[str, OutboxStatus]:
+def outboxes_status(engine: StatusSource) -> dict[str, OutboxStatus]:
     """Returns `Status.outboxes`. Only a status that is shown gets it: there may be many."""
     receipts = engine.shards[REPORTS_SHARD].replica.machine.keyspace.tables.receipts
     now_ms = engine.time_ms(REPORTS_SHARD)
@@ -300,7 +300,7 @@ def _lag(shard: Shard) -> int:
     return commit - shard.replica.applied_index
 
 
-def why_unready(engine: Reporting) -> list[str]:
+def why_unready(engine: StatusSource) -> list[str]:
     """Returns all reasons why the node is not ready, or an empty list."""
     rules = engine.maintenance.agreement.expected_rules
     is_fitted = engine.maintenance.agreement.is_budget_fitted
@@ -316,7 +316,7 @@ def why_unready(engine: Reporting) -> list[str]:
     ]
 
 
-def is_unfit(engine: Reporting) -> bool:
+def is_unfit(engine: StatusSource) -> bool:
     """True if clients should use another node, because this one is cut off, broken, joining or leaving.
 
     Unlike `why_unready`, this ignores elections: they affect all nodes at once, and clients would have none left.
@@ -326,7 +326,7 @@ def is_unfit(engine: Reporting) -> bool:
     return bool(is_cut_off or engine.membership.drain.unready() or engine.membership.regrouping.unready() or is_broken)
 
 
-def is_last_resort(engine: Reporting) -> bool:
+def is_last_resort(engine: StatusSource) -> bool:
     """True if only a full disk keeps this node from being ready, and no other voter that serves has room.
 
     Clients should then still come here: they can read, and delete to make room.
@@ -338,7 +338,7 @@ def is_last_resort(engine: Reporting) -> bool:
     return not has_better_voter and why_unready(engine) == engine.disk.unready()
 
 
-def node_warnings(engine: Reporting) -> dict[str, str]:
+def node_warnings(engine: StatusSource) -> dict[str, str]:
     """Returns what an operator should know, though this node serves. Subjects stay the same while words change."""
     shortage = engine.registry.client_memory.shortage(engine.time())
     return {

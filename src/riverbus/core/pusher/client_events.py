@@ -1,7 +1,7 @@
 """Client events: a web client sends them to the others in a channel, without a backend. They are in no history.
 
-If a webhook wants them, they are delivered only after their hook is in the log. `Sightings` logs these hooks, and the
-other kind that web clients cause: cache misses.
+If a webhook wants them, they are delivered only after their hook is in the log. `ClientWebhookEvents` logs these hooks,
+and the other kind that web clients cause: cache misses.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from riverbus.core.pusher.hooks import wants
 from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
+from riverbus.core.pusher.shared_limits import spend
 from riverbus.core.pusher.subscribing import CACHE_MISS
-from riverbus.core.pusher.tally import spend
 from riverbus.core.pusher.watches import EVENT
 from riverbus.messages import BusError, Kind, MessageId, NotAccepted
 from riverbus.messages.pusher import ClientEvent, Event, failure_of
@@ -35,7 +35,7 @@ from riverbus.messages.refusals import Cause, Reason
 _RETRY_S = 0.2
 
 
-def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said: ClientEvent) -> None:
+def pass_on(sightings: ClientWebhookEvents, presence: Presence, session: WebSession, said: ClientEvent) -> None:
     """Publishes a client event to the others in its channel, or refuses it. Its hook, if wanted, is logged first."""
     if (reason := _refusal(session, said)) is not None:
         _refuse(session, said, reason)
@@ -106,7 +106,7 @@ class _Sighting(NamedTuple):
     at: float
 
 
-class Sightings:
+class ClientWebhookEvents:
     """Logs the hooks that this node's web clients cause: client events and cache misses.
 
     A hook is logged before any client sees its event. So the webhook gets every event that a client got, even if a node

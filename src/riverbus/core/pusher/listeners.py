@@ -25,8 +25,8 @@ from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.queries import AppliedTime
 from riverbus.core.pusher import grants, subscribing
 from riverbus.core.pusher.grants import url_token
-from riverbus.core.pusher.holders import OUTDATED, removal_of
 from riverbus.core.pusher.session import WebSession
+from riverbus.core.pusher.user_connections import OUTDATED, removal_of
 from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
 from riverbus.messages.event_streams import Events, Position, digest_of
 from riverbus.messages.pusher import CHANNEL_NAME, App, BadRequest, Event, Join

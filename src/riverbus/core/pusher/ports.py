@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from riverbus.core.access.tokens import Tokens
     from riverbus.core.ports.interfaces import Backend, Done
     from riverbus.core.pusher.debug_log import DebugLog
-    from riverbus.core.pusher.holders import AccessHolders
     from riverbus.core.pusher.session import WebSession
+    from riverbus.core.pusher.user_connections import AccessHolders
     from riverbus.core.sessions.registry import Registry
 
 

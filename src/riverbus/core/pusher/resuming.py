@@ -54,7 +54,7 @@ class NamedSession(WebSession):
         "web_client",
     )
 
-    def __init__(self, returns: Returns, web_client: bytes, *known: Any, **more: Any) -> None:
+    def __init__(self, returns: NamedSessions, web_client: bytes, *known: Any, **more: Any) -> None:
         super().__init__(*known, **more)
         self.returns = returns
         self.web_client = web_client
@@ -151,7 +151,7 @@ class NamedSession(WebSession):
         super().on_end()
 
 
-class Returns(Checkpoints[NamedSession]):
+class NamedSessions(Checkpoints[NamedSession]):
     """This node's web clients that resume by name."""
 
     def __init__(self, registry: Registry, origin: int) -> None:

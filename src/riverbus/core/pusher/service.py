@@ -35,19 +35,19 @@ from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.shares import is_within_share
 from riverbus.core.ports.interfaces import Done, Output
 from riverbus.core.pusher import client_events, debug_log, grants, search, subscribing, withdrawals
-from riverbus.core.pusher.added import AddedApps
-from riverbus.core.pusher.client_events import Sightings
+from riverbus.core.pusher.client_events import ClientWebhookEvents
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.debug_log import DebugLog
-from riverbus.core.pusher.holders import AccessHolders
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted, wants
 from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import AppTraffic, Handlers, WebEncoder
 from riverbus.core.pusher.provider_keys import FetchKeys, ProviderKeys
-from riverbus.core.pusher.resuming import NamedSession, Returns
+from riverbus.core.pusher.resuming import NamedSession, NamedSessions
+from riverbus.core.pusher.served_apps import AddedApps
 from riverbus.core.pusher.session import WebSession
-from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, EVENTS, WEB_CLIENTS, Rates, Tally
+from riverbus.core.pusher.shared_limits import APP_WEB_CLIENTS, ARRIVALS, EVENTS, WEB_CLIENTS, Rates, Tally
 from riverbus.core.pusher.token_waits import TokenWaits
+from riverbus.core.pusher.user_connections import AccessHolders
 from riverbus.core.pusher.users import SignedIn
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError
@@ -96,11 +96,11 @@ class PusherService:
         self._followed_stamp = registry.backend.view.revocations.stamp
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)
-        self.sightings = Sightings(registry.backend, registry.counters, origin)
+        self.sightings = ClientWebhookEvents(registry.backend, registry.counters, origin)
         self.presence = Presence(registry, origin)
         self.users = SignedIn(self.presence, registry)
         self.counts = SubscriberCounts(registry)
-        self.returns = Returns(registry, origin)
+        self.returns = NamedSessions(registry, origin)
         registry.applied.web_clients = self
         self.added = AddedApps()
         self.apps: dict[str, App] = {}  # by key. A change replaces the dict

@@ -14,9 +14,9 @@ from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.journal.journal import Party
 from riverbus.core.model.counters import WEB_SILENT
 from riverbus.core.ports.interfaces import Output
-from riverbus.core.pusher.holders import TERMINATED, removal_of
 from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
-from riverbus.core.pusher.tally import NOTHING
+from riverbus.core.pusher.shared_limits import NOTHING
+from riverbus.core.pusher.user_connections import TERMINATED, removal_of
 from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import Message, MessageId
 from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames, failure_of
@@ -104,7 +104,7 @@ class WebSession(Subscriber):
         # watchlist.
         self.missed_members: dict[bytes, None] = {}
         self.missed_counts: dict[bytes, None] = {}  # likewise, those in which it missed a count of subscribers
-        self.users: tuple[str, ...] = ()  # all that its credentials have named (holders.py)
+        self.users: tuple[str, ...] = ()  # all that its credentials have named (user_connections.py)
         self.access_stamp = self.backend.view.revocations.stamp
         self.withdrawn: tuple[str, ...] = ()  # the channels that it has lost. It may outlast their rows
         self.second = NOTHING  # counts its client events
@@ -194,7 +194,7 @@ class WebSession(Subscriber):
             self.count_drop(WEB_SILENT)
             self.fail(failure_of(Cause.PING_UNANSWERED()))
 
-    # --- withdrawals of access (holders.py) ---------------------------------------------------------------------------
+    # --- withdrawals of access (user_connections.py) ------------------------------------------------------------------
 
     def name_of(self, channel: bytes) -> str:
         return channel[len(self.app.prefix) :].decode()

@@ -21,9 +21,9 @@ from riverbus.core.model.counters import MEMBERS_FULL, WEB_UNSIGNED
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import grants
-from riverbus.core.pusher.holders import OUTDATED, subscription_error, user_named_in
 from riverbus.core.pusher.session import FAILED, PRIVATE, WebSession
 from riverbus.core.pusher.signatures import auth_refusal, is_authorized
+from riverbus.core.pusher.user_connections import OUTDATED, subscription_error, user_named_in
 from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import ID_MIN, START_SEQ, Kind, Message, MessageId
 from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Notice, Quit

@@ -22,11 +22,11 @@ from riverbus.core.model.presence import MemberChange
 from riverbus.core.ports.interfaces import Backend, Done
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import grants
-from riverbus.core.pusher.holders import OUTDATED, TERMINATED
 from riverbus.core.pusher.members import Presence, member_of
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.signatures import auth_refusal, is_authorized
+from riverbus.core.pusher.user_connections import OUTDATED, TERMINATED
 from riverbus.core.pusher.watches import SIGNIN
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages.pusher import USER_CHANNEL, App, BadRequest, Failure, SignIn, decode_json, failure_of

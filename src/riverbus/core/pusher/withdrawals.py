@@ -1,6 +1,6 @@
 """A backend's call that takes a channel, or everything, away from a user.
 
-1. It writes a row to the table of revocations. Each process acts on that row when it gets it (holders.py).
+1. It writes a row to the table of revocations. Each process acts on that row when it gets it (user_connections.py).
 2. A job asks every process to catch up with shard 0. That covers other shards and events that are in no log. Those that
    don't confirm are named in the answer.
 3. The row refuses the tokens of the present second too. So for an app that uses tokens, the answer waits for the next.
@@ -27,7 +27,7 @@ from riverbus.core.delivery.reports import NO_ANSWER, Given, NodeReport, as_give
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.membership import name_of
 from riverbus.core.pusher import grants, users
-from riverbus.core.sessions.everywhere import GATEWAY_WAIT_S
+from riverbus.core.sessions.broadcast import GATEWAY_WAIT_S
 from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import App
 from riverbus.messages.revocations import EVERYTHING

@@ -1,9 +1,9 @@
 """Holds commands in their connections' backlogs: writes while their shard is full, and all during CLIENT PAUSE.
 
 `Backpressure` lets in as many pipelined writes as can be committed in time. A shard is full when it has as much of this
-node's writes under way as it gets done in a part of that time (core/consensus/pace.py). A write for a full shard waits
-where no clock runs: in its session's backlog and, as the session is not read meanwhile, in the client's socket. A
-command's time begins when it is let in.
+node's writes under way as it gets done in a part of that time (core/consensus/flow_control.py). A write for a full
+shard waits where no clock runs: in its session's backlog and, as the session is not read meanwhile, in the client's
+socket. A command's time begins when it is let in.
 
 A connection with nothing under way is always let in, so a client that sends one command after the other never waits
 behind clients that send thousands. The others go on in turns, when their shard has room again.

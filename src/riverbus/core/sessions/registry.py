@@ -42,13 +42,13 @@ from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.model.eviction import NO_TOUCH
 from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL, PIPELINE_TOO_LARGE
 from riverbus.core.model.request_budget import RequestBudget
-from riverbus.core.sessions.applied import Applied
+from riverbus.core.sessions.applied_entries import AppliedEntries
 from riverbus.core.sessions.backpressure import Backpressure, Pause
+from riverbus.core.sessions.broadcast import NO_OTHER_NODES, ClusterBroadcast, OtherNodes
 from riverbus.core.sessions.client_ids import first_client_id
 from riverbus.core.sessions.client_memory import ClientMemory
 from riverbus.core.sessions.clients import Clients
 from riverbus.core.sessions.command_logs import Monitors, Slowlog
-from riverbus.core.sessions.everywhere import NO_OTHER_NODES, Everywhere, OtherNodes
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
@@ -56,7 +56,7 @@ from riverbus.core.sessions.scripting import Scripting
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.core.sessions.watch_turns import WatchTurns
-from riverbus.core.sessions.writing import TransactionBatch, Warming, is_allowed_now, start_all
+from riverbus.core.sessions.writing import TransactionBatch, WritePrefetch, is_allowed_now, start_all
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ class Registry(Delivery):
         direct: Iterable[type] | None = None,
         batched: Mapping[type, type[Batched]] | None = None,
         short_transactions: Callable[[Registry], TransactionBatch] | None = None,
-        warming: Warming | None = None,
+        warming: WritePrefetch | None = None,
         others: OtherNodes = NO_OTHER_NODES,
     ) -> None:
         """Makes a registry without sessions.
@@ -129,7 +129,7 @@ class Registry(Delivery):
         self.backpressure = Backpressure(backend)
         self.users = Users(backend.access(), lambda: backend.view.users, backend.history.is_stream)
         self.durable = DurableNames(self)
-        self.applied = Applied(self, self.durable, self.settings, self.users, self.on_user_changed)
+        self.applied = AppliedEntries(self, self.durable, self.settings, self.users, self.on_user_changed)
         self.client_memory = ClientMemory()
         self.request_budget = RequestBudget()
         self.interpreter: Interpreter | None = None  # the runtime provides it where scripts can run
@@ -149,7 +149,7 @@ class Registry(Delivery):
         self.ids = itertools.count(self._first_id)
         self._take_directly(handlers if direct is None else direct, batched or {})
         self.gateways = Gateways(self, self.slowlog)
-        self.everywhere = Everywhere(self, self.gateways.lost_edges, others)
+        self.everywhere = ClusterBroadcast(self, self.gateways.lost_edges, others)
         Clients(self, self).add_reports()
 
     def is_gone(self, id_: int) -> bool:

@@ -44,8 +44,8 @@ _RIGHTS, _DATABASE = attrgetter("rights"), attrgetter("database")
 _WRITE = Order.WRITE  # an enum lookup takes as long as a call
 
 
-class Warming(KeyFetcher, Protocol):
-    """Fetches from the disk what a write reads before it is proposed (core/local/warming.py)."""
+class WritePrefetch(KeyFetcher, Protocol):
+    """Fetches from the disk what a write reads before it is proposed (core/local/write_prefetch.py)."""
 
     def lacks_for_rights(self, session: Session, command: Command) -> bool: ...
 

@@ -28,10 +28,10 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, together
 from riverbus.core.state.streams import (
+    ack_retention,
     append,
     attempts,
     deliveries,
-    done,
     ends,
     groups,
     http_writes,
@@ -43,7 +43,19 @@ from riverbus.core.state.streams import (
 from riverbus.core.state.work import Lookups, completed, measured, pause, shared, with_pauses
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
-_OF_STREAMS = (append, attempts, deliveries, done, ends, groups, http_writes, inspection, stream, trimming, writers)
+_OF_STREAMS = (
+    append,
+    attempts,
+    deliveries,
+    ack_retention,
+    ends,
+    groups,
+    http_writes,
+    inspection,
+    stream,
+    trimming,
+    writers,
+)
 _STREAMS = (*_OF_STREAMS, dumping, restoring_streams)
 _COLLECTIONS = (algebra, common, hashes, lists, pops, restoring, sets, sorted_sets)
 _STRINGS = (bitmaps, hyperloglogs)

@@ -1,6 +1,6 @@
 """Bounds the memory that writes may add, by their own arguments. What is stored plays no part.
 
-A bound shows cheaply that a batch fits. Where it does not, the leader measures the batch (measuring.py).
+A bound shows cheaply that a batch fits. Where it does not, the leader measures the batch (memory_needs.py).
 Unlike the bounds of write_bounds.py, these decide nothing on a replica, so a release may change them.
 """
 

@@ -1,4 +1,4 @@
-"""Transactions with too many commands to decode in one turn. consensus/cutting.py makes the parts.
+"""Transactions with too many commands to decode in one turn. consensus/split_transactions.py makes the parts.
 
 The first part has all fields but the stamps and the commands. The others have some of those each, about STEP_WORK.
 A replica decodes the parts, compares the stamps, rehearses the commands, and then carries them out. The rehearsal is

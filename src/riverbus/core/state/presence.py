@@ -4,7 +4,7 @@ A member is held by *origins*: the boot ids of the nodes to which the member is 
 another node is held by both for a moment, so nobody notices. A member joins with its first origin, and leaves with its
 last one.
 
-A dead node cannot remove its presence entries, so the shard's leader does it (core/cluster/departed.py).
+A dead node cannot remove its presence entries, so the shard's leader does it (core/cluster/dead_processes.py).
 
 From level PRESENCE_BY_MEMORY on, members may exceed the fixed limits of lower levels while they fit their budget.
 From APP_SHARES on, a full table has a reserve for the apps that have not filled it.

@@ -25,8 +25,8 @@ from riverbus.core.state.execute import query
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import EXPIRE_STEPS, Keyspace
 from riverbus.core.state.streams import steps
+from riverbus.core.state.streams.ack_retention import read_done
 from riverbus.core.state.streams.deliveries import candidates, foresee, measure
-from riverbus.core.state.streams.done import read_done
 from riverbus.core.state.streams.ends import reported_failure
 from riverbus.core.state.sweeping import count_to_cut
 from riverbus.messages import ID_MAX, ID_MIN, XADD, MessageId

@@ -25,7 +25,7 @@ from riverbus.core.model.glob import Glob, literal_start
 from riverbus.core.model.levels import NARROW_LISTINGS
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.model.slots import PARTITIONS, Position
-from riverbus.core.state.channels.seeking import ALL_NAMES, Prefixes, Records, read_records
+from riverbus.core.state.channels.prefix_scan import ALL_NAMES, Prefixes, Records, read_records
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace

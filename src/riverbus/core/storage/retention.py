@@ -19,7 +19,7 @@ from math import inf
 from typing import NamedTuple
 
 from riverbus.commands import MemoryShare, StoredShare
-from riverbus.core.consensus.agreement import Agreement
+from riverbus.core.consensus.config_agreement import ConfigAgreement
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.levels import SERVED_MIN
@@ -77,7 +77,7 @@ class DiskBudget:
     its share.
     """
 
-    def __init__(self, shards: Sequence[Shard], agreement: Agreement) -> None:
+    def __init__(self, shards: Sequence[Shard], agreement: ConfigAgreement) -> None:
         self._shards = shards
         self._agreement = agreement
 
@@ -142,7 +142,7 @@ class Retention:
     `cut` counts the messages dropped since the start, and `refused` the writes, by reason.
     """
 
-    def __init__(self, shards: Sequence[Shard], timers: Timers, agreement: Agreement) -> None:
+    def __init__(self, shards: Sequence[Shard], timers: Timers, agreement: ConfigAgreement) -> None:
         self._shards = shards
         self._timers = timers
         self._agreement = agreement

@@ -21,9 +21,9 @@ from riverbus.core.access.tokens import Grant
 from riverbus.core.delivery.waiting import BlockedRead
 from riverbus.core.model.shares import Shares
 from riverbus.core.ports.queries import ReadStream
-from riverbus.core.pusher.holders import TERMINATED
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.session import WebSession
+from riverbus.core.pusher.user_connections import TERMINATED
 from riverbus.core.pusher.watches import READER, Subject, stream_name
 from riverbus.core.streams.ports import EventEncoder, ReadClient, Shared, StreamSource
 from riverbus.core.streams.tenants import Tenant

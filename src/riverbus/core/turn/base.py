@@ -12,7 +12,7 @@ from functools import partial
 
 from riverbus.core.access.users import Access
 from riverbus.core.consensus.group_commit import GroupCommit
-from riverbus.core.consensus.reach import Deadline
+from riverbus.core.consensus.reachability import Deadline
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.route import BaseRoute

@@ -22,15 +22,15 @@ from riverbus.core.consensus.batch_numbers import RightsCheck, feed_of
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.drafting import Drafter
 from riverbus.core.consensus.evictor import Evictor
+from riverbus.core.consensus.forwarded_writes import ForwardedWrites
 from riverbus.core.consensus.group_commit import ShardTurns
-from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.replica import LogBatches, Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.shard import Settings, Shard, open_shard
 from riverbus.core.feeds.feeds import Feeds
 from riverbus.core.local.state import LocalState, report_replacement
-from riverbus.core.local.warming import Warmer
+from riverbus.core.local.write_prefetch import WritePrefetcher
 from riverbus.core.loop.timers import Timers
 from riverbus.core.ports.interfaces import Links, Snapshots
 from riverbus.core.ports.results import AppliedEntry
@@ -39,7 +39,7 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.turn.memory_shards import MemoryShards
 
 
-class Hosting(Protocol):
+class HostEngine(Protocol):
     """The engine, as the host of its replicas needs it."""
 
     settings: Settings
@@ -57,7 +57,7 @@ class Hosting(Protocol):
     evictors: list[Evictor]
     turns: ShardTurns
     mark: Callable[[int], None]
-    intake: Intake
+    intake: ForwardedWrites
     feeds: Feeds
     maintenance: Maintenance
     idle_streams: IdleStreams
@@ -68,7 +68,7 @@ class ReplicaHost:
     """Holds a node's shards, and implements their replicas' `Host`."""
 
     def __init__(
-        self, engine: Hosting, snapshots: Snapshots, reservations: Reservations, touch: Callable[[], None]
+        self, engine: HostEngine, snapshots: Snapshots, reservations: Reservations, touch: Callable[[], None]
     ) -> None:
         self._engine = engine
         self._origin = engine.settings.origin
@@ -124,11 +124,11 @@ class ReplicaHost:
         """Finds the replicas with history on disk, and spares reads their check if nothing can make them wait."""
         self.cold = [shard.replica for shard in self.shards if shard.replica.machine.catalog.has_cold]
         may_wait = self.cold or any(shard.replica.prefetcher.is_stepping for shard in self.shards)
-        self._registry.warming = Warmer(self._local, self._registry.reads) if may_wait else None
+        self._registry.warming = WritePrefetcher(self._local, self._registry.reads) if may_wait else None
 
     def on_long_entry(self) -> None:
         """Makes reads check whether they have to wait, because an entry is being applied in steps."""
-        self._registry.warming = self._registry.warming or Warmer(self._local, self._registry.reads)
+        self._registry.warming = self._registry.warming or WritePrefetcher(self._local, self._registry.reads)
 
     # --- the room of a turn -------------------------------------------------------------------------------------------
 

@@ -10,15 +10,15 @@ from typing import Protocol
 
 from riverbus._native import BadMessage
 from riverbus.core.cluster.held_scripts import HeldScripts
-from riverbus.core.cluster.interest import CountSender, CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.relay import Relayer
+from riverbus.core.cluster.subscriber_counts import CountSender, CountWatcher
 from riverbus.core.cluster.use_reports import UseReports
 from riverbus.core.consensus.batch_numbers import feed_of
 from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.forwarded_writes import ForwardedWrites
 from riverbus.core.consensus.group_commit import ShardTurns
-from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.latencies import Latencies
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
@@ -32,13 +32,13 @@ from riverbus.core.turn.host import ReplicaHost
 from riverbus.messages import peer as kinds
 
 
-class Receiving(Protocol):
+class InboxEngine(Protocol):
     """The engine, as the messages of other nodes need it."""
 
     links: Links
     shards: list[Shard]
     replicas: Replicas
-    intake: Intake
+    intake: ForwardedWrites
     clocks: Clocks
     maintenance: Maintenance
     registry: Registry
@@ -59,7 +59,7 @@ class Receiving(Protocol):
 class PeerInbox:
     """Dispatches the messages of other nodes, and changes of their links, to the parts of the engine."""
 
-    def __init__(self, engine: Receiving, touch: Callable[[], None]) -> None:
+    def __init__(self, engine: InboxEngine, touch: Callable[[], None]) -> None:
         self._engine = engine
         self._touch = touch
         self.bad_messages = 0

@@ -36,7 +36,7 @@ from riverbus.runtime.config.apps import BUILT_IN, AppSection, new_id, new_key, 
 
 if TYPE_CHECKING:
     from riverbus.core.engine import Engine
-    from riverbus.runtime.operated import OperatedNode
+    from riverbus.runtime.admin_node import AdminNode
 
 Given = Mapping[str, Any]
 T = TypeVar("T")
@@ -61,7 +61,7 @@ _token_requests = msgspec.json.Decoder(_TokenRequest)
 # --- reading ----------------------------------------------------------------------------------------------------------
 
 
-async def list_apps(node: OperatedNode, given: Given) -> AppsAnswer:
+async def list_apps(node: AdminNode, given: Given) -> AppsAnswer:
     engine = await _current(node)
     connections, uncounted = await _connections(node, {})
     configured, rows = {section.id: section for section in node.config.app}, engine.view.apps.present
@@ -77,7 +77,7 @@ async def list_apps(node: OperatedNode, given: Given) -> AppsAnswer:
     return AppsAnswer(apps=found, uncounted=uncounted)
 
 
-async def show_app(node: OperatedNode, given: Given) -> AppAnswer:
+async def show_app(node: AdminNode, given: Given) -> AppAnswer:
     engine, app_id = await _current(node), given["app"]
     if (source := _source_of(node, app_id)) == COMMANDED:
         with _checked():
@@ -90,7 +90,7 @@ async def show_app(node: OperatedNode, given: Given) -> AppAnswer:
     return AppAnswer(**_about(node, section, source), connections=connections[app_id], uncounted=uncounted)
 
 
-async def make_token(node: OperatedNode, given: Given) -> object:
+async def make_token(node: AdminNode, given: Given) -> object:
     """Signs a token of an app for `riverbus token`, because only nodes know the secret of an added app."""
     engine = await _current(node)
     if (app := engine.pusher.by_id.get(given["app"])) is None:
@@ -108,7 +108,7 @@ async def make_token(node: OperatedNode, given: Given) -> object:
 # --- changing ---------------------------------------------------------------------------------------------------------
 
 
-async def add_app(node: OperatedNode, given: Given) -> AppChange:
+async def add_app(node: AdminNode, given: Given) -> AppChange:
     engine = await _current(node)
     with _checked():
         made = {"id": new_id(), "key": new_key(), "secret": new_secret()}
@@ -131,7 +131,7 @@ async def add_app(node: OperatedNode, given: Given) -> AppChange:
     return answer
 
 
-async def set_app(node: OperatedNode, given: Given) -> AppChange:
+async def set_app(node: AdminNode, given: Given) -> AppChange:
     app_id, changes = given["app"], {name: value for name, value in given.items() if name in ADD_FIELDS}
     rotates, drops = _flag(given, "rotate"), _flag(given, "drop_old_secret")
     if (rotates or drops) and changes.pop("old_secret", None) is not None:
@@ -161,7 +161,7 @@ async def set_app(node: OperatedNode, given: Given) -> AppChange:
             raise Refusal(f"nothing was changed: others keep changing app {app_id}. Try again")
 
 
-async def remove_app(node: OperatedNode, given: Given) -> AppRemoval:
+async def remove_app(node: AdminNode, given: Given) -> AppRemoval:
     """Removes an added app. If the configuration has taken the app over, it loses its row and is still served."""
     engine, app_id = await _current(node), given["app"]
     if app_id not in engine.view.apps.rows:
@@ -189,7 +189,7 @@ def _flag(given: Given, name: str) -> bool:
     return value
 
 
-async def _write(node: OperatedNode, command: AppSet | AppRemove, unknown: str) -> bool:
+async def _write(node: AdminNode, command: AppSet | AppRemove, unknown: str) -> bool:
     """Submits a change of an app, and waits until this node has applied it.
 
     Returns False if the app's row has changed meanwhile. `unknown` is the refusal's text if the outcome is unknown.
@@ -204,7 +204,7 @@ async def _write(node: OperatedNode, command: AppSet | AppRemove, unknown: str) 
     return bool(reply)
 
 
-async def _check_configurations(node: OperatedNode, section: AppSection) -> None:
+async def _check_configurations(node: AdminNode, section: AppSection) -> None:
     """Raises Refusal if a new app shares a name with an app in the configuration of any node in reach."""
     table = AppTable()
     table.put(section.id, section.key, b"")
@@ -218,7 +218,7 @@ async def _check_configurations(node: OperatedNode, section: AppSection) -> None
                 )
 
 
-async def _spread(node: OperatedNode) -> list[str]:
+async def _spread(node: AdminNode) -> list[str]:
     """Waits until all processes in reach follow this node's table. Returns those that have not confirmed it."""
     version, pause_s, until = node.ready_engine().view.apps.version, _POLL_S, node.loop.time() + limits.APP_SPREAD_S
     while True:
@@ -234,7 +234,7 @@ async def _spread(node: OperatedNode) -> list[str]:
 # --- what they share --------------------------------------------------------------------------------------------------
 
 
-async def _current(node: OperatedNode) -> Engine:
+async def _current(node: AdminNode) -> Engine:
     """Returns the engine, once it knows all changes of apps that were answered before. Raises BusError."""
     engine = node.serving_engine()
     await node.turn.call(engine.pusher.catch_up)
@@ -249,7 +249,7 @@ def _checked() -> Iterator[None]:
         raise Refusal(*error.args, status=400) from None
 
 
-def _source_of(node: OperatedNode, app_id: str) -> str:
+def _source_of(node: AdminNode, app_id: str) -> str:
     """Returns whether an app is built in, configured or added. An unknown app counts as added (COMMANDED)."""
     pusher = node.ready_engine().pusher
     if (app := pusher.by_id.get(app_id)) is None or app not in pusher.added.configured:
@@ -273,13 +273,13 @@ def _no_app(engine: Engine, app_id: str) -> Refusal:
     )
 
 
-def _not_added(node: OperatedNode, app_id: str) -> Refusal:
+def _not_added(node: AdminNode, app_id: str) -> Refusal:
     if _source_of(node, app_id) == BUILT_IN_SOURCE:
         return Refusal("the built-in app can't be changed: add an app of your own")
     return Refusal(f"app {app_id} is in this node's configuration: change it there, and run `riverbus config reload`")
 
 
-async def _changed(node: OperatedNode, section: AppSection, has_secret: bool) -> AppChange:
+async def _changed(node: AdminNode, section: AppSection, has_secret: bool) -> AppChange:
     unconfirmed = await _spread(node)
     answer = cast("AppChange", {**_about(node, section, COMMANDED), "unconfirmed": unconfirmed})
     if has_secret:
@@ -287,7 +287,7 @@ async def _changed(node: OperatedNode, section: AppSection, has_secret: bool) ->
     return answer
 
 
-def _about(node: OperatedNode, section: AppSection, source: str) -> AppSettings:
+def _about(node: AdminNode, section: AppSection, source: str) -> AppSettings:
     return {
         "id": section.id,
         "key": section.key,
@@ -301,7 +301,7 @@ def _about(node: OperatedNode, section: AppSection, source: str) -> AppSettings:
     }
 
 
-def _http_of(node: OperatedNode) -> str:
+def _http_of(node: AdminNode) -> str:
     """Returns the URL for browsers and backends: the public one, or else this node's, as far as it knows that."""
     http, engine = node.config.http, node.ready_engine()
     if http.public_url is not None:
@@ -312,7 +312,7 @@ def _http_of(node: OperatedNode) -> str:
     return f"{'https' if http.tls.is_on else 'http'}://{address}"
 
 
-async def _connections(node: OperatedNode, given: Mapping[str, str]) -> tuple[Counter[str], list[str]]:
+async def _connections(node: AdminNode, given: Mapping[str, str]) -> tuple[Counter[str], list[str]]:
     """Returns each app's number of connections in the cluster, and the nodes and gateways that gave no count."""
     found, silent = await _ask(node, "apps", given, dict[str, dict[str, int]])
     total = Counter[str]()
@@ -322,7 +322,7 @@ async def _connections(node: OperatedNode, given: Mapping[str, str]) -> tuple[Co
 
 
 async def _ask(
-    node: OperatedNode, report_name: str, given: Mapping[str, str], kind: type[T]
+    node: AdminNode, report_name: str, given: Mapping[str, str], kind: type[T]
 ) -> tuple[dict[str, T], list[str]]:
     found: Any = await node.about(report_name, given)
     return {name: msgspec.json.decode(each, type=kind) for name, each in found["nodes"].items()}, list(found["silent"])

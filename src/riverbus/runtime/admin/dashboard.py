@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from riverbus.console.signs import Alert
+from riverbus.console.detectors import Alert
 from riverbus.console.troubles import TABLE
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.admin.metrics import Row

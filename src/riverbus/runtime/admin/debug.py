@@ -31,7 +31,7 @@ from riverbus.runtime.admin.refusal import Refusal, refusing
 from riverbus.runtime.pusher.channel_info import PRESENCE, in_turns
 
 if TYPE_CHECKING:
-    from riverbus.runtime.operated import OperatedNode
+    from riverbus.runtime.admin_node import AdminNode
     from riverbus.runtime.pusher.server import PusherServer
 
 Given = Mapping[str, Any]
@@ -44,7 +44,7 @@ _parts, _records = msgspec.json.Decoder(list[Part]), msgspec.json.Decoder(Record
 _connections = msgspec.json.Decoder(search.Connections)
 
 
-async def read_log(node: OperatedNode, given: Given) -> LogAnswer:
+async def read_log(node: AdminNode, given: Given) -> LogAnswer:
     server, app = await _app_of(node, given)
     with refusing():
         asked = question_of(given)
@@ -54,7 +54,7 @@ async def read_log(node: OperatedNode, given: Given) -> LogAnswer:
     return await in_turns(answer_of(asked, found, app, secrets))
 
 
-async def list_channels(node: OperatedNode, given: Given) -> object:
+async def list_channels(node: AdminNode, given: Given) -> object:
     server, app = await _app_of(node, given)
     with refusing():
         texts = _texts(given)
@@ -69,7 +69,7 @@ async def list_channels(node: OperatedNode, given: Given) -> object:
     return {"count": len(names), "channels": channels}
 
 
-async def list_members(node: OperatedNode, given: Given) -> object:
+async def list_members(node: AdminNode, given: Given) -> object:
     server, app = await _app_of(node, given)
     with refusing():
         texts = _texts(given)
@@ -81,7 +81,7 @@ async def list_members(node: OperatedNode, given: Given) -> object:
     return {"count": len(members), "members": shown}
 
 
-async def find_connections(node: OperatedNode, given: Given) -> object:
+async def find_connections(node: AdminNode, given: Given) -> object:
     await _app_of(node, given)
     with refusing():
         texts = _texts(given)
@@ -92,7 +92,7 @@ async def find_connections(node: OperatedNode, given: Given) -> object:
     return {"count": count, "connections": search.newest(rows, limit_of(texts)), "silent": _silent(found)}
 
 
-async def send_event(node: OperatedNode, given: Given) -> object:
+async def send_event(node: AdminNode, given: Given) -> object:
     server, app = await _app_of(node, given)
     data = given.get("data", "")
     try:
@@ -107,7 +107,7 @@ async def send_event(node: OperatedNode, given: Given) -> object:
 # --- streams ----------------------------------------------------------------------------------------------------------
 
 
-async def list_streams(node: OperatedNode, given: Given) -> object:
+async def list_streams(node: AdminNode, given: Given) -> object:
     _, app = await _app_of(node, given)
     found = msgspec.json.decode(
         await _own_report(node, streams.REPORT, given, prefix=text_of(app.stream_prefix)), type=streams.StreamRows
@@ -118,7 +118,7 @@ async def list_streams(node: OperatedNode, given: Given) -> object:
     return {"streams": rows, "next": found.next, "silent": silent}
 
 
-async def read_stream(node: OperatedNode, given: Given) -> object:
+async def read_stream(node: AdminNode, given: Given) -> object:
     _, app = await _app_of(node, given)
     if not given.get("stream"):
         raise Refusal("stream must be given, as in stream=answers/7", status=400)
@@ -129,7 +129,7 @@ async def read_stream(node: OperatedNode, given: Given) -> object:
     return {**found, "reader_count": readers.counts[0], "readers": readers.rows, "silent": silent}
 
 
-async def _own_report(node: OperatedNode, report_name: str, given: Given, **fixed: str) -> bytes:
+async def _own_report(node: AdminNode, report_name: str, given: Given, **fixed: str) -> bytes:
     """Returns the JSON of a report from this node's replicas. The report checks the cursor itself."""
     with refusing():
         texts = _texts({name: value for name, value in given.items() if name != "cursor"})
@@ -142,7 +142,7 @@ async def _own_report(node: OperatedNode, report_name: str, given: Given, **fixe
     return bytes(json)
 
 
-async def _find_readers(node: OperatedNode, asked: ReadersQuery) -> tuple[FoundReaders, dict[str, str]]:
+async def _find_readers(node: AdminNode, asked: ReadersQuery) -> tuple[FoundReaders, dict[str, str]]:
     """Returns the readers at all processes, and the processes that have not answered."""
     readers = FoundReaders([0] * len(asked.keys))
     if not asked.keys:
@@ -202,7 +202,7 @@ def _order_of(record: LogRecord) -> tuple[int, int]:
 # --- helpers ----------------------------------------------------------------------------------------------------------
 
 
-async def _app_of(node: OperatedNode, given: Given) -> tuple[PusherServer, App]:
+async def _app_of(node: AdminNode, given: Given) -> tuple[PusherServer, App]:
     """Returns the Pusher server and the app that a request names.
 
     Only an unknown app needs a majority, so a log can be read while the cluster is in trouble.

@@ -19,10 +19,10 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from riverbus import system
-from riverbus.console.facts import Held, Machine, Pace
+from riverbus.console.facts import Held, Machine, RecentActivity
 from riverbus.console.reports import between
 from riverbus.core.consensus.conf_change import read_group
-from riverbus.core.consensus.reach import margin
+from riverbus.core.consensus.reachability import margin
 from riverbus.core.engine import Engine
 from riverbus.core.model.budgets import LOOP_MINUTES
 from riverbus.core.model.levels import features_above
@@ -158,15 +158,15 @@ class MachineWatch:
 
     # --- from samples -------------------------------------------------------------------------------------------------
 
-    def _pace(self, seconds: int) -> Pace:
+    def _pace(self, seconds: int) -> RecentActivity:
         samples = list(self._samples)[-seconds - 1 :]
         if len(samples) < 2:
-            return Pace()
+            return RecentActivity()
         first, last = samples[0], samples[-1]
         passed = last.at - first.at
         ticks, syncs = last.ticks - first.ticks, last.status.log["syncs"] - first.status.log["syncs"]
         rates = between(first.status, last.status, passed)
-        return Pace(
+        return RecentActivity(
             seconds=round(passed, 1),
             processors=round((last.process_s - first.process_s) / passed, 3),
             loop=round((last.loop_s - first.loop_s) / passed, 3),

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from riverbus.core.cluster.changes import Edit
-from riverbus.core.consensus.reach import missing_majority
+from riverbus.core.consensus.reachability import missing_majority
 from riverbus.core.engine import Engine
 from riverbus.core.model.levels import features_above
 from riverbus.core.model.membership import Member, Membership, disk_number_of, name_of, node_of

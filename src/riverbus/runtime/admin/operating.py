@@ -39,7 +39,7 @@ from riverbus.wire.content import unread_encoding
 from riverbus.wire.redis.parsing import CommandError, checked_channel, writable_key
 
 if TYPE_CHECKING:
-    from riverbus.runtime.operated import OperatedNode
+    from riverbus.runtime.admin_node import AdminNode
 
 log = structlog.get_logger("riverbus.admin")
 
@@ -54,14 +54,14 @@ Given = Mapping[str, Any]
 class Operation(NamedTuple):
     method: str
     path: str
-    carry_out: Callable[[OperatedNode, Given], Awaitable[object]]  # a Response is answered as it is
+    carry_out: Callable[[AdminNode, Given], Awaitable[object]]  # a Response is answered as it is
     needs_operator: bool = True  # False: it only reads, so admin.token is enough
     logged: Sequence[str] = ()  # the fields of the request that its line in the log shows
     takes: Sequence[str] = ()  # the fields of a request that changes something. Any other is refused: a typing error
     nullable: Sequence[str] = ()  # the fields in which null is a value. In any other it means: not given
 
 
-async def _reload(node: OperatedNode, given: Given) -> object:
+async def _reload(node: AdminNode, given: Given) -> object:
     try:
         reloaded = node.reload()
     except ConfigError as error:
@@ -69,11 +69,11 @@ async def _reload(node: OperatedNode, given: Given) -> object:
     return Reload(taken=reloaded.taken, needs_restart=reloaded.needs_restart, warnings=alarming(node.warnings()))
 
 
-async def _members(node: OperatedNode, given: Given) -> object:
+async def _members(node: AdminNode, given: Given) -> object:
     return with_seen(node.members(), await node.about("members", {}))
 
 
-async def _change_members(node: OperatedNode, given: Given) -> object:
+async def _change_members(node: AdminNode, given: Given) -> object:
     with refusing():
         edit = edit_of({"change": "lead", **given})
         members = node.members()
@@ -88,7 +88,7 @@ async def _change_members(node: OperatedNode, given: Given) -> object:
     return node.members()
 
 
-async def _change(node: OperatedNode, edit: Edit) -> None:
+async def _change(node: AdminNode, edit: Edit) -> None:
     try:
         await node.change_members(edit)
     except Refused as refused:
@@ -104,11 +104,11 @@ async def _change(node: OperatedNode, edit: Edit) -> None:
         raise Refusal(no_majority(node.members()) or error.reason, reason, status=503) from None
 
 
-async def _upgrade(node: OperatedNode, given: Given) -> object:
+async def _upgrade(node: AdminNode, given: Given) -> object:
     return node.upgrade()
 
 
-async def _finalize(node: OperatedNode, given: Given) -> object:
+async def _finalize(node: AdminNode, given: Given) -> object:
     without = given.get("without", [])
     if not isinstance(without, list) or not all(map(is_number, without)):
         raise Refusal(
@@ -120,7 +120,7 @@ async def _finalize(node: OperatedNode, given: Given) -> object:
     return node.upgrade()
 
 
-async def _backup(node: OperatedNode, given: Given) -> object:
+async def _backup(node: AdminNode, given: Given) -> object:
     """Streams a backup. It has every message, and the digests of all passwords."""
     try:
         return LongResponse(await node.backup(), media_type="application/octet-stream")
@@ -128,7 +128,7 @@ async def _backup(node: OperatedNode, given: Given) -> object:
         raise Refusal(no_majority(node.members()) or str(error), status=503) from None
 
 
-async def _note_backup(node: OperatedNode, given: Given) -> object:
+async def _note_backup(node: AdminNode, given: Given) -> object:
     """Notes the result of `riverbus backup run`: when its good backup began, what it has found, or its failure."""
     record = node.backup_record
     match given:
@@ -166,7 +166,7 @@ def query(
     only this node is asked, because the others know the same.
     """
 
-    async def carry_out(node: OperatedNode, given: Given) -> object:
+    async def carry_out(node: AdminNode, given: Given) -> object:
         asked = {name: str(value) for name, value in given.items()}
         with refusing():
             found: Any = await node.about(report_name, asked, is_alone)
@@ -181,7 +181,7 @@ def _first(answers: list[Any], _: Mapping[str, str]) -> object:
     return answers[0]
 
 
-async def _publish(node: OperatedNode, given: Given) -> object:
+async def _publish(node: AdminNode, given: Given) -> object:
     texts = [given.get("channel"), given.get("text"), given.get("key", "")]
     if not all(isinstance(text, str) for text in texts) or not texts[0]:
         raise Refusal(
@@ -200,7 +200,7 @@ async def _publish(node: OperatedNode, given: Given) -> object:
     return {"id": str(id_)}
 
 
-async def _claim(node: OperatedNode, given: Given) -> object:
+async def _claim(node: AdminNode, given: Given) -> object:
     asked = {name: str(value) for name, value in given.items()}
     try:
         for name in asked.values():
@@ -215,7 +215,7 @@ async def _claim(node: OperatedNode, given: Given) -> object:
     return {"id": given["id"]}
 
 
-async def _explain(node: OperatedNode, given: Given) -> object:
+async def _explain(node: AdminNode, given: Given) -> object:
     """What became of a message (`channel`, `id`: a Timeline), or of all for one client (`subscriber`: a Following).
 
     With a `channel` alone: each node's Newest messages. See core/observe/explain/.
@@ -233,11 +233,11 @@ async def _explain(node: OperatedNode, given: Given) -> object:
         return answers.joined(asked["channel"], asked["subscriber"], counts_of(counted))
 
 
-async def _doctor(node: OperatedNode, given: Given) -> object:
+async def _doctor(node: AdminNode, given: Given) -> object:
     return await examined(node.about)
 
 
-async def _headroom(node: OperatedNode, given: Given) -> object:
+async def _headroom(node: AdminNode, given: Given) -> object:
     return {"gauges": await gauges_of(node.about)}
 
 
@@ -303,7 +303,7 @@ OPERATIONS = (
 )
 
 
-async def answer(operation: Operation, node: OperatedNode, request: Request, guard: Guard) -> Response:
+async def answer(operation: Operation, node: AdminNode, request: Request, guard: Guard) -> Response:
     """Carry out an operation that this client may ask for."""
     given: Given = {}
     try:

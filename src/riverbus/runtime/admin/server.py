@@ -39,7 +39,7 @@ from riverbus.runtime.config.units import Address
 from riverbus.runtime.security.tls import Certificates
 
 if TYPE_CHECKING:
-    from riverbus.runtime.operated import OperatedNode
+    from riverbus.runtime.admin_node import AdminNode
     from riverbus.runtime.process import Service
 
 CHECKS = ("/livez", "/readyz")
@@ -91,7 +91,7 @@ def _monitoring(
     return [*checks, _route("/status", status, guard, refresh), _route("/metrics", metrics, guard, refresh)]
 
 
-def application(source: OperatedNode, render_metrics: RenderMetrics, guard: Guard) -> Starlette:
+def application(source: AdminNode, render_metrics: RenderMetrics, guard: Guard) -> Starlette:
     async def refresh() -> None:
         if isinstance(status := source.status(), Status) and status.gateways.workers:
             with suppress(BusError):  # the node stops

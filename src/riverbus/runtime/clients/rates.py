@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from riverbus.core.pusher.tally import USER_BYTES, USER_COMMANDS, Tally
+from riverbus.core.pusher.shared_limits import USER_BYTES, USER_COMMANDS, Tally
 from riverbus.runtime.config.config import Config
 
 

@@ -28,7 +28,7 @@ from riverbus.core.access.logins import host_of
 from riverbus.core.model.budgets import Fill
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.ports.interfaces import ReplyEncoder
-from riverbus.core.pusher.tally import CLIENTS, HOST_CLIENTS, Tally
+from riverbus.core.pusher.shared_limits import CLIENTS, HOST_CLIENTS, Tally
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.runtime.clients.balancers import Balancers
@@ -447,7 +447,7 @@ class ClientServer:
 
         `per_host_max` limits the connections from one address. 0 means no limit. `tally` is a worker's.
 
-        `take` is `Turning.take`, for a node that must stop at an exception though its loop goes on.
+        `take` is `TurnDriver.take`, for a node that must stop at an exception though its loop goes on.
         """
         receive = self._receive if take is None else partial(take, self._receive)
         self.intake = Intake(receive, limits.QUICK_BYTES, limits.PARSE_S_PER_POLL)

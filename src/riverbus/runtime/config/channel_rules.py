@@ -12,8 +12,8 @@ from riverbus.core.model.rules import APART, ChannelRule, Rules, cache_rule
 from riverbus.limits import NODE_RETAINED_BYTES_DEFAULT
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.config.in_doubt import Action
 from riverbus.runtime.config.passwords import forms_of
+from riverbus.runtime.config.suspect_settings import Action
 from riverbus.runtime.config.text import texts_of
 from riverbus.runtime.config.units import format_bytes
 from riverbus.runtime.config.users import User

@@ -17,7 +17,7 @@ from typing import Any, get_args
 
 from pydantic import BaseModel, ValidationError
 
-from riverbus.runtime.config import apps, container, slips
+from riverbus.runtime.config import apps, container, lint
 from riverbus.runtime.config.apps import AppSection, with_variables
 from riverbus.runtime.config.backup_section import Backup, Secret
 from riverbus.runtime.config.complaints import complaint
@@ -253,22 +253,22 @@ def load_backup(
     _drop_overridden_secrets(layers)
     section = _validated(layers, path, {}).backup
     written = _written("backup", layers, variables)
-    return section.with_doubts(slips.backup_doubts(section, written, is_container(variables), to, keep))
+    return section.with_doubts(lint.backup_doubts(section, written, is_container(variables), to, keep))
 
 
 def _with_doubts(config: Config, layers: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
-    of_eviction = slips.eviction_doubts(config.eviction, _written("eviction", layers, environ))
-    of_backup = slips.backup_doubts(config.backup, _written("backup", layers, environ), config.node.container)
+    of_eviction = lint.eviction_doubts(config.eviction, _written("eviction", layers, environ))
+    of_backup = lint.backup_doubts(config.backup, _written("backup", layers, environ), config.node.container)
     sections = {"eviction": config.eviction.with_doubts(of_eviction), "backup": config.backup.with_doubts(of_backup)}
     return config.model_copy(update=sections)
 
 
-def _written(section: str, layers: Mapping[str, Any], environ: Mapping[str, str]) -> slips.Written:
+def _written(section: str, layers: Mapping[str, Any], environ: Mapping[str, str]) -> lint.Written:
     tables = [layers[layer].get(section) for layer in reversed(LAYERS)]
     values = {key: value for table in tables if isinstance(table, dict) for key, value in table.items()}
     unprefixed = [name for name in environ if not name.startswith(ENVIRONMENT_PREFIX)]
     foreign = [name for name in unprefixed if not _SERVICE_LINK.fullmatch(f"{name}={environ[name]}")]
-    return slips.Written(values, environ, {name: environ[name] for name in (*ignored_in(environ), *foreign)})
+    return lint.Written(values, environ, {name: environ[name] for name in (*ignored_in(environ), *foreign)})
 
 
 @contextmanager

@@ -13,8 +13,8 @@ from difflib import get_close_matches
 
 from riverbus.core.model.eviction import NO_EVICTION
 from riverbus.runtime.config.backup_section import Backup
-from riverbus.runtime.config.in_doubt import Action, Doubt
 from riverbus.runtime.config.sections import EvictionSection
+from riverbus.runtime.config.suspect_settings import Action, Doubt
 
 _LIKENESS = 0.75  # of a misspelt key and the right one: two swapped letters in four
 _SECTION_LIKENESS = 0.8  # "election" is not "eviction"

@@ -22,10 +22,10 @@ from riverbus.messages.credentials import trim_secret
 from riverbus.quoting import echoed
 from riverbus.runtime.config.apps import AppSection, apps_of
 from riverbus.runtime.config.backup_section import Backup
-from riverbus.runtime.config.in_doubt import Doubt
 from riverbus.runtime.config.lists import parse_globs, parse_words
 from riverbus.runtime.config.passwords import canonical, read_slow
 from riverbus.runtime.config.quantities import Bytes, Count, Milliseconds
+from riverbus.runtime.config.suspect_settings import Doubt
 from riverbus.runtime.config.units import (
     Address,
     Balanced,

@@ -9,8 +9,8 @@ from typing import Annotated, Literal, Self
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, SecretStr, model_validator
 
 from riverbus.core.access.rules import RuleError, bytes_of, checked_name, hashed, merged, read_user
-from riverbus.runtime.config.in_doubt import Doubt
 from riverbus.runtime.config.passwords import Slow, canonical, read_slow
+from riverbus.runtime.config.suspect_settings import Doubt
 from riverbus.text_files import read_text
 from riverbus.units import parse_choice
 

@@ -1,10 +1,10 @@
 """Warns of a configuration that is valid, but probably not what its author meant.
 
-These warnings fail no check. A slip that would cost data does: see in_doubt.py.
+These warnings fail no check. A slip that would cost data does: see suspect_settings.py.
 
 A rule may seem meant for an app's channels, and miss them because those begin with the app's prefix. A configuration
-shows only the rule's pattern. A running node goes by the channels that get messages (runtime/admin/patrol.py), and so
-it also finds the rules of BUS.RULE.
+shows only the rule's pattern. A running node goes by the channels that get messages (runtime/admin/periodic_checks.py),
+and so it also finds the rules of BUS.RULE.
 """
 
 from __future__ import annotations

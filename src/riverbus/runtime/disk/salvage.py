@@ -28,7 +28,7 @@ from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.backup import BackupWriter, Header, Section, disk_bytes_of, slices_of
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.mending import run_now
+from riverbus.core.state.salvage_repair import run_now
 from riverbus.core.state.snapshot.trees import live_rows
 from riverbus.limits import RESTORE_GAPS_MAX, SALVAGE_RESIDENT_BYTES
 from riverbus.runtime.disk.setting_aside import ReplayAgain, SetAside

@@ -25,8 +25,8 @@ from riverbus.core.model.levels import LEVEL_MIN
 from riverbus.core.model.membership import Membership
 from riverbus.core.state.backup import BackupReader, BadBackup, read_shard
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.mending import mended
 from riverbus.core.state.restore import DamagedSnapshot, Restore, fed_with
+from riverbus.core.state.salvage_repair import mended
 from riverbus.core.state.snapshot.trees import import_live_rows, live_rows
 from riverbus.limits import MIB
 from riverbus.runtime.disk.identity import FILE_NAME, LOCK_NAME, DamagedIdentity, cluster_id_of, read_identity

@@ -81,7 +81,7 @@ class Link:
         self.unsent_bytes = self.connection.write(parts, size)
 
 
-class Troubles:
+class PeerProblemLog:
     """Logs a problem with a peer once, and not again until the problem changes."""
 
     def __init__(self, time: Callable[[], float]) -> None:
@@ -159,14 +159,14 @@ def _advertised(member: Member) -> Address | None:
     return parse_address(member.address) if member.address else None
 
 
-class Visitor(NamedTuple):
+class RefusedPeer(NamedTuple):
     node: int  # the number that it gives itself; 0 if it gave none
     host: str
     reason: str
     version: int | None = None  # the version of the membership that does not have the node; a later one may
 
 
-class Visitors:
+class RefusedPeers:
     """The nodes that this node has refused, and why. An operator sees them in `riverbus member list`.
 
     Anybody who reaches the port can get into this list. So it is short, and a line stays for VISITOR_S.
@@ -174,12 +174,12 @@ class Visitors:
 
     def __init__(self, time: Callable[[], float]) -> None:
         self._time = time
-        self._refused: dict[tuple[int, str], tuple[float, Visitor]] = {}  # the latest ones last
+        self._refused: dict[tuple[int, str], tuple[float, RefusedPeer]] = {}  # the latest ones last
 
     def refuse(self, node: int, address: str, reason: str, version: int | None = None) -> None:
         key = node, host_of(address)
         self._refused.pop(key, None)
-        self._refused[key] = self._time(), Visitor(*key, reason, version)
+        self._refused[key] = self._time(), RefusedPeer(*key, reason, version)
         if len(self._refused) > VISITORS_MAX:
             del self._refused[next(iter(self._refused))]
 
@@ -187,7 +187,7 @@ class Visitors:
         for key in [key for key in self._refused if key[0] == node]:
             del self._refused[key]
 
-    def present(self) -> list[Visitor]:
+    def present(self) -> list[RefusedPeer]:
         since = self._time() - VISITOR_S
         return [visitor for at, visitor in self._refused.values() if at > since]
 

@@ -34,8 +34,8 @@ from riverbus.runtime.listening import hosts_of
 from riverbus.runtime.peers.connection import Owner, PeerConnection, spawn
 from riverbus.runtime.peers.handshake import Handshake, Judge, hello_of, judge
 from riverbus.runtime.peers.joining import JoinReceiver
-from riverbus.runtime.peers.link import STRANGER, AddressBook, Link, PeerHandler, Troubles, Visitors
-from riverbus.runtime.peers.snapshot_transfer import Bulk
+from riverbus.runtime.peers.link import STRANGER, AddressBook, Link, PeerHandler, PeerProblemLog, RefusedPeers
+from riverbus.runtime.peers.snapshot_transfer import SnapshotTransfers
 from riverbus.runtime.security.tls import REFUSED, WENT_AWAY, Certificates, Gate
 from riverbus.wire.peers.frame_types import CONTROL, Founded, Frame, Hello, Known, Ping, Pong, Refusal, Refused, Role
 from riverbus.wire.peers.frames import encode_into
@@ -76,7 +76,7 @@ class PeerLinks(Owner):
         self._outbox_bytes_max = _outbox_bytes_for(request_bytes)
         self.identity = identity
         self.address = listen
-        self.bulk: Bulk | None = None
+        self.bulk: SnapshotTransfers | None = None
         self._loop = loop
         self._secret = secret
         self.addresses = AddressBook(identity, peers)
@@ -100,12 +100,12 @@ class PeerLinks(Owner):
         self._beat_due = 0.0
         self._bootstrapped = asyncio.Event()
         self._waiting_for: list[int] = []
-        self._troubles = Troubles(loop.time)
+        self._troubles = PeerProblemLog(loop.time)
         self.of_other_clusters: list[Address] = []  # as the last join requests have shown
-        self.visitors = Visitors(loop.time)
+        self.visitors = RefusedPeers(loop.time)
         self._departing: Collection[int] | None = None
         if snapshots is not None:
-            self.bulk = Bulk(loop, snapshots, self.connect)
+            self.bulk = SnapshotTransfers(loop, snapshots, self.connect)
             snapshots.fetcher = self.bulk.fetch
 
     # --- core.ports.Links ---------------------------------------------------------------------------------------------

@@ -83,7 +83,7 @@ class _Progress:
             self.text = f"shard {self._shard}: {done // limits.MIB} of {self._total // limits.MIB} MiB"
 
 
-class Bulk:
+class SnapshotTransfers:
     """Sends this node's snapshots, and fetches those of others."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, store: SnapshotStore, connect: Connect) -> None:

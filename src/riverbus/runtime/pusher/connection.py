@@ -108,7 +108,7 @@ class WebConnection(ClientSocket):
     def take(self, items: Sequence[Item]) -> None:
         """Queues the items that the WebSocket reader has parsed, and handles them when the pace allows."""
         self._unheard = [*self._unheard, *items] if self._unheard else items
-        self._server.pace.hear(self.transport, self._hear)
+        self._server.scheduler.submit(self.transport, self._hear)
 
     def _hear(self) -> bool:
         """Handles one piece of the input. True if there is more."""
@@ -151,7 +151,7 @@ class WebConnection(ClientSocket):
         self.close()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._server.pace.hear(self.transport, self._end)
+        self._server.scheduler.submit(self.transport, self._end)
 
     def _end(self) -> None:
         session = self.session

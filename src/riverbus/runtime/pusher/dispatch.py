@@ -37,7 +37,7 @@ from riverbus.messages.refusals import Cause, Reason
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.http_server import HttpServer, connection_of
 from riverbus.runtime.pusher import responses
-from riverbus.runtime.pusher.pace import Pace
+from riverbus.runtime.pusher.input_scheduler import InputScheduler
 from riverbus.runtime.pusher.responses import Response
 from riverbus.runtime.turn import Turn
 
@@ -142,7 +142,7 @@ class Port(Protocol):
 
     http: HttpServer
     pusher: PusherService
-    pace: Pace
+    scheduler: InputScheduler
     bodies: Shares  # the bytes of large bodies whose requests have no response yet
     turn: Turn
 
@@ -217,7 +217,7 @@ class _Newcomer:
     def arrive(self) -> None:
         self._exchange.has_queued = True
         self._connection.watch(self._on_gone)
-        self._exchange.port.pace.arrive(self)
+        self._exchange.port.scheduler.arrive(self)
 
     def admit(self) -> None:
         self._end_wait()
@@ -232,7 +232,7 @@ class _Newcomer:
 
     def _on_gone(self) -> None:
         self._connection.watch(None)
-        self._exchange.port.pace.leave(self)
+        self._exchange.port.scheduler.leave(self)
         self._exchange.fail(BadRequest(Cause.CLIENT_GONE()))
 
 
@@ -400,7 +400,7 @@ def _admit(port: Port, route: Route, exchanges: Sequence[Exchange]) -> list[Exch
             if route.is_newcomer is not None and route.is_newcomer(exchange) and not exchange.has_queued:
                 _Newcomer(exchange).arrive()
             else:
-                port.pace.hear(request.connection.transport, partial(_handle_paced, exchange))
+                port.scheduler.submit(request.connection.transport, partial(_handle_paced, exchange))
         else:
             request.set_deadline(answer_s)
             ready.append(exchange)
@@ -436,7 +436,7 @@ def _await_body(request: Request, route: Route) -> None:
 
 def _handle_paced(exchange: Exchange) -> None:
     request = exchange.request
-    request.connection.apply_backpressure()  # `Pace` resumes reading
+    request.connection.apply_backpressure()  # `InputScheduler` resumes reading
     if not exchange.is_waiting():
         exchange.fail(BadRequest(Cause.CLIENT_GONE()))
     else:

@@ -40,9 +40,9 @@ from riverbus.runtime.pusher import demo, dispatch, handshake, origins, refusals
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection, receive
 from riverbus.runtime.pusher.dispatch import GET, HEALTH_CHECK, Exchange, Route, Router, Target, one_by_one
+from riverbus.runtime.pusher.input_scheduler import InputScheduler
 from riverbus.runtime.pusher.jwks import JwksFetcher
 from riverbus.runtime.pusher.oversized import OversizedStarts
-from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import (
     EVENT_STREAM,
     HEALTHY,
@@ -104,7 +104,7 @@ class PusherServer:
         self.turn = turn
         self.pusher = core.pusher
         self.loop = asyncio.get_running_loop()
-        self.pace = Pace(self.loop)
+        self.scheduler = InputScheduler(self.loop)
         self.bodies = Shares()
         self.oversized = OversizedStarts()
         self.intake = Intake(receive, sys.maxsize)  # of the WebSockets

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection
 from contextlib import ExitStack
 
 from riverbus import limits
-from riverbus.core.pusher.tally import Pool
+from riverbus.core.pusher.shared_limits import Pool
 from riverbus.runtime.workers.control import Control, Deal, Message, News, Report
 
 DEALT_MAX = 64  # sockets on their way to a worker: a few turns' worth. Others wait in the listener's backlog

@@ -17,7 +17,7 @@ from collections.abc import Callable
 import msgspec
 
 from riverbus import limits
-from riverbus.core.pusher.tally import Row
+from riverbus.core.pusher.shared_limits import Row
 from riverbus.runtime.feeds.link import Frames, framed
 
 _READ_BYTES = 16 * limits.KIB
@@ -41,7 +41,7 @@ class Deal(_Message):
 
 
 class News(_Message):
-    """What the other workers have counted (core/pusher/tally.py)."""
+    """What the other workers have counted (core/pusher/shared_limits.py)."""
 
     rows: list[Row]
 

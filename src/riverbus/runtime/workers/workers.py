@@ -16,7 +16,7 @@ import structlog
 
 import riverbus
 from riverbus.core.engine import Engine
-from riverbus.core.pusher.tally import Pool, Tally
+from riverbus.core.pusher.shared_limits import Pool, Tally
 from riverbus.runtime.clients.drain import NOTICE_S
 from riverbus.runtime.clients.server import ACCEPT_BACKLOG
 from riverbus.runtime.config.config import Config
@@ -25,7 +25,7 @@ from riverbus.runtime.config.units import Address
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.listening import listen_at_all, listen_at_first
 from riverbus.runtime.peers.connection import spawn
-from riverbus.runtime.process import Turning
+from riverbus.runtime.process import TurnDriver
 from riverbus.runtime.workers.child import Child, Dealer
 from riverbus.runtime.workers.control import Configure, Drain, Stop, write_whole_lines
 
@@ -47,7 +47,7 @@ class Workers:
     """
 
     def __init__(
-        self, node: Turning, engine: Engine, config: Config, count: int, give_up: Callable[[str], None]
+        self, node: TurnDriver, engine: Engine, config: Config, count: int, give_up: Callable[[str], None]
     ) -> None:
         """Prepares `count` workers, and starts none yet. `give_up` stops the node, and gets the reason."""
         write_whole_lines()

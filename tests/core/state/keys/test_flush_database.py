@@ -30,8 +30,8 @@ from riverbus.core.state.restore import fed_with
 from riverbus.messages import ID_MIN, MessageId
 from tests.core.fakes import ask
 from tests.core.state.shard import Shard, body, machine_at
-from tests.core.state.test_mending import mend, on_files
 from tests.core.state.test_on_disk import PLENTY, Restless, entry_of, make_cold, replies_of, some_setting, some_write
+from tests.core.state.test_salvage_repair import mend, on_files
 from tests.core.state.traffic import NAMES, RULES, visible
 from tests.core.sweeping_node import SweepingNode
 

@@ -9,8 +9,8 @@ import pytest
 
 from riverbus import limits
 from riverbus._native import Volume
+from riverbus.core.consensus.damage_check import DamageCheck
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.consensus.screen import Screen
 from riverbus.limits import TICK_S
 from tests.core.churn import Client
 from tests.core.storage.history.disk_node import DiskNode, HeldStorage
@@ -182,7 +182,7 @@ def test_an_entry_that_breaks_off_halfway_is_applied_once(tmp_path):
     node = cold_node(tmp_path)
     flip(table := node.table("segments"))
     with (
-        patch.object(Screen, "passed", lambda self, _: len(self._replica.submitted)),
+        patch.object(DamageCheck, "passed", lambda self, _: len(self._replica.submitted)),
         patch("riverbus.core.consensus.prefetch.probe", lambda *_: None),
         patch.object(Replica, "_rewind", autospec=True, side_effect=Replica._rewind) as rewind,
     ):

@@ -27,7 +27,7 @@ from riverbus.core.handlers.scripting.jobs import Answer, Job
 from riverbus.core.handlers.scripting.libraries import LibrariesDraft
 from riverbus.core.handlers.scripting.sources import call_of, fetch, load_script, script_of
 from riverbus.core.local.state import keyspace_of, keyspaces_by_name, machine_of, machines_of
-from riverbus.core.local.warming import warm
+from riverbus.core.local.write_prefetch import warm
 from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.steps import Made, Steps, Task
 from riverbus.core.model import refusals

@@ -40,7 +40,7 @@ from riverbus.core.consensus.drafting import Answers, Drafted
 from riverbus.core.consensus.reservations import Reservations, names_awaited_by
 from riverbus.core.handlers.scripting.draft_caller import DraftCaller, SentBack, UndoFailed
 from riverbus.core.local.state import read_time_ms
-from riverbus.core.local.warming import warm
+from riverbus.core.local.write_prefetch import warm
 from riverbus.core.loop.cold_reads import waiting_for, without_blocking
 from riverbus.core.loop.steps import Task, whole
 from riverbus.core.model.levels import DEFERRED_READS, LEVEL

@@ -20,8 +20,8 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.status import summed
 from riverbus.core.observe.explain import answers
 from riverbus.core.observe.explain.answers import Followed, Newest, Portion, RefusedTo, Trip, Who
+from riverbus.core.observe.explain.local_journal import NEWEST, LocalJournalReader, id_of, keep_nearest
 from riverbus.core.observe.explain.outcomes import OutcomeRange, Standing, Subscription, Subscriptions
-from riverbus.core.observe.explain.witness import NEWEST, Witness, id_of, keep_nearest
 from riverbus.core.sessions.registry import Registry
 from riverbus.limits import EXPLAINED_MAX
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
@@ -69,7 +69,7 @@ def add_explain(registry: Registry, position: Callable[[int], int]) -> None:
     registry.reports.add(REPORT, report)
 
 
-class _AtGateway(Witness):
+class _AtGateway(LocalJournalReader):
     """Answers one question of the home from a gateway's journal."""
 
     def __init__(self, registry: Registry, asked: Asked, position: int) -> None:

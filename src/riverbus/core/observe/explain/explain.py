@@ -42,8 +42,8 @@ from riverbus.core.observe.explain.at_gateway import (
     add_to_newest,
     add_to_trip,
 )
+from riverbus.core.observe.explain.local_journal import NEWEST, LocalJournalReader, id_of
 from riverbus.core.observe.explain.outcomes import Standing, Subscriptions
-from riverbus.core.observe.explain.witness import NEWEST, Witness, id_of
 from riverbus.core.state.entries import ENTRY, decode_entry
 from riverbus.core.state.long_transactions import opened
 from riverbus.limits import EXPLAINED_MAX
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 _SHOWN_BYTES = 60
 
 
-class Explain(Witness):
+class Explain(LocalJournalReader):
     """Answers `riverbus explain` from a node's journal and log, and from its gateways."""
 
     def __init__(self, registry: Registry, shards: Sequence[Shard], clocks: Clocks, log: Log) -> None:

@@ -14,7 +14,7 @@ import msgspec
 
 from riverbus.core.observe.explain import answers
 from riverbus.core.observe.explain.answers import Absent, DescribedPortion, Missed, Portion, SeenEntry, Step, Trip
-from riverbus.core.observe.explain.witness import id_of
+from riverbus.core.observe.explain.local_journal import id_of
 from riverbus.messages import MessageId
 
 _decode_trip = msgspec.json.Decoder(Trip).decode

@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 
 from riverbus._native import CHANNEL_COST, Archive, Channel, Flush, Job, catalog_partition, channel_of_record
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.state.channels.seeking import Records, Vacancies
+from riverbus.core.state.channels.prefix_scan import EmptyPartitionCache, Records
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.store import Store
@@ -73,7 +73,7 @@ class Catalog:
         self.channels = 0  # resident or not
         self.dirty: Names = {}
         self.pinned: Names = {}
-        self.vacancies = Vacancies()
+        self.vacancies = EmptyPartitionCache()
         self.has_cold = False  # something has left memory, so reads may need the archive
         self.quarantine: Quarantined | None = None
         self._held: Container[bytes] = ()

@@ -5,7 +5,7 @@ history.py reads. Invariants:
 - chunks[base:], then `tail`, hold the messages in order of id. Chunks below `base` are freed: they are None.
 - `chunks` is None if there are none. `head` says which messages of the oldest chunk (or of a lone tail) are dropped.
 - dropped id < every retained id <= last id; `length` and `retained_bytes` count exactly the retained messages. A stream
-  may also have a few messages below the dropped id (streams/done.py).
+  may also have a few messages below the dropped id (streams/ack_retention.py).
 - No field refers back to the channel, so the cyclic collector need not know it: a million channels cost it nothing.
 
 The class is native (native/src/channel.rs, decision 32), and _native_types/channels.pyi lists its fields.
@@ -22,7 +22,7 @@ def last_id_without_key(channel: Channel, time_ms: int) -> MessageId:
     """Returns the last id of the log that is left once the stream's key is gone.
 
     An id later than now was invented by a client. It does not bind the ids that are made from now on. The ids that
-    were given as offsets without a mark do (keys/succession.py).
+    were given as offsets without a mark do (keys/stream_generations.py).
     """
     key = channel.stream
     assert key is not None
@@ -35,7 +35,9 @@ def last_id_without_key(channel: Channel, time_ms: int) -> MessageId:
 
 
 def check_invariants(channel: Channel, is_restored: bool = False) -> None:
-    may_be_behind = channel.is_explicit or (is_restored and channel.is_on_disk)  # see streams/done.py, mending.py
+    may_be_behind = channel.is_explicit or (
+        is_restored and channel.is_on_disk
+    )  # see streams/ack_retention.py, salvage_repair.py
     previous = (-1, 0) if may_be_behind else (channel.dropped_ms, channel.dropped_seq)
     assert all(chunk is None for chunk in (channel.chunks or ())[: channel.base])
     assert channel.chunks is None or channel.base < len(channel.chunks)

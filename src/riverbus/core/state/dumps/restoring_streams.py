@@ -8,7 +8,7 @@ from riverbus.commands import RestoreStream
 from riverbus.core.state import replies
 from riverbus.core.state.dumps.building import StreamBuilder
 from riverbus.core.state.dumps.restoring import restore_by
-from riverbus.core.state.keys import succession
+from riverbus.core.state.keys import stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import Key, StreamKey
 from riverbus.core.state.streams.stream import COST_MAX, Found, create, lack_of_room
@@ -36,7 +36,7 @@ def _store(space: BaseKeyspace, built: StreamBuilder) -> Key | ErrorReply:
     key.groups = built.key.groups
     key.producers = built.key.producers
     space.charge_stream(key, built.key.memory)
-    succession.on_renamed(space, key, channel, key.floor)
+    stream_generations.on_renamed(space, key, channel, key.floor)
     space.entry.changes.append(("g", "restore", name))
     return key
 

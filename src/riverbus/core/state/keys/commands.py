@@ -20,7 +20,7 @@ from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
-from riverbus.core.state.keys import flushing, succession
+from riverbus.core.state.keys import flushing, stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, HttpState, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
@@ -258,7 +258,7 @@ def _rename(space: BaseKeyspace, key: Key, new_name: bytes) -> None:
     move(store, source, target)
     make_implicit(store, source, space.entry.time_ms)
     space.adopt(renamed)
-    succession.on_renamed(space, renamed, target, former)
+    stream_generations.on_renamed(space, renamed, target, former)
     space.entry.changes.append(("g", "rename_to", new_name))
 
 

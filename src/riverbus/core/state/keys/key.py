@@ -275,7 +275,7 @@ class StreamKey(msgspec.Struct, gc=False):
     created: int = 0  # the index of the entry that gave it this name; 0 if that was below level 10
     http: HttpState | None = None
     producer_table: Table[bytes] | None = None  # if it has many producers over HTTP (streams/http_producers.py)
-    marking: Marking | None = None  # see keys/succession.py
+    marking: Marking | None = None  # see keys/stream_generations.py
     writer: WriterState | None = None
     used_at: float = 0.0
 

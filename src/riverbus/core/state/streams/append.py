@@ -14,7 +14,7 @@ from riverbus.commands import XAdd
 from riverbus.core.model.levels import DERIVED_NODES, STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id
-from riverbus.core.state.keys import succession
+from riverbus.core.state.keys import stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.streams.stream import COST_MAX, create, is_of_xadd, lack_of_room, note_mixed, renew, separate
@@ -161,7 +161,7 @@ def xadd(space: BaseKeyspace, command: XAdd) -> Reply:
     else:
         previous = channel.last_id
         reply = store.append_entry(name, channel, body, 0, floor)  # without a time, it gets the id after `floor`
-        succession.on_id_chosen(space, key, previous, channel.last_id)
+        stream_generations.on_id_chosen(space, key, previous, channel.last_id)
     if producer is not None:
         _remember(space, key, producer, command, channel.last_id)
 

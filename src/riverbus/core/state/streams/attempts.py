@@ -21,7 +21,7 @@ from riverbus.commands import StreamVerdict as Verdict
 from riverbus.core.model.levels import EARLY_STOPS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id
-from riverbus.core.state.keys import succession
+from riverbus.core.state.keys import stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.commands import expire
 from riverbus.core.state.keys.key import OF_XADD, WriterState
@@ -127,7 +127,7 @@ def _reopen(space: BaseKeyspace, found: Found) -> None:
     if reported_failure(channel):
         _take_back(space, found, [channel.last_id])
     space.set_http(key, replace(key.http or OF_XADD, is_closed=False, producers=()))
-    succession.on_reopened(space, key, channel)
+    stream_generations.on_reopened(space, key, channel)
 
 
 def _repeat_step(space: BaseKeyspace, found: Found, writer: WriterState, name: bytes) -> WriterState:
@@ -138,7 +138,7 @@ def _repeat_step(space: BaseKeyspace, found: Found, writer: WriterState, name: b
         _take_back(space, found, ids)
         if channel.last_id < ID_MAX:  # a reader at the new tail must differ from one that has the old last message
             channel.last_ms, channel.last_seq = channel.last_id.next()
-        succession.on_reopened(space, key, channel)
+        stream_generations.on_reopened(space, key, channel)
         writer = replace(writer, replaced_below=channel.last_id)
     return steps.with_mark(writer, name, channel.last_id)
 

@@ -2,7 +2,7 @@
 
 An id does not say which stream gave it. But the ids of the name's earlier streams are at or below the key's `floor`, or
 the name's other log has dropped them. Those that a restore has lost are below its gap. There an id counts only if this
-stream can have given it. If both streams may have it, the reader compares marks (keys/succession.py).
+stream can have given it. If both streams may have it, the reader compares marks (keys/stream_generations.py).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from riverbus.core.ports.queries import ReadStream
 from riverbus.core.state.channels import history
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import NO_EXPIRY, OF_XADD, StreamKey
-from riverbus.core.state.keys.succession import former_in_other_log
+from riverbus.core.state.keys.stream_generations import former_in_other_log
 from riverbus.limits import STREAM_PAGE_ENTRIES_MAX
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.messages.http_streams import NOW, AtEntry, Last, StreamFacts, StreamPage

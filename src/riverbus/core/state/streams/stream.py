@@ -18,7 +18,7 @@ from riverbus.commands import APART_PREFIX, OTHERS, XCfgSet, XSetId
 from riverbus.core.model.levels import STREAM_ORIGINS, STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import pieces_from, read_range
-from riverbus.core.state.keys import succession
+from riverbus.core.state.keys import stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.lifetime import empty_like, make_explicit, make_implicit, move
@@ -81,7 +81,7 @@ def create(space: BaseKeyspace, name: bytes, is_for_group: bool = False, is_shar
     if on_disk and not channel.is_on_disk:
         channel = store.to_disk(channel)
     key = space.new_stream_key(channel, make_explicit(store, channel, space.entry.time_ms))
-    succession.on_created(space, key, channel)
+    stream_generations.on_created(space, key, channel)
     if channel.length and store.level >= STREAM_ORIGINS:
         key.is_channel = is_for_group
         if not is_for_group:
@@ -111,7 +111,7 @@ def xsetid(space: BaseKeyspace, command: XSetId) -> Reply:
         return refusal
     space.store.preserve(channel)
     space.touch(key)
-    succession.on_id_chosen(space, key, channel.last_id, command.last_id)
+    stream_generations.on_id_chosen(space, key, channel.last_id, command.last_id)
     channel.last_ms, channel.last_seq = command.last_id
     if channel.dropped_id > channel.last_id:
         channel.dropped_ms, channel.dropped_seq = command.last_id

@@ -179,7 +179,7 @@ def erase(space: BaseKeyspace, command: Erase) -> Reply:
     """Removes messages from streams and channels for good, whoever published them and whatever would keep them.
 
     They leave the disk, too: each node sees from `Keyspace.erased` that its log and snapshots have to be written anew
-    (storage/reclaiming.py). The groups of a stream stay, and ids are never used again.
+    (storage/log_space.py). The groups of a stream stay, and ids are never used again.
     """
     space.erased = space.entry.index
     space.entry.changes += [("", ERASED, name) for name in command.channels]

@@ -224,7 +224,7 @@ class _Pass:
 
 
 class Erasure:
-    """Takes erased messages (BUS.ERASE) out of one shard's trees. reclaiming.py cleans the log and the snapshots.
+    """Takes erased messages (BUS.ERASE) out of one shard's trees. log_space.py cleans the log and the snapshots.
 
     A message that was trimmed before may be in any segment. So after a flush, each segment is compacted, which rewrites
     it only if it has dead messages. The pass ends when the replaced trees have left the disk: snapshots, long replies,

@@ -10,8 +10,8 @@ from itertools import pairwise
 import pytest
 
 from riverbus import limits
-from riverbus.runtime.pusher import pace
-from riverbus.runtime.pusher.pace import Pace
+from riverbus.runtime.pusher import input_scheduler
+from riverbus.runtime.pusher.input_scheduler import InputScheduler
 from tests.kit.deadlines import within
 from tests.malformed.edge_world import Transport
 from tests.runtime.pusher.edges import serving
@@ -46,12 +46,12 @@ async def test_a_turn_has_some_milliseconds_for_pages_and_the_rest_waits_in_orde
         if data == b"5":
             raise ValueError("the others are heard all the same")
 
-    monkeypatch.setattr(pace, "perf_counter", lambda: now_s)
+    monkeypatch.setattr(input_scheduler, "perf_counter", lambda: now_s)
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda *_: None)
-    line, pages = Pace(loop), [Page() for _ in range(12)]
+    line, pages = InputScheduler(loop), [Page() for _ in range(12)]
     for number, page in enumerate(pages):
-        line.hear(page, partial(hear, b"%d" % number))
+        line.submit(page, partial(hear, b"%d" % number))
     counts = [len(heard)]
     assert [page.is_read for page in pages] == [True] * 2 + [False] * 10
     while len(heard) < len(pages):
@@ -72,7 +72,7 @@ async def test_a_page_that_says_much_at_once_is_heard_piece_by_piece_and_others_
         loud.transport.write(b"\x8a\x80mask" * 10_000)
         await other.send('{"event":"pusher:ping"}')
         assert "pusher:pong" in str(await other.recv())
-        assert front.server.pace._queue, "the first page has more to say"
+        assert front.server.scheduler._queue, "the first page has more to say"
         await loud.send('{"event":"pusher:ping"}')
         assert "pusher:pong" in str(await loud.recv())
 
@@ -80,10 +80,10 @@ async def test_a_page_that_says_much_at_once_is_heard_piece_by_piece_and_others_
 async def test_what_a_connection_said_is_heard_in_order_and_its_end_comes_last(monkeypatch: pytest.MonkeyPatch) -> None:
     heard: list[bytes] = []
     monkeypatch.setattr(limits, "WEB_TURN_S", 0.0)
-    line, loud, other = Pace(asyncio.get_running_loop()), Page(), Page()
+    line, loud, other = InputScheduler(asyncio.get_running_loop()), Page(), Page()
     for said in (b"1", b"2", b"end"):
-        line.hear(loud, partial(heard.append, said))
-    line.hear(other, partial(heard.append, b"other"))
+        line.submit(loud, partial(heard.append, said))
+    line.submit(other, partial(heard.append, b"other"))
     while len(heard) < 4:
         assert not loud.is_read
         await asyncio.sleep(0)

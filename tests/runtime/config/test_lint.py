@@ -2,9 +2,9 @@
 
 import pytest
 
-from riverbus.runtime.config import slips
+from riverbus.runtime.config import lint
 from riverbus.runtime.config.config import ConfigError, load, load_backup
-from riverbus.runtime.config.in_doubt import Action
+from riverbus.runtime.config.suspect_settings import Action
 from riverbus.runtime.config.warnings import node_warnings
 
 IN_USE = {"RIVERBUS_EVICTION_POLICY": "allkeys-lru", "RIVERBUS_BACKUP_TO": "s3://bucket/bus"}
@@ -126,7 +126,7 @@ def test_a_placeholder_as_a_files_passphrase_is_in_doubt_unless_the_variable_ove
 
 @pytest.mark.parametrize("is_mounted", [False, True])
 def test_a_containers_folder_must_be_on_a_volume(monkeypatch, is_mounted):
-    monkeypatch.setattr(slips, "is_on_volume", lambda _: is_mounted)
+    monkeypatch.setattr(lint, "is_on_volume", lambda _: is_mounted)
     doubts = load_backup(environ=variables(to="/backups") | {"RIVERBUS_NODE_CONTAINER": "true"}).doubts
     assert ("on no volume" in str(doubts)) != is_mounted
 

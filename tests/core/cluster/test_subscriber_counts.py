@@ -13,7 +13,7 @@ from msgspec import msgpack
 
 from riverbus import limits
 from riverbus._native import BadMessage, Connection
-from riverbus.core.cluster.interest import CountSender, CountWatcher
+from riverbus.core.cluster.subscriber_counts import CountSender, CountWatcher
 from riverbus.core.delivery.remote import cost_of
 from riverbus.core.delivery.subscriber import SPACES, Delivery
 from riverbus.core.model.levels import LEVEL

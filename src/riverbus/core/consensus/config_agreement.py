@@ -46,7 +46,7 @@ _decoder = msgspec.msgpack.Decoder(Statement)
 
 
 @dataclass(eq=False)
-class Agreement:
+class ConfigAgreement:
     """Exchanges configurations with the other nodes. `rules` are those that most voters ask for, or None."""
 
     _settings: Settings

@@ -12,7 +12,7 @@ from functools import partial
 
 import msgspec
 
-from riverbus.console.signs import APP_RULE, CHANGE, REPLICAS, UPGRADE
+from riverbus.console.detectors import APP_RULE, CHANGE, REPLICAS, UPGRADE
 from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.engine import Engine
 from riverbus.core.model.membership import name_of, node_of
@@ -39,7 +39,7 @@ def replicas_of(engine: Engine, fetched_bytes: int) -> Replicas:
     return Replicas(hashes, fetched_bytes)
 
 
-class Patrol:
+class PeriodicChecks:
     def __init__(self, time: Callable[[], float]) -> None:
         self._time = time
         self._asked_at = self._moved_at = self._old_at = time()

@@ -21,7 +21,7 @@ class Reachable(Protocol):
     def is_up(self, peer: int) -> bool: ...
 
 
-class Contact:
+class PeerReachability:
     """The peers that are linked, and were heard lately. A partition closes no link for PEER_SILENCE_S.
 
     It counts ticks, not seconds: a node that was frozen has heard nothing meanwhile, and its peers are not to blame.

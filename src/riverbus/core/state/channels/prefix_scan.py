@@ -39,7 +39,7 @@ class Prefixes(NamedTuple):
 ALL_NAMES = Prefixes((b"",))
 
 
-class Vacancies:
+class EmptyPartitionCache:
     """Remembers, for the prefixes of the latest scans, the partitions in which no disk channel has them.
 
     So a repeated listing need not read them again. It is a cache, which differs among replicas.

@@ -12,8 +12,8 @@ from riverbus.commands import StoredShare, Sweep, XGroupCreate, XGroupDestroy
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.backup import BackupReader, slices_of, states
-from riverbus.core.state.mending import mended
 from riverbus.core.state.restore import fed_with
+from riverbus.core.state.salvage_repair import mended
 from riverbus.messages import ID_MAX, ID_MIN, XADD
 from tests.core.state.shard import FOREVER, body, id_, machine_at
 from tests.core.state.snapshot.test_trees import some_entry

@@ -14,7 +14,7 @@ from riverbus.limits import DEPARTED_S, MEMBER_CHANGES_MAX, PRESENCE_NOTIFIED_MA
 _REMOVALS_PER_TICK = 8  # operations for a dead process's members: 10,000 members a second
 
 
-class Departed:
+class DeadProcessCleanup:
     """Removes the presence entries of a dead node, and releases the offsets of its web clients.
 
     Both are stored under the node's boot id (`origin`). Once a second the shard's leader checks which of these ids are

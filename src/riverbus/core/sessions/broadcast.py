@@ -39,7 +39,7 @@ class OtherNodes(NamedTuple):
 NO_OTHER_NODES = OtherNodes(tuple, lambda _nodes, _question, _deadline, done: done([]))
 
 
-class Gathered(NamedTuple, Generic[Found]):
+class BroadcastAnswers(NamedTuple, Generic[Found]):
     answers: dict[int, Found]  # by peer number
     unreached: dict[str, str]  # the reasons, by names such as `3`, `1/worker-2` and `2/edge paris`
 
@@ -49,7 +49,7 @@ class _NodePart(msgspec.Struct):
     unreached: dict[str, str]  # of the node's gateways
 
 
-class Everywhere:
+class ClusterBroadcast:
     """Runs jobs in the whole cluster."""
 
     def __init__(self, node: Delivery, lost_edges: LostEdges, others: OtherNodes) -> None:
@@ -70,13 +70,13 @@ class Everywhere:
 
     def run(
         self, job: str, given: Given, kind: type[Found], own: Task[Found] | None, peers: Collection[int] | None = None
-    ) -> Task[Gathered[Found]]:
+    ) -> Task[BroadcastAnswers[Found]]:
         """Asks `peers`, by default all, for their parts of a job, and does the `own` part meanwhile.
 
         `Gateways.run` has to drive this task.
         """
         asked = list(self.peer_nodes() if peers is None else peers)
-        gathered: Gathered[Found] = Gathered({}, {})
+        gathered: BroadcastAnswers[Found] = BroadcastAnswers({}, {})
         gate = Gate(is_closed=bool(asked))
         reports: dict[int, NodeReport] = {}
 
@@ -108,7 +108,7 @@ class Everywhere:
         return answer, unheard | dict.fromkeys(lost, "its link has ended")
 
 
-def _add_report(gathered: Gathered[Found], report: NodeReport, kind: type[Found]) -> None:
+def _add_report(gathered: BroadcastAnswers[Found], report: NodeReport, kind: type[Found]) -> None:
     try:
         part = msgspec.json.decode(report.json, type=_NodePart)
         _add_answer(gathered, report.node, msgspec.json.decode(part.answer, type=kind), part.unreached)
@@ -116,6 +116,6 @@ def _add_report(gathered: Gathered[Found], report: NodeReport, kind: type[Found]
         gathered.unreached[name_of(report.node)] = report.refusal or f"its release answers otherwise: {error}"
 
 
-def _add_answer(gathered: Gathered[Found], node: int, answer: Found, unreached: dict[str, str]) -> None:
+def _add_answer(gathered: BroadcastAnswers[Found], node: int, answer: Found, unreached: dict[str, str]) -> None:
     gathered.answers[node] = answer
     gathered.unreached.update({f"{name_of(node)}/{title}": why for title, why in unreached.items()})

@@ -57,7 +57,7 @@ class WebClients(Protocol):
 
 
 @dataclass(eq=False)
-class Applied:
+class AppliedEntries:
     """Passes the results of applied entries on to subscribers, blocked readers and gateways."""
 
     _delivery: Delivery

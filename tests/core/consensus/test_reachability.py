@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from riverbus.core.consensus.members import Electorate, Members
-from riverbus.core.consensus.reach import margin
+from riverbus.core.consensus.reachability import margin
 
 
 @pytest.mark.parametrize(

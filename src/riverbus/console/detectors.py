@@ -212,8 +212,12 @@ IN_DOUBT = "doubt about "
 CLOCK, CONFIGURATION = "clock of node ", "configuration of node "
 DISK_BUDGET, DAMAGED = "disk budget", "damaged history"
 FILES = ("snapshots", "identity.json")
-REPLICAS, CHANGE, UPGRADE = "hashes of replicas", "change of members", "unfinished upgrade"  # runtime/admin/patrol.py
-APP_RULE = "rule without its app"  # runtime/admin/patrol.py
+REPLICAS, CHANGE, UPGRADE = (
+    "hashes of replicas",
+    "change of members",
+    "unfinished upgrade",
+)  # runtime/admin/periodic_checks.py
+APP_RULE = "rule without its app"  # runtime/admin/periodic_checks.py
 
 
 def _warnings(facts: Facts) -> dict[str, tuple[str, list[str]]]:

@@ -1,4 +1,4 @@
-"""Finds the settings of [eviction] and [backup] that are in doubt (in_doubt.py).
+"""Finds the settings of [eviction] and [backup] that are in doubt (suspect_settings.py).
 
 It goes by how a value is written, so each value also has a spelling that is not doubted.
 """
@@ -15,10 +15,10 @@ from riverbus.limits import MIB
 from riverbus.quoting import echoed
 from riverbus.runtime.config.backup_section import FILE_SCHEME, Backup
 from riverbus.runtime.config.container import is_on_volume
-from riverbus.runtime.config.in_doubt import Action, Doubt
 from riverbus.runtime.config.lists import are_globs_ambiguous, is_quoted
 from riverbus.runtime.config.misspelt import misspelt_for_backup, misspelt_for_eviction, states_encryption
 from riverbus.runtime.config.sections import EvictionSection
+from riverbus.runtime.config.suspect_settings import Action, Doubt
 from riverbus.units import format_duration
 
 ROOM = "backup.room"

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 from riverbus.core.consensus.disk_watch import DiskRoom, DiskWatch
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.storage.reclaiming import Reclaiming
+from riverbus.core.storage.log_space import LogSpaceReclaimer
 from riverbus.limits import GIB, MIB
 from tests.core.churn import Client, Node
 from tests.core.consensus.test_disk_watch import APPEND
@@ -61,7 +61,7 @@ def purges_after_a_cut(free_bytes_by_tick):
     shard.replica.is_early_paused = False
     shard.replica.machine.store.memory_bytes = 0
     disk = DiskWatch()
-    reclaiming = Reclaiming([shard], disk)
+    reclaiming = LogSpaceReclaimer([shard], disk)
     log.first_index = lambda _: 100
     purges = []
     for free_bytes in free_bytes_by_tick:

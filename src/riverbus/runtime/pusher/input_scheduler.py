@@ -34,7 +34,7 @@ class Newcomer(Protocol):
     def turn_away(self) -> None: ...
 
 
-class Pace:
+class InputScheduler:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         # What each connection waits for. A plain dict would be slow: to find its first item it passes all deleted ones.
@@ -44,7 +44,7 @@ class Pace:
         self._paused_at: float | None = None  # when the last turn stopped, if it left any waiting
         self._is_scheduled = False
 
-    def hear(self, transport: asyncio.Transport, act: Act) -> None:
+    def submit(self, transport: asyncio.Transport, act: Act) -> None:
         """Calls `act` now, or after the connected clients that wait. By then the connection may have ended."""
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -88,12 +88,12 @@ class Pace:
         until = began + limits.WEB_TURN_S
         try:
             if self._queue:
-                self._hear_round(began + self._first_round_s(began))
+                self._serve_round(began + self._first_round_s(began))
             if self._newcomers:
                 self._admit_newcomers(until)
                 self._turn_away_overdue()
             while self._queue and perf_counter() < until:
-                self._hear_round(until)
+                self._serve_round(until)
         finally:
             self._paused_at = None
             if self._queue or self._newcomers:
@@ -106,8 +106,8 @@ class Pace:
         share_s = max(limits.WEB_TURN_S, others_s * limits.WEB_TURN_SHARE)
         return min(share_s, limits.WEB_TURN_S * limits.WEB_TURN_STRETCH_MAX)
 
-    def _hear_round(self, until: float) -> None:
-        """Hears each waiting connection once, or as many as the time allows, and at least one."""
+    def _serve_round(self, until: float) -> None:
+        """Serves each waiting connection once, or as many as the time allows, and at least one."""
         queue = self._queue
         for _ in range(len(queue)):
             transport, acts = queue.popitem(last=False)

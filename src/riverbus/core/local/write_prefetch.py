@@ -38,8 +38,8 @@ _REDELIVERIES = (commands.XAutoClaim, commands.XClaim, commands.XReadGroup)  # i
 _READ_STATE = frozenset((*_NEED_THEIR_KEY, *_REDELIVERIES, commands.Erase, commands.Exec))
 
 
-class Warmer:
-    """Fetches from disk what commands need before they start. It implements `Warming` of sessions/writing.py."""
+class WritePrefetcher:
+    """Fetches from disk what commands need before they start. It implements `WritePrefetch` of sessions/writing.py."""
 
     def __init__(self, state: LocalState, reads: ColdReads) -> None:
         self._state = state
@@ -145,7 +145,7 @@ class Warmer:
 
 def warm(registry: Registry, uses: list[Use]) -> Task[None]:
     """Waits until the names are in memory, with what their commands will read. Raises DiskStuck."""
-    if isinstance(registry.warming, Warmer):
+    if isinstance(registry.warming, WritePrefetcher):
         yield from registry.warming.fetching(uses)
 
 

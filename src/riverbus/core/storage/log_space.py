@@ -2,7 +2,7 @@
 
 A pass begins when the log is half as large as the spare space (consensus/disk_watch.py). It snapshots the shards, cuts
 their logs without a tail, and deletes the files that this empties. It waits for no follower: one that is behind gets a
-snapshot. `Cleaning` uses the same means to remove erased messages.
+snapshot. `ErasureCleanup` uses the same means to remove erased messages.
 
 Regular snapshots cut logs too, and so does the install of a leader's snapshot. The log's files are purged here
 after those cuts as well. A purge may copy live entries before it deletes a file, so it waits for enough free space.
@@ -23,7 +23,7 @@ _RETRY_S = 2.0  # after a snapshot has failed
 _CLEANED_KEY = b"cleaned"
 
 
-class Reclaiming:
+class LogSpaceReclaimer:
     """Frees the log's disk space, by snapshots of all shards and the deletion of emptied files."""
 
     def __init__(self, shards: Sequence[Shard], disk: DiskWatch) -> None:
@@ -138,7 +138,7 @@ class Reclaiming:
         return True
 
 
-class Cleaning:
+class ErasureCleanup:
     """Takes erased messages (BUS.ERASE) off this node's disk.
 
     A message that has left the state is still in the log and in older snapshots. So its shard gets a snapshot, and its
@@ -146,7 +146,7 @@ class Cleaning:
     metadata records the finished erasures, so a restart forgets none.
     """
 
-    def __init__(self, shards: Sequence[Shard], reclaiming: Reclaiming) -> None:
+    def __init__(self, shards: Sequence[Shard], reclaiming: LogSpaceReclaimer) -> None:
         self._reclaiming = reclaiming
         self._shards = shards
         log = self._log = shards[0].keeper.log

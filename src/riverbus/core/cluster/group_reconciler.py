@@ -14,7 +14,7 @@ from functools import partial
 from riverbus._native import RaftError
 from riverbus.core.cluster.changes import MEMBERSHIP_SHARD
 from riverbus.core.cluster.successors import Successors
-from riverbus.core.consensus.conf_change import ConfChange, Ripeness, Transfer, next_step, read_group
+from riverbus.core.consensus.conf_change import CatchUpTracker, ConfChange, Transfer, next_step, read_group
 from riverbus.core.consensus.members import Electorate, Members
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.model.membership import node_of
@@ -26,7 +26,7 @@ _PERIOD_S = 1.0
 
 
 @dataclass(eq=False)
-class Regrouping:
+class GroupReconciler:
     """Changes the Raft groups to match the membership, and tracks whether a joining node has all shards.
 
     `is_caught_up` means that this node's identity says so. From then on the node may vote, and an empty log means
@@ -41,7 +41,7 @@ class Regrouping:
 
     def __post_init__(self) -> None:
         self._serving_since: dict[int, float] = {}  # by peer that was removed
-        self._ripeness = [Ripeness() for _ in self._shards]
+        self._ripeness = [CatchUpTracker() for _ in self._shards]
         self._poll_at = 0.0
         self.has_all_shards = False
         self._had_all_shards = False

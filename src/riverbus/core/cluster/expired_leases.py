@@ -57,7 +57,7 @@ class ServedTime:
         self._was_stalled = is_stalled
 
 
-class Lapses:
+class LeaseExpiry:
     """Goes round the leases of one shard, a bounded part in each tick."""
 
     def __init__(self) -> None:

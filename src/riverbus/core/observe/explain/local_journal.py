@@ -34,7 +34,7 @@ def id_of(text: str) -> MessageId:
     return MessageId(int(ms), int(seq or 0))
 
 
-class Witness(ABC):
+class LocalJournalReader(ABC):
     """Reads from one process's journal what its clients have published, got and been refused."""
 
     def __init__(self, registry: Registry) -> None:

@@ -11,7 +11,7 @@ from math import inf
 from riverbus.limits import UNDER_WAY_S
 
 
-class Pace:
+class InFlightLimit:
     __slots__ = ("_at", "_bytes_min", "done_bytes", "room_bytes")
 
     def __init__(self, bytes_min: int) -> None:

@@ -21,7 +21,7 @@ from riverbus.core.state.probing import lists_keys, uses_of
 from riverbus.core.state.quarantine import Quarantine
 
 
-class Screen:
+class DamageCheck:
     """Checks a lone replica's batches for damaged history before they are proposed.
 
     `start` runs a job, and marks the shard after it.

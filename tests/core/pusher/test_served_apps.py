@@ -12,7 +12,7 @@ from riverbus.core.access.apps import AppNames, AppTable
 from riverbus.core.feeds.apps import APPS_IN_FORCE, InForce
 from riverbus.core.model.rules import CACHE_AGE_MS
 from riverbus.core.ports.writes import submit_one
-from riverbus.core.pusher.added import UNSERVED_APPS
+from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.messages import ErrorReply
 from riverbus.messages.pusher import App, Webhook
 from tests.core.gateway.rig import Home

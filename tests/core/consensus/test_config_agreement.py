@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.core.consensus.agreement import Agreement
+from riverbus.core.consensus.config_agreement import ConfigAgreement
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.model.levels import Levels
@@ -14,9 +14,9 @@ from riverbus.limits import MIB, REQUEST_BYTES_MAX
 OTHER = NodeFacts("there:7100", release="0.9", levels=Levels(2, 3))
 
 
-def agreement_of(members: Members, facts: NodeFacts) -> Agreement:
+def agreement_of(members: Members, facts: NodeFacts) -> ConfigAgreement:
     settings = Settings(members=members, shards=1, rules=Rules(), origin=1, seed=1, facts=facts)
-    return Agreement(settings, lambda *_: None, lambda: None)
+    return ConfigAgreement(settings, lambda *_: None, lambda: None)
 
 
 def test_facts_are_those_of_the_members_that_have_stated_them_since_they_have_a_link() -> None:
@@ -56,7 +56,7 @@ def test_nodes_without_rules_do_not_outvote_a_restored_one():
     def agreed(stated, is_restored=True):
         def start(number, rules, ask):
             settings = Settings(members=Members.founding(number, (1, 2, 3)), shards=1, rules=rules, origin=1, seed=1)
-            return Agreement(settings, ask, lambda: None, lambda: is_restored)
+            return ConfigAgreement(settings, ask, lambda: None, lambda: is_restored)
 
         first = start(1, stated[0], lambda *_: None)
         for peer, rules in enumerate(stated[1:], 2):
@@ -75,8 +75,8 @@ def test_requests_follow_the_smallest_member_until_it_has_more_memory() -> None:
         Settings(members=Members.founding(node, (1, 2)), shards=1, rules=Rules(), origin=1, seed=1) for node in (1, 2)
     )
     large, small = RequestBudget(), RequestBudget()
-    asked = Agreement(here, lambda *_: None, lambda: None, lambda: False, large)
-    other = Agreement(there, lambda _, said, __: asked.on_question(2, said), lambda: None, lambda: False, small)
+    asked = ConfigAgreement(here, lambda *_: None, lambda: None, lambda: False, large)
+    other = ConfigAgreement(there, lambda _, said, __: asked.on_question(2, said), lambda: None, lambda: False, small)
     for size in (14 * MIB, REQUEST_BYTES_MAX):
         small.set_own(size)
         other.restate(there)

@@ -25,7 +25,7 @@ _TIMER_STEP_S = 0.001  # the resolution of the event loop's clock
 
 
 @dataclass(eq=False)
-class Promise:
+class VotePromise:
     """Keeps one replica out of elections for as long as it has promised. `_clock` is `Settings.lease_clock`."""
 
     _replica: Replica

@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
+from riverbus.console.detectors import CHANGE, REPLICAS, UPGRADE
 from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.membership import OLDER, NodeFacts, founded, peer_of
-from riverbus.runtime.admin.patrol import Patrol, Replicas, differing
+from riverbus.runtime.admin.periodic_checks import PeriodicChecks, Replicas, differing
 
 DAY_S = 86_400
 
@@ -33,7 +33,7 @@ class Watched:
             membership=SimpleNamespace(regrouping=SimpleNamespace(is_as_wanted=lambda _: self.is_as_wanted)),
             maintenance=SimpleNamespace(agreement=SimpleNamespace(facts=self.facts)),
         )
-        self.patrol = Patrol(lambda: self.now)
+        self.patrol = PeriodicChecks(lambda: self.now)
 
     def after(self, seconds: float, *answers: Replicas | None) -> dict[str, str]:
         """None is the answer of an older release."""

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from riverbus.commands import PresenceMember, PresenceUpdate, WebClientOpen, WebClientsLost
-from riverbus.core.cluster import departed
-from riverbus.core.cluster.departed import Departed
+from riverbus.core.cluster import dead_processes
+from riverbus.core.cluster.dead_processes import DeadProcessCleanup
 from riverbus.core.loop.timers import Timers
 from riverbus.core.state.presence import PresenceState
 from riverbus.core.state.web_offsets import WebOffsets
@@ -30,7 +30,7 @@ class Leader:
                 PresenceUpdate(origin, (PresenceMember(b"c", b"%d" % origin), PresenceMember(b"d", b"x")))
             )
         self.timers = Timers()
-        self.departed = Departed(self.timers)
+        self.departed = DeadProcessCleanup(self.timers)
         machine = SimpleNamespace(keyspace=SimpleNamespace(tables=self))
         replica = SimpleNamespace(machine=machine, is_leader=True, has_submitted=False)
         self.shard: Any = SimpleNamespace(number=0, replica=replica, propose=self._propose)
@@ -75,7 +75,7 @@ def test_the_time_begins_anew_with_each_leader() -> None:
 
 
 def test_many_members_are_ended_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(departed, "MEMBER_CHANGES_MAX", 1)
+    monkeypatch.setattr(dead_processes, "MEMBER_CHANGES_MAX", 1)
     leader = Leader()
     leader.poll(50, OURS)
     assert leader.poll(70, OURS) == {OURS, THEIRS}
@@ -83,7 +83,7 @@ def test_many_members_are_ended_in_parts(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_parts_follow_each_other_within_a_tick_at_a_busy_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(departed, "MEMBER_CHANGES_MAX", 1)
+    monkeypatch.setattr(dead_processes, "MEMBER_CHANGES_MAX", 1)
     leader = Leader()
     leader.shard.replica.has_submitted = True
     leader.poll(50, OURS)

@@ -15,9 +15,9 @@ from contextlib import suppress
 import msgspec
 
 import riverbus
+from riverbus.console.detectors import IN_DOUBT, REPLICAS
 from riverbus.console.facts import Machine
 from riverbus.console.reports import Pulse, add_reports, claim_of
-from riverbus.console.signs import IN_DOUBT, REPLICAS
 from riverbus.core.cluster.changes import Edit
 from riverbus.core.delivery.reports import NodeReport, joined
 from riverbus.core.engine import Engine
@@ -33,7 +33,7 @@ from riverbus.runtime.admin.answers import MembersAnswer, Upgrade
 from riverbus.runtime.admin.logs import WarningLog, Watch
 from riverbus.runtime.admin.machine import MachineWatch
 from riverbus.runtime.admin.members import Seen, members_of, upgrade_of
-from riverbus.runtime.admin.patrol import Patrol, RuleWatch, replicas_of
+from riverbus.runtime.admin.periodic_checks import PeriodicChecks, RuleWatch, replicas_of
 from riverbus.runtime.backups.jobs import ChildJobs
 from riverbus.runtime.backups.record import Record
 from riverbus.runtime.backups.schedule import Schedule, Standing
@@ -54,7 +54,7 @@ from riverbus.runtime.tracing.recorder import Recorder, Tracing
 from riverbus.runtime.workers.workers import Workers
 
 
-class OperatedNode(Driver, Service):
+class AdminNode(Driver, Service):
     def __init__(self, config: Config) -> None:
         super().__init__(config, config.node.data)
         self._machine = MachineWatch(self.stalls, config)
@@ -70,7 +70,7 @@ class OperatedNode(Driver, Service):
         self._warnings = WarningLog(self.loop.time)
         self._watch = Watch(lambda: shutil.disk_usage(config.node.data).free)
         self._pulse = Pulse()
-        self._patrol = Patrol(self.loop.time)
+        self._patrol = PeriodicChecks(self.loop.time)
         self._rule_watch = RuleWatch()
         self._lag: LagWatch | None = None
 

@@ -27,7 +27,7 @@ from riverbus.messages import BusError
 from riverbus.messages.peer import CheckedForward
 
 
-class Intake:
+class ForwardedWrites:
     """Checks forwarded batches, and submits each to its shard's replica once and in order."""
 
     def __init__(self, shards: Sequence[Shard], turns: ShardTurns, disk: DiskWatch) -> None:
