@@ -7,7 +7,7 @@ from tools import check_house
 
 def problems(root, sources):
     files = {f"native/src/{name}": text for name, text in sources.items()}
-    for name, text in {**files, "tools/kept_words.txt": ""}.items():
+    for name, text in files.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
     return [problem for problem in check_house.check(root) if "use each other" in problem]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tools import check_house, check_sleeps, check_words
+from tools import check_house, check_sleeps
 from tools.modules import Module
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -45,33 +45,6 @@ def test_the_repository_keeps_its_rules() -> None:
 def test_what_breaks_a_rule_is_found(rule: Callable[[Module], Iterator[str]], text: str, problem: str) -> None:
     (found,) = rule(module(text))
     assert problem in found
-
-
-@pytest.mark.parametrize(
-    ("line", "word"),
-    [
-        ("class RosterSet: ...", "roster"),
-        ("_LOOK_S = 1", "look"),
-        ("# Each page is told.", "page"),
-        ('raise Error("the node knocks")', "knocks"),
-        ("# A page of a scan has a place.", "place"),
-        ("# A page of a scan takes the place of another. Look it up.", None),
-        ('REASON = "page_silent"', None),
-    ],
-)
-def test_a_retired_word_is_found_unless_it_is_kept_or_plain_english(tmp_path, line, word):
-    for name, text in (("src/a.py", line), ("tools/kept_words.txt", "src/a page of a scan  # why\nsrc/b page\n")):
-        (tmp_path / name).parent.mkdir()
-        (tmp_path / name).write_text(text)
-    assert [problem.split("'")[1] for problem in check_words.check(tmp_path)] == ([word] if word else [])
-
-
-def test_the_tests_are_checked_for_fewer_words(tmp_path):
-    (tmp_path / "tests").mkdir()
-    (tmp_path / "tests" / "a.py").write_text("\n".join(["page = bytearray()", "class RosterSet: ..."]))
-    (problem,) = check_words.check(tmp_path)
-    assert problem.startswith("tests/a.py:2: ")
-    assert problem.endswith("write membership")
 
 
 def test_a_function_of_70_lines_is_fine() -> None:

@@ -5,8 +5,7 @@
 - The modules of the crate use each other in one direction: see tools/check_crate.py.
 - Functions and headers have a greatest length.
 - A class name is used once in commands/ and core/.
-- A file exists if a comment, ARCHITECTURE.md, README.md or CONTRIBUTING.md names it.
-- The source and the manual use the field's words: see tools/check_words.py.
+- A file exists if a comment or one of the `DOCUMENTS` names it.
 - Tests don't sleep, and no line says that something is left to do.
 
 tests/test_house.py shows that each rule finds a planted violation.
@@ -20,7 +19,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tools import check_crate, check_portable, check_sleeps, check_words
+from tools import check_crate, check_portable, check_sleeps
 from tools.modules import SOURCES, Module, modules
 
 FUNCTION_LINES_MAX = 70
@@ -28,7 +27,7 @@ HEADER_LINES_MAX = 30
 
 PROGRAMS = frozenset({"riverbus", "riverbus.cli.__main__", "riverbus.cli.main"})
 NAMED_BY_PICKLES = frozenset({"riverbus.client.channel", "riverbus.client.nouns", "riverbus.client.observer"})
-DOCUMENTS = ("ARCHITECTURE.md", "README.md", "CONTRIBUTING.md")
+DOCUMENTS = ("ARCHITECTURE.md", "README.md", "CONTRIBUTING.md", "docs/develop/code-map.md")
 _FILE_NAME = re.compile(r"(?<![\w./~-])[\w.-][\w./-]*\.(?:py|rs|md|toml|lock|txt)\b")  # not absolute paths
 _COMMENT = re.compile(r"(?:^|\s)(?:#|//).*")
 _LEFT_TO_DO = re.compile(r"\b(?:TODO|FIXME|XXX|HACK)\b")
@@ -47,7 +46,7 @@ def check(root: Path) -> list[str]:
         if module.path.parts[0] == "tests":
             problems += [*check_sleeps.sleeps(module), *check_sleeps.lone_paces(module)]
     problems += check_crate.check(root)
-    return list(dict.fromkeys([*problems, *missing_files(root, found), *check_words.check(root)]))
+    return list(dict.fromkeys([*problems, *missing_files(root, found)]))
 
 
 def lengths(module: Module) -> Iterator[str]:
