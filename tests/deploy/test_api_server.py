@@ -17,7 +17,7 @@ from tools.manifests import CHART, DEPLOY, HELM, ROOT
 
 pytestmark = [pytest.mark.long, pytest.mark.needs(HELM, PROGRAMS)]
 
-[PREVIOUS] = re.findall(r"^PREVIOUS_COMMIT := (\w+)", (ROOT / "Makefile").read_text(), re.MULTILINE)
+[PREVIOUS] = re.findall(r"^PREVIOUS_COMMIT := (\w+)", (ROOT / "tools/make/release.mk").read_text(), re.MULTILINE)
 WITH_PUBLIC_REDIS_PORT = "7810a38a"  # release 0.4
 WITHOUT_LEASE_READS = "af87c989"  # release 0.5
 each_release = pytest.mark.parametrize("commit", [WITH_PUBLIC_REDIS_PORT, WITHOUT_LEASE_READS, PREVIOUS])

@@ -1,0 +1,112 @@
+# Third-party clients and applications that the full test tier runs against Riverbus.
+
+# Python clients get their own environment. Clients in other languages are installed only if their package manager exists.
+NPM_CI := npm ci --no-audit --no-fund --ignore-scripts --loglevel=error
+REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
+
+clients: $(addprefix $(CLIENTS)/., python queues ai node programs site vite axe chat go asynq mobile php ruby suites)  ## Install the third-party clients and applications that the full tier runs
+
+$(CLIENTS)/.python: tests/clients/requirements.lock
+	$(PYTHON) -m venv $(CLIENTS)
+	$(CLIENTS)/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
+	$(CLIENTS)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --upgrade \
+		--target $(CLIENTS)/redis5 $(REDIS_5)
+	@touch $@
+
+$(CLIENTS)/.queues: tests/programs/requirements.lock | $(CLIENTS)/.python
+	$(PYTHON) -m venv $(CLIENTS)/queues
+	$(CLIENTS)/queues/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
+	@touch $@
+
+$(CLIENTS)/.ai: tests/ai/requirements.lock | $(VENV)/.python
+	rm -rf $(CLIENTS)/ai
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --requirement $< --target $(CLIENTS)/ai
+	@touch $@
+
+$(CLIENTS)/.node: $(wildcard tests/clients/node/package*.json)
+$(CLIENTS)/.programs: $(wildcard tests/programs/node/package*.json)
+$(CLIENTS)/.site: $(wildcard tests/programs/site/package*.json)
+$(CLIENTS)/.vite: $(wildcard tests/js/project/package*.json)
+$(CLIENTS)/.axe: $(wildcard tests/browser/package*.json)
+$(addprefix $(CLIENTS)/., node programs site vite axe): $(CLIENTS)/.%: | $(CLIENTS)/.python
+	@mkdir -p $(CLIENTS)/$*
+	cp $^ $(CLIENTS)/$*/
+	@if command -v npm >/dev/null; \
+		then cd $(CLIENTS)/$* && $(NPM_CI); \
+		else echo "there is no npm: the Node.js applications are not installed" >&2; fi
+	@touch $@
+
+# AI SDK 7 needs Node.js 22. It comes from conda-forge, unless this machine has it.
+NODE_22 := $(CURDIR)/$(CLIENTS)/node22
+WITH_NODE_22 := PATH="$(NODE_22)/bin:$(CURDIR)/$(BIN):$$PATH"
+
+$(NODE_22)/bin/node:
+	@if node --eval 'process.exit(Number(parseInt(process.versions.node) < 22))' 2>/dev/null; \
+		then mkdir -p $(@D) && ln -sf "$$(node --print process.execPath)" $@; \
+		elif [ -n "$(MAMBA)" ]; \
+		then $(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(NODE_22) 'nodejs>=22,<23' >/dev/null; \
+		else echo "the example chat needs Node.js 22, or micromamba, mamba or conda to install it" >&2; fi
+
+$(CLIENTS)/.chat: $(wildcard examples/chat/package*.json) | $(NODE_22)/bin/node
+	@mkdir -p $(CLIENTS)/chat
+	cp $^ $(CLIENTS)/chat/
+	@if [ -e $| ]; then (cd $(CLIENTS)/chat && $(WITH_NODE_22) $(NPM_CI)) && touch $@; fi
+
+$(CLIENTS)/.go: $(wildcard tests/clients/go/*) | $(CLIENTS)/.python
+	@if command -v go >/dev/null; \
+		then cd tests/clients/go && go build -o $(CURDIR)/$(CLIENTS)/go-redis .; \
+		else echo "there is no go: the Go application is not built" >&2; fi
+	@touch $@
+
+$(CLIENTS)/.asynq: $(wildcard tests/programs/go/*) | $(CLIENTS)/.python
+	@if command -v go >/dev/null; \
+		then cd tests/programs/go && go build -o $(CURDIR)/$(CLIENTS)/asynq .; \
+		else echo "there is no go: the application of asynq is not built" >&2; fi
+	@touch $@
+
+$(CLIENTS)/.mobile: tests/clients/mobile/pom.xml | $(CLIENTS)/.python
+	@rm -rf $(CLIENTS)/mobile
+	@if command -v mvn >/dev/null; \
+		then mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(CLIENTS)/mobile; \
+		else echo "there is no mvn: Pusher's Java client is not installed" >&2; fi
+	@touch $@
+
+$(CLIENTS)/.php: tests/clients/php/composer.json | $(CLIENTS)/.python
+	@mkdir -p $(CLIENTS)/php
+	@cp $< $(CLIENTS)/php/
+	@COMPOSER_ALLOW_SUPERUSER=1 composer install --quiet --no-interaction --working-dir=$(CLIENTS)/php \
+		|| echo "without composer and its registry, the PHP library is not installed" >&2
+	@touch $@
+
+$(CLIENTS)/.ruby: | $(CLIENTS)/.python
+	@gem install --silent --no-document --install-dir $(CLIENTS)/ruby pusher:'~> 2.0' rbnacl:'~> 7.1' \
+		|| { rm -rf $(CLIENTS)/ruby; echo "without gem and its registry, the Ruby library is not installed" >&2; }
+	@touch $@
+
+# The clients' own test suites come from their source archives, whose hashes pip verifies.
+# With `--no-binary :all:`, pip would spend minutes on compiling their build tools.
+SUITE_NAMES = $(shell sed -n 's/==.*//p' tests/clients/suites/sources.txt | paste -sd, -)
+
+$(CLIENTS)/.suites: $(wildcard tests/clients/suites/sources.txt tests/clients/suites/tools.lock) | $(CLIENTS)/.python
+	rm -rf $(CLIENTS)/suites
+	$(CLIENTS)/bin/python -m pip download --quiet --disable-pip-version-check --no-deps --no-binary $(SUITE_NAMES) \
+		--require-hashes --requirement tests/clients/suites/sources.txt --dest $(CLIENTS)/suites
+	$(CLIENTS)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps \
+		--requirement tests/clients/suites/tools.lock --target $(CLIENTS)/suites/tools
+	@touch $@
+
+suites: setup clients  ## Run the clients' own test suites, and update docs/reference/commands.md
+	$(PYTEST) -m long -s tests/clients/test_own_suites.py
+	$(BIN)/python -m tools.reference
+
+# The PHP and Ruby clients and HAProxy come from Debian: haproxy php-cli php-redis php-nrk-predis ruby-redis.
+failover: setup clients  ## Run clients in seven languages while nodes are killed, for docs/benchmarks/client-failover.md
+	cargo build --release --locked --manifest-path tests/clients/rust/Cargo.toml --target-dir $(CLIENTS)/rust
+	mvn --quiet --batch-mode --file tests/clients/java dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(CLIENTS)/java
+	javac -nowarn -d $(CLIENTS)/java/classes -cp "$(CLIENTS)/java/*" tests/clients/java/Failover.java
+	$(PYTEST) -m long -s tests/clients/test_failover.py tests/clients/test_restarts.py
+
+examples/chat/node_modules/.package-lock.json: examples/chat/package-lock.json | $(NODE_22)/bin/node
+	@test -e $| && cd examples/chat && $(WITH_NODE_22) $(NPM_CI)
+
+CHAT_NEEDS := examples/chat/node_modules/.package-lock.json $(if $(filter python,$(BACKEND)),setup $(CLIENTS)/.ai)

@@ -1,0 +1,97 @@
+# Packages and images, and the tests of upgrades, of other Python versions and of deployment files.
+
+# Both wheels are built from the source distribution. Zig links the native one for the glibc of 2018 and later.
+ZIG := ziglang==0.17.1
+
+$(VENV)/.zig: | $(VENV)/.python
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check $(ZIG)
+	@touch $@
+
+wheel: setup $(VENV)/.zig  ## Build the release packages in dist/, and test them with each installed Python
+	rm -rf dist
+	PATH="$(CURDIR)/$(BIN):$$PATH" CARGO_TARGET_DIR="$(CURDIR)/native/target" MATURIN_NO_MISSING_BUILD_BACKEND_WARNING=1 \
+		maturin build --release --locked --sdist --zig --compatibility manylinux_2_28 --out dist
+	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --no-cache-dir \
+		--config-settings native=false --wheel-dir dist dist/*.tar.gz
+	$(PYTEST) -m long -v tests/deploy/test_packages.py
+
+# The previous release, identified by commit because there are no tags yet. Its build reuses our compiled Rust crates.
+PREVIOUS := .venv-previous
+PREVIOUS_COMMIT := e9620846
+
+$(PREVIOUS)/.built-$(PREVIOUS_COMMIT): | $(VENV)/.python
+	rm -rf $(PREVIOUS)
+	mkdir $(PREVIOUS)
+	@# --touch: with their old dates, cargo would take these sources for built.
+	git archive $(PREVIOUS_COMMIT) | tar --extract --touch --directory $(PREVIOUS)
+	if [ -d native/target/quick ]; then cp -a --parents native/target/quick $(PREVIOUS); fi
+	$(MAKE) --directory $(PREVIOUS) .venv/.built PYTHON=$(PYTHON)
+	@touch $@
+
+# Tests a rolling upgrade and a rollback, and runs each release's command line against the other release's nodes.
+# It also runs the Python and JavaScript clients of 0.4 to 0.6, which it takes from git.
+upgrade: setup clients $(PREVIOUS)/.built-$(PREVIOUS_COMMIT)  ## Build the previous release, and test a rolling upgrade from it
+	$(PYTEST) -m long -s tests/upgrade
+
+# pip can't resolve to the lowest versions, so uv does. The package itself is the one that `setup` built in place.
+LOWEST := .venv-lowest
+UV := uv==0.13.15
+
+lowest: setup  ## Run the quick tests with the lowest allowed dependency versions
+	$(BIN)/python -m venv --clear $(LOWEST)
+	$(LOWEST)/bin/python -m pip install --quiet --disable-pip-version-check $(UV)
+	$(LOWEST)/bin/uv pip install --quiet --python $(LOWEST) --resolution lowest-direct \
+		--requirements pyproject.toml --all-extras --group dev
+	cp -r $(VENV)/lib/python*/site-packages/riverbus* $(LOWEST)/lib/python*/site-packages/
+	$(LOWEST)/bin/python -m pytest -m 'not full and not long' $(PYTEST_FLAGS)
+
+# Other Pythons, from conda-forge. One build of the crate serves them all. Delete the folder to get a newer "newest".
+NEWEST := .venv-newest
+IMAGE_PYTHON := $(shell sed -n 's/^FROM .*python:\([0-9.]*\).*/\1/p' deploy/Dockerfile)
+
+$(PYTHONS)/%/bin/python:
+	@test -n "$(MAMBA)" || { echo "Other Pythons come from conda-forge: install micromamba, mamba or conda" >&2; exit 1; }
+	$(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(PYTHONS)/$* \
+		'python$(if $(filter newest,$*),>=3.15,=$*)' >/dev/null
+	@$@ --version
+
+newest-wheel: setup $(CLIENTS)/.node $(PYTHONS)/newest/bin/python  ## Start a TLS cluster from a wheel on the newest Python
+	$(PYTEST) -m long tests/deploy/test_pythons.py -k newest_python $(PYTEST_FLAGS)
+
+# These need podman, and root.
+IMAGE_NEEDS := setup $(CLIENTS)/.node $(PYTHONS)/$(IMAGE_PYTHON)/bin/python $(PEERS)/docker-compose/bin/docker-compose \
+	$(PEERS)/weed/bin/weed
+
+image-from-wheel: $(IMAGE_NEEDS)  ## Build the image from the compiled extension, and test the guides' containers
+	$(PYTEST) -m long tests/deploy/test_image.py -k 'from_wheel and not for_development' $(PYTEST_FLAGS)
+
+image-from-source: $(IMAGE_NEEDS)  ## Build the image as a fresh clone does, and also test deploy/compose.yaml
+	$(PYTEST) -m long tests/deploy/test_image.py -k from_source $(PYTEST_FLAGS)
+
+# Installs the newest dependencies instead of the locked ones. The package is the one that `setup` built in place.
+newest: setup $(PYTHONS)/newest/bin/python  ## Run the quick tests on the newest Python
+	$(PYTHONS)/newest/bin/python -m venv --clear $(NEWEST)
+	$(NEWEST)/bin/python -m pip install --quiet --disable-pip-version-check --group dev --group pure \
+		--editable '.[server]' --config-settings native=false
+	@$(NEWEST)/bin/python -m compileall -q src
+	$(NEWEST)/bin/python -m pytest $(TIER_FLAGS) -m 'not full and not long'
+
+# Programs from conda-forge, each in a folder of its name.
+PACKAGE_helm := kubernetes-helm>=4.1,<5
+PACKAGE_docker-compose := docker-compose>=5.5,<5.6
+PACKAGE_actionlint := actionlint>=1.7,<2
+PACKAGE_weed := seaweedfs>=4.18,<4.19
+
+$(PEERS)/helm/bin/helm $(PEERS)/actionlint/bin/actionlint $(PEERS)/docker-compose/bin/docker-compose $(PEERS)/weed/bin/weed:
+	@test -n "$(MAMBA)" || { echo "$(@F) comes from conda-forge: install micromamba, mamba or conda" >&2; exit 1; }
+	$(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(PEERS)/$(@F) '$(PACKAGE_$(@F))' >/dev/null
+
+helm: $(PEERS)/helm/bin/helm  ## Install Helm, for the chart's tests and `python -m tools.manifests`
+
+$(PEERS)/kube-apiserver/bin/kube-apiserver:
+	@test -n "$(MAMBA)" || { echo "$(@F) comes from conda-forge: install micromamba, mamba or conda" >&2; exit 1; }
+	$(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(PEERS)/$(@F) \
+		'kubernetes-server>=1.31,<2' 'kubernetes-client>=1.31,<2' 'etcd>=3.4,<4' >/dev/null
+
+kubernetes: setup helm $(PEERS)/kube-apiserver/bin/kube-apiserver  ## Install and upgrade the chart and the manifests on a real API server
+	$(PYTEST) -m long tests/deploy/test_api_server.py $(PYTEST_FLAGS)
