@@ -1,4 +1,8 @@
-"""Follows the guides that begin with `make run`, at one such cluster. No command gets an option that a guide lacks."""
+"""Follows a newcomer's first steps, using only the commands and options that the guides show.
+
+Most of these guides begin with `make run`, so their tests share one cluster that was started that way. The tests of
+starting a cluster or a node each use a machine of their own.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from tests.kit.haproxy import HAPROXY
 
 pytestmark = pytest.mark.needs("curl", "redis-cli")
 
-# The samples name three machines, and have no password. So each of their addresses leads to a node on loopback.
+# The samples connect to three machines without a password, so this proxy forwards each address to a node on loopback.
 TUNNELS = """
 import net from "node:net";
 for (const at of [0, 1, 2]) {
@@ -28,12 +32,29 @@ console.log("listening");
 """
 
 
+def make_run():
+    """Returns the command that `make run` executes."""
+    [recipe] = re.findall(r"^run:.*\n\t@(.+)", (ROOT / "Makefile").read_text(), re.M)
+    return recipe.replace("$(BIN)", ".venv/bin")
+
+
+def paste(machine, steps):
+    """Runs the commands in one shell without pausing between them, as pasting a block does, and returns the output."""
+    lines = ["trap 'kill $(jobs -p); wait' EXIT", *(step.line for step in steps)]
+    return machine.program("bash -e", "pasted.sh", "\n".join(lines))
+
+
+@pytest.fixture
+def new_machine(tmp_path):
+    with machines(tmp_path, 1) as [machine]:
+        yield machine
+
+
 @pytest.fixture(scope="module")
 def laptop(tmp_path_factory):
-    [recipe] = re.findall(r"^run:.*\n\t@(.+)", (ROOT / "Makefile").read_text(), re.M)
     with machines(tmp_path_factory.mktemp("first"), 1) as [machine]:
-        machine.start(recipe.replace("$(BIN)", ".venv/bin")).wait_for("\nready\n")
-        machine.run(block("apps", "app add name=Shop"))  # the README leads there, and all samples must go on working
+        machine.start(make_run()).wait_for("\nready\n")
+        machine.run(block("apps", "app add name=Shop"))  # the samples must still work after a reader adds an app
         yield machine
 
 
@@ -44,6 +65,34 @@ def application(laptop):
     laptop.write("tunnels.mjs", TUNNELS)
     laptop.start("node tunnels.mjs").wait_for("listening")
     return laptop
+
+
+@pytest.mark.needs("script")
+def test_a_terminal_shows_what_the_tutorial_says_to_wait_for(new_machine):
+    """`make run` prints different text to a terminal than to a pipe, so this test gives it a pseudo-terminal."""
+    [paragraph] = [each for each in GUIDES["tutorial"].read_text().split("\n\n") if each.startswith("Run `make run`")]
+    _, *awaited = re.findall(r"`([^`]+)`", paragraph)
+    assert awaited
+    terminal = new_machine.start(f"script --quiet --flush --command '{make_run()}' /dev/null < <(sleep 300)")
+    for text in awaited:
+        terminal.wait_for(text)
+    new_machine.redis("PUBLISH lobby hello")
+
+
+def test_the_pip_block_works_when_pasted_as_a_whole(new_machine):
+    _create_environment, _install, *steps = commands(block("install", "python3 -m venv bus"))
+    new_machine.run("ln -s .venv bus")
+    assert re.fullmatch(r"\d+-0\nhello\n", paste(new_machine, steps))
+
+
+def test_the_secure_cluster_block_works_when_pasted_as_a_whole(new_machine):
+    *steps, doctor = commands(block("install", "riverbus init localhost"))
+    assert " doctor " in doctor.line  # left out, because it fails if it has a warning about the test machine
+    assert re.search(r"^\d+-0\nhello\n", paste(new_machine, steps), re.M)
+
+
+def test_the_first_laravel_block_works_when_pasted_as_a_whole(new_machine):
+    assert "REVERB_APP_SECRET=" in paste(new_machine, commands(block("laravel", "app add name=Shop")))
 
 
 def test_the_readme_follows_a_channel_publishes_and_reads_it(laptop):

@@ -1,7 +1,8 @@
-"""Follows docs/start/tutorial.md as a reader does, with `riverbus dev` and a real browser.
+"""Follows docs/start/tutorial.md as a reader would, with `riverbus dev` and a real browser.
 
-All files and commands come from the text. Only the ports differ, and npm's download is the installed pusher-js.
-Python has what `make run` and the tutorial install.
+Every file and command is taken from the tutorial's text, with two exceptions: the test uses free ports, and it links
+to the installed pusher-js instead of running npm. The Python environment contains only the packages that `make run`
+and the tutorial install.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ CAN_WRITE = "document.querySelector('input')?.disabled === false"
 
 
 class Reader:
-    """Saves the listings up to the next command, types that, and compares its output with the tutorial's."""
+    """Plays the reader: saves the listings that precede the next command, runs the command, and checks its output."""
 
     def __init__(self, text, directory, stack):
         self.left = deque(steps(text))

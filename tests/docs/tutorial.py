@@ -1,4 +1,4 @@
-"""Reads the files and the commands out of docs/start/tutorial.md."""
+"""Extracts the file listings and shell commands from docs/start/tutorial.md."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Listing(NamedTuple):
 
 
 def steps(text):
-    """Every block of code, in order: a listing names its file in its first line."""
+    """Yields the tutorial's commands and listings in order. The first line of a listing names its file."""
     for language, block in re.findall(r"^```(\w*)\n(.*?)^```", text, re.M | re.S):
         if language == "console":
             yield from commands(block)
