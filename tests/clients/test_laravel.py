@@ -230,7 +230,8 @@ async def test_an_app_of_reverb_keeps_its_values(bus: Node, monkeypatch: pytest.
 
 def column(number: int) -> list[str]:
     """The names in a column of the tables of settings."""
-    rows = re.findall(r"^\|.*", SETTINGS, re.MULTILINE)
+    tables, _ = SETTINGS.split("\n## Differences from soketi\n")
+    rows = re.findall(r"^\|.*", tables, re.MULTILINE)
     return [name for row in rows for name in re.findall("`(.+?)`", row.split("|")[1 + number])]
 
 

@@ -1,6 +1,6 @@
 """soketi, a server of the Pusher protocol that many run, beside three nodes: both are asked the same.
 
-docs/reference/differences-from-soketi.md has a table of all answers that differ. This test fails if the table lacks
+docs/reference/reverb-and-soketi.md has a table of all answers that differ. This test fails if the table lacks
 one, or has one too many.
 """
 
@@ -25,7 +25,7 @@ from tests.kit.ports import free_ports
 from tests.kit.waiting import until
 
 MODULES = INSTALLED / "node/node_modules"
-PAGE = Path(__file__).parents[2] / "docs/reference/differences-from-soketi.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/reverb-and-soketi.md"
 APP = "http://app-key:app-secret@{}/apps/app-id"  # which both have by default
 
 
@@ -67,7 +67,8 @@ async def _listens(port: int) -> bool:
 
 def listed() -> dict[str, tuple[str, str]]:
     """The rows of the table: the question, soketi's answer and that of Riverbus."""
-    rows = PAGE.read_text().splitlines()
+    _, section = PAGE.read_text().split("\n## Differences from soketi\n")
+    rows = section.splitlines()
     cells = [[cell.strip() for cell in row.strip("|").split(" | ")] for row in rows if row.startswith("| ")][1:]
     return {question: (theirs, ours) for question, theirs, ours, _ in cells}
 
