@@ -50,7 +50,7 @@ async def store_earlier_answers(redis: Redis) -> None:
 async def find_the_reader(tab: Tab) -> None:
     await follow(tab, "Streams", ".parts")
     await tab.until(f"{shows('closed', '.streams')} && {shows('6 streams.')}")
-    is_incomplete = f"document.querySelector('.streams') && {shows('Nothing is known of')}"  # a busy edge is late
+    is_incomplete = f"document.querySelector('.streams') && {shows('No information from')}"  # a busy edge is late
     await tab.run(f"setInterval(() => {is_incomplete} && {click('Refresh')}, 1500)")
     await tab.until(shows("1 reader", ".streams"))
     await look(tab, "app-streams")

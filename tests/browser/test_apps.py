@@ -47,7 +47,7 @@ key = "intranet"
 secret = "{CONFIGURED_SECRET}"
 """
 ORDER = '{"order":{"id":12345678901234567890,"status":"shipped","items":["tea","cups"]}}'
-RECORDING = f"{shows('Live', '.tools')} && !{shows('Nothing is known of')}"  # at every process
+RECORDING = f"{shows('Live', '.tools')} && !{shows('No information from')}"  # at every process
 # A function of the key, the port and the auth endpoint. `join` connects anew, as a reload of the page does.
 OPEN_ECHO = """((key, wsPort, authEndpoint) => {
   const address = { wsHost: '127.0.0.1', wsPort, forceTLS: false, enabledTransports: ['ws'] }
@@ -250,7 +250,7 @@ async def send_an_event(tab: Tab, echo: Tab) -> None:
     assert await tab.run(shows('  "order": {\n    "id": 12345678901234567890,', ".opened .payload"))
     await look(tab, "app-event")
     await follow(tab, "message ", ".opened")
-    await tab.until(f"{shows('shipped', '.payload')} && {shows('Its timeline')}")
+    await tab.until(f"{shows('shipped', '.payload')} && {shows('Timeline')}")
     assert await tab.run(shows('  "order": {\n    "id": 12345678901234567890,'))
     await look(tab, "app-message")
     await tab.run("history.back()")
@@ -268,9 +268,9 @@ async def find_the_member(tab: Tab, socket_id: str, refused_id: str) -> None:
     await tab.until(f"location.hash.includes('match=7') && {shows(socket_id, '.connections')}")
     await look(tab, "app-connections")
     await fill(tab, "#search", "nobody")
-    await tab.until(shows("Nobody with this id"))
+    await tab.until(shows("No client with this ID"))
     await fill(tab, "#search", socket_id)
-    await follow(tab, "Its log", ".connections")
+    await follow(tab, "View log", ".connections")
     await tab.until(shows(f"Only socket {socket_id}"))
     await logs(tab, "subscription", socket_id)
     sockets = "[...new Set([...document.querySelectorAll('.record .socket')].map((it) => it.innerText))]"
@@ -366,7 +366,7 @@ async def read_the_configured_app(tab: Tab) -> None:
 
 async def come_without_the_token(browser: Chromium, url: str, app_id: str) -> None:
     async with browser.tab(f"{url}#/app?id={app_id}") as tab:
-        await tab.until(shows("This is for operators"))
+        await tab.until(shows("Operator access required"))
         assert not await tab.run(shows("Shop", "body"))
     async with httpx2.AsyncClient(base_url=f"{url}api/", trust_env=False) as client:
         for path in ("apps", *(f"apps/{app_id}{rest}" for rest in ("", "/log", "/channels", "/connections"))):

@@ -74,7 +74,7 @@ async def talk(ann: Tab, bob: Tab) -> None:
 async def test_two_users_talk_on_while_their_node_is_killed_and_other_listeners_miss_nothing(tmp_path: Path) -> None:
     with dev(tmp_path / "dev") as cluster:
         (url,) = [
-            match[1] for line in cluster.lines if (match := re.fullmatch(r"chat  (http://\S+)  open it twice", line))
+            match[1] for line in cluster.lines if (match := re.fullmatch(r"chat  (http://\S+)  a demo chat: .*", line))
         ]
         redis = cluster.url
         async with (

@@ -137,13 +137,13 @@ async def watch_a_node_die(tab: Tab, bus: riverbus.Bus) -> None:
     await tab.run(click("Channels", "nav"))  # only now: a busy node's list is seldom refreshed
     await tab.until(shows("trial", ".channels"))
     await tab.run(click("Cluster", "nav"))
-    await tab.until("document.querySelector('.nodes')?.innerText.match(/leads|follows/g)?.length === 3")
+    await tab.until("document.querySelector('.nodes')?.innerText.match(/(?<!a )leader|follower/g)?.length === 3")
     await tab.until("document.querySelectorAll('.nodes .danger').length === 3")
     if PICTURES is not None:  # a still chart leaves the processor to the nodes
         await tab.do("Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}])
         await tab.until(f"{SENT} > 160", timeout_s=60)
     await tab.run("document.querySelectorAll('.nodes .danger')[1].click()")
-    await tab.until(shows("Node 2 is away. The others go on."))
+    await tab.until(shows("Node 2 is down. The cluster still has a quorum."))
     sent = await tab.run(SENT)
     await tab.until(f"{FOUND} > {sent}")  # all until now are there
     assert await tab.run("document.querySelectorAll('.trial p b')[2].innerText") == "none lost"
@@ -223,7 +223,7 @@ async def read_back(tab: Tab, bus: riverbus.Bus) -> None:
         await tab.do("Input.dispatchKeyEvent", type="keyDown", key=key, text="\r" if key == "Enter" else "")
     await tab.until("location.hash.includes('before=')")
     await tab.run("location.hash = '#/message?channel=archive&id=nonsense'")
-    await tab.until(shows("names no message"))
+    await tab.until(shows("does not identify a message"))
 
 
 async def see_the_others(tab: Tab) -> None:
@@ -242,7 +242,7 @@ async def see_the_others(tab: Tab) -> None:
     await tab.run(click("workers"))
     await tab.until(shows("the-stuck-one", ".pending"))
     await tab.run("window.prompt = () => 'the-other-one'")
-    await tab.run(click("Give to"))
+    await tab.run(click("Reassign"))
     await tab.until(shows("the-other-one", ".pending"))
     await keep(tab, "group")
     await tab.run(click("Drops", "nav"))
@@ -255,7 +255,7 @@ async def come_as_a_stranger(browser: Chromium, url: str) -> None:
         await tab.until(shows("All 3 nodes are up."))
         await keep(tab, "phone")
         await tab.run(click("Channels", "nav"))
-        await tab.until(shows("This is for operators"))
+        await tab.until(shows("Operator access required"))
         await keep(tab, "sign-in")
         assert not await tab.run(shows("orders"))
         await tab.run(f"document.querySelector('[name=token]').value = {url.partition('=')[2]!r}")
@@ -376,7 +376,7 @@ async def test_the_console_claims_only_what_it_knows(tmp_path: Path) -> None:
                 await client.publish("news", "acknowledged")
                 for number in (2, 3):
                     await tab.run(click("Pause", f".nodes li:nth-child({number})"))
-                await tab.until(shows("This node takes no messages now."))
+                await tab.until(shows("This node cannot accept messages."))
                 for _ in range(3):
                     with pytest.raises(RedisError):
                         await client.publish("news", "refused")
@@ -384,12 +384,12 @@ async def test_the_console_claims_only_what_it_knows(tmp_path: Path) -> None:
             await keep(tab, "no-majority")
             for view in ("Clients", "Groups", "Drops"):
                 await tab.run(click(view, "nav"))
-                await tab.until(f"{shows(view, '[aria-current]')} && {shows('no answer from node 2 and 3')}")
+                await tab.until(f"{shows(view, '[aria-current]')} && {shows('no response from node 2 and 3')}")
 
             await tab.run(click("Cluster", "nav"))
             await tab.until(shows("Pause", ".nodes li"))
             await tab.run(click("Kill", ".nodes li"))
-            await tab.until(shows("The state of the cluster is not known."))
+            await tab.until(shows("The state of the cluster is unknown."))
             assert tab.errors == []
 
 
@@ -447,7 +447,7 @@ async def search_keys(tab: Tab) -> None:
     await choose(tab, "Search keys", "cache:1?", "input")
     await tab.until(f"{rows}.length === 10")
     await choose(tab, "Type", "stream")
-    await tab.until(shows("No key fits."))
+    await tab.until(shows("No key matches."))
     await choose(tab, "Search keys", "?" * 2000, "input")
     await tab.until(shows("A pattern must have at most"))
     await choose(tab, "Search keys", "", "input")
@@ -480,7 +480,7 @@ async def read_keys(tab: Tab) -> None:
     await open_key(tab, "queue", "Showing 1 to 100 of 250.")
     await tab.run(click("Last page"))
     await tab.until(shows("job 249."))
-    await open_key(tab, "user:7", "Cut after 4.0 KiB of 9.8 KiB.")
+    await open_key(tab, "user:7", "Truncated to 4.0 KiB of 9.8 KiB.")
     await look(tab, "key-hash")
     await tab.run(click("Show more"))
     await tab.until(shows("long end", ".payload"))
@@ -521,13 +521,15 @@ async def lose_gateways(tab: Tab, home: Node, edge: Node) -> None:
     await tab.run(click("Cluster", "nav"))
     os.kill(worker, signal.SIGSTOP)
     try:
-        await tab.until(f"{gateway_shows('Worker 1', 'silent for')} && {shows('Worker 1 of node 1 lags.', 'h1')}")
+        await tab.until(
+            f"{gateway_shows('Worker 1', 'unresponsive for')} && {shows('Worker 1 of node 1 is lagging.', 'h1')}"
+        )
         await look(tab, "gateways-lagging")
     finally:
         os.kill(worker, signal.SIGKILL)
     await tab.until(gateway_shows("Worker 1", "restarted"))
     await edge.kill()
-    await tab.until(f"{gateway_shows('Edge', 'no node has it now')} && {shows(' is lost.', 'h1')}")
+    await tab.until(f"{gateway_shows('Edge', 'is not connected to any node')} && {shows(' is lost.', 'h1')}")
     await look(tab, "gateways-lost")
 
 
@@ -538,7 +540,7 @@ async def test_the_console_shows_keys_and_the_workers_and_edges_of_a_node(tmp_pa
     async with supervised(Cluster([home, edge])), chromium(tmp_path / "profile") as browser:
         await store_keys(home)
         async with browser.tab(f"{url}#/keys", 1280, 900) as tab:
-            await tab.until(shows("This is for operators"))
+            await tab.until(shows("Operator access required"))
             await tab.run("location.hash = '#token=token-for-operators'")
             await tab.until(shows("The node is up."))
             await search_keys(tab)
@@ -565,9 +567,9 @@ async def test_the_console_adds_up_the_reads_of_a_cache_and_counts_each_eviction
             async with Redis(port=each.resp_port) as client:
                 await client.get(name)
         async with browser.tab(f"http://127.0.0.1:{first.admin_port}/#token=token-for-operators", 1280, 900) as tab:
-            await tab.until(shows("Show every budget"))
-            await tab.run(click("Show every budget"))
-            await tab.until(shows("of 8.0 MiB, without what can be evicted", ".headroom"))
+            await tab.until(shows("Show all limits"))
+            await tab.run(click("Show all limits"))
+            await tab.until(shows("of 8.0 MiB, excluding evictable keys", ".headroom"))
             await tab.run(click("Keys", "nav"))
             for text in ("allkeys-lru", "66.7% of 3 reads", f"\n{evicted} keys"):
                 await tab.until(shows(text, ".cache"))

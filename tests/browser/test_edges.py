@@ -25,11 +25,11 @@ async def test_a_killed_edge_is_reported_a_stopped_one_is_not_and_their_drops_co
         async with chromium(tmp_path / "profile") as browser, browser.tab(url, 1280) as tab:
             await tab.until(shows(f":{killed.resp_port} is lost."))
             await tab.until(shows("applying", ".headroom"))
-            await tab.run(click("Show every budget"))
+            await tab.run(click("Show all limits"))
             await tab.until(shows("ACL users", ".headroom"))
             await tab.run(click("Drops", "nav"))
             await tab.until(f"{shows('were not authorized')} && {shows('edges of node 1: 1')}")
             assert tab.errors == []
         findings = admin_client.ask(node.data, "/api/doctor")[1]["findings"]
         [what] = [each["what"] for each in findings if each["trouble"].startswith("edge")]
-        assert f":{killed.resp_port} left node 1" in what
+        assert f":{killed.resp_port} disconnected unexpectedly from node 1" in what

@@ -144,9 +144,9 @@ async def test_the_routes_show_a_member_of_another_node_and_the_log_outlives_the
             await cluster.node(2).wait_ready()
             async with Redis(host="127.0.0.1", port=cluster.node(2).resp_port) as redis:
                 await redis.publish(b"shop:\x1b[2J", b"hello")
-            await shown("is no event")
+            await shown("is not a valid event")
     assert "\x1b" not in "".join(lines)
-    for words in ("connected by websocket", "member 7 joined", "event shipped", "client event", "is no event"):
+    for words in ("connected by websocket", "member 7 joined", "event shipped", "client event", "is not a valid event"):
         assert sum(words in line for line in lines) == 1, (words, lines)
 
 

@@ -74,12 +74,14 @@ def said(ports: dict[str, int], nodes: str, *words: str) -> str:
 def test_the_doctor_names_the_node_that_is_cut_off_and_no_dead_ones(ports: dict[str, int], nodes: str) -> None:
     finding, of_backups = said(ports, nodes, "doctor").splitlines()
     assert of_backups.startswith("backups were not checked")
-    assert finding.startswith("broken\tnode 1 runs, but is cut off from the majority: it has no link to node 2, 3")
+    assert finding.startswith(
+        "broken\tnode 1 is running but is cut off from the quorum: it has no connection to node 2, 3"
+    )
 
 
 def test_a_node_that_is_asked_alone_does_not_know_whether_the_others_live(ports: dict[str, int]) -> None:
-    assert said(ports, "1", "doctor").startswith("broken\tnode 2, 3 can't be reached from node 1")
-    assert said(ports, "2", "doctor").startswith("broken\tnode 1 does not answer")
+    assert said(ports, "1", "doctor").startswith("broken\tnode 1 cannot reach node 2, 3")
+    assert said(ports, "2", "doctor").startswith("broken\tnode 1 does not respond")
 
 
 def test_top_shows_all_nodes_that_answer_anybody(ports: dict[str, int]) -> None:

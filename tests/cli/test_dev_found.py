@@ -69,7 +69,7 @@ def started(tmp_path_factory):
             run("app", "add", "id=8")
             run("pub", "mistake", "oops")
             os.kill(int(re.search(r"node 1: .* process (\d+)", "\n".join(cluster.lines))[1]), signal.SIGKILL)
-            processes.read_until(cluster.process, b"node 1 was killed by signal 9: it comes back in 600 s")
+            processes.read_until(cluster.process, b"node 1 was killed by signal 9; restarting it in 600 s")
             run("pub", "chat", "hello")
         yield home, cluster
 

@@ -3,6 +3,8 @@
 import sys
 from pathlib import Path
 
+import pytest
+
 from riverbus.cli import dev
 from riverbus.cli.dev_node import Node
 from riverbus.runtime.config.units import Address
@@ -26,3 +28,17 @@ async def test_a_node_that_ends_just_after_it_was_ready_is_named_with_its_last_w
     said = capsys.readouterr().err
     assert "node 1 ended with code 1" in said
     assert "the disk is full" in said
+
+
+@pytest.mark.parametrize(
+    ("leaders", "roles"),
+    [
+        ([2], ["follower", "leader", "follower"]),
+        ([1, 2, 1], ["leader of shards 0, 2", "leader of shard 1", "follower"]),
+    ],
+)
+def test_each_node_is_shown_with_its_role(leaders, roles):
+    address = Address("127.0.0.1", 6380)
+    nodes = [Node(number, address, address, Path("node.log"), [], None, None, {}) for number in (1, 2, 3)]
+    shards = [{"shard": shard, "leader": leader} for shard, leader in enumerate(leaders)]
+    assert list(dev._roles(nodes, shards).values()) == roles

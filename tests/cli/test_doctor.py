@@ -17,4 +17,4 @@ def test_the_name_of_a_channel_cannot_control_the_terminal_or_forge_a_line(
     monkeypatch.setattr(output, "is_terminal", lambda: is_terminal)
     findings = examine(change(HEALTHY, gaps=[GapReport(60, "\x1b[2J\nbroken\t", 400, "x")]))
     status._show_findings(Examined(findings, ["1"], []))
-    assert r"subscribers of \x1b[2J\nbroken\t came" in capsys.readouterr().out
+    assert r"subscribers of \x1b[2J\nbroken\t needed" in capsys.readouterr().out

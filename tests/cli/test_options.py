@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -178,3 +179,13 @@ def test_the_bridge_says_how_to_give_the_password_of_riverbus(tmp_path):
     config = from_windows(tmp_path / "riverbus.toml", '[[user]]\npassword = "secret"\n')
     with node(tmp_path / "from") as (source, _), node(tmp_path / "to", f"--config={config}") as (target, _):
         assert b"give it by --password-file" in riverbus("bridge", source, target, code=1).stderr
+
+
+@pytest.mark.parametrize("name", sorted({"", *COMMANDS, *(name.split()[0] for name in COMMANDS)}))
+def test_the_help_shows_no_value_for_a_flag(name):
+    shown = re.sub(r"\x1b\[[\d;]*m", "", run(*name.split(), "--help", env={"COLUMNS": "400"}))
+    assert "bool" not in shown.lower()
+    assert re.search(r"--help +-h +Show this message", shown)
+    for each in COMMANDS[name].params if name in COMMANDS else ():
+        if getattr(each, "is_flag", False):
+            assert re.search(rf"{each.opts[0]} +(-\S+ +)*{re.escape(each.help.split()[0])}", shown), each.opts

@@ -119,13 +119,13 @@ def test_dev_runs_a_cluster_suggests_what_works_revives_nodes_and_stops_it_all(t
                 )
 
         os.kill(int(nodes[1][2]), signal.SIGKILL)
-        assert read_line(process) == b"node 2 was killed by signal 9: it comes back in 0.5 s"
-        assert read_line(process).startswith(b"node 2 starts again")
-        assert read_line(process) == b"node 2 is back, and has what it missed"
+        assert read_line(process) == b"node 2 was killed by signal 9; restarting it in 0.5 s"
+        assert read_line(process).startswith(b"node 2 is restarting")
+        assert read_line(process) == b"node 2 is ready again and has caught up"
         assert riverbus("log", "chat", "--url", f"redis://{nodes[1][0]}").stdout.startswith(b"hi\n")
         os.kill(int(nodes[2][2]), signal.SIGKILL)
         assert read_line(process).startswith(b"node 3 was killed")
-        assert read_line(process).startswith(b"node 3 starts again")
+        assert read_line(process).startswith(b"node 3 is restarting")
         assert stop(process, signal.SIGINT) == 0  # with a node that is not up yet
     for resp, _, _ in nodes:
         with pytest.raises(OSError):

@@ -37,8 +37,8 @@ def test_it_fits_into_the_terminal_and_names_dead_nodes(width: int, height: int)
     lines = text.splitlines()
     assert len(lines) <= max(height, 20)
     assert max(map(len, lines)) <= width
-    assert "2 nodes, 1 silent" in lines[0]
-    assert "no answer" in text
+    assert "2 nodes, 1 not responding" in lines[0]
+    assert "no response" in text
     assert "[red]channel 0" in text, "a name is no markup"
 
 
@@ -90,18 +90,18 @@ def test_a_row_is_chosen_by_the_arrows_and_opened_with_its_whole_name() -> None:
     assert "only: channel 1" in after("\x1b")
     screen.show(HEALTHY)
     after("\x1b")
-    assert "loses in  20 s" in after("j\x1b[A\n")
+    assert "data loss in  20 s" in after("j\x1b[A\n")
     screen.show(change(HEALTHY, late={"2": [change(LATE, late=Lateness("a", 9.0, 12.0, 1))]}))
-    assert "loses in  12 s" in after(""), "its figures go on"
+    assert "data loss in  12 s" in after(""), "its figures go on"
 
 
 def test_without_an_answer_it_shows_what_it_knew() -> None:
     screen = Screen()
-    assert "asking" in text_of(screen, 80, 24)
+    assert "querying" in text_of(screen, 80, 24)
     screen.show(HEALTHY)
     screen.miss("no node answers at x: refused")
     text = text_of(screen, 80, 24)
-    assert "trying again: no node answers at x: refused" in text
+    assert "retrying: no node answers at x: refused" in text
     assert "ready" in text
 
 

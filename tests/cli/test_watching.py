@@ -100,7 +100,7 @@ def test_a_cluster_under_load_is_healthy_until_a_node_dies(healthy: Cluster, is_
 
     kill_node_3(cluster)
     told = riverbus("doctor", *cluster.node(1), code=2).stdout.decode().splitlines()
-    assert told[0].startswith("broken\tnode 3 does not answer")
+    assert told[0].startswith("broken\tnode 3 does not respond")
     assert told[0].endswith("riverbus member replace 3")
     told_by_any = riverbus("doctor", "--json", "--data", str(cluster.data), code=2)  # the directory of `riverbus dev`
     assert json.loads(told_by_any.stdout)["silent"] == ["3"]
@@ -148,7 +148,7 @@ def read_screen(terminal: int, *texts: str) -> None:
 
 def test_top_goes_on_while_a_node_is_dead_and_heeds_its_keys(cluster: Cluster) -> None:
     with on_a_terminal("top", "--interval", "200ms", *cluster.node(1)) as terminal:
-        read_screen(terminal, "2 nodes, 1 silent", "no answer", "q quit   s sort (by bytes)")
+        read_screen(terminal, "2 nodes, 1 not responding", "no response", "q quit   s sort (by bytes)")
         os.write(terminal, b"s")
         read_screen(terminal, "s sort (by messages)")
         os.write(terminal, b"/ben\n")
@@ -160,7 +160,7 @@ def test_both_say_which_node_does_not_answer(cluster: Cluster, tmp_path: Path) -
     assert b"no node answers at" in riverbus("doctor", "--data", str(tmp_path), code=2).stderr
     assert b"no node answers at" in riverbus("top", "--once", "--data", str(tmp_path), code=1).stderr
     with on_a_terminal("top", "--interval", "200ms", *cluster.node(3)) as terminal:
-        read_screen(terminal, "trying again")
+        read_screen(terminal, "retrying")
         os.write(terminal, b"q")
 
 

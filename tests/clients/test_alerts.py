@@ -170,7 +170,7 @@ def test_each_budget_fires_one_alert_which_has_its_remedy(tmp_path: Path) -> Non
     expected = {
         "exp_labels": {"job": "riverbus", "budget": "apps", "severity": "warning"},
         "exp_annotations": {
-            "summary": "riverbus uses 85% of its budget apps.",
+            "summary": "riverbus is at 85% of its limit for apps.",
             "description": f"What to do: {BUDGETS['apps'].remedy}. See docs/operate/growing.md.",
         },
     }

@@ -64,17 +64,17 @@ ODD = "the configuration of node 3 differs from this node's: durable.keep: 5m th
 PLANTED = {
     "two_clusters": (change(HEALTHY, clusters={"a:1": "0f", "b:1": "1e"}), "a:1 is in 0f, b:1 is in 1e"),
     "replicas_differ": (with_node("1", warnings={REPLICAS: "node 3 differs: replace it"}), "node 3 differs"),
-    "node_down": (without("3", "12"), "node 3 does not answer"),
-    "no_majority": (apart("23", "13", "12", silent="23"), "node 2, 3 can't be reached from node 1"),
-    "node_cut_off": (apart("23", "1", "1"), "node 1 runs, but is cut off from the majority"),
+    "node_down": (without("3", "12"), "node 3 does not respond"),
+    "no_majority": (apart("23", "13", "12", silent="23"), "node 1 cannot reach node 2, 3"),
+    "node_cut_off": (apart("23", "1", "1"), "node 1 is running but is cut off from the quorum"),
     "link_falls_silent": (
         change(
             without("3", "1"), machines={"1": machine("1", falling_silent=["3"], unlinked=["3"]), "2": machine("2")}
         ),
-        "the link between node 1 and node 3 falls silent",
+        "the connection between node 1 and node 3 repeatedly stalls",
     ),
-    "node_mute": (without("3", ""), "node 3 has links to the others, but does not answer"),
-    "link_cut": (without("3", "1"), "no link between node 1 and node 3, though both run"),
+    "node_mute": (without("3", ""), "node 3 is connected to the other nodes but does not respond"),
+    "link_cut": (without("3", "1"), "node 1 and node 3 are both running but are not connected"),
     "disk_full": (
         with_node(
             "1",
@@ -86,7 +86,10 @@ PLANTED = {
         ),
         "the disk of node 1 is full: no inodes",
     ),
-    "unready": (with_node("1", unready=["the log's disk is full"]), "node 1 takes no writes: the log's disk is full"),
+    "unready": (
+        with_node("1", unready=["the log's disk is full"]),
+        "node 1 cannot accept writes: the log's disk is full",
+    ),
     "flush_stalled": (with_node("2", flush_waits_s=8.0), "node 2 has not finished a flush for 8 s"),
     "certificate_over": (with_node("1", certificates={"tls.cert": -3600.0}), "expired 60 min ago"),
     "history_damaged": (
@@ -97,7 +100,7 @@ PLANTED = {
         with_node("1", budgets={"stored": Fill(9, 9)}, warnings={"disk budget": "no space: trim"}),
         "no space",
     ),
-    "budget_nearly_full": (with_node("1", budgets={"apps": Fill(85, 100)}), "85% of its limit of added apps"),
+    "budget_nearly_full": (with_node("1", budgets={"apps": Fill(85, 100)}), "85% of its limit for added apps"),
     "loop_nearly_full": (with_node("1", lasting_work={"scripts": 0.7}), "70% of the last 5 minutes"),
     "disk_soon_full": (with_node("3", disk_full_s=18_000.0), "will be full in 5 h"),
     "unwritten": (
@@ -107,51 +110,66 @@ PLANTED = {
     "change_stalled": (with_node("1", warnings={CHANGE: "no progress: start node 4"}), "no progress"),
     "workers_ending": (
         with_node("2", workers_ended={"worker-1": 2, "worker-4": 1}),
-        "workers of node 2 have ended 3 times in ten minutes (worker-1, worker-4)",
+        "workers of node 2 have exited 3 times in ten minutes (worker-1, worker-4)",
     ),
-    "edge_lost": (with_node("2", edges_lost=[LostEdge("paris", 40, 7)]), "edge paris left node 2 40 s ago"),
-    "edge_restarted": (with_node("2", edges_lost=[LostEdge("paris", 40, 7, is_back=True)]), "paris ended 40 s ago"),
+    "edge_lost": (
+        with_node("2", edges_lost=[LostEdge("paris", 40, 7)]),
+        "edge paris disconnected unexpectedly from node 2 40 s ago",
+    ),
+    "edge_restarted": (
+        with_node("2", edges_lost=[LostEdge("paris", 40, 7, is_back=True)]),
+        "paris exited unexpectedly 40 s ago",
+    ),
     "gateway_behind": (with_node("1", gateways=[GatewayStatus("paris", behind_s=8.0)]), "edge paris of node 1 is 8 s"),
     "late_subscriber": (late(100, 40), "worker at 10.0.0.9:1 on node 2 is 100 s behind in a"),
-    "short_history": (change(HEALTHY, gaps=[GapReport(60, "a", 400.2, "x")]), "came too late for its history"),
+    "short_history": (change(HEALTHY, gaps=[GapReport(60, "a", 400.2, "x")]), "no longer in its history"),
     "rule_misses_app": (with_node("1", warnings={APP_RULE: "it misses 1:a: add a copy"}), "it misses 1:a"),
     "unserved_apps": (with_node("1", warnings={UNSERVED_APPS: "app 1 collides: give it another id"}), "app 1 collides"),
     "failing_jwks": (with_node("1", warnings={FAILING_JWKS: "no keys for app 1: check it"}), "no keys for app 1"),
     "webhooks_behind": (
         with_node("1", webhooks={"7": WebhookStatus(50_000, "URL", True)}),
-        "50 s for URL: requests fail",
+        "50 s for delivery to URL: requests are failing",
     ),
     "outbox_silent": (with_node("1", up_s=99, outboxes={"a;b": OutboxStatus(1, 40_000, 50_000)}), "'a;b' has reported"),
     "outbox_behind": (with_node("1", outboxes={"shop": OutboxStatus(oldest_ms=50_000)}), "shop has waited for 50 s"),
     "outbox_refused": (with_node("1", outboxes={"shop": OutboxStatus(refused=2)}), "rows of the outbox shop (2)"),
-    "setting_in_doubt": (with_node("2", warnings={"doubt about a": "a is 3m: write 90d"}), "2 is in doubt: a is 3m"),
+    "setting_in_doubt": (
+        with_node("2", warnings={"doubt about a": "a is 3m: write 90d"}),
+        "2 may be misconfigured: a is 3m",
+    ),
     "backup_failed": (with_node("2", backup=BackupStatus(60, failed_at=9, why_failed="no bucket")), "2: no bucket"),
     "backup_warned": (with_node("2", backup=BackupStatus(inventory=BackupInventory("/b", 1, 0, ("full",)))), ": full"),
     "backup_overdue": (with_node("2", clock=97_201, backup=BackupStatus(86_400, good_at=1)), "is 27 h old"),
-    "open_users": (with_node("1", open_users=1), "other machines reach node 1, and users need no password there (1)"),
+    "open_users": (
+        with_node("1", open_users=1),
+        "node 1 is reachable from other machines, and has users without a password (1)",
+    ),
     "certificate": (
         with_node("2", certificates={"peer.tls.cert": 20 * DAY_S}),
         "peer.tls.cert of node 2 expires in 20 d",
     ),
     "clock": (with_node("1", warnings=APART), "the clock of node 3 is 5 s ahead"),
-    "disks_slow": (with_node("2", flush_waits_s=5.0, are_disks_slow=True), "the disks of most nodes take a second"),
+    "disks_slow": (
+        with_node("2", flush_waits_s=5.0, are_disks_slow=True),
+        "the disks of a majority of nodes take a second",
+    ),
     "flush_slow": (minute("2", flush_ms=80.0), "takes 80 ms"),
     "behind": (with_node("1", behind_s={"2": 30.0, "3": 0.2}), "node 2 is 30 s behind"),
     "group_unread": (
         change(HEALTHY, groups=[change(GROUP, waits_s=3000.0, silent_s=None)]),
-        "3 entries of jobs wait for the group mail, the first for 50 min",
+        "3 entries of jobs are waiting for the group mail, the oldest for 50 min",
     ),
     "group_pending": (
         change(HEALTHY, groups=[change(GROUP, oldest_s=7200.0)]),
-        "consumer one of group mail has had an entry of jobs for 2 h",
+        "consumer one of group mail has held an entry of jobs for 2 h",
     ),
     "loop_held": (with_node("1", held=[Held(9, 400, "b.py:2 g"), Held(30, 60, "a.py:1 f")]), "up to 400 ms, in b.py:2"),
-    "stolen": (minute("1", stolen=0.3), "take 30% of the processor time of node 1"),
-    "crowded": (minute("1", idle=0.0, lag_ms=300.0), "other programs use all processors"),
-    "busy_channel": (minute("1", loop=0.99), "the channel a has 90% of all traffic"),
+    "stolen": (minute("1", stolen=0.3), "take 30% of the CPU time of node 1"),
+    "crowded": (minute("1", idle=0.0, lag_ms=300.0), "other programs are using all CPUs"),
+    "busy_channel": (minute("1", loop=0.99), "the channel a carries 90% of all traffic"),
     "uneven": (with_node("1", leads_least=5), "node 1 leads 5 shards, and node 3 leads 2"),
     "releases": (with_node("3", release="1.1"), "1.0 on node 1, 2; 1.1 on node 3"),
-    "upgrade_unfinished": (with_node("1", warnings={UPGRADE: "not finished: finalize"}), "not finished"),
+    "upgrade_unfinished": (with_node("1", warnings={UPGRADE: "not finished: finalize"}), "not been finalized"),
     "stream_and_channel": (with_node("1", warnings={"stream and channel": "one log, a: b: set it"}), "one log, a: b"),
     "configurations": (with_node("1", warnings={"configuration of node 3": ODD}), "differs from that of node 1"),
     "warning": (with_node("2", warnings=WARNED), "clients take much"),
@@ -255,19 +273,19 @@ def test_the_odd_one_of_three_configurations_is_named() -> None:
 
 
 def test_how_many_more_may_fail_is_said() -> None:
-    assert "with 1 more down there is no majority" in examine(without("3", "12"))[0].effect
+    assert "stops accepting writes if it loses 1 more" in examine(without("3", "12"))[0].effect
     # The nodes say it, because a learner is a node and has no vote.
     for margin in (1, 2):
         machines = {node: machine(node, unlinked=["5"], margin=margin) for node in "123"}
         [down] = examine(change(HEALTHY, machines=machines, silent=["5"]))
-        assert f"with {margin} more down there is no majority" in down.effect
+        assert f"stops accepting writes if it loses {margin} more" in down.effect
 
 
 def test_salvage_is_named_only_where_too_few_nodes_answer_and_never_without_a_warning() -> None:
     """A node that is cut off sees the same as one whose neighbours have burnt down."""
     [alone] = examine(apart("23", "13", "12", silent="23"))
-    assert "a cut network seem the same from here" in alone.cure
-    assert alone.cure.endswith("Only if you know that their disks are lost for ever: riverbus salvage")
+    assert "a network partition look the same from here" in alone.cure
+    assert alone.cure.endswith("Only if you know that their disks are permanently lost, run: riverbus salvage")
     for facts in (apart("23", "1", "1"), apart("23", "13", "12", silent="3"), apart("23", "13", "12")):
         assert examine(facts)
         assert not [finding for finding in examine(facts) if "salvage" in finding.cure]
@@ -277,7 +295,7 @@ def test_a_cure_names_a_command_that_works() -> None:
     """Commands take the number of a node, also if it has its second disk."""
     machines = {node: machine(node, unlinked=["3.1"]) for node in "12"}
     [down] = examine(change(HEALTHY, machines=machines, silent=["3.1"]))
-    assert down.cure.endswith("for ever: riverbus member replace 3")
+    assert down.cure.endswith("permanently lost, run: riverbus member replace 3")
     [slow] = examine(change(HEALTHY, machines={"3.1": change(machine("3", flush_waits_s=8.0), node="3.1")}))
     assert slow.cure.endswith("riverbus drain 3")
 
@@ -296,7 +314,7 @@ def test_a_cure_for_a_group_names_its_database() -> None:
     """Otherwise it would concern the group of the same name in database 0."""
     group = change(GROUP, database=2, waits_s=3000.0, silent_s=None, oldest_s=7200.0)
     unread, pending = examine(change(HEALTHY, groups=[group]))
-    assert "of jobs in database 2 wait" in unread.what
+    assert "of jobs in database 2 are waiting" in unread.what
     assert unread.cure.endswith("SELECT 2, then XINFO CONSUMERS jobs mail")
     assert "SELECT 2, then XAUTOCLAIM jobs mail " in pending.cure
 
@@ -318,7 +336,7 @@ def test_a_cure_concerns_only_what_has_this_name(name: str, pattern: str, argume
 
 
 def test_who_loses_messages_already_is_named() -> None:
-    assert "it loses messages already" in examine(late(late_s=8, left_s=0))[0].effect
+    assert "is already losing messages" in examine(late(late_s=8, left_s=0))[0].effect
 
 
 def test_a_name_with_braces_is_only_a_name() -> None:
@@ -329,8 +347,8 @@ def test_a_name_with_braces_is_only_a_name() -> None:
 @pytest.mark.parametrize(
     ("field", "text", "cure"),
     [
-        ("refused_certificates", "10.0.0.3: it has expired", "renew the peer.tls certificate that others refuse"),
-        ("refused_members", "node 3: it has another cluster secret", "mend what keeps nodes apart"),
+        ("refused_certificates", "10.0.0.3: it has expired", "renew the peer.tls certificate that other nodes reject"),
+        ("refused_members", "node 3: it has another cluster secret", "fix the reason why nodes reject each other"),
     ],
 )
 def test_why_a_node_is_refused_is_named_before_a_lost_disk(field: str, text: str, cure: str) -> None:
@@ -338,7 +356,7 @@ def test_why_a_node_is_refused_is_named_before_a_lost_disk(field: str, text: str
     machines = {node: machine(node, unlinked=["3"], **{field: [text]}) for node in "12"}
     [finding] = examine(change(HEALTHY, silent=["3"], machines=machines))
     assert finding.trouble == "node_down"
-    assert finding.cure.startswith(f"{cure} ({text}); otherwise start it again")
+    assert finding.cure.startswith(f"{cure} ({text}); otherwise restart the node")
 
 
 @pytest.mark.parametrize(("name", "code"), [("stream_and_channel", 0), ("uneven", 1), ("node_down", 2)])

@@ -34,9 +34,9 @@ def test_the_fullest_comes_first_and_what_processes_share_comes_once() -> None:
         "2": machine("2", budgets={"apps": Fill(900, 1000), "of a later release": Fill(1, 1), "stored": Fill(0, 0)}),
     }
     assert [finding.what for finding in examine(change(HEALTHY, machines=machines))] == [
-        "edge {a} of node 1 is at 100% of its limit of Redis connections: 9 of 9",
-        "the cluster is at 90% of its limit of added apps: 900 of 1,000",
-        "node 1 is at 85% of its limit of Redis connections: 85 of 100",
+        "edge {a} of node 1 is at 100% of its limit for Redis connections: 9 of 9",
+        "the cluster is at 90% of its limit for added apps: 900 of 1,000",
+        "node 1 is at 85% of its limit for Redis connections: 85 of 100",
     ]
     assert [(each.name, each.share) for each in gauges(machines.values())] == [("connections", 1), ("apps", 0.9)]
 

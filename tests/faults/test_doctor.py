@@ -40,20 +40,20 @@ LASTING = {
     "certificate": "http.tls.cert of node 3 expires in 20 d",
     "configurations": "the configuration of node 3 differs",
     "releases": "99.0 on node 3",
-    "python": "of node 3 was compiled without",
-    "stolen": "of the processor time of node 3",
+    "python": "node 3 runs on a Python",
+    "stolen": "of the CPU time of node 3",
     "disk_soon_full": "the disk of node 3 will be full",
     "loop_held": "hold_the_loop",
     "clock": "the clock of node 3 is",
     "flush_slow": "a flush to the disk of node 3",
     "files": "node 2 has",
-    "open_users": "other machines reach node 2",
+    "open_users": "node 2 is reachable from other machines",
     "uneven": "node 1 leads 3 shards",
-    "short_history": "subscribers of short came too late",
-    "group_unread": "1 entries of jobs wait for the group unread",
+    "short_history": "subscribers of short needed messages",
+    "group_unread": "1 entries of jobs are waiting for the group unread",
     "group_pending": "the consumer stuck of group held",
     "late_subscriber": "the subscriber sleeper at",
-    "busy_channel": "the channel busy has",
+    "busy_channel": "the channel busy carries",
 }
 
 
@@ -135,7 +135,7 @@ async def test_each_planted_trouble_is_named(tmp_path: Path, monkeypatch: pytest
         control.set_disk(is_stuck=True)
         with network.held([(2, 3)]):
             stuck = {"flush_stalled": "the disk of node 3 has not finished", "behind": "node 3 is"}
-            await until_named(asked, {**stuck, "link_cut": "no link between node 2 and node 3"})
+            await until_named(asked, {**stuck, "link_cut": "node 2 and node 3 are both running but are not connected"})
         await ill.kill()
-        await until_named(asked, {"node_down": "node 3 does not answer"})
+        await until_named(asked, {"node_down": "node 3 does not respond"})
     control.close()

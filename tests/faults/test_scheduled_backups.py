@@ -95,7 +95,7 @@ async def test_a_lost_server_comes_back_from_its_variables_and_the_bucket(tmp_pa
         await reported(node, "failed_at")
         code, said = await command(node, "doctor")
         assert code == 1
-        assert "a backup has failed at node 1" in said
+        assert "a backup failed on node 1" in said
         assert "secret_key" in said
         assert not [secret for secret in (SECRET_KEY, PASSPHRASE, "mistyped") if secret in said + node.log_text()]
 

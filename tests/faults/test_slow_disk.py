@@ -120,6 +120,6 @@ async def test_very_slow_disks_keep_their_leader_and_doctor_says_why(disks) -> N
 
     assert await asyncio.gather(*map(count_up, cluster.nodes)) == [[1, 2]] * 3
     assert await term_at(leader) == term
-    await until_named(leader, {"disks_slow": "the disks of most nodes"})
+    await until_named(leader, {"disks_slow": "the disks of a majority of nodes"})
     for control in controls.values():
         control.heal()

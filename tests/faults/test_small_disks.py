@@ -112,7 +112,7 @@ async def test_disks_full_of_data_recover_once_it_is_removed_after_a_restart(tmp
         await until(lambda: is_only_full(cluster), "all nodes have leaders and full disks")
         said = riverbus("doctor", "--data", str(cluster.nodes[0].data), code=2).stdout.decode()
         assert "the disk of node 1, 2, 3 is full" in said
-        assert "takes no writes" not in said
+        assert "cannot accept writes" not in said
         async with client_of(cluster.nodes[1]) as client:
             for command in commands:
                 await client.execute_command(*command.split())

@@ -12,9 +12,14 @@ from typer.main import get_command
 from riverbus.cli.main import app
 from tools.reference.markdown import code, table
 
+_HEAD = """# Command line
+
+This page lists every `riverbus` command with its arguments and options. `riverbus COMMAND --help` prints the same text.
+An option that is shown without a value, such as `--json`, is a flag and takes no value."""
+
 
 def page() -> str:
-    return "\n\n".join(["# Command line", *_command("riverbus", get_command(app))])
+    return "\n\n".join([_HEAD, *_command("riverbus", get_command(app))])
 
 
 def _command(name: str, command: Any) -> Iterator[str]:

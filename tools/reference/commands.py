@@ -22,29 +22,31 @@ _GROUPS = {
     "stream": "Streams and consumer groups",
     "pubsub": "Pub/sub",
     "transactions": "Transactions",
-    "cluster": "Where the nodes are",
+    "cluster": "Cluster topology",
     "scripting": "Scripting",
-    "bus": "Riverbus' own",
+    "bus": "Riverbus extensions",
 }
 _HEAD = """# Redis commands
 
-Riverbus answers these commands as Redis 7.2 does, in RESP2 and RESP3, with its error texts. If the column "since" names
-a newer version, it is as in that one. See also the [differences from Redis](differences-from-redis.md).
+This page lists the Redis commands that Riverbus implements. They behave as in Redis 7.2, in both RESP2 and RESP3, and
+return the same error messages. If the "since" column shows a newer version of Redis, the command behaves as in that
+version. [Differences from Redis](differences-from-redis.md) lists the exceptions.
 
-Other commands do not exist: `ERR unknown command`. There are no geo indexes or TTLs of hash fields.
-[The tests of Redis clients](#tests-of-redis-clients) show what that means for libraries.
+Any other command fails with `ERR unknown command`. In particular, Riverbus has no geospatial indexes and no TTLs on
+hash fields. [Tests of Redis clients](#tests-of-redis-clients) shows how the missing features affect client libraries.
 """
 _SUITES = """
 ## Tests of Redis clients
 
-`make suites` runs the tests that these projects publish, unmodified, on a redis-server and on three nodes, and compares
-them test by test. What ends otherwise must be listed with its reason.
+`make suites` runs the unmodified test suites of the projects below against both redis-server and a three-node Riverbus
+cluster, and compares the results test by test. Every test whose result differs must be listed with a reason, and the
+second table shows those reasons.
 
-| tests | of | run | pass on Redis 7.0 | pass on Riverbus | end otherwise |
+| test suite | version | tests run | pass on Redis 7.0 | pass on Riverbus | different result |
 |---|---|---|---|---|---|
 """
 _DIFFERENCES = """
-| why they end otherwise | tests |
+| reason for the different result | tests |
 |---|---|
 """
 
@@ -53,7 +55,7 @@ def page() -> str:
     parts = [_HEAD]
     for group, title in _GROUPS.items():
         rows = [one for row in ROWS.values() if row.group == group for one in _commands_of(row)]
-        parts += [f"\n## {title}\n", "\n| command | since | what it does |\n|---|---|---|\n"]
+        parts += [f"\n## {title}\n", "\n| command | since | description |\n|---|---|---|\n"]
         parts += [_line(row) for row in rows]
     missing = {row.group for row in ROWS.values()} - _GROUPS.keys()
     assert not missing, f"groups without a title: {missing}"

@@ -10,24 +10,32 @@ from tools.reference.markdown import code, table
 _INTRODUCTION = """\
 # Error codes
 
-Each refusal of the web port (`http.listen`) has a code. Codes are stable, and later releases may add some. Texts may
-change, so match on the code. A node or gateway of 0.5 sends none.
+When Riverbus rejects a request or a connection on the web port (`http.listen`), it sends an error code along with the
+error message. Match on the code in your programs, because codes are stable while messages may change. Later releases
+may add new codes. Nodes, workers and edges that run Riverbus 0.5 send no codes.
 
-| refusal | where its code is |
+| kind of rejection | where to find the code |
 |---|---|
-| an HTTP response, or an empty event stream | the header `Riverbus-Error`, which other origins may read |
-| one read of a [batch](http-streams.md) | `riverbus-error` in its `headers` |
-| [`pusher:error`](pusher-errors.md), `pusher:subscription_error`, `riverbus:removed` | `error_code` in its data |
-| a record of the [debug log](../use/debugging.md) | `details.error_code`; the record also has the advice |
+| an HTTP response, or an empty server-sent events (SSE) stream | the `Riverbus-Error` header, readable cross-origin |
+| one read in a [batch](http-streams.md) | `riverbus-error` in the `headers` of that read |
+| [`pusher:error`](pusher-errors.md), `pusher:subscription_error`, `riverbus:removed` | `error_code` in the data |
+| a record of the [debug log](../use/debugging.md) | `details.error_code`; the record also includes the advice |
 
-An event stream that has begun ends with only the text, as a comment. A bad WebSocket frame gets only its close code.
-`ban_incomplete`, `presence_delayed`, and `node_out_of_files` for a channel's client are only in the debug log.
+In three cases the client does not receive the code:
+
+- If an SSE stream has already started, it ends with a comment that contains only the error message.
+- If a client sends an invalid WebSocket frame, it receives only the WebSocket close code.
+- `ban_incomplete` and `presence_delayed` appear only in the debug log. The same applies to `node_out_of_files` if the
+  client was connecting to subscribe to channels.
 
 ## All codes
 
-*Status* is that of an HTTP response or a refused subscription. *WebSocket* is the number in `pusher:error` or the close
-frame. Every refused sign-in or renewal has 4009. An open connection gets 4200 if its token lapses or its
-node loses the majority. `<problem>` stands for a text that says what is wrong.
+The *status* column shows the status of the HTTP response or of the rejected subscription. The *WebSocket* column shows
+the number in the `pusher:error` event or in the close frame. In the *text* column, `<problem>` is a placeholder for a
+description of what is wrong.
+
+Two rules override the *WebSocket* column. A rejected sign-in or token renewal always has the number 4009. A connection
+that is already open receives 4200 if its token expires or its node loses contact with the quorum.
 """
 
 

@@ -9,11 +9,15 @@ from riverbus.core.state.operations import RETIRED, TYPES
 from tools.reference.markdown import code, table
 
 _CODES = range(1, 256)  # a byte
-_INTRODUCTION = """# The log's codes
+_INTRODUCTION = """# Command codes in the Raft log
 
-A command is stored in the Raft log under its code. A new command takes a free one, near its relatives.
-No node writes a retired code, but every release reads it, so it never becomes free.
-The level is the lowest whose log may have the command. Types are in `src/riverbus/commands/`."""
+Each command in the Raft log is identified by a one-byte code. When you add a command, choose a free code close to the
+codes of related commands. The command types are defined in `src/riverbus/commands/`.
+
+A retired code is never reused. Nodes no longer write retired codes, but every release must still be able to read them.
+
+The *level* column shows the lowest format version (which the command line calls `level`) at which the log may contain
+the command."""
 
 
 def page() -> str:

@@ -13,13 +13,18 @@ from tools.reference.markdown import code, table
 
 _HEAD = """# Metrics
 
-Each node serves these at `/metrics` on its admin port, with the standard `process_*` metrics. A metric with labels
-appears once it has a value. A node's metrics include its workers. An edge serves those about its own clients, and
-`riverbus_edge_*`. [Monitoring](../operate/monitoring.md) has a dashboard and alerts."""
+Each node serves these Prometheus metrics at `/metrics` on its admin port, together with the standard `process_*`
+metrics. A metric with labels appears only after it has a value. [Monitoring](../operate/monitoring.md) explains how to
+set up the dashboard and the alerts.
+
+A node's metrics include the activity of its workers. An edge has its own `/metrics` endpoint, which serves the metrics
+about the edge's clients and the `riverbus_edge_*` metrics."""
 
 _BUDGETS = """## Budgets
 
-These are the values of the label `budget`. [Diagnostics](diagnostics.md#headroom) says what they count."""
+A budget is a limited resource, such as memory or connections. `riverbus_budget_used` and `riverbus_budget_limit` report
+the usage and the limit of each budget, and this table lists the values of their `budget` label.
+[Diagnostics](diagnostics.md#headroom) explains what each budget counts."""
 
 
 def page() -> str:
@@ -32,7 +37,7 @@ def page() -> str:
             name = f"{family.name}_total" if family.type == "counter" else family.name
             labels = ", ".join(code(label) for label in family.samples[0].labels if label != "le")
             rows.append((code(name), family.type, labels, family.documentation))
-    budgets = table(("budget", "what", "of", "remedy"), [_budget_row(budget) for budget in BUDGETS.values()])
+    budgets = table(("budget", "resource", "scope", "remedy"), [_budget_row(budget) for budget in BUDGETS.values()])
     return "\n\n".join(
         (_HEAD, table(("metric", "type", "labels", "meaning"), sorted(rows)).rstrip(), _BUDGETS, budgets)
     )

@@ -26,7 +26,8 @@ _MODULES = (
 )
 _HEAD = """# Python API
 
-[The Python client](../use/python-client.md) and [Framework integrations](../use/frameworks.md) have examples."""
+This page lists the public classes and functions of the `riverbus` package. For an introduction with examples, see
+[the Python client](../use/python-client.md) and [framework integrations](../use/frameworks.md)."""
 _WIDTH = 100
 # Only the library uses these. They keep their names, because releases had them.
 INTERNALS = {

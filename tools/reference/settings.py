@@ -11,10 +11,12 @@ from tools.reference.markdown import code, table
 
 _HEAD = """# Settings
 
-Flags override environment variables (`RIVERBUS_NODE_ID` is `node.id`), which override the TOML file of `--config`.
-`riverbus config default` prints a complete file, and `riverbus config check FILE` validates one.
+This page lists every setting with its default value. Command-line flags override environment variables, and environment
+variables override the TOML file that you pass to `--config`. The name of a setting's environment variable follows from
+the name of the setting: for example, `RIVERBUS_NODE_ID` sets `node.id`.
 
-Sizes and durations have [units](../operate/configuration.md#values)."""
+Run `riverbus config default` to print a complete configuration file, and `riverbus config check FILE` to validate your
+own. Sizes and durations are written with [units](../operate/configuration.md#values)."""
 
 
 def page() -> str:
@@ -22,7 +24,10 @@ def page() -> str:
     for name, field in Config.model_fields.items():
         if isinstance(field.default, Section):
             parts += _section(name, field.default)
-    parts += ["## Channel rules, users and apps", "These tables can be repeated. Uncomment what you need."]
+    parts += [
+        "## Channel rules, users and apps",
+        "Each of these TOML tables can appear more than once. Uncomment the lines that you need.",
+    ]
     parts += [f"```toml\n{block.strip()}\n```" for block in default_text().split("\n\n") if "\n# [[" in block]
     return "\n\n".join(parts)
 

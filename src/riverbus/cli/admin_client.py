@@ -51,11 +51,15 @@ Data = Annotated[
         envvar="RIVERBUS_NODE_DATA",
         readable=False,
         show_default=f"a running `riverbus dev`, or {DATA_DEFAULT}",
-        help="Data directory of a node on this machine.",
+        help="Data directory of a node that runs on this machine.",
     ),
 ]
 Admin = Annotated[
-    str | None, typer.Option(metavar="HOST:PORT,...", help="Instead of --data: admin addresses of any nodes.")
+    str | None,
+    typer.Option(
+        metavar="HOST:PORT,...",
+        help="Connect to these admin addresses, of any nodes in the cluster, instead of using --data.",
+    ),
 ]
 
 
@@ -81,10 +85,10 @@ class Credentials:
         typer.Option(
             envvar=_TOKEN_VARIABLES,
             callback=_only_typed,
-            help="For --admin: admin.operator_token, or admin.token to only read.",
+            help="Token for --admin: the value of admin.operator_token, or of admin.token for read-only access.",
         ),
     ] = None
-    token_file: Annotated[Path | None, typer.Option(help="Instead of --token: a file with it.")] = None
+    token_file: Annotated[Path | None, typer.Option(help="Read the token from this file instead of --token.")] = None
 
 
 class NoAnswer(Exception):

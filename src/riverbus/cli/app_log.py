@@ -74,18 +74,24 @@ def _as_length(append: LogRecord) -> LogRecord:
 def log(
     cluster: Cluster,
     app_id: AppId,
-    kind: Annotated[list[str] | None, typer.Option(help=f"Only these kinds: {', '.join(KINDS)}.")] = None,
-    channel: Annotated[str, typer.Option(help="Only this channel, without the app's prefix.")] = "",
-    user: Annotated[str, typer.Option(help="Only this user: signed in, of a token, or a member.")] = "",
-    member: Annotated[str, typer.Option(help="Only this member of presence channels.")] = "",
-    socket_id: Annotated[str, typer.Option(help="Only this connection.")] = "",
-    follow: Annotated[bool, typer.Option(help="Go on after the recent refusals.")] = True,
-    json: Annotated[bool, typer.Option("--json", help="Print JSON, one record a line.")] = False,
-    stream: Annotated[str, typer.Option(help="Only this stream, without the app's prefix.")] = "",
+    kind: Annotated[
+        list[str] | None, typer.Option(help=f"Show only these kinds of records: {', '.join(KINDS)}.")
+    ] = None,
+    channel: Annotated[str, typer.Option(help="Show only this channel. Omit the app's prefix.")] = "",
+    user: Annotated[
+        str, typer.Option(help="Show only this user, whether identified by sign-in, token or presence membership.")
+    ] = "",
+    member: Annotated[str, typer.Option(help="Show only this presence channel member.")] = "",
+    socket_id: Annotated[str, typer.Option(help="Show only the connection with this socket ID.")] = "",
+    follow: Annotated[bool, typer.Option(help="Keep printing new records after the recent rejections.")] = True,
+    json: Annotated[bool, typer.Option("--json", help="Print one line of JSON for each record.")] = False,
+    stream: Annotated[str, typer.Option(help="Show only this stream. Omit the app's prefix.")] = "",
 ) -> None:
-    """Follow an app's connections, subscriptions, refusals, events, webhooks and streams.
+    """Follow an app's debug log: connections, subscriptions, rejections, events, webhooks and streams.
 
-    It begins with the recent refusals. If a node dies, it goes on at another one of --admin, or waits for that node.
+    The log starts with the recent rejections.
+
+    If the node fails, the command switches to another address in --admin, or waits for the node to return.
     """
     wanted = {"kind": ",".join(kind or ()), "channel": channel, "user": user, "member": member, "socket_id": socket_id}
     wanted["stream"] = stream

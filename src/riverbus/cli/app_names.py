@@ -20,10 +20,19 @@ if TYPE_CHECKING:
 _GLOB_SYNTAX = re.compile(r"[*?\[\\]")
 
 AppOption = Annotated[
-    str | None, typer.Option("--app", metavar="ID", help="Take names as this app's browsers and backends write them.")
+    str | None,
+    typer.Option(
+        "--app",
+        metavar="ID",
+        help="Interpret names as this app's browsers and backends write them, without the app's prefix.",
+    ),
 ]
 StreamOption = Annotated[
-    bool, typer.Option("--stream", help="With --app: the name is a stream's. One with a slash always is.")
+    bool,
+    typer.Option(
+        "--stream",
+        help="With --app, treat the name as a stream name. A name that contains a slash is always a stream name.",
+    ),
 ]
 
 

@@ -22,21 +22,27 @@ from riverbus.quoting import echoed
 from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer
 
 T = TypeVar("T")
-app_commands = typer.Typer(help="Add, change and watch the apps of browsers and their backends.", no_args_is_help=True)
+app_commands = typer.Typer(
+    help="Manage and debug apps. An app is a set of credentials and channels for browsers and their backend.",
+    no_args_is_help=True,
+)
 
-AppId = Annotated[str, typer.Argument(metavar="ID", help="The app's id.")]
+AppId = Annotated[str, typer.Argument(metavar="ID", help="ID of the app.")]
 Fields = Annotated[
     list[str] | None,
     typer.Argument(
         metavar="[FIELD=VALUE]...",
-        help="Fields of an app in the configuration, such as name=Shop or origins=https://a.example,https://b.example. "
-        "`riverbus app show` lists them. No value stands for the default.",
+        help="App settings, named as in the configuration file, such as name=Shop or "
+        "origins=https://a.example,https://b.example. `riverbus app show` lists them. An empty value selects the "
+        "default.",
     ),
 ]
 SecretFile = Annotated[
-    Path | None, typer.Option(allow_dash=True, help="A file with a secret of your own; - is standard input.")
+    Path | None, typer.Option(allow_dash=True, help="Read the app's secret from this file. Use - for standard input.")
 ]
-SecretVariable = Annotated[str | None, typer.Option(metavar="NAME", help="Instead: an environment variable with it.")]
+SecretVariable = Annotated[
+    str | None, typer.Option(metavar="NAME", help="Read the app's secret from this environment variable.")
+]
 
 
 def path_of(app_id: str) -> str:
@@ -56,7 +62,7 @@ def add(
     laravel: Annotated[bool, typer.Option("--laravel", help="Print the settings for Laravel's .env.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Add an app, and print its id, key and secret. Those that you leave out are made for you."""
+    """Add an app, and print its ID, key and secret. Any of the three that you omit is generated."""
     from riverbus.runtime.config.apps import new_id, new_key, new_secret
 
     stated = {name: value for name, value in _given(fields, secret_file, secret_variable).items() if value is not None}
@@ -85,16 +91,19 @@ def set_(
     app_id: AppId,
     fields: Fields = None,
     rotate: Annotated[
-        bool, typer.Option("--rotate", help="Give it a new secret, and print that. The present one still works.")
+        bool,
+        typer.Option(
+            "--rotate", help="Generate and print a new secret. The current secret remains valid until you drop it."
+        ),
     ] = False,
     drop_old_secret: Annotated[
-        bool, typer.Option("--drop-old-secret", help="End the secret that a rotation has replaced.")
+        bool, typer.Option("--drop-old-secret", help="Invalidate the secret that --rotate replaced.")
     ] = False,
     secret_file: SecretFile = None,
     secret_variable: SecretVariable = None,
     as_json: Json = False,
 ) -> None:
-    """Change some fields of an added app, or its secret."""
+    """Change the settings or the secret of an app that was added at run time."""
     from riverbus.runtime.config.apps import new_secret
 
     given = _given(fields, secret_file, secret_variable)
@@ -138,7 +147,7 @@ def show(cluster: Cluster, app_id: AppId, as_json: Json = False) -> None:
 @app_commands.command("list")
 @with_cluster
 def list_(cluster: Cluster, as_json: Json = False) -> None:
-    """List all apps, with their connections in the whole cluster."""
+    """List all apps, with the number of connections that each has across the cluster."""
     found = cluster.ask("GET", "/api/apps", AppsAnswer)
     if found["uncounted"]:
         output.complain(f"connections are not counted at: {', '.join(found['uncounted'])}")
@@ -159,7 +168,10 @@ def list_(cluster: Cluster, as_json: Json = False) -> None:
 @app_commands.command()
 @with_cluster
 def remove(cluster: Cluster, app_id: AppId, as_json: Json = False) -> None:
-    """Remove an added app, and disconnect its clients. Its data stays, and its id and key are never used again."""
+    """Remove an app that was added at run time, and disconnect its clients.
+
+    The app's data is kept, and its ID and key can never be used again.
+    """
     removed = _change(cluster, f"{path_of(app_id)}/remove", AppRemoval, {}, "it is safe to repeat this")
     output.print_json(removed) if as_json else output.say(f"Removed app {app_id}.")
 

@@ -41,18 +41,25 @@ _HEED_SIGNALS_S = 1.0
 _STALL_S = 600.0  # a node may first have to write a large snapshot
 _PROGRESS_S = 5.0
 _MIB = 1 << 20
-_DESTINATION = "A folder, or s3://BUCKET/PREFIX. Default: backup.to."
+_DESTINATION = "Backup destination: a directory or s3://BUCKET/PREFIX. Defaults to backup.to."
 _RECEIPT_NAME = "restored-from"  # in a data directory: the backup of `restore --once`
 _NICENESS = 10  # a node on the same machine goes first
 
-backup_commands = typer.Typer(help="Take backups of a running cluster, list them, or check one.", no_args_is_help=True)
-File = Annotated[str, typer.Argument(metavar="FILE", help="A file, or - for a pipe.")]
-Source = Annotated[str, typer.Argument(metavar="FILE", help="A file, its s3:// name, or - for a pipe.")]
-ConfigFile = Annotated[Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="TOML file with the backup settings.")]
+backup_commands = typer.Typer(help="Back up a running cluster, list backups, or verify a backup.", no_args_is_help=True)
+File = Annotated[str, typer.Argument(metavar="FILE", help="File to write, or - for standard output.")]
+Source = Annotated[
+    str, typer.Argument(metavar="FILE", help="Backup to read: a file, an s3:// URL, or - for standard input.")
+]
+ConfigFile = Annotated[
+    Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="Configuration file (TOML) with the backup settings.")
+]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 Progress = Annotated[
     bool | None,
-    typer.Option("--progress/--no-progress", help="Show progress on standard error. Default: if that is a terminal."),
+    typer.Option(
+        "--progress/--no-progress",
+        help="Show progress on standard error. By default, progress is shown if standard error is a terminal.",
+    ),
 ]
 
 
@@ -91,16 +98,19 @@ def run(
     cluster: Cluster,
     to: Annotated[str | None, typer.Option(metavar="DEST", help=_DESTINATION)] = None,
     keep: Annotated[
-        str | None, typer.Option(metavar="AGE", help="How long backups stay. Default: backup.keep.")
+        str | None, typer.Option(metavar="AGE", help="How long to keep backups. Defaults to backup.keep.")
     ] = None,
     keep_last: Annotated[
-        int | None, typer.Option(min=1, metavar="N", help="Instead of --keep: how many stay, whatever their age.")
+        int | None,
+        typer.Option(
+            min=1, metavar="N", help="Keep this many backups regardless of their age, instead of using --keep."
+        ),
     ] = None,
     config: ConfigFile = None,
     json: Json = False,
     progress: Progress = None,
 ) -> None:
-    """Store a compressed backup in a folder or a bucket, verify it, and then expire this cluster's older ones."""
+    """Store a compressed backup in a directory or S3 bucket, verify it, and then expire the cluster's older backups."""
     from riverbus.cli.backup_files import inventory_of, settings_of
 
     settings = settings_of(config, to, keep)
@@ -162,7 +172,7 @@ def list_backups(
     config: ConfigFile = None,
     json: Json = False,
 ) -> None:
-    """List the verified backups in a folder or a bucket. Each cluster's newest comes last."""
+    """List the verified backups in a directory or S3 bucket. The newest backup of each cluster is listed last."""
     from riverbus.backups.catalog import backups_in
     from riverbus.backups.dated import dated_backups
     from riverbus.backups.store import opened
@@ -191,7 +201,7 @@ def _facts_of(backup: Backup, file: str) -> dict[str, object]:
 @backup_commands.command()
 @with_cluster
 def save(cluster: Cluster, file: File, json: Json = False, progress: Progress = None) -> None:
-    """Take a backup of the whole cluster from one node, while it runs. Keep the file secret: it holds all messages."""
+    """Save a backup of the whole cluster from one running node. Protect the file, because it contains all messages."""
     from riverbus.core.state.backup import BackupReader
     from riverbus.runtime.disk.files import new_file
 
@@ -281,7 +291,7 @@ def _begin(cluster: Cluster, is_reported: bool = False) -> tuple[ExitStack, Iter
 
 @backup_commands.command()
 def verify(file: Source, json: Json = False, progress: Progress = None, config: ConfigFile = None) -> None:
-    """Build the state of each shard from a backup, one after the other, and show what is in it."""
+    """Verify a backup by rebuilding the state of each shard in turn, and show what the backup contains."""
     from riverbus.core.state.backup import BackupReader
     from riverbus.runtime.disk.restore import verify as check
 
@@ -295,28 +305,45 @@ def verify(file: Source, json: Json = False, progress: Progress = None, config: 
 def restore(
     file: Annotated[
         str | None,
-        typer.Argument(metavar="[FILE]", help="A file, its s3:// name, or - for a pipe. With --newest: a destination."),
+        typer.Argument(
+            metavar="[FILE]",
+            help="Backup to read: a file, an s3:// URL, or - for standard input. With --newest, the backup "
+            "destination to search.",
+        ),
     ] = None,
     *,
-    data: Annotated[Path, typer.Option(help="Directory for the new node: empty, or not there yet.")],
-    node_id: Annotated[int, typer.Option(min=1, max=2**32 - 1, help="The new node's number.")] = 1,
+    data: Annotated[Path, typer.Option(help="Data directory for the new node. It must be empty or not exist yet.")],
+    node_id: Annotated[int, typer.Option(min=1, max=2**32 - 1, help="ID of the new node.")] = 1,
     json: Json = False,
     config: Annotated[
         Path | None,
-        typer.Option(envvar="RIVERBUS_CONFIG", help="The old cluster's TOML file, with its backup settings."),
+        typer.Option(
+            envvar="RIVERBUS_CONFIG", help="The old cluster's configuration file (TOML), with its backup settings."
+        ),
     ] = None,
     progress: Progress = None,
     newest: Annotated[
-        bool, typer.Option("--newest", help="Take the newest verified backup in backup.to, or in FILE.")
+        bool,
+        typer.Option(
+            "--newest", help="Restore the newest verified backup in backup.to, or in the destination given as FILE."
+        ),
     ] = False,
     cluster: Annotated[
-        str | None, typer.Option(metavar="ID", help="With --newest: the cluster's id, or its first digits.")
+        str | None,
+        typer.Option(
+            metavar="ID", help="With --newest, consider only backups of the cluster with this ID or ID prefix."
+        ),
     ] = None,
     once: Annotated[
-        bool, typer.Option("--once", help="For init containers: succeed if --once has already restored this file here.")
+        bool,
+        typer.Option(
+            "--once",
+            help="Succeed if an earlier run with --once already restored this backup into the directory. Intended for "
+            "init containers.",
+        ),
     ] = False,
 ) -> None:
-    """Make a new cluster from a backup: the data directory of its first node, which you start afterwards."""
+    """Create a new cluster from a backup. This writes the data directory of the first node, which you then start."""
     from riverbus._native import LogError
     from riverbus.cli.backup_files import newest_file, note_restore
     from riverbus.runtime.config.container import MARK_NAME, MARK_TEXT, prepare_volume
@@ -381,22 +408,22 @@ def _print_start(header: Header, data: Path, node_id: int, config: Path | None) 
 
 
 def salvage(
-    out: Annotated[Path, typer.Argument(metavar="OUT", help="File for the backup that is made.")],
+    out: Annotated[Path, typer.Argument(metavar="OUT", help="File to write the backup to.")],
     sources: Annotated[
-        list[Path], typer.Argument(metavar="SOURCE...", help="Data directories of stopped nodes, or backups.")
+        list[Path], typer.Argument(metavar="SOURCE...", help="Data directories of stopped nodes, or backup files.")
     ],
     yes: Annotated[
-        int | None, typer.Option(metavar="N", help="Go on without a question if so many voters are missing.")
+        int | None, typer.Option(metavar="N", help="Do not ask for confirmation if this many voters are missing.")
     ] = None,
     progress: Progress = None,
     set_aside: Annotated[
-        bool, typer.Option("--set-aside", help="Leave out each write that raises an internal error, and list it.")
+        bool, typer.Option("--set-aside", help="Skip and list every write that raises an internal error.")
     ] = False,
     config: ConfigFile = None,
 ) -> None:
-    """Make a backup of what is left when most nodes of a cluster are gone for ever, or one write stops them all.
+    """Build a backup from the surviving data when a quorum is permanently lost, or one write crashes every node.
 
-    If more than half of the nodes can still be started, start them instead: then nothing is lost.
+    If more than half of the nodes can still be started, start them instead, because that loses no data.
     """
     from riverbus._native import LogError
     from riverbus.cli.backup_files import plain_sources

@@ -37,23 +37,26 @@ PACE_S = 0.001  # how often an open loop sends what is due
 @with_target
 def bench(
     target: Target,
-    msgs: Annotated[int, typer.Option(min=1, help="Messages to publish.")] = 100_000,
+    msgs: Annotated[int, typer.Option(min=1, help="Number of messages to publish.")] = 100_000,
     size: Annotated[
         int, typer.Option(parser=as_bytes, metavar="BYTES", help="Size of each message, such as 100 or 4KiB.")
     ] = 100,
-    clients: Annotated[int, typer.Option(min=1, help="Publishing connections, spread over the URL's hosts.")] = 1,
-    subscribers: Annotated[int, typer.Option(min=0, help="Subscribed connections.")] = 0,
-    pipeline: Annotated[int, typer.Option(min=1, help="Commands in flight on each connection.")] = 256,
+    clients: Annotated[
+        int, typer.Option(min=1, help="Number of publishing connections, spread across the hosts in the URL.")
+    ] = 1,
+    subscribers: Annotated[int, typer.Option(min=0, help="Number of subscribing connections.")] = 0,
+    pipeline: Annotated[int, typer.Option(min=1, help="Number of commands in flight on each connection.")] = 256,
     rate: Annotated[
-        float, typer.Option(min=0, help="Messages a second. 0: send the next ones as soon as replies arrive.")
+        float, typer.Option(min=0, help="Messages per second. With 0, new messages are sent as soon as replies arrive.")
     ] = 0,
     channel: Annotated[str, typer.Option(help="Channel to publish to.")] = "bench",
     peer: Annotated[
-        str | None, typer.Option(metavar="URL", help="Measure this server too, and print the ratio.")
+        str | None,
+        typer.Option(metavar="URL", help="Also measure this server, and print the ratio between the two results."),
     ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
 ) -> None:
-    """Publish at full speed, or at a rate, and print throughput and latencies."""
+    """Publish at full speed or at a fixed rate, and print the throughput and latency."""
     work = Work(msgs, size, clients, subscribers, pipeline, rate, os.fsencode(channel))
     targets = {"riverbus": target}
     if peer is not None:

@@ -53,43 +53,67 @@ def bridge(
     login: Login,
     source: Annotated[
         str,
-        typer.Argument(metavar="FROM", envvar=REDIS_VARIABLE, help="The Redis: redis://[USER:PASSWORD@]HOST[:PORT]."),
+        typer.Argument(
+            metavar="FROM", envvar=REDIS_VARIABLE, help="URL of Redis: redis://[USER:PASSWORD@]HOST[:PORT]."
+        ),
     ],
     target: Annotated[
-        str, typer.Argument(metavar="TO", envvar=URL_VARIABLE, help="Riverbus: redis://HOST:PORT[,HOST:PORT...].")
+        str,
+        typer.Argument(metavar="TO", envvar=URL_VARIABLE, help="URL of Riverbus: redis://HOST:PORT[,HOST:PORT...]."),
     ],
     channels: Annotated[
         list[str] | None,
-        typer.Option(metavar="GLOB", help="Channels to mirror, as in PSUBSCRIBE. May be repeated.", show_default="*"),
+        typer.Option(
+            metavar="GLOB",
+            help="Glob pattern of the channels to mirror, as in PSUBSCRIBE. Can be repeated.",
+            show_default="*",
+        ),
     ] = None,
     streams: Annotated[
         list[str] | None,
-        typer.Option(metavar="GLOB", help="Streams to mirror. May be repeated.", show_default="none"),
+        typer.Option(
+            metavar="GLOB", help="Glob pattern of the streams to mirror. Can be repeated.", show_default="none"
+        ),
     ] = None,
     prepare: Annotated[
         list[str] | None,
         typer.Option(
             metavar="durable:NAME=CHANNEL",
-            help="While another bridge runs: let this name's messages be kept from now on, and end.",
+            help="Start retaining the channel's messages for this durable subscriber, then exit. Use it while another "
+            "bridge is running.",
         ),
     ] = None,
     name: Annotated[
-        str, typer.Option(help="Bridges of one name replace each other. Another Redis needs another name.")
+        str,
+        typer.Option(
+            help="Name of this bridge. Bridges with the same name replace each other, so use a different name for "
+            "each Redis."
+        ),
     ] = "redis",
-    every: Annotated[str, typer.Option(metavar="TIME", help="Time between two reports.")] = "10s",
+    every: Annotated[str, typer.Option(metavar="TIME", help="Time between progress reports.")] = "10s",
     quiet: Annotated[
-        str, typer.Option(metavar="TIME", help="Redis can go when it saw no publish and no use of keys for so long.")
+        str,
+        typer.Option(
+            metavar="TIME",
+            help="Report that Redis can be shut down only after it has had no publishes and no key access for this "
+            "long.",
+        ),
     ] = "10m",
     leave_keys: Annotated[
-        bool, typer.Option("--leave-keys", help="Redis can go although it holds keys: they are copied, or not needed.")
+        bool,
+        typer.Option(
+            "--leave-keys",
+            help="Report that Redis can be shut down even if it still has keys, because you copied them or do not "
+            "need them.",
+        ),
     ] = False,
     json: Json = False,
 ) -> None:
-    """Mirror a Redis and Riverbus both ways, while clients move from one to the other. Ctrl-C ends it.
+    """Mirror messages between Redis and Riverbus in both directions while clients migrate. Press Ctrl-C to stop.
 
-    The options for the user, the password and TLS are for Riverbus. Those of Redis go into its URL.
+    The user, password and TLS options apply to Riverbus. Put the credentials for Redis in its URL.
 
-    The exit code is 0 if every message arrived on the other side, in order, and 1 if not.
+    The exit code is 0 if every message arrived on the other side in order, and 1 otherwise.
     """
     from riverbus.bridge.mirror import Plan
 

@@ -20,7 +20,9 @@ from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedN
 
 _COLUMNS = ("node", "wants", "shards", "leads", "link", "address", "release")
 
-Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
+Wait = Annotated[
+    str, typer.Option(metavar="TIME", help="How long to wait for the change to complete. Use 0s to return immediately.")
+]
 Json = Annotated[bool, typer.Option("--json", help="Print the members as JSON.")]
 
 
@@ -38,22 +40,36 @@ def member(
     cluster: Cluster,
     change: Annotated[
         Change,
-        typer.Argument(metavar="list|add|remove|replace|promote|demote", case_sensitive=False, show_default=False),
+        typer.Argument(
+            metavar="list|add|remove|replace|promote|demote",
+            case_sensitive=False,
+            show_default=False,
+            help="Action to perform.",
+        ),
     ],
-    nodes: Annotated[list[str] | None, typer.Argument(metavar="NODE...", show_default=False)] = None,
-    learner: Annotated[bool, typer.Option("--learner", help="With add: nodes that never vote.")] = False,
+    nodes: Annotated[
+        list[str] | None, typer.Argument(metavar="NODE...", show_default=False, help="IDs of the nodes.")
+    ] = None,
+    learner: Annotated[
+        bool,
+        typer.Option(
+            "--learner", help="With `add`, make the new nodes learners, which replicate data but do not vote."
+        ),
+    ] = False,
     wait: Wait = "10m",
     json: Json = False,
 ) -> None:
-    """Show or change who belongs to the cluster.
+    """List or change the members of the cluster.
 
-    - list: show the members, and what is wrong with them
-    - add: invite nodes, which then start with --join and an empty directory
-    - remove: take out nodes, running or dead
-    - replace: take back nodes whose disks are lost, with empty directories
-    - promote, demote: let nodes vote, or only have the data
+    - list: show the members and any problems with them
+    - add: invite nodes, which you then start with --join and an empty data directory
+    - remove: remove nodes, whether they are running or not
+    - replace: readmit nodes that lost their disks, with empty data directories
+    - promote, demote: make nodes voters, or learners that replicate data but do not vote
 
-    You may repeat a command. Repeat replace only while the node runs: otherwise its new disk counts as lost, too.
+    You can safely repeat these commands, but repeat `replace` only while the node is running.
+
+    If you repeat `replace` while the node is stopped, its new disk is treated as lost too.
     """
     if change is Change.LIST and nodes:
         output.fail(f"`riverbus member list` must have no further arguments, got {echoed(nodes)}", code=output.USAGE)
@@ -148,12 +164,12 @@ def _trouble(member: MemberAnswer) -> str:
 @with_cluster
 def drain(
     cluster: Cluster,
-    name: Annotated[str, typer.Argument(metavar="NODE", show_default=False)],
-    end: Annotated[bool, typer.Option("--end", help="It may lead again.")] = False,
+    name: Annotated[str, typer.Argument(metavar="NODE", show_default=False, help="ID of the node.")],
+    end: Annotated[bool, typer.Option("--end", help="End the drain, so that the node can lead shards again.")] = False,
     wait: Wait = "10m",
     json: Json = False,
 ) -> None:
-    """Let a node lead no shard, for work on its machine. It stays a member and serves clients."""
+    """Move all shard leadership off a node, for maintenance. The node remains a member and keeps serving clients."""
     numbers = _node_numbers([name])
     if len(numbers) != 1:
         output.fail(f"`riverbus drain` must be given exactly one node, got {echoed(name)}", code=output.USAGE)
@@ -173,12 +189,14 @@ def drain(
 @with_cluster
 def transfer(
     cluster: Cluster,
-    shard: Annotated[int, typer.Argument(min=0, show_default=False)],
-    node: Annotated[str, typer.Argument(metavar="NODE|auto", show_default=False)],
+    shard: Annotated[int, typer.Argument(min=0, show_default=False, help="Number of the shard, starting at 0.")],
+    node: Annotated[
+        str, typer.Argument(metavar="NODE|auto", show_default=False, help="ID of the new leader, or `auto`.")
+    ],
     wait: Wait = "10m",
     json: Json = False,
 ) -> None:
-    """Choose the node that leads a shard, or with `auto` leave it to the cluster again."""
+    """Transfer the leadership of a shard to a node, or pass `auto` to let the cluster choose again."""
     if node.lower() != "auto" and not node.isdecimal():
         output.fail(f"the node must be a number or auto, got {echoed(node)}", code=output.USAGE)
     wanted = None if node.lower() == "auto" else int(node)
@@ -204,17 +222,22 @@ class Step(StrEnum):
 @with_cluster
 def upgrade(
     cluster: Cluster,
-    step: Annotated[Step, typer.Argument(metavar="status|finalize", case_sensitive=False, show_default=False)],
+    step: Annotated[
+        Step,
+        typer.Argument(metavar="status|finalize", case_sensitive=False, show_default=False, help="Action to perform."),
+    ],
     without: Annotated[
         list[str] | None,
-        typer.Option(metavar="NODE", help="With finalize: a node that is down, and may stay so."),
+        typer.Option(
+            metavar="NODE", help="With `finalize`, proceed without this node, which is down and may stay down."
+        ),
     ] = None,
     wait: Wait = "10m",
     json: Annotated[bool, typer.Option("--json", help="Print the state of the upgrade as JSON.")] = False,
 ) -> None:
-    """Show which releases the nodes run, or finish an upgrade.
+    """Show which releases the nodes run, or finalize an upgrade.
 
-    finalize: use what only the new release has. All nodes must run it, and none can go back to the old one any more.
+    `finalize` enables the new release's features. All nodes must run that release, and you can no longer roll back.
     """
     if without and step is Step.STATUS:
         output.fail("--without must come with finalize, got status", code=output.USAGE)

@@ -43,19 +43,30 @@ def conformance(
     login: Login,
     url: Annotated[
         str,
-        typer.Argument(help="redis://HOST:PORT[,HOST:PORT...], or for Pusher http://KEY:SECRET@HOST:PORT/apps/ID."),
+        typer.Argument(
+            help="Server to check: redis://HOST:PORT[,HOST:PORT...], or for Pusher http://KEY:SECRET@HOST:PORT/apps/ID."
+        ),
     ],
     only: Annotated[
         list[str] | None,
-        typer.Option(metavar="TEXT", help="Only checks with this in their group or name. May be repeated."),
+        typer.Option(
+            metavar="TEXT", help="Run only the checks whose group or name contains this text. Can be repeated."
+        ),
     ] = None,
     configure: Annotated[
-        bool, typer.Option("--configure", help="Turn keyspace events on for their checks, and back afterwards.")
+        bool,
+        typer.Option(
+            "--configure",
+            help="Enable keyspace notifications for the checks that need them, and restore the setting afterward.",
+        ),
     ] = False,
-    strict: Annotated[bool, typer.Option("--strict", help="What is not supported is a failure, too.")] = False,
+    strict: Annotated[bool, typer.Option("--strict", help="Count unsupported features as failures.")] = False,
     json: Json = False,
 ) -> None:
-    """Ask a server whether it keeps what clients rely on. You may ask a live one: it only uses names of its own."""
+    """Check that a Redis or Pusher server behaves as clients expect.
+
+    You can run the checks against a live server, because they use only their own key and channel names.
+    """
     from riverbus.conformance.verdicts import Unreachable, Verdict
 
     target = login.at(url, "the URL", is_ours=False)
@@ -113,23 +124,29 @@ def _print(result: Result) -> None:
 
 
 def fuzz(
-    interface: Annotated[str, typer.Argument(metavar="MODULE:INTERFACE", help="A Protocol, an ABC, or a class.")],
-    reference: Annotated[
-        str, typer.Option(metavar="MODULE:CLASS", help="The one that is right, or a function that makes it.")
+    interface: Annotated[
+        str, typer.Argument(metavar="MODULE:INTERFACE", help="Interface to compare: a Protocol, an ABC or a class.")
     ],
-    test: Annotated[str, typer.Option(metavar="MODULE:CLASS", help="The one to test, or a function that makes it.")],
+    reference: Annotated[
+        str, typer.Option(metavar="MODULE:CLASS", help="Reference implementation, or a function that creates it.")
+    ],
+    test: Annotated[
+        str, typer.Option(metavar="MODULE:CLASS", help="Implementation to test, or a function that creates it.")
+    ],
     to: Annotated[
         Path | None,
-        typer.Option("--output", "-o", metavar="FILE", help="Write the test file here. By default it is printed."),
+        typer.Option(
+            "--output", "-o", metavar="FILE", help="Write the generated test to this file instead of printing it."
+        ),
     ] = None,
-    run: Annotated[bool, typer.Option("--run", help="Compare them now.")] = False,
+    run: Annotated[bool, typer.Option("--run", help="Run the comparison now.")] = False,
     examples: Annotated[int, typer.Option(min=1, help="Number of runs.")] = EXAMPLES,
-    calls: Annotated[int, typer.Option(min=1, help="Longest run, in calls.")] = CALLS_MAX,
-    seed: Annotated[int, typer.Option(min=0, help="The same seed makes the same calls.")] = 0,
-    messages: Annotated[bool, typer.Option("--messages", help="Compare the texts of exceptions too.")] = False,
-    json: Annotated[bool, typer.Option("--json", help="With --run: print one JSON object.")] = False,
+    calls: Annotated[int, typer.Option(min=1, help="Maximum number of calls in a run.")] = CALLS_MAX,
+    seed: Annotated[int, typer.Option(min=0, help="Random seed. The same seed produces the same calls.")] = 0,
+    messages: Annotated[bool, typer.Option("--messages", help="Also compare the messages of exceptions.")] = False,
+    json: Annotated[bool, typer.Option("--json", help="With --run, print the result as one JSON object.")] = False,
 ) -> None:
-    """Compare two implementations of an interface, call by call. Write the test, or run it."""
+    """Fuzz two implementations of an interface, comparing them call by call. Either generate the test or run it."""
     try:
         import hypothesis  # noqa: F401 - an optional extra
     except ModuleNotFoundError:
@@ -150,7 +167,7 @@ def fuzz(
         output.fail(str(error), code=output.USAGE)
     except Exception as error:  # noqa: BLE001 - a generator, a comparison or an invariant of the user's
         traceback.print_exc()
-        output.fail(f"the comparison could not go on: {type(error).__name__}: {error}", code=output.USAGE)
+        output.fail(f"the comparison could not continue: {type(error).__name__}: {error}", code=output.USAGE)
     if found is not None:
         file.add_found(found)
     if to is not None:

@@ -19,13 +19,14 @@ if TYPE_CHECKING:
     from riverbus.runtime.config.backup_section import Backup
 
 config_commands = typer.Typer(
-    help="Print, check or reload a configuration; print a dashboard and alerts.", no_args_is_help=True
+    help="Print, check or reload the configuration, or print a Grafana dashboard and Prometheus alerts.",
+    no_args_is_help=True,
 )
 
 
 @config_commands.command()
 def default() -> None:
-    """Print all settings as TOML, each with its default and its purpose."""
+    """Print all settings as TOML, each with its default value and a description."""
     from riverbus.runtime.config.text import default_text
 
     output.say(*default_text().splitlines())
@@ -33,7 +34,7 @@ def default() -> None:
 
 @config_commands.command()
 def dashboard() -> None:
-    """Print a dashboard for Grafana, as JSON to import."""
+    """Print a Grafana dashboard as JSON, ready to import."""
     from riverbus.runtime.admin.dashboard import dashboard
 
     output.print_json(dashboard())
@@ -41,7 +42,7 @@ def dashboard() -> None:
 
 @config_commands.command()
 def alerts() -> None:
-    """Print alert rules for Prometheus. Each says what to do."""
+    """Print Prometheus alerting rules. Each alert describes how to respond."""
     from riverbus.runtime.admin.dashboard import alerts_text
 
     output.say(*alerts_text().splitlines())
@@ -66,7 +67,7 @@ def password() -> None:
 @config_commands.command()
 @with_cluster
 def reload(cluster: Cluster) -> None:
-    """Have running nodes read their configuration again: apps, users, channel rules and limits. So does SIGHUP."""
+    """Make running nodes reload the apps, users, channel rules and limits in their configuration, as SIGHUP does."""
     problems: list[str] = []
     for endpoint in cluster.endpoints:
         try:
@@ -89,11 +90,14 @@ def reload(cluster: Cluster) -> None:
 
 @config_commands.command()
 def check(
-    file: Annotated[Path | None, typer.Argument(envvar="RIVERBUS_CONFIG", help="A TOML file, if there is one.")] = None,
+    file: Annotated[
+        Path | None,
+        typer.Argument(envvar="RIVERBUS_CONFIG", help="Configuration file (TOML) to check, if you use one."),
+    ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
-    edge: Annotated[bool, typer.Option("--edge", help="Check it for `riverbus edge`.")] = False,
+    edge: Annotated[bool, typer.Option("--edge", help="Check the configuration for use with `riverbus edge`.")] = False,
 ) -> None:
-    """Check a configuration, together with the environment's settings and the files that it names."""
+    """Validate a configuration, including the settings from environment variables and the files that it refers to."""
     from riverbus.runtime.config.config import ConfigError, edge_problems, load, node_problems
     from riverbus.runtime.config.warnings import edge_warnings, node_warnings
     from riverbus.runtime.security.accounts import cluster_secret_of, edge_secrets_of, user_of

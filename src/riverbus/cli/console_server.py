@@ -146,6 +146,6 @@ class DevConsole(ConsoleServer):
                 'the body must name a node of this cluster, as in {"node": "1"}, '
                 f"and the path one of {', '.join(CHANGES)}, got {echoed(name)} and {echoed(change)}",
             )
-        output.errors.print(f"node {node.id}: {change}, as somebody at the console wants it", style="dim")
+        output.errors.print(f"node {node.id}: {change} requested from the console", style="dim")
         node.change(change)
         return self._state()

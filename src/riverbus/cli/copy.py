@@ -48,39 +48,54 @@ def copy(
         typer.Argument(
             metavar="SOURCE",
             envvar=SOURCE_VARIABLE,
-            help="The server to read: redis://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...], or rediss:// for TLS.",
+            help="Server to copy from: redis://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...], or rediss:// for TLS.",
         ),
     ],
-    target: Annotated[str, typer.Argument(metavar="TARGET", envvar=TARGET_VARIABLE, help="The server to write.")],
+    target: Annotated[str, typer.Argument(metavar="TARGET", envvar=TARGET_VARIABLE, help="Server to copy to.")],
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Write nothing. Say whether the data fits, and what can't be copied.")
+        bool,
+        typer.Option(
+            "--dry-run", help="Write nothing. Report whether the data fits in the target, and what cannot be copied."
+        ),
     ] = False,
-    replace: Annotated[bool, typer.Option("--replace", help="Overwrite what differs at the target.")] = False,
+    replace: Annotated[bool, typer.Option("--replace", help="Overwrite data that differs at the target.")] = False,
     delete: Annotated[
-        bool, typer.Option("--delete", help="Delete what only the target has, except Riverbus' own streams.")
+        bool,
+        typer.Option("--delete", help="Delete data that exists only at the target, except Riverbus's own streams."),
     ] = False,
     delete_all: Annotated[
-        bool, typer.Option("--delete-all", help="Like --delete, but also answers, conversations and streams over HTTP.")
+        bool,
+        typer.Option(
+            "--delete-all",
+            help="Like --delete, but also delete Riverbus's own streams: answers, conversations and HTTP streams.",
+        ),
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Copy, replace and delete even if the target seems to have the newer data.")
+        bool,
+        typer.Option(
+            "--force", help="Copy, replace and delete even if the target appears to have newer data than the source."
+        ),
     ] = False,
     database: Annotated[
         list[str] | None,
         typer.Option(
-            metavar="FROM[:TO]", help="Only this database, perhaps to another. May be repeated.", show_default="all"
+            metavar="FROM[:TO]",
+            help="Copy only database FROM, optionally into database TO. Can be repeated.",
+            show_default="all",
         ),
     ] = None,
-    match: Annotated[str, typer.Option(metavar="GLOB", help="Only the keys that match, as in SCAN.")] = "*",
+    match: Annotated[
+        str, typer.Option(metavar="GLOB", help="Copy only keys that match this glob pattern, as in SCAN.")
+    ] = "*",
     json: Json = False,
 ) -> None:
-    """Copy keys and functions from Redis or Valkey to Riverbus, or back, and compare both sides.
+    """Copy keys and functions from Redis or Valkey to Riverbus, or in the other direction, and compare both sides.
 
-    Rehearse as often as you like. Pause all writers before the last run, and give that --replace and --delete.
+    You can rehearse the copy as often as you like. For the final run, pause all writers and pass --replace --delete.
 
-    The options for the user, the password and TLS are for the target. Those of the source go into its URL.
+    The user, password and TLS options apply to the target. Put the credentials for the source in its URL.
 
-    The exit code is 0 if both sides are equal, or if a dry run finds no obstacle, and 1 if not.
+    The exit code is 0 if both sides are equal or a dry run finds no obstacle, and 1 otherwise.
     """
     reading = plain_target(source, source_of(source, "the URL SOURCE", SOURCE_VARIABLE))
     writing = login.at(target, source_of(target, "the URL TARGET", TARGET_VARIABLE), is_ours=False)

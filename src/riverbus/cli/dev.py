@@ -21,7 +21,7 @@ import ssl
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from rich.console import Group
@@ -48,7 +48,9 @@ if TYPE_CHECKING:
 BASE_PORT, HTTP_PORT, CONSOLE_PORT = 6380, 6001, 9601
 STRIDE_MIN = 10
 READY_DEADLINE_S = 60.0
-_ANSWER = "reload it, or kill its backend"
+_CHAT = "a demo chat: open it in two browser tabs"
+_CONSOLE = "inspect the cluster, channels and messages, and kill nodes with a click"
+_ANSWER = "a streamed answer: reload the page, or kill its backend"
 POLL_S = 0.1
 _PROGRAM = (sys.executable, "-m", "riverbus.cli")
 _NODE_VARIABLES = {"RIVERBUS_HTTP_SHARED": "true", "RIVERBUS_HTTP_KEEP_BUILT_IN_APP": "true"}
@@ -72,23 +74,40 @@ def _any_certificate(tls: Tls) -> ssl.SSLContext | None:
 def dev(
     nodes: Annotated[int, typer.Option(min=1, max=limits.NODES_MAX, help="Number of nodes.")] = 3,
     edges: Annotated[
-        int, typer.Option(min=0, max=limits.NODES_MAX, help="Number of edges, whose clients outlive a node.")
+        int,
+        typer.Option(
+            min=0,
+            max=limits.NODES_MAX,
+            help="Number of edges. An edge serves clients but stores no data, so its clients stay connected when a "
+            "node fails.",
+        ),
     ] = 0,
     base_port: Annotated[
-        int, typer.Option(metavar="P", min=1, max=65_535, help="Node i (from 0) serves Redis clients on P+i.")
+        int,
+        typer.Option(
+            metavar="P",
+            min=1,
+            max=65_535,
+            help="First port for Redis clients. The nodes listen on P, P+1, P+2 and so on.",
+        ),
     ] = BASE_PORT,
     http_port: Annotated[
         int | None,
-        typer.Option(min=1, max=65_535, help="All nodes' port for browsers: 6001, or above those of --base-port."),
+        typer.Option(
+            min=1,
+            max=65_535,
+            help="Port for browsers, shared by all nodes. Defaults to 6001, or with another --base-port to the first "
+            "port after the nodes' ports.",
+        ),
     ] = None,
-    data: Annotated[Path, typer.Option(metavar="DIR", help="Directory of all nodes' data.")] = DEV_DATA_DEFAULT,
-    shards: Annotated[int | None, typer.Option(help="Number of Raft groups.")] = None,
-    config: Annotated[Path | None, typer.Option(help="TOML file for all nodes.")] = None,
+    data: Annotated[Path, typer.Option(metavar="DIR", help="Directory for the data of all nodes.")] = DEV_DATA_DEFAULT,
+    shards: Annotated[int | None, typer.Option(help="Number of shards (Raft groups).")] = None,
+    config: Annotated[Path | None, typer.Option(help="Configuration file (TOML) for all nodes.")] = None,
     revive: Annotated[
-        float, typer.Option(metavar="SECONDS", parser=as_seconds, help="Start a killed node again after this time.")
+        float, typer.Option(metavar="SECONDS", parser=as_seconds, help="Restart a killed node after this delay.")
     ] = REVIVE_S,
 ) -> None:
-    """Run a cluster on this machine until Ctrl-C. A node that is killed comes back."""
+    """Run a development cluster on this machine until you press Ctrl-C. Killed nodes restart automatically."""
     stride = max(STRIDE_MIN, nodes, edges)
     last = base_port + 3 * stride
     of_edges = range(last + stride, last + 5 * stride) if edges else range(0)
@@ -218,7 +237,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
             output.complain(*problems)
             return output.FAILED
         try:
-            leads = _led_shards(nodes)
+            roles = _roles(nodes, nodes[0].ask("/status")[1]["shards"])
         except OSError as error:
             output.complain(*await nodes[0].why_silent(error))
             return output.FAILED
@@ -227,7 +246,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
         url = f"http://{await console.start(console_at)}/{login}"
         record = DevRecord(_url_of(nodes, "rediss" if config.tls.is_on else "redis"), len(nodes))
         with announced(nodes[0].log.parent, record):
-            _introduce(members, leads, config, revive_s, chat, url)
+            _introduce(members, roles, config, revive_s, chat, url)
             return await _watch(members, revive_s, stopping)
     finally:
         if console is not None:
@@ -282,7 +301,7 @@ async def _watch(members: list[Node], revive_s: float, stopping: asyncio.Task[bo
         await asyncio.wait([left, *keeping])  # from now on no task starts a node
     if stopping.done():
         return 0
-    output.errors.print("riverbus: no node is left")
+    output.errors.print("riverbus: all nodes have failed")
     return output.FAILED
 
 
@@ -295,18 +314,21 @@ async def _keep(node: Node, revive_s: float) -> None:
         if code > 0:  # it ended by itself, and its log has the reason
             output.errors.print("\n".join(node.log_tail()))
             if problems:
-                output.errors.print(f"{node.name} ended with code {code} once more; start it again with:", style="red")
+                output.errors.print(
+                    f"{node.name} ended with code {code} again, and will not be restarted. To start it yourself, run:",
+                    style="red",
+                )
                 output.errors.print(f"  {' '.join(map(shell_word, node.command))}")
                 return
-        output.errors.print(f"{node.ending()}: it comes back in {revive_s:g} s", style="yellow")
+        output.errors.print(f"{node.ending()}; restarting it in {revive_s:g} s", style="yellow")
         node.wanted.clear()
         with suppress(TimeoutError):
             await asyncio.wait_for(node.wanted.wait(), revive_s)
         await node.start()
-        output.errors.print(f"{node.name} starts again, as process {node.process.pid}", style="dim")
+        output.errors.print(f"{node.name} is restarting as process {node.process.pid}", style="dim")
         problems = await _until_ready([node])
         if not problems:
-            output.errors.print(f"{node.name} is back, and has what it missed", style="green")
+            output.errors.print(f"{node.name} is ready again and has caught up", style="green")
 
 
 def _on_keys(members: list[Node]) -> None:
@@ -343,27 +365,35 @@ def suggestions(nodes: list[Node], scheme: str) -> list[tuple[str, str]]:
         url = f" --url {_url_of(nodes, scheme)}"
         data = f" --data {shell_word(str(directory))}"
     found = [
-        ("follow a channel, whichever node dies", f"{name} sub chat{url}"),
-        ("publish to it; the answer is the message's id", f"{name} pub chat hello{url}"),
-        ("read its history", f"{name} log chat{url}"),
-        ("see who leads what", f"{name} status{data}"),
-        ("see what flows, and what is slow", f"{name} top{data}"),
+        ("subscribe to a channel; the subscription survives a node failure", f"{name} sub chat{url}"),
+        ("publish a message and print its ID", f"{name} pub chat hello{url}"),
+        ("print the channel's history", f"{name} log chat{url}"),
+        ("show the status and role of each node", f"{name} status{data}"),
+        ("watch traffic and slow subscribers live", f"{name} top{data}"),
     ]
     if shutil.which("redis-cli"):
         tls = "--tls " if scheme == "rediss" else ""
-        answer = "the same with Redis' own client; the answer is the number of subscribers"
+        answer = "publish with redis-cli, which prints the number of subscribers"
         found.insert(2, (answer, f"redis-cli {tls}-p {nodes[-1].resp.port} publish chat hello"))
     return found
 
 
-def _led_shards(nodes: list[Node]) -> dict[int, str]:
-    """Asks the first node which shards each one leads. Raises OSError."""
-    shards = nodes[0].ask("/status")[1]["shards"]
-    return {node.id: " ".join(str(each["shard"]) for each in shards if each["leader"] == node.id) for node in nodes}
+def _roles(nodes: list[Node], shards: list[dict[str, Any]]) -> dict[int, str]:
+    """Returns the Raft role of each node by its ID, given the `shards` of a node's /status."""
+    roles = {}
+    for node in nodes:
+        led = [str(each["shard"]) for each in shards if each["leader"] == node.id]
+        if not led:
+            roles[node.id] = "follower"
+        elif len(shards) == 1:
+            roles[node.id] = "leader"
+        else:
+            roles[node.id] = f"leader of {'shard' if len(led) == 1 else 'shards'} {', '.join(led)}"
+    return roles
 
 
 def _introduce(
-    members: list[Node], leads: dict[int, str], config: Config, revive_s: float, chat: str, console_url: str
+    members: list[Node], roles: dict[int, str], config: Config, revive_s: float, chat: str, console_url: str
 ) -> None:
     """Prints a table on a terminal, and plain lines in a pipe."""
     nodes = [member for member in members if member.http is None]
@@ -375,7 +405,7 @@ def _introduce(
         for node in nodes:
             output.say(
                 f"{node.name}: {redis}://{node.resp}  {admin}://{node.admin}/metrics  process {node.pid}  "
-                f"leads shards {leads[node.id] or 'none'}  log {node.log}"
+                f"{roles[node.id]}  log {node.log}"
             )
         for edge in edges:
             output.say(
@@ -383,24 +413,24 @@ def _introduce(
                 f"process {edge.pid}  log {edge.log}"
             )
         if chat:
-            output.say(f"chat  {chat}  open it twice")
+            output.say(f"chat  {chat}  {_CHAT}")
             output.say(f"answer  {chat}/answer  {_ANSWER}")
-        output.say(f"console  {console_url}  see the cluster, its channels and messages; kill nodes by a click")
+        output.say(f"console  {console_url}  {_CONSOLE}")
         for shown, command in commands:
             output.say(f"try: {command}  # {shown}")
         output.say("ready")
         return
-    parts: list[Table | str] = [_table("node", redis, "leads shards", [(it, leads[it.id] or "none") for it in nodes])]
+    parts: list[Table | str] = [_table("node", redis, "role", [(it, roles[it.id]) for it in nodes])]
     if edges:
         parts += ["", _table("edge", redis, "for browsers", [(edge, f"{http}://{edge.http}") for edge in edges])]
     console = output.console()
-    title = f"Riverbus: {len(nodes)} nodes on this machine, one bus" if len(nodes) > 1 else "Riverbus: one node"
+    title = f"Riverbus: a cluster of {len(nodes)} nodes on this machine" if len(nodes) > 1 else "Riverbus: one node"
     console.print(Panel(Group(*parts), title=title, title_align="left", border_style="cyan", expand=False))
     if chat:
-        console.print(Text.assemble(("\nchat", "bold"), "  ", (chat, "bold green"), "  open it twice"))
+        console.print(Text.assemble(("\nchat", "bold"), "  ", (chat, "bold green"), f"  {_CHAT}"))
         console.print(Text.assemble(("answer", "bold"), "  ", (f"{chat}/answer", "bold green"), f"  {_ANSWER}"))
     console.print(Text.assemble(("console", "bold"), "  ", (console_url, "bold green")), soft_wrap=True)
-    console.print("  see the cluster, its channels and messages; kill nodes by a click")
+    console.print(f"  {_CONSOLE}")
     console.print("\nIn another terminal:\n")
     for shown, command in commands:
         console.print(Text(f"  # {shown}", "dim"), soft_wrap=True)
@@ -408,15 +438,18 @@ def _introduce(
     console.print()
     if len(nodes) > 2:
         console.print(
-            "[bold]Now take a node away:[/] type its number here, and Enter. The others go on, and nothing is lost.",
+            "[bold]Try killing a node:[/] type its number and press Enter. The others keep a quorum, so nothing is "
+            "lost.",
             markup=True,
         )
     else:
-        console.print("[bold]Kill a node:[/] type its number here, and Enter.", markup=True)
+        console.print("[bold]To kill a node,[/] type its number and press Enter.", markup=True)
     if edges:
-        console.print("The clients of an edge even stay connected. To kill an edge, type e1.")
-    console.print(f"It comes back after {revive_s:g} s, or when you type its number again. Ctrl-C stops everything;")
-    console.print(f"the data stays in {nodes[0].log.parent}, the logs too.\n", soft_wrap=True)
+        console.print("Clients of an edge stay connected when a node fails. To kill an edge, type e1.")
+    console.print(
+        f"It restarts after {revive_s:g} s, or when you type its number again. Press Ctrl-C to stop the cluster."
+    )
+    console.print(f"The data and logs are kept in {nodes[0].log.parent}.\n", soft_wrap=True)
 
 
 def _table(kind: str, scheme: str, title: str, rows: list[tuple[Node, str]]) -> Table:

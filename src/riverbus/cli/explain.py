@@ -22,24 +22,28 @@ T = TypeVar("T")
 @with_cluster
 def explain(
     cluster: Cluster,
-    channel: Annotated[str, typer.Argument(help="Channel or stream.")],
+    channel: Annotated[str, typer.Argument(help="Name of the channel or stream.")],
     id_: Annotated[
         str | None,
-        typer.Argument(metavar="[ID]", help="A message's id. By default the newest messages are listed with theirs."),
+        typer.Argument(
+            metavar="[ID]", help="ID of the message. If omitted, the newest messages are listed with their IDs."
+        ),
     ] = None,
     missing: Annotated[
         str | None,
         typer.Option(
-            metavar="SUBSCRIBER", help="A client's name, id, socket id or address: what did it get, and why not all?"
+            metavar="SUBSCRIBER",
+            help="Show what this subscriber received and why it missed messages. Specify a client name, client ID, "
+            "socket ID or address.",
         ),
     ] = None,
     app: AppOption = None,
     stream: StreamOption = False,
     json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
-    """Say where a past message went, or why a subscriber did not get it.
+    """Show where a past message was delivered, or why a subscriber did not receive it.
 
-    All nodes are asked. They remember some minutes to hours: see journal.size.
+    The command queries the journals of all nodes, which cover minutes to hours, depending on journal.size.
     """
     if id_ is not None and missing is not None:
         output.fail("only one of ID and --missing must be given, got both", code=output.USAGE)

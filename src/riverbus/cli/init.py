@@ -17,32 +17,57 @@ from riverbus.runtime.provision.layout import Layout, Member
 def init(
     hosts: Annotated[
         list[str] | None,
-        typer.Argument(metavar="HOST...", help="Each node's host name or IP address. Repeat one to share a machine."),
+        typer.Argument(
+            metavar="HOST...", help="Host name or IP address of each node. Repeat a host to run several nodes on it."
+        ),
     ] = None,
-    directory: Annotated[Path, typer.Option("--dir", help="Where to write.")] = Path("riverbus-cluster"),
+    directory: Annotated[Path, typer.Option("--dir", help="Directory to write the files to.")] = Path(
+        "riverbus-cluster"
+    ),
     edge: Annotated[
-        list[str] | None, typer.Option(metavar="HOST", help="Also write an edge for this machine. Repeatable.")
+        list[str] | None,
+        typer.Option(metavar="HOST", help="Also generate files for an edge on this host. Can be repeated."),
     ] = None,
     name: Annotated[
-        list[str] | None, typer.Option(help="One more name for the certificates, such as a balancer's. Repeatable.")
+        list[str] | None,
+        typer.Option(
+            help="Additional name for the certificates, such as a load balancer's host name. Can be repeated."
+        ),
     ] = None,
     listen: Annotated[
         str | None,
-        typer.Option(metavar="IP", help="Where nodes listen. Default: their address, or 0.0.0.0 for a name."),
+        typer.Option(
+            metavar="IP",
+            help="IP address that the nodes listen on. Defaults to each node's own address, or to 0.0.0.0 if the node "
+            "has a host name.",
+        ),
     ] = None,
     base_port: Annotated[
         int | None,
-        typer.Option(min=1, max=65_535, help="Give each node four ports of its own, from this one on."),
+        typer.Option(min=1, max=65_535, help="Assign each node its own four ports, starting at this port."),
     ] = None,
-    days: Annotated[int, typer.Option(min=1, max=3650, help="How long the nodes' certificates are valid.")] = 730,
-    add: Annotated[bool, typer.Option("--add", help="Write more nodes or edges for the cluster in --dir.")] = False,
-    learner: Annotated[bool, typer.Option("--learner", help="With --add: nodes that never vote.")] = False,
+    days: Annotated[
+        int, typer.Option(min=1, max=3650, help="Number of days for which the nodes' certificates are valid.")
+    ] = 730,
+    add: Annotated[
+        bool,
+        typer.Option("--add", help="Generate files for additional nodes or edges of the existing cluster in --dir."),
+    ] = False,
+    learner: Annotated[
+        bool,
+        typer.Option(
+            "--learner", help="With --add, make the new nodes learners, which replicate data but do not vote."
+        ),
+    ] = False,
     renew: Annotated[bool, typer.Option("--renew", help="Renew all certificates in --dir.")] = False,
     from_env: Annotated[
-        bool, typer.Option("--from-env", help="Keep the password, tokens, app and settings of RIVERBUS_* variables.")
+        bool,
+        typer.Option(
+            "--from-env", help="Reuse the password, tokens, app and settings from the RIVERBUS_* environment variables."
+        ),
     ] = False,
 ) -> None:
-    """Write what a secure cluster needs: each node's configuration, certificates, passwords and tokens."""
+    """Generate the files for a secure cluster: each node's configuration, certificates, passwords and tokens."""
     from riverbus.runtime.provision import files
     from riverbus.runtime.provision.inherited import inherit
 

@@ -23,7 +23,7 @@ _PANELS = {
     "Start": {"dev": "riverbus.cli.dev", "serve": "riverbus.cli.serve"},
     "Publish and read": dict.fromkeys(("pub", "sub", "log", "channels", "erase"), "riverbus.cli.messages"),
     "Serve browsers": {"app": "riverbus.cli.app_log", "token": "riverbus.cli.token", "outbox": "riverbus.cli.outbox"},
-    "See what happens": {
+    "Monitor and debug": {
         "status": "riverbus.cli.status",
         "doctor": "riverbus.cli.status",
         "top": "riverbus.cli.top",
@@ -41,7 +41,7 @@ _PANELS = {
         "promote": "riverbus.cli.promote",
     },
     "Change a cluster": dict.fromkeys(("member", "drain", "transfer", "upgrade"), "riverbus.cli.changes"),
-    "Move, measure and test": {
+    "Migrate, measure and test": {
         "copy": "riverbus.cli.copy",
         "bridge": "riverbus.cli.bridge",
         "bench": "riverbus.cli.bench",
@@ -50,7 +50,15 @@ _PANELS = {
         "fuzz": "riverbus.cli.checks",
     },
 }
+_HELP_FLAGS = ["-h", "--help"]
 _PANEL_OF = {name: panel for panel, names in _PANELS.items() for name in names}
+
+
+def _show_flags_without_value(command: Any) -> None:
+    """Removes the `<bool>` that Typer's help shows after each flag. It is misleading: `--json true` is an error."""
+    for parameter in command.get_params(typer.Context(command, help_option_names=_HELP_FLAGS)):
+        if getattr(parameter, "is_flag", False):
+            parameter.metavar = ""
 
 
 @cache
@@ -64,7 +72,10 @@ def _load_command(name: str) -> object:
         holder.add_typer(definition, name=name, rich_help_panel=panel)
     else:
         holder.command(rich_help_panel=panel)(definition)
-    return typer.main.get_group(holder).commands[name]
+    command = typer.main.get_group(holder).commands[name]
+    for each in (command, *getattr(command, "commands", {}).values()):
+        _show_flags_without_value(each)
+    return command
 
 
 class _Commands(Mapping[str, object]):
@@ -85,14 +96,19 @@ class _Program(TyperGroup):
         settings["commands"] = _Commands()
         super().__init__(**settings)
 
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        _show_flags_without_value(self)  # Typer adds the completion flags after __init__
+        super().format_help(ctx, formatter)
+
 
 app = typer.Typer(
     cls=_Program,
-    help="Send messages to programs and browsers, and lose none. Redis and Pusher clients work as they are.\n\n"
-    "To try it, start three nodes with `riverbus dev`. Then run `riverbus sub chat` and `riverbus pub chat hello`.",
+    help="A replicated message bus for programs and browsers. It works with unmodified Redis and Pusher "
+    "clients.\n\nTo try it, start three nodes with `riverbus dev`. Then run `riverbus sub chat` and `riverbus pub "
+    "chat hello`.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
-    context_settings={"help_option_names": ["-h", "--help"]},
+    context_settings={"help_option_names": _HELP_FLAGS},
 )
 
 

@@ -48,16 +48,18 @@ _SLOW_S = 10.0  # then something keeps a node from it
 async def pub(
     target: Target,
     channel: Annotated[str, typer.Argument(help="Channel to publish to.")],
-    message: Annotated[str | None, typer.Argument(help="By default, each line of standard input.")] = None,
+    message: Annotated[
+        str | None, typer.Argument(help="Message to publish. If omitted, each line of standard input is published.")
+    ] = None,
     count: Annotated[int, typer.Option(min=1, help="Publish each message this many times.")] = 1,
     app: AppOption = None,
     stream: StreamOption = False,
     event: Annotated[
-        str | None, typer.Option(metavar="NAME", help="The event that browsers get.", show_default="message")
+        str | None, typer.Option(metavar="NAME", help="Event name that browsers receive.", show_default="message")
     ] = None,
     json: Json = False,
 ) -> None:
-    """Publish, and print each message's id once a majority of the nodes has it on disk."""
+    """Publish messages, and print the ID of each message once it is persisted on a quorum of nodes."""
     naming = Naming(app, stream)
     if event is not None:
         _check_event(event, naming.is_stream(channel))
@@ -124,17 +126,29 @@ def _print_id(channel: str, id_: MessageId, json: bool) -> None:
 @with_target
 def sub(
     target: Target,
-    channels: Annotated[list[str], typer.Argument(metavar="CHANNEL...", help="Channels, or patterns with --pattern.")],
+    channels: Annotated[
+        list[str],
+        typer.Argument(metavar="CHANNEL...", help="Channels to subscribe to, or patterns if you pass --pattern."),
+    ],
     since: Annotated[
-        str | None, typer.Option(metavar="ID", help="Begin after the message with this id. 0-0: begin with the oldest.")
+        str | None,
+        typer.Option(
+            metavar="ID",
+            help="Start after the message with this ID. Use 0-0 to start with the oldest retained message.",
+        ),
     ] = None,
-    pattern: Annotated[bool, typer.Option("--pattern", help="Take the names as patterns, like PSUBSCRIBE.")] = False,
+    pattern: Annotated[
+        bool, typer.Option("--pattern", help="Treat the names as glob patterns, as PSUBSCRIBE does.")
+    ] = False,
     count: Annotated[int | None, typer.Option(min=1, help="Stop after this many messages.")] = None,
     app: AppOption = None,
     stream: StreamOption = False,
     json: Json = False,
 ) -> None:
-    """Subscribe, and print each message until Ctrl-C. If the node dies, it goes on at another one, without a gap."""
+    """Subscribe to channels and print each message until you press Ctrl-C.
+
+    If the node fails, the subscription resumes on another node without missing messages.
+    """
     if pattern and since is not None:
         output.fail("--since must come without --pattern: a pattern gets only new messages", code=output.USAGE)
     naming = Naming(app, stream)
@@ -216,15 +230,17 @@ async def _report_losses(subscriptions: list[Subscription[Message | Gap]]) -> No
 async def log(
     target: Target,
     channel: Annotated[str, typer.Argument(help="Channel to read.")],
-    first: Annotated[str, typer.Option(metavar="ID", help="Begin with this id. `(ID` begins just after it.")] = "-",
-    last: Annotated[str, typer.Option(metavar="ID", help="End with this id.")] = "+",
+    first: Annotated[
+        str, typer.Option(metavar="ID", help="Start at this message ID. Write `(ID` to start just after it.")
+    ] = "-",
+    last: Annotated[str, typer.Option(metavar="ID", help="End at this message ID.")] = "+",
     limit: Annotated[int | None, typer.Option(min=1, help="Print at most this many messages.")] = None,
-    reverse: Annotated[bool, typer.Option("--reverse", help="Print the newest first.")] = False,
+    reverse: Annotated[bool, typer.Option("--reverse", help="Print the newest message first.")] = False,
     app: AppOption = None,
     stream: StreamOption = False,
     json: Json = False,
 ) -> None:
-    """Print a channel's history, the oldest message first."""
+    """Print a channel's history, oldest message first."""
     naming = Naming(app, stream)
     async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
         await naming.ask_bus(bus)
@@ -297,16 +313,16 @@ class Sort(StrEnum):
 @as_client
 async def channels(
     target: Target,
-    pattern: Annotated[str, typer.Argument(help="Only channels that match, such as 'orders.*'.")] = "*",
-    sort: Annotated[
-        Sort, typer.Option(case_sensitive=False, help="What decides which channels come first.")
-    ] = Sort.NAME,
+    pattern: Annotated[
+        str, typer.Argument(help="List only channels that match this glob pattern, such as 'orders.*'.")
+    ] = "*",
+    sort: Annotated[Sort, typer.Option(case_sensitive=False, help="Column to sort by.")] = Sort.NAME,
     limit: Annotated[int, typer.Option(min=1, help="Print at most this many channels.")] = 100,
     json: Json = False,
 ) -> None:
-    """Print the channels that have messages or subscribers.
+    """List the channels that have messages or subscribers.
 
-    The rate is in messages a second since the oldest message that is kept.
+    The rate is the average number of messages per second since the oldest retained message.
     """
     async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
         command = ["BUS.CHANNELS", "MATCH", pattern, "SORT", sort.value, "LIMIT", limit]
@@ -331,14 +347,22 @@ def _cells(row: dict[str, Any]) -> list[str]:
 @as_client
 async def erase(
     target: Target,
-    channel: Annotated[str, typer.Argument(help="Channel or stream.")],
-    ids: Annotated[list[str] | None, typer.Argument(help="Ids of the messages, as `riverbus log` shows them.")] = None,
+    channel: Annotated[str, typer.Argument(help="Name of the channel or stream.")],
+    ids: Annotated[
+        list[str] | None, typer.Argument(help="IDs of the messages to erase, as shown by `riverbus log`.")
+    ] = None,
     everything: Annotated[bool, typer.Option("--all", help="Erase all messages of the channel.")] = False,
-    wait: Annotated[str, typer.Option(metavar="TIME", help="Wait so long for the disks; 0s: don't.")] = "10m",
+    wait: Annotated[
+        str,
+        typer.Option(
+            metavar="TIME",
+            help="How long to wait for the messages to be removed from disk. Use 0s to return immediately.",
+        ),
+    ] = "10m",
 ) -> None:
-    """Erase messages, and wait until they are on no node's disk any more.
+    """Erase messages, and wait until they have been removed from the disk of every node.
 
-    Nobody gets them from the first printed line on. Backups that were made before still have them.
+    Clients can no longer read the messages once the first line is printed. Earlier backups still contain them.
     """
     if bool(ids) == everything:
         output.fail("either the ids of messages or --all must be given, and not both", code=output.USAGE)

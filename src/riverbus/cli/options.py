@@ -55,8 +55,8 @@ Url = Annotated[
         "--url",
         show_default=f"a running `riverbus dev`, or {URL_DEFAULT}",
         envvar=URL_VARIABLE,
-        help="redis://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...], or rediss:// for TLS. "
-        "Without a password in it, RIVERBUS_USER and RIVERBUS_PASSWORD apply.",
+        help="Nodes to connect to: redis://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...], or rediss:// for TLS. If the URL "
+        "has no password, RIVERBUS_USER and RIVERBUS_PASSWORD are used.",
     ),
 ]
 Json = Annotated[bool, typer.Option("--json", help="Print one line of JSON for each result.")]
@@ -86,11 +86,18 @@ def with_options(group: Callable[..., object]) -> Callable[[Callable[..., R]], C
 class TlsFiles:
     """The options --tls-ca, --tls-cert and --tls-key. Any of them turns TLS on."""
 
-    tls_ca: Annotated[Path | None, typer.Option(help="Use TLS, and trust the authorities in this file.")] = None
-    tls_cert: Annotated[
-        Path | None, typer.Option(help="For nodes that ask for one: the certificate to show, and perhaps its key.")
+    tls_ca: Annotated[
+        Path | None, typer.Option(help="Connect with TLS, and trust the CA certificates in this file.")
     ] = None
-    tls_key: Annotated[Path | None, typer.Option(help="The key of --tls-cert, if it has a file of its own.")] = None
+    tls_cert: Annotated[
+        Path | None,
+        typer.Option(
+            help="Client certificate, for nodes that require mutual TLS. The file may also contain the private key."
+        ),
+    ] = None
+    tls_key: Annotated[
+        Path | None, typer.Option(help="Private key for --tls-cert, if the key is in a separate file.")
+    ] = None
 
     def check(self) -> None:
         """Ends the command if the options don't go together."""
@@ -218,9 +225,14 @@ class Login:
     """The options that complete a URL."""
 
     tls_files: TlsFiles = field(default_factory=TlsFiles)
-    user: Annotated[str | None, typer.Option(help="Log in as this user.")] = None
-    password: Annotated[str | None, typer.Option(help="The password. Other users of the machine can see it.")] = None
-    password_file: Annotated[Path | None, typer.Option(help="Instead of --password: a file with it.")] = None
+    user: Annotated[str | None, typer.Option(help="Authenticate as this user.")] = None
+    password: Annotated[
+        str | None,
+        typer.Option(help="Password to authenticate with. Other users of this machine can see it in the process list."),
+    ] = None
+    password_file: Annotated[
+        Path | None, typer.Option(help="Read the password from this file instead of --password.")
+    ] = None
 
     def at(self, url: str, flag: str = "--url", *, is_ours: bool = True, is_local: bool = False) -> Target:
         """Completes a URL with the user, the password and the TLS files.

@@ -41,11 +41,13 @@ DatabaseUrl = Annotated[
     typer.Argument(
         metavar="[DATABASE_URL]",
         show_default=OUTBOX_DATABASE,
-        help="postgresql://USER:PASSWORD@HOST/NAME, mysql://... or sqlite:///FILE. "
-        "Other users of the machine can see it.",
+        help="Database URL: postgresql://USER:PASSWORD@HOST/NAME, mysql://... or sqlite:///FILE. Other users of this "
+        "machine can see it in the process list.",
     ),
 ]
-DatabaseFile = Annotated[Path | None, typer.Option(help="Instead of DATABASE_URL: a file with it.")]
+DatabaseFile = Annotated[
+    Path | None, typer.Option(help="Read the database URL from this file instead of DATABASE_URL.")
+]
 
 
 class _Outbox(TyperGroup):
@@ -63,7 +65,7 @@ class _Outbox(TyperGroup):
 
 outbox_commands = typer.Typer(
     cls=_Outbox,
-    help="Publish the events that a database's transactions have sent. The default command is `run`.",
+    help="Relay events from a transactional outbox in your database to the bus. The default command is `run`.",
 )
 _command = outbox_commands.command(context_settings={"allow_extra_args": True})  # see _refuse_surplus
 
@@ -77,10 +79,16 @@ def run(
     database_file: DatabaseFile = None,
     app: AppOption = None,
     name: Annotated[
-        str | None, typer.Option(help="Rename the outbox. Each database at one bus and app needs its own name.")
+        str | None,
+        typer.Option(
+            help="Rename the outbox. Databases that publish to the same bus and app need different outbox names."
+        ),
     ] = None,
 ) -> None:
-    """Run a relay until Ctrl-C or SIGTERM. Any number may run. It waits for a database or a bus that is away."""
+    """Run a relay, which publishes the outbox's events, until Ctrl-C or SIGTERM.
+
+    You can run any number of relays. If the database or the bus is unavailable, a relay waits for it.
+    """
     app = app or None  # as from a template's empty variable
     with _explaining():
         relay = Relay(_url_of(context, database_url, database_file), target.url, app=app, name=name or None)
@@ -112,11 +120,17 @@ def status(
     database_url: DatabaseUrl = None,
     database_file: DatabaseFile = None,
     max_age: Annotated[
-        float, typer.Option(parser=as_seconds, metavar="TIME", help="A row that has waited longer is stuck.")
+        float,
+        typer.Option(
+            parser=as_seconds, metavar="TIME", help="Report a row as stuck if it has waited longer than this."
+        ),
     ] = 30,
     json: Json = False,
 ) -> None:
-    """Show the rows that wait, and those that the bus has refused. The exit code is 1 if any is stuck or refused."""
+    """Show the rows that are waiting to be published and the rows that the bus rejected.
+
+    The exit code is 1 if any row is stuck or was rejected.
+    """
     with _opened(context, database_url, database_file) as database:
         batch = database.claimed_batch()
         waiting = database.count_waiting()
@@ -145,14 +159,14 @@ def status(
 
 @_command
 def retry(context: typer.Context, database_url: DatabaseUrl = None, database_file: DatabaseFile = None) -> None:
-    """Send the rows that the bus has refused again, behind all others."""
+    """Queue the rows that the bus rejected again, after all rows that are already waiting."""
     with _opened(context, database_url, database_file) as database:
         output.say(f"rows that wait for a relay again: {database.retry_refused()}")
 
 
 @_command
 def reset(context: typer.Context, database_url: DatabaseUrl = None, database_file: DatabaseFile = None) -> None:
-    """Make all live views load again, as after a change that sent no events."""
+    """Make all live views reload, for example after a database change that sent no events."""
     with _opened(context, database_url, database_file) as database:
         database.send_reset()
     output.say("all live views load again, once a relay has published the reset")
@@ -163,10 +177,10 @@ def reset(context: typer.Context, database_url: DatabaseUrl = None, database_fil
 async def forget(
     target: Target,
     context: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The outbox's name, as `riverbus doctor` shows it.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the outbox, as shown by `riverbus doctor`.")],
     app: AppOption = None,
 ) -> None:
-    """Make the bus forget a retired outbox, so that it no longer counts as silent. Stop its relays first."""
+    """Remove a retired outbox from the bus, so that it is no longer reported as silent. Stop its relays first."""
     _refuse_surplus(context)
     _refuse_url(name, "NAME")
     naming = Naming(app, has_only_streams=False)

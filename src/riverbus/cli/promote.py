@@ -25,17 +25,21 @@ _CONNECT_S = 3.0  # enough for TCP to repeat a lost SYN
 
 
 def promote(
-    config: Annotated[Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="The standby's TOML file.")] = None,
+    config: Annotated[
+        Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="The standby's configuration file (TOML).")
+    ] = None,
     data: Annotated[
         Path | None, typer.Option(help="The standby's data directory.", show_default="as for `riverbus serve`")
     ] = None,
-    force: Annotated[bool, typer.Option("--force", help="Go on although a voter's address answers.")] = False,
+    force: Annotated[bool, typer.Option("--force", help="Continue even if the address of a voter responds.")] = False,
     json: Json = False,
     progress: Progress = None,
 ) -> None:
-    """Make a new cluster of a stopped standby, when all voters are lost. The old cluster must stay down.
+    """Turn a stopped standby into a new cluster after all voters are lost. The old cluster must stay down.
 
-    You may interrupt and repeat it. To let a learner vote in a running cluster, use `riverbus member promote`.
+    You can safely interrupt this command and run it again.
+
+    To make a learner a voter in a running cluster, use `riverbus member promote` instead.
     """
     from riverbus._native import LogError
     from riverbus.runtime.config.config import ConfigError, load

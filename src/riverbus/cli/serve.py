@@ -29,59 +29,83 @@ if TYPE_CHECKING:
     from riverbus.runtime.node import Node
 
 HOST_PORT = "HOST:PORT"
-_HTTP = "Address for browsers, and for the HTTP API of their backends."
+_HTTP = "Address to listen on for browsers and for the HTTP API that backends call."
 Http = Annotated[str | None, typer.Option(metavar=HOST_PORT, help=_HTTP, show_default="127.0.0.1:6001")]
 Resp = Annotated[
-    str | None, typer.Option(metavar=HOST_PORT, help="Address for Redis clients.", show_default="127.0.0.1:6380")
+    str | None,
+    typer.Option(metavar=HOST_PORT, help="Address to listen on for Redis clients.", show_default="127.0.0.1:6380"),
 ]
-TlsCert = Annotated[Path | None, typer.Option(help="Certificate for TLS: clients then use rediss://.")]
-TlsKey = Annotated[Path | None, typer.Option(help="The certificate's private key.")]
-TlsCa = Annotated[Path | None, typer.Option(help="Authorities from which clients need a certificate.")]
+TlsCert = Annotated[
+    Path | None, typer.Option(help="Server certificate. Enables TLS, so Redis clients must connect with rediss://.")
+]
+TlsKey = Annotated[Path | None, typer.Option(help="Private key for --tls-cert.")]
+TlsCa = Annotated[
+    Path | None, typer.Option(help="Require clients to present a certificate issued by a CA in this file.")
+]
 ConfigFile = Annotated[
-    Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="TOML file; see `riverbus config default`.")
+    Path | None,
+    typer.Option(
+        envvar="RIVERBUS_CONFIG", help="Configuration file (TOML). `riverbus config default` prints all settings."
+    ),
 ]
 
 
 def serve(
     data: Annotated[
-        Path | None, typer.Option(help="Directory of this node's data.", show_default="riverbus-data")
+        Path | None, typer.Option(help="Directory for this node's data.", show_default="riverbus-data")
     ] = None,
     resp: Resp = None,
     http: Http = None,
     admin: Annotated[
         str | None,
         typer.Option(
-            metavar=HOST_PORT, help="Address for the console, health and metrics.", show_default="127.0.0.1:9601"
+            metavar=HOST_PORT,
+            help="Address to listen on for the web console, health checks and metrics.",
+            show_default="127.0.0.1:9601",
         ),
     ] = None,
     peer: Annotated[
         str | None,
-        typer.Option(metavar=HOST_PORT, help="Address for other nodes.", show_default="as in --cluster"),
+        typer.Option(metavar=HOST_PORT, help="Address to listen on for other nodes.", show_default="as in --cluster"),
     ] = None,
-    node_id: Annotated[int | None, typer.Option(help="This node's number in its cluster.", show_default="1")] = None,
+    node_id: Annotated[
+        int | None, typer.Option(help="This node's ID, which must be unique within the cluster.", show_default="1")
+    ] = None,
     cluster: Annotated[
         str | None,
-        typer.Option(metavar="ID=HOST:PORT,...", help="Peer addresses of all nodes.", show_default="this node alone"),
+        typer.Option(
+            metavar="ID=HOST:PORT,...",
+            help="IDs and peer addresses of all nodes in the cluster.",
+            show_default="this node alone",
+        ),
     ] = None,
     join: Annotated[
         str | None,
-        typer.Option(metavar="HOST:PORT,...", help="Peer addresses of a running cluster's members: join them."),
+        typer.Option(metavar="HOST:PORT,...", help="Join the running cluster whose members have these peer addresses."),
     ] = None,
-    secret_file: Annotated[Path | None, typer.Option(help="File with the secret that the nodes share.")] = None,
+    secret_file: Annotated[
+        Path | None, typer.Option(help="File containing the shared secret with which nodes authenticate each other.")
+    ] = None,
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
     tls_ca: TlsCa = None,
     shards: Annotated[
         int | None,
-        typer.Option(help="Number of Raft groups. It can't be changed later.", show_default=str(SHARDS_DEFAULT)),
+        typer.Option(
+            help="Number of shards (Raft groups). It cannot be changed later.", show_default=str(SHARDS_DEFAULT)
+        ),
     ] = None,
     workers: Annotated[
         str | None,
-        typer.Option(metavar="N|auto", help="Processes that serve the clients, on more cores.", show_default="0"),
+        typer.Option(
+            metavar="N|auto",
+            help="Number of worker processes, which serve clients on additional CPU cores.",
+            show_default="0",
+        ),
     ] = None,
     config: ConfigFile = None,
 ) -> None:
-    """Run a node. Without arguments it is a cluster of one that only this machine can reach."""
+    """Run a node. Without options, this starts a single-node cluster that only this machine can reach."""
     node = {"id": node_id, "data": data, "cluster": cluster, "join": join, "secret_file": secret_file, "shards": shards}
     flags: dict[str, dict[str, Any]] = {
         "node": {**node, "workers": workers},
@@ -203,29 +227,42 @@ def _run_node(config: Config, reread: Callable[[], Config]) -> None:
 
 def edge(
     homes: Annotated[
-        str | None, typer.Option(metavar="HOST:PORT,...", help="The nodes' gateway.listen. Name several.")
+        str | None,
+        typer.Option(
+            metavar="HOST:PORT,...",
+            help="The gateway.listen addresses of the upstream nodes (homes). List several, so that the edge can fail "
+            "over.",
+        ),
     ] = None,
     secret_file: Annotated[
-        Path | None, typer.Option(help="File with a secret from the nodes' gateway.secret_file.")
+        Path | None, typer.Option(help="File containing one of the secrets in the nodes' gateway.secret_file.")
     ] = None,
     homes_ca: Annotated[
-        Path | None, typer.Option(help="Authorities of the homes' certificates.", show_default="the system's")
+        Path | None,
+        typer.Option(
+            help="CA certificates for verifying the upstream nodes.", show_default="the system's CA certificates"
+        ),
     ] = None,
     plaintext: Annotated[
-        bool, typer.Option("--plaintext", help="Connect to homes without TLS, even beyond loopback.")
+        bool,
+        typer.Option(
+            "--plaintext", help="Connect to upstream nodes without TLS, even if they are not on a loopback address."
+        ),
     ] = False,
     resp: Resp = None,
     http: Http = None,
     admin: Annotated[
         str | None,
-        typer.Option(metavar=HOST_PORT, help="Address for health and metrics.", show_default="127.0.0.1:9601"),
+        typer.Option(
+            metavar=HOST_PORT, help="Address to listen on for health checks and metrics.", show_default="127.0.0.1:9601"
+        ),
     ] = None,
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
     tls_ca: TlsCa = None,
     config: ConfigFile = None,
 ) -> None:
-    """Run an edge: it holds clients' connections and no data, and keeps them when a node dies."""
+    """Run an edge, which serves clients but stores no data. Its clients stay connected when a node fails."""
     from riverbus.runtime.config.config import ConfigError
 
     flags = {

@@ -53,18 +53,22 @@ def status(
         typer.Option(
             envvar="RIVERBUS_ADMIN_LISTEN",
             metavar="HOST:PORT,...",
-            help=f"Admin addresses of the nodes to ask. By default a running `riverbus dev`, or {ADMIN_DEFAULT}.",
+            help=f"Admin addresses of the nodes to query. Defaults to a running `riverbus dev`, or {ADMIN_DEFAULT}.",
         ),
     ] = None,
     data: Annotated[
         Path | None,
-        typer.Option(envvar="RIVERBUS_NODE_DATA", help="Instead of --admin: a node's data directory."),
+        typer.Option(
+            envvar="RIVERBUS_NODE_DATA", help="Query the node that uses this data directory, instead of using --admin."
+        ),
     ] = None,
-    json: Annotated[bool, typer.Option("--json", help="Print JSON: an object, or a list for several nodes.")] = False,
+    json: Annotated[
+        bool, typer.Option("--json", help="Print JSON: an object for one node, or an array for several nodes.")
+    ] = False,
 ) -> None:
-    """Show whether nodes are ready, who leads which shard, and how far each replica has come.
+    """Show whether nodes are ready, which node leads each shard, and the progress of each replica.
 
-    If one of several nodes doesn't answer, the others are still shown, and the exit code is 1.
+    If you query several nodes and one does not respond, the others are still shown and the exit code is 1.
     """
     asks_sockets = admin is None and (data is not None or running_dev() is not None)
     if asks_sockets:
@@ -112,13 +116,13 @@ def _panel(address: Endpoint, node: Status) -> Panel:
     lines += [Text(f"  {warning}", style="yellow") for warning in node.warnings]
     clients = node.all_sessions.connected + node.all_sessions.browsers
     if node.is_gateway:
-        lines.append(Text(f"home: {f'node {name_of(node.home)}' if node.has_home else 'none'}; clients: {clients}"))
+        lines.append(Text(f"upstream: {f'node {name_of(node.home)}' if node.has_home else 'none'}; clients: {clients}"))
     elif node.voters:  # a node that starts may not know them yet
-        lines.append(Text(f"nodes in reach: {1 + len(node.peers_up)} of {len(node.voters)}; clients: {clients}"))
+        lines.append(Text(f"reachable nodes: {1 + len(node.peers_up)} of {len(node.voters)}; clients: {clients}"))
     lines += map(_gateway, node.gateways.linked)
     if (history := node.history).channels:
         stored, budget, files = map(decimal, (history.stored_bytes, history.stored_bytes_max, history.file_bytes))
-        lines.append(Text(f"history on disk: {stored} of {budget}; its files: {files}"))
+        lines.append(Text(f"history on disk: {stored} of {budget}; file size: {files}"))
     table = output.table(*_COLUMNS, right=set(_COLUMNS) - {"role"})
     for shard in node.shards:
         table.add_row(*_cells(shard)[:-1], format_bytes(shard.bytes), style="bold" if shard.is_leader else None)
@@ -151,9 +155,9 @@ def _print_lines(node: Status) -> None:
 def doctor(
     cluster: Cluster, json: Annotated[bool, typer.Option("--json", help="Print the findings as JSON.")] = False
 ) -> None:
-    """Check all nodes and their machines, and name what is wrong, the worst first.
+    """Check all nodes and their machines, and report problems, the most severe first.
 
-    The exit code is 0 for a healthy cluster, 1 for one that works and needs care, and 2 if something does not work.
+    The exit code is 0 if the cluster is healthy, 1 if it works but needs attention, and 2 if something is broken.
     """
     from riverbus.console.doctor import examined
 

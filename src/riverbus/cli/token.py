@@ -20,26 +20,42 @@ from riverbus.messages.tokens import Rights, issue
 from riverbus.runtime.config.variables import secret_of
 
 _SECRET_VARIABLE = "RIVERBUS_APP_SECRET"
-_RIGHT = "A name, or a prefix and `*`. It may be repeated."
+_RIGHT = "Specify a name, or a prefix followed by `*`. Can be repeated."
 
 
 @with_cluster
 def token(
     cluster: Cluster,
-    read: Annotated[list[str] | None, typer.Option(help=f"Streams that it may read. {_RIGHT}")] = None,
-    write: Annotated[list[str] | None, typer.Option(help=f"Streams that it may write. {_RIGHT}")] = None,
-    stop: Annotated[list[str] | None, typer.Option(help=f"Streams that it may stop. {_RIGHT}")] = None,
-    subscribe: Annotated[list[str] | None, typer.Option(help=f"Private and presence channels. {_RIGHT}")] = None,
-    user: Annotated[str | None, typer.Option(help="The user's id, for presence, signing in and revoking.")] = None,
-    info: Annotated[str | None, typer.Option(help="JSON that other members of a presence channel see.")] = None,
+    read: Annotated[list[str] | None, typer.Option(help=f"Allow reading these streams. {_RIGHT}")] = None,
+    write: Annotated[list[str] | None, typer.Option(help=f"Allow writing to these streams. {_RIGHT}")] = None,
+    stop: Annotated[list[str] | None, typer.Option(help=f"Allow stopping these streams. {_RIGHT}")] = None,
+    subscribe: Annotated[
+        list[str] | None, typer.Option(help=f"Allow subscribing to these private and presence channels. {_RIGHT}")
+    ] = None,
+    user: Annotated[
+        str | None, typer.Option(help="ID of the user, for presence channels, sign-in and revocation.")
+    ] = None,
+    info: Annotated[
+        str | None, typer.Option(help="User information, as JSON, that other members of a presence channel see.")
+    ] = None,
     ttl: Annotated[
-        float, typer.Option(parser=as_seconds, metavar="DURATION", help="How long it lasts, up to 24h.")
+        float, typer.Option(parser=as_seconds, metavar="DURATION", help="How long the token is valid, up to 24h.")
     ] = "1h",  # type: ignore[assignment]
-    secret_file: Annotated[Path | None, typer.Option(help="A file with the app's secret; - is standard input.")] = None,
-    config: Annotated[Path | None, typer.Option(help="Instead of --secret-file: a node's configuration.")] = None,
-    app: Annotated[str | None, typer.Option(help="The app's id. Without --config, a running node signs.")] = None,
+    secret_file: Annotated[
+        Path | None, typer.Option(help="Read the app's secret from this file. Use - for standard input.")
+    ] = None,
+    config: Annotated[
+        Path | None,
+        typer.Option(help="Read the app's secret from this node configuration file instead of --secret-file."),
+    ] = None,
+    app: Annotated[
+        str | None, typer.Option(help="ID of the app. Unless you also pass --config, a running node signs the token.")
+    ] = None,
 ) -> None:
-    """Print a token for a browser. Without a file or --app, the secret is RIVERBUS_APP_SECRET or the built-in one."""
+    """Print a signed access token for a browser.
+
+    Without --secret-file, --config or --app, the token is signed with RIVERBUS_APP_SECRET or the built-in secret.
+    """
     from riverbus.runtime.config.apps import BUILT_IN
 
     if secret_file and (config or app):

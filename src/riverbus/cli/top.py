@@ -38,14 +38,15 @@ _RATES_S = 1.1  # clients' rates are those between two questions that are a seco
 @with_cluster
 def top(
     cluster: Cluster,
-    interval: Annotated[str, typer.Option(metavar="TIME", help="Refresh so often.")] = "2s",
-    once: Annotated[bool, typer.Option("--once", help="Print it once, and end.")] = False,
-    json: Annotated[bool, typer.Option("--json", help="Print a line of JSON for each refresh.")] = False,
+    interval: Annotated[str, typer.Option(metavar="TIME", help="Time between refreshes.")] = "2s",
+    once: Annotated[bool, typer.Option("--once", help="Print the view once and exit.")] = False,
+    json: Annotated[bool, typer.Option("--json", help="Print one line of JSON for each refresh.")] = False,
 ) -> None:
-    """Show nodes, the busiest channels and clients, slow subscribers, drops and consumer groups, live.
+    """Show a live view of nodes, the busiest channels and clients, slow subscribers, drops and consumer groups.
 
-    Keys: s sorts by another column, / filters by a part of a name, the arrows choose a row, Enter opens it, Esc goes
-    back, q ends it.
+    Press s to change the sort column, / to filter by name, and q to quit.
+
+    Use the arrow keys to select a row, Enter to open it, and Esc to go back.
     """
     from riverbus.cli.top_screen import Screen
 
@@ -129,11 +130,15 @@ def _keyboard() -> Iterator[int]:
 @with_cluster
 def console(
     cluster: Cluster,
-    port: Annotated[int, typer.Option(min=0, max=65_535, help="Port of the console, on this machine. 0: any.")] = 0,
+    port: Annotated[
+        int, typer.Option(min=0, max=65_535, help="Local port for the console. 0 selects any free port.")
+    ] = 0,
 ) -> None:
-    """Open the console of a cluster in the browser, until Ctrl-C.
+    """Open a cluster's web console in the browser, and serve it until you press Ctrl-C.
 
-    The printed address has a token, and works on this machine only. With `--data` the nodes need no token of their own.
+    The printed URL contains an access token and works only on this machine.
+
+    If you connect with `--data`, the nodes do not need to have a token configured.
     """
     asyncio.run(_serve(cluster, port))
 

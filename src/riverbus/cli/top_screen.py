@@ -32,13 +32,13 @@ _BANDS = 3  # below the nodes and the headroom; each band has two tables
 _TITLES = {  # of the fields of an opened row, where their names don't say enough
     "messages": "messages/s",
     "bytes": "bytes/s",
-    "published": "sends messages/s",
-    "published_bytes": "sends bytes/s",
-    "delivered_bytes": "gets bytes/s",
+    "published": "published messages/s",
+    "published_bytes": "published bytes/s",
+    "delivered_bytes": "received bytes/s",
     "idle_s": "idle for",
     "late_s": "behind",
-    "left_s": "loses in",
-    "waits_s": "entries wait for",
+    "left_s": "data loss in",
+    "waits_s": "entries waiting for",
     "silent_s": "not read for",
     "oldest_s": "oldest pending",
     "more": "count",
@@ -153,9 +153,9 @@ class Screen:
 
     def _head(self) -> Text:
         if self._problem:
-            return Text(f"trying again: {self._problem}", "bold red", no_wrap=True, overflow="ellipsis")
+            return Text(f"retrying: {self._problem}", "bold red", no_wrap=True, overflow="ellipsis")
         if self._facts is None:
-            return Text("asking the nodes ...")
+            return Text("querying the nodes ...")
         machines, silent = self._facts.machines.values(), self._facts.silent
         whole = max(self._facts.busiest.values(), key=lambda each: each.messages, default=None)
         published = sum(machine.now.published for machine in machines)
@@ -163,13 +163,13 @@ class Screen:
         size = "" if whole is None else f" {short(whole.bytes)}B/s"
         text = Text(f"riverbus top {time.strftime('%H:%M:%S')}  ", no_wrap=True, overflow="ellipsis")
         count = "1 node" if len(machines) == 1 else f"{len(machines)} nodes"
-        text.append(count + (f", {len(silent)} silent" if silent else ""), "bold red" if silent else "")
+        text.append(count + (f", {len(silent)} not responding" if silent else ""), "bold red" if silent else "")
         text.append(f"  in {short(published)}/s{size}  out {short(delivered)}/s")
         return text
 
     def _foot(self) -> Text:
         if self._is_typing:
-            return Text(f"/{self._filter}_   Enter: keep it, Esc: show all", "reverse")
+            return Text(f"/{self._filter}_   Enter: apply filter, Esc: show all", "reverse")
         filtered = f"   only: {self._filter} (Esc: all)" if self._filter else ""
         keys = f"s sort (by {self._sort})   / filter{filtered}   ↑↓ Enter open" if self._opened is None else "Esc back"
         return Text(f"q quit   {keys}", "dim", no_wrap=True, overflow="ellipsis")
@@ -181,7 +181,7 @@ class Screen:
             (("groups", "lag", "pending", "oldest"), _groups(facts)),
             (("publishers", "msg/s", "bytes/s"), self._publishers(facts)),
             (("subscribers", "bytes/s", "unread"), self._subscribers(facts)),
-            (("slow subscribers", "behind", "loses in"), _late(facts)),
+            (("slow subscribers", "behind", "data loss in"), _late(facts)),
             (
                 ("drops", "node", "count"),
                 [Row((f"{drop.at} {drop.reason}", drop.node, f"{drop.more}"), drop, id(drop)) for drop in self._drops],
@@ -281,11 +281,11 @@ def short(number: float) -> str:
 
 
 def _nodes(facts: Facts) -> Table:
-    titles = ("node", "state", "cpu", "lag", "flush", "in/s", "out/s", "clients", "leads", "up")
+    titles = ("node", "state", "cpu", "lag", "flush", "in/s", "out/s", "clients", "shards led", "uptime")
     table = _empty(titles, wide="state")
     for name in sorted([*facts.machines, *facts.silent], key=_number):
         if (machine := facts.machines.get(name)) is None:
-            table.add_row(name, Text("no answer", "bold red"))
+            table.add_row(name, Text("no response", "bold red"))
         else:
             table.add_row(name, *_node(machine))
             for cells in _gateways(machine):

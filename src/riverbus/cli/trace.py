@@ -63,15 +63,23 @@ def trace(
     cluster: Cluster,
     seconds: Annotated[
         float,
-        typer.Option(metavar="TIME", parser=as_seconds, help=f"How long to record, up to {limits.TRACE_S_MAX:.0f}."),
+        typer.Option(
+            metavar="TIME", parser=as_seconds, help=f"How long to record, up to {limits.TRACE_S_MAX:.0f} seconds."
+        ),
     ] = 10.0,
     file: Annotated[
-        Path, typer.Option("--output", "-o", metavar="FILE", help="Ends in .gz: the file is compressed.")
+        Path,
+        typer.Option(
+            "--output",
+            "-o",
+            metavar="FILE",
+            help="File to write the trace to. It is compressed if the name ends in .gz.",
+        ),
     ] = Path("trace.json"),
 ) -> None:
-    """Record what all nodes do, and show where their time goes.
+    """Record a performance trace of all nodes, and show where they spend their time.
 
-    ui.perfetto.dev and speedscope open the file. Ctrl-C ends the recording early.
+    Open the trace file in ui.perfetto.dev or speedscope. Press Ctrl-C to end the recording early.
     """
     if not 0 < seconds <= limits.TRACE_S_MAX:
         output.fail(

@@ -26,18 +26,20 @@ def summary(facts: Facts) -> list[str]:
     age, machines = age_s(facts), facts.machines.values()
     has_schedule = any(each.backup.every_s for each in machines)
     if age is None and not has_schedule:
-        return ["backups were not checked: no node that answered has backup.to, or knows of a `riverbus backup run`"]
+        return [
+            "backups were not checked: no responding node has backup.to set or has a record of `riverbus backup run`"
+        ]
     lines = [age_text(age)]
     if age is not None and any(_doubts_backups(each) for each in machines):
-        lines = [f"the last backup is {span(age)} old, but its settings are in doubt"]
+        lines = [f"the last backup is {span(age)} old, but the backup settings may be misconfigured"]
     if not has_schedule:
-        lines.append("no node that answered takes backups by itself: none has backup.to")
+        lines.append("no responding node takes scheduled backups, because none has backup.to set")
     listings = [(each.backup.inventory, each) for each in machines if each.backup.inventory is not None]
     destinations: dict[tuple[str, str], str] = {}
     for inventory, machine in sorted(listings, key=lambda listing: listing[0].checked_at):
         is_bucket = inventory.destination.startswith("s3://")
         owner = "" if is_bucket else machine.node  # one path may be another folder at each node
-        name = f"the {'bucket' if is_bucket else 'local folder'} {inventory.destination}"
+        name = f"the {'bucket' if is_bucket else 'local directory'} {inventory.destination}"
         ago = span(max(0, machine.clock - inventory.checked_at))
         destinations[name, owner] = f"{name} has {_contents(inventory)} (node {machine.node}, {ago} ago)"
     if not destinations:

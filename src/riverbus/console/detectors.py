@@ -86,9 +86,9 @@ def _admit(facts: Facts) -> str:
     """Returns the advice to put first for a missing link, if nodes refuse each other or a certificate, or else ""."""
     machines = facts.machines.values()
     if refused := dict.fromkeys(who for machine in machines for who in machine.refused_certificates):
-        return f"renew the peer.tls certificate that others refuse ({'; '.join(refused)}); otherwise "
+        return f"renew the peer.tls certificate that other nodes reject ({'; '.join(refused)}); otherwise "
     refused = dict.fromkeys(who for machine in machines for who in machine.refused_members)
-    return f"mend what keeps nodes apart ({'; '.join(refused)}); otherwise " if refused else ""
+    return f"fix the reason why nodes reject each other ({'; '.join(refused)}); otherwise " if refused else ""
 
 
 def _has_majority(facts: Facts) -> bool:
@@ -102,7 +102,7 @@ def two_clusters(facts: Facts) -> Iterator[Fields]:
         return
     for node, machine in facts.machines.items():
         if machine.of_other_clusters:
-            yield {"who": f"node {node} is not in that of {', '.join(machine.of_other_clusters)}"}
+            yield {"who": f"node {node} is not in the same cluster as {', '.join(machine.of_other_clusters)}"}
 
 
 def down(facts: Facts) -> Iterator[Fields]:
@@ -122,7 +122,7 @@ def no_majority(facts: Facts) -> Iterator[Fields]:
     if not missing or not facts.machines or _has_majority(facts):
         return
     are_too_few = all(set(machine.lacks) <= set(missing) for machine in facts.machines.values())
-    last = ". Only if you know that their disks are lost for ever: riverbus salvage" if are_too_few else ""
+    last = ". Only if you know that their disks are permanently lost, run: riverbus salvage" if are_too_few else ""
     yield {"missing": ", ".join(missing), "asked": ", ".join(facts.machines), "last": last, "admit": _admit(facts)}
 
 
@@ -201,7 +201,7 @@ def releases(facts: Facts) -> Iterator[Fields]:
     for machine in facts.machines.values():
         nodes.setdefault(machine.release, []).append(machine.node)
     for node in facts.older:
-        nodes.setdefault("an older one", []).append(node)
+        nodes.setdefault("an older release", []).append(node)
     if len(nodes) > 1:
         yield {"releases": "; ".join(f"{release} on node {', '.join(some)}" for release, some in nodes.items())}
 
@@ -457,7 +457,11 @@ def late_subscribers(facts: Facts) -> Iterator[Fields]:
                 continue
             who = f"{client.name} at {client.address}" if client.name else client.address
             fields = {"who": who, "node": node, "channel": late.channel}
-            loses = f"in {span(late.left_s)} it begins to lose messages" if late.left_s else "it loses messages already"
+            loses = (
+                f"the subscriber will start losing messages in {span(late.left_s)}"
+                if late.left_s
+                else "the subscriber is already losing messages"
+            )
             yield {**fields, "late": span(late.late_s), "loses": loses}
 
 

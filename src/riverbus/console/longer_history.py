@@ -17,12 +17,15 @@ from riverbus.core.sessions.clients import GapReport
 from riverbus.quoting import redis_word
 from riverbus.units import format_bytes, format_duration
 
-_UNLESS = "unless a client has trimmed or erased them, or a warning says that history is cut"
+_UNLESS = "unless a client trimmed or erased the messages, or a warning reports that history is being cut"
 
 
 def cure_of(gap: GapReport) -> str:
     if (rule := gap.rule) is None:
-        return f"{_UNLESS}, raise the limits of the channel's rule (BUS.RULE LIST), and keep its other fields"
+        return (
+            f"{_UNLESS}, raise the retention limits in the channel's rule (BUS.RULE LIST) while keeping its other "
+            "fields"
+        )
     if gap.needed_s * 1000 > rule.age_ms:
         raised, longer = "age", replace(rule, age_ms=ceil(gap.needed_s) * 1000)
     else:
@@ -32,10 +35,10 @@ def cure_of(gap: GapReport) -> str:
     if gap.rule_source == CONFIGURED:
         age, size_text = format_duration(longer.age_ms), format_bytes(longer.bytes)
         history = f'history = {{ count = {longer.count}, age = "{age}", bytes = "{size_text}" }}'
-        how = f"on all nodes, give the [[channel]] rule for {redis_word(pattern)} {history}, and reload"
+        how = f"on all nodes, set {history} in the [[channel]] rule for {redis_word(pattern)}, and reload"
     else:  # only the default rule matches, unless this one was commanded
         how = _command(pattern if gap.rule_source == COMMANDED else literal(name_of_text(gap.channel)), longer)
-    return f"{_UNLESS}, raise its {raised}: {how}"
+    return f"{_UNLESS}, raise the {raised} of the channel's history: {how}"
 
 
 def _command(pattern: bytes, rule: ChannelRule) -> str:

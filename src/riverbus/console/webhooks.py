@@ -20,5 +20,7 @@ def behind(facts: Facts) -> Iterator[Fields]:
                 slowest[app] = webhook
     for app, webhook in slowest.items():
         if webhook.oldest_ms > 1000 * BEHIND_S:
-            cause = "requests fail" if webhook.is_failing else "events come faster than it takes them"
+            cause = (
+                "requests are failing" if webhook.is_failing else "events arrive faster than the backend accepts them"
+            )
             yield {"app": app, "url": webhook.url, "time": span(webhook.oldest_ms / 1000), "cause": cause}

@@ -179,7 +179,7 @@ def test_events_are_recorded_once_with_what_keeps_them_from_browsers():
     assert (good.details["id"], good.details["bus_channel"], good.details["data"]) == (id_, "1:news", {"order": 7})
     assert not good.advice
     assert "Nobody is subscribed" in mistyped.advice
-    assert "No browser can subscribe" in unnamable.advice
+    assert "Browsers cannot subscribe" in unnamable.advice
     assert (brief.channel, "id" in brief.details) == ("brief", False)
     assert [(it.what, it.details["event"]) for it in invalid] == [
         ("invalid", it) for it in ("message", "binary", "message")

@@ -58,7 +58,7 @@ def test_a_stream_is_recorded_once_from_its_creation_to_its_expiry(server, where
 
     ann = Reader(core, "ann", as_events=True)
     _, reading = watcher.poll()
-    assert reading.text == f"user ann reads a as an event stream, from {posted.details['id']}"
+    assert reading.text == f"user ann reads a with server-sent events, from {posted.details['id']}"
 
     id_ = client.do("XADD 1:stream:a * text lo").decode()
     [added] = watcher.poll()
@@ -152,13 +152,15 @@ def test_an_answer_has_records_of_its_attempts_and_one_of_its_tokens(server, whe
             client.do(command.replace("KEY", KEY.decode()))
         return [record.text for record in watcher.poll()]
 
-    assert texts_of("BUS.TAKE KEY w1 l NAME job RETRY 5000") == ["stream a was taken by job for attempt 1"]
+    assert texts_of("BUS.TAKE KEY w1 l NAME job RETRY 5000") == ["stream a was claimed by job for attempt 1"]
     assert texts_of("BUS.APPEND KEY w1 1 1", "BUS.LEASE KEY l", "BUS.TAKE KEY w1 l") == []
     assert texts_of("BUS.APPEND KEY w1 1 1 a b", "BUS.APPEND KEY w1 1 2 c") == ["3 messages to a from its writer"]
     assert texts_of("BUS.END KEY w1 1 3 failed") == [
-        "stream a has failed after 3 messages in attempt 1, and waits for another"
+        "stream a has failed after 3 messages in attempt 1, and is waiting for another attempt"
     ]
-    assert texts_of("BUS.TAKE KEY w2 l AGAIN restart") == ["stream a was taken by w2 for attempt 2, which starts anew"]
+    assert texts_of("BUS.TAKE KEY w2 l AGAIN restart") == [
+        "stream a was claimed by w2 for attempt 2, which starts from the beginning"
+    ]
     assert texts_of("BUS.LEASE KEY l RELEASE w2") == ["stream a was abandoned after 0 messages in attempt 2"]
 
 

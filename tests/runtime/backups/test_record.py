@@ -30,7 +30,7 @@ async def test_a_failure_shows_until_a_good_backup_whose_age_outlasts_a_restart(
         for bad in ({}, {"failure": 1}, {"begun_ms": -1}, {"begun_ms": begun_at * 2000}):
             assert (await admin.post("/backup/result", json=bad)).status_code == 400
         await admin.post("/backup/result", json={"failure": "no bucket {shop}"})
-        assert "a backup has failed at node 1: no bucket {shop}" in (await admin.get("/api/doctor")).text
+        assert "a backup failed on node 1: no bucket {shop}" in (await admin.get("/api/doctor")).text
         assert 'riverbus_backup_failure_timestamp_seconds{reason="command"}' in (await admin.get("/metrics")).text
         for path in ("/status", "/api/status", "/api/machine"):
             assert "shop" in (await admin.get(path)).text
@@ -51,7 +51,7 @@ async def test_only_operators_see_a_runs_destination_and_warnings(tmp_path):
         await admin.post("/backup/result", json={"inventory": inventory})
         said = (await admin.get("/api/doctor")).text
         assert "the bucket s3://shop has 3 backups of this cluster, 1 of them not encrypted" in said
-        assert "no node that answered takes backups by itself" in said
+        assert "no responding node takes scheduled backups" in said
         assert "shop keeps versions" in said
         for path in ("/status", "/api/status", "/api/machine", "/metrics"):
             assert "shop" not in (await admin.get(path, headers={"authorization": ""})).text

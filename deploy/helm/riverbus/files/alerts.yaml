@@ -7,250 +7,250 @@ groups:
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: "The replicas of a shard differ: clients may get different messages and keys, depending on the node."
-          description: "`riverbus doctor` names the odd node, and says how to replace its data."
+          summary: "The replicas of a shard have diverged, so clients may see different messages and keys on different nodes."
+          description: "`riverbus doctor` identifies the diverged node and explains how to replace its data."
       - alert: RiverbusNodeDown
         expr: "max by (job, peer) (riverbus_peer_up) == 0"
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No node reaches node {{ $labels.peer }}. One more, and the cluster may stop."
-          description: "What to do: start it again; if it runs, mend its network; if its disk is lost for ever: riverbus member replace NODE. `riverbus doctor` has the details."
+          summary: "No node can reach node {{ $labels.peer }}. If another node fails, the cluster may lose its quorum."
+          description: "What to do: restart the node. If it is already running, check its network. If its disk is permanently lost, run: riverbus member replace NODE. `riverbus doctor` has the details."
       - alert: RiverbusLinkBroken
         expr: "min by (job, peer) (riverbus_peer_up) == 0 and max by (job, peer) (riverbus_peer_up) == 1"
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Some nodes reach node {{ $labels.peer }}, and others don't."
-          description: "What to do: let each reach the other's peer port in both directions (peer.listen, firewalls, routes). `riverbus doctor` has the details."
+          summary: "Some nodes can reach node {{ $labels.peer }}, but others cannot."
+          description: "What to do: make sure that each node can reach the other's peer port (check peer.listen, firewalls and routes). `riverbus doctor` has the details."
       - alert: RiverbusDiskFull
         expr: "riverbus_node_disk_full == 1"
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses publishes: its disk is full."
-          description: "What to do: writes resume by themselves once there is room: enlarge the disk, or free it outside the data directory (df, df -i, quotas), or delete what you no longer need: `riverbus channels --sort bytes` shows the largest. See limits.disk_reserve. `riverbus doctor` has the details."
+          summary: "{{ $labels.instance }} rejects publishes because its disk is full."
+          description: "What to do: writes resume automatically once there is free space. Enlarge the disk, or free space outside the data directory (check df, df -i and quotas), or delete what you no longer need: `riverbus channels --sort bytes` shows the largest. See limits.disk_reserve. `riverbus doctor` has the details."
       - alert: RiverbusNotReady
         expr: "riverbus_node_ready == 0"
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} can't commit: its clients get errors."
-          description: "What to do: mend what `riverbus status` names there; GET /readyz on its admin port says when all is well. Without a majority, start the nodes that are down. `riverbus doctor` has the details."
+          summary: "{{ $labels.instance }} cannot commit writes, so its clients receive errors."
+          description: "What to do: fix the problems that `riverbus status` reports for the node. GET /readyz on its admin port shows when the node is ready again. If there is no quorum, start the nodes that are down. `riverbus doctor` has the details."
       - alert: RiverbusHistoryDamaged
         expr: "riverbus_history_damaged > 0"
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has a damaged file of history: commands that need it fail there."
-          description: "What to do: check the disk (dmesg), and keep a copy of the data directory. The node repairs itself from the others. If that fails, and only while all other nodes run and are undamaged: riverbus member replace NODE. Without other nodes: put the file back, or see docs/operate/backup.md. See docs/use/history-on-disk.md#damaged-files. `riverbus doctor` has the details."
+          summary: "{{ $labels.instance }} has a damaged history file. Commands that need the file fail on this node."
+          description: "What to do: check the disk (dmesg), and keep a copy of the data directory. The node repairs itself from the other nodes. If the repair fails, and only while all other nodes are running and undamaged, run: riverbus member replace NODE. If there are no other nodes, put the original file back, or see docs/operate/backup.md. See docs/use/history-on-disk.md#damaged-files. `riverbus doctor` has the details."
       - alert: RiverbusBudgetNearlyFull
         expr: "max by (job, budget) (riverbus_budget_used{budget=~\"retained|presence|web_offsets|revocations|apps|app_ids|webhooks|users|loaded_scripts\"} / riverbus_budget_limit) >= 0.8 or max by (job, instance, budget) (riverbus_budget_used{budget=~\"connections|web_connections|client_memory|subscriptions|gateways|disk\"} / riverbus_budget_limit) >= 0.8 or max by (job, instance, budget) (riverbus_budget_used{budget=~\"memory\"} / riverbus_budget_limit) >= 0.9"
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ or $labels.instance $labels.job }} uses {{ $value | humanizePercentage }} of its budget {{ $labels.budget }}."
+          summary: "{{ or $labels.instance $labels.job }} is at {{ $value | humanizePercentage }} of its limit for {{ $labels.budget }}."
           description: "What to do: {{ if eq $labels.budget \"retained\" }}give the nodes more memory, and raise limits.retained if it is set, or delete what you no longer need{{ end }}{{ if eq $labels.budget \"presence\" }}give the nodes more memory, and raise limits.retained if it is set, or move some apps to another cluster{{ end }}{{ if eq $labels.budget \"web_offsets\" }}give the nodes more memory, and raise limits.retained if it is set, or move some apps to another cluster{{ end }}{{ if eq $labels.budget \"revocations\" }}give the nodes more memory, and raise limits.retained if it is set, or issue tokens that expire sooner instead of revoking them{{ end }}{{ if eq $labels.budget \"apps\" }}add further apps to another cluster{{ end }}{{ if eq $labels.budget \"app_ids\" }}give the nodes more memory, and raise limits.retained if it is set{{ end }}{{ if eq $labels.budget \"webhooks\" }}repair the receiver or raise its `batch`, or give the nodes more memory, and raise limits.retained if it is set{{ end }}{{ if eq $labels.budget \"users\" }}let clients with equal rights share a user{{ end }}{{ if eq $labels.budget \"loaded_scripts\" }}let clients pass values as arguments, and not in the text of a script{{ end }}{{ if eq $labels.budget \"connections\" }}raise limits.sessions and the limit of open files, or add edges{{ end }}{{ if eq $labels.budget \"web_connections\" }}raise limits.sessions and the limit of open files, or add edges{{ end }}{{ if eq $labels.budget \"client_memory\" }}raise limits.client_memory, or add edges{{ end }}{{ if eq $labels.budget \"subscriptions\" }}add edges, or add workers and raise limits.client_memory{{ end }}{{ if eq $labels.budget \"gateways\" }}add learners as further homes{{ end }}{{ if eq $labels.budget \"memory\" }}give it more memory, or fewer workers, or a lower limits.cache. A lower limits.retained would drop history{{ end }}{{ if eq $labels.budget \"disk\" }}enlarge the disk, or free it outside the data directory, or delete what you no longer need: `riverbus channels --sort bytes` shows the largest{{ end }}. See docs/operate/growing.md."
       - alert: RiverbusHistoryNearlyFull
         expr: "max by (job) (max by (job, budget) (riverbus_budget_used{budget=~\"stored\"} / riverbus_budget_limit) >= 0.8)"
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "History on disk takes {{ $value | humanizePercentage }} of its budget. Next, channels are cut and XADD fails."
+          summary: "History on disk is at {{ $value | humanizePercentage }} of its limit. Near the limit, channels lose their oldest messages, and then XADD fails."
           description: "What to do: raise limits.stored if the disks have room, or delete what you no longer need: `riverbus channels --sort bytes` shows the largest. See docs/operate/growing.md."
       - alert: RiverbusFewDescriptors
         expr: "max by (job, instance, budget) (riverbus_budget_used{budget=~\"files\"} / riverbus_budget_limit) >= 0.8 or on (job, instance) (process_open_fds / process_max_fds > 0.9 and on (job, instance) riverbus_node_ready)"
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} will soon refuse connections: it has few file descriptors left."
+          summary: "{{ $labels.instance }} is running out of file descriptors, and will soon refuse connections."
           description: "What to do: raise the limit (LimitNOFILE= of the service, ulimit -n) and restart it, or add workers or edges. See docs/operate/growing.md."
       - alert: RiverbusLoopNearlyFull
         expr: "topk by (job, instance) (1, rate(riverbus_loop_work_seconds_total[5m])) and on (job, instance) sum by (job, instance) (rate(riverbus_loop_work_seconds_total[5m])) > 0.6"
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "The event loop of {{ $labels.instance }} is nearly full. Its largest part is {{ $labels.part }}, with {{ $value | humanizePercentage }}."
+          summary: "The event loop of {{ $labels.instance }} is nearly saturated. The largest part of its work is {{ $labels.part }}, at {{ $value | humanizePercentage }}."
           description: "What to do: {{ if eq $labels.part \"applying\" }}move subscribers to workers or edges; if they are there, divide apps or keys among several clusters{{ end }}{{ if eq $labels.part \"feeding\" }}add learners as further homes, and spread the edges over them{{ end }}{{ if eq $labels.part \"scripts\" }}give the job queues a cluster of their own, or one for each queue{{ end }}. See docs/operate/growing.md."
       - alert: RiverbusSnapshotsFail
         expr: "increase(riverbus_shard_snapshots_failed_total[1h]) > 3"
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} can't write snapshots of shard {{ $labels.shard }}: its log grows."
-          description: "What to do: make room on its disk, outside the data directory (df, df -i, quotas), and let the node's user write there; the node tries again by itself. `riverbus doctor` has the details."
+          summary: "{{ $labels.instance }} cannot write snapshots of shard {{ $labels.shard }}, so its log keeps growing."
+          description: "What to do: free disk space outside the data directory (check df, df -i and quotas), and make sure that the node's user can write to the data directory. The node retries automatically. `riverbus doctor` has the details."
       - alert: RiverbusWorkersRestart
         expr: "increase(riverbus_workers_restarts_total[15m]) > 2"
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "Workers of {{ $labels.instance }} end again and again, and each time their clients are disconnected."
-          description: "What to do: the node's log says how they ended: report a traceback; if they were killed, memory may be short (dmesg). `riverbus doctor` has the details."
+          summary: "Workers of {{ $labels.instance }} exit repeatedly, which disconnects their clients each time."
+          description: "What to do: check the node's log for why the workers exited, and report any traceback. If they were killed, the machine may be low on memory (dmesg). `riverbus doctor` has the details."
       - alert: RiverbusEdgeLost
         expr: "riverbus_edges_lost > 0"
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "An edge of {{ $labels.instance }} is gone, though nobody has stopped it."
-          description: "What to do: if it was killed, start it again: memory may have been short (dmesg). If it runs, GET /readyz on its admin port says why it has no home. `riverbus doctor` has the details."
+          summary: "An edge of {{ $labels.instance }} has disconnected unexpectedly."
+          description: "What to do: if the edge was killed, restart it, and check whether the machine ran out of memory (dmesg). If the edge is running, GET /readyz on its admin port shows why it has no upstream node. `riverbus doctor` has the details."
       - alert: RiverbusGatewayBehind
         expr: "riverbus_gateways_lagging > 0"
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Workers or edges of {{ $labels.instance }} lag: their clients get messages late."
-          description: "What to do: check its processor time, and for an edge its network; if it is busy, add workers or edges. `riverbus doctor` has the details."
+          summary: "Workers or edges of {{ $labels.instance }} are lagging, so their clients receive messages late."
+          description: "What to do: check its CPU usage and, for an edge, its network. If it is overloaded, add workers or edges. `riverbus doctor` has the details."
       - alert: RiverbusSubscribersLose
         expr: "sum by (job, instance, reason) (increase(riverbus_dropped_total{reason=~\"window_passed|too_many_cursors\"}[15m])) > 0"
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "Slow subscribers of {{ $labels.instance }} have missed messages for ever ({{ $labels.reason }})."
-          description: "Make them quicker, or keep more history: `riverbus doctor` names the channels, and the rules to raise."
+          summary: "Slow subscribers of {{ $labels.instance }} have permanently missed messages ({{ $labels.reason }})."
+          description: "Speed up the subscribers, or retain more history. `riverbus doctor` lists the channels and the rules to change."
       - alert: RiverbusWebhooksBehind
         expr: "max by (job, app) (riverbus_webhook_oldest_seconds) > 15"
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "The webhooks of app {{ $labels.app }} are {{ $value | humanizeDuration }} late."
-          description: "What to do: see the backend's answers: riverbus app log APP --kind webhook. If they are 2xx, raise the webhook's concurrency or batch, or make the backend answer sooner. For one busy channel, raise batch. If they time out, lower concurrency to the number of the backend's workers. `riverbus doctor` has the details."
+          summary: "The webhooks of app {{ $labels.app }} are delayed by {{ $value | humanizeDuration }}."
+          description: "What to do: check the backend's responses: riverbus app log APP --kind webhook. If they are 2xx, raise the webhook's concurrency or batch, or make the backend respond faster. For a single busy channel, raise batch. If requests time out, lower concurrency to the number of workers that the backend has. `riverbus doctor` has the details."
       - alert: RiverbusOutboxSilent
         expr: "min by (job, outbox) (riverbus_outbox_silent_seconds) > 30"
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "No relay of the outbox {{ $labels.outbox }} reports: web clients show old data."
-          description: "What to do: start a relay: riverbus outbox DATABASE_URL --app ID. If one runs, its log says what it lacks. Only if the outbox is retired: riverbus outbox forget NAME. `riverbus doctor` has the details."
+          summary: "No relay of the outbox {{ $labels.outbox }} is reporting, so browsers show stale data."
+          description: "What to do: start a relay: riverbus outbox DATABASE_URL --app ID. If a relay is already running, check its log. Only if the outbox is no longer in use, run: riverbus outbox forget NAME. `riverbus doctor` has the details."
       - alert: RiverbusOutboxBehind
         expr: "min by (job, outbox) (riverbus_outbox_oldest_row_seconds) > 30"
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The events of the outbox {{ $labels.outbox }} are {{ $value | humanizeDuration }} late."
-          description: "What to do: see whether the backlog shrinks: riverbus outbox status DATABASE_URL. If not, check the database's load and its long transactions, and run the relay near it. More relays are no faster. `riverbus doctor` has the details."
+          summary: "The events of the outbox {{ $labels.outbox }} are delayed by {{ $value | humanizeDuration }}."
+          description: "What to do: check whether the backlog is shrinking: riverbus outbox status DATABASE_URL. If it is not, check the database for high load and long transactions, and run the relay close to the database. Adding relays does not increase throughput. `riverbus doctor` has the details."
       - alert: RiverbusOutboxRefusedRows
         expr: "min by (job, outbox) (riverbus_outbox_refused_rows) > 0"
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "The bus has refused rows of the outbox {{ $labels.outbox }}."
-          description: "What to do: read the reasons: riverbus outbox status DATABASE_URL. Mend them, and then: riverbus outbox retry DATABASE_URL. `riverbus doctor` has the details."
+          summary: "The bus has rejected rows of the outbox {{ $labels.outbox }}."
+          description: "What to do: list the reasons: riverbus outbox status DATABASE_URL. Fix the causes, and then run: riverbus outbox retry DATABASE_URL. `riverbus doctor` has the details."
       - alert: RiverbusBackupFailing
         expr: "riverbus_backup_failure_timestamp_seconds > on (job) group_left () max by (job) (riverbus_backup_success_timestamp_seconds)"
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Backups fail at {{ $labels.instance }} ({{ $labels.reason }})."
-          description: "What to do: mend the cause. A scheduled backup is tried again by itself, and at once after a reload. `riverbus doctor` has the details."
+          summary: "Backups are failing on {{ $labels.instance }} ({{ $labels.reason }})."
+          description: "What to do: fix the cause. A scheduled backup is retried automatically, and immediately after a configuration reload. `riverbus doctor` has the details."
       - alert: RiverbusBackupOverdue
         expr: "time() - max by (job) (riverbus_backup_success_timestamp_seconds) > min by (job) (riverbus_backup_period_seconds > 0) + 3600"
         for: 60m
         labels: {severity: warning}
         annotations:
           summary: "A scheduled backup is overdue."
-          description: "What to do: see the nodes' logs for a backup that is still running, or take one now: riverbus backup run. `riverbus doctor` has the details."
+          description: "What to do: check the nodes' logs for a backup that is still running, or take a backup now: riverbus backup run. `riverbus doctor` has the details."
       - alert: RiverbusClockApart
         expr: "abs(riverbus_node_clock_ahead_seconds) > 1"
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} ahead of the others."
-          description: "What to do: run NTP on the machine of node {{ $labels.instance }}: timedatectl set-ntp true. Keys expire and histories age by the nodes' common time. `riverbus doctor` has the details."
+          description: "What to do: run NTP on the machine of node {{ $labels.instance }}: timedatectl set-ntp true. Key expiry and history retention use the cluster's common time. `riverbus doctor` has the details."
       - alert: RiverbusSlowDisk
         expr: "rate(riverbus_log_sync_seconds_total[5m]) / rate(riverbus_log_syncs_total[5m]) > 0.1"
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A flush to the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }}: publishes wait for it."
-          description: "What to do: give the log a disk of its own, or a faster one (node.data); iostat -x 1 shows who else uses it. Check whether the disk is failing (`dmesg`). `riverbus doctor` has the details."
+          summary: "A flush to the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }}, which delays publishes."
+          description: "What to do: move the data directory (node.data) to a dedicated or faster disk. Use iostat -x 1 to check for other load on the disk. Check whether the disk is failing (`dmesg`). `riverbus doctor` has the details."
       - alert: RiverbusFollowerBehind
         expr: "max by (job, shard) (riverbus_shard_commit_index) - on (job, shard) group_right () riverbus_shard_applied_index > 10000"
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is {{ $value }} entries behind in shard {{ $labels.shard }}."
-          description: "What to do: check its processor time, disk and network in `riverbus top`. `riverbus doctor` has the details."
+          description: "What to do: check the node's CPU usage, disk and network in `riverbus top`. `riverbus doctor` has the details."
       - alert: RiverbusVersionsDiffer
         expr: "count by (job) (count by (job, version) (riverbus_build_info)) > 1"
         for: 1440m
         labels: {severity: warning}
         annotations:
-          summary: "An upgrade was begun a day ago, and not finished."
-          description: "What to do: riverbus upgrade status says what to do next. Upgrade the other nodes, then run `riverbus upgrade finalize`. `riverbus doctor` has the details."
+          summary: "The nodes have been running different releases for a day, so an upgrade is unfinished."
+          description: "What to do: to see the next step, run: riverbus upgrade status. Upgrade the other nodes, then run `riverbus upgrade finalize`. `riverbus doctor` has the details."
       - alert: RiverbusWarning
         expr: "riverbus_node_warnings > 0"
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} serves, but has something to say."
-          description: "What to do: docs/reference/log-events.md says what to do about it. `riverbus doctor` has the details."
+          summary: "{{ $labels.instance }} is serving clients, but reports a warning."
+          description: "What to do: look up the warning in docs/reference/log-events.md. `riverbus doctor` has the details."
       - alert: RiverbusAllDown
         expr: "count by (job) (last_over_time(riverbus_node_ready[1d])) unless on (job) riverbus_node_ready"
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No node of {{ $labels.job }} answers Prometheus."
-          description: "Start the nodes. If they run, check the network, and the token that Prometheus gives them."
+          summary: "No node of {{ $labels.job }} responds to Prometheus."
+          description: "Start the nodes. If they are running, check the network and the token that Prometheus sends."
       - alert: RiverbusEdgeNotReady
         expr: "riverbus_edge_ready == 0"
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The edge {{ $labels.instance }} can't serve its clients."
-          description: "GET /readyz on its admin port says why. Without a home, check the network, and its secret."
+          summary: "The edge {{ $labels.instance }} cannot serve its clients."
+          description: "GET /readyz on the edge's admin port shows the reason. If the edge has no upstream node, check the network and the edge's secret."
       - alert: RiverbusLoopHeld
         expr: "histogram_quantile(0.99, sum by (job, instance, le) (rate(riverbus_loop_lag_seconds_bucket[5m]))) > 0.25"
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps all its clients waiting for {{ $value | humanizeDuration }} again and again."
-          description: "The machine has no processor time to spare: give it some, or spread clients over more nodes."
+          summary: "The event loop of {{ $labels.instance }} repeatedly delays all clients by {{ $value | humanizeDuration }}."
+          description: "The machine has no spare CPU time. Add CPU capacity, or spread the clients over more nodes."
       - alert: RiverbusSlowPublishes
         expr: "histogram_quantile(0.99, sum by (job, instance, le) (rate(riverbus_publish_acknowledge_seconds_bucket[5m]))) > 0.5"
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One of a hundred publishes at {{ $labels.instance }} waits for {{ $value | humanizeDuration }}."
-          description: "See whether the disks are slow (riverbus_log_sync_seconds_total), or the nodes have no processor time left."
+          summary: "The 99th percentile of publish latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+          description: "Check whether the disks are slow (riverbus_log_sync_seconds_total) or the nodes' CPUs are saturated."
       - alert: RiverbusUnknownOutcomes
         expr: "sum by (job) (increase(riverbus_shard_unknown_outcomes_total[15m])) > 0"
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "Publishes were answered with -UNKNOWN: perhaps accepted, perhaps not."
-          description: "Usual when a node is cut off. If it goes on, `riverbus status` says why. See docs/reference/protocol-extensions.md for retries."
+          summary: "Publishes failed with -UNKNOWN, so they may or may not have been accepted."
+          description: "This is expected when a node is cut off from the others. If it continues, `riverbus status` shows the reason. See docs/reference/protocol-extensions.md for how to retry."
       - alert: RiverbusClientsCutOff
         expr: "sum by (job, instance, reason) (increase(riverbus_dropped_total{reason=~\"replies_unread|clients_memory\"}[15m])) > 0"
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has disconnected clients that don't read their replies ({{ $labels.reason }})."
-          description: "The node's log names them. They should read as they write; limits.client_memory is what all may hold."
+          summary: "{{ $labels.instance }} has disconnected clients that do not read their replies ({{ $labels.reason }})."
+          description: "The node's log identifies the clients. They should read replies while they send commands. limits.client_memory limits the memory that all clients together can use."
       - alert: RiverbusHistoryShort
         expr: "sum by (job) (increase(riverbus_history_cut_total{reason=\"memory\"}[15m])) > 0"
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "History is cut for want of memory: who comes back late misses messages."
-          description: "Raise limits.retained, and give the nodes more memory if they lack it."
+          summary: "History is being trimmed early because memory is low, so subscribers that reconnect late miss messages."
+          description: "Raise limits.retained, and give the nodes more memory if necessary."
       - alert: RiverbusWritesRefused
         expr: "max by (job, reason) (increase(riverbus_writes_refused_total[5m])) > 0"
         for: 0m
         labels: {severity: critical}
         annotations:
-          summary: "Writes get -OOM: the budget of {{ $labels.reason }} is used up."
+          summary: "Writes are rejected with -OOM because the {{ $labels.reason }} limit has been reached."
           description: "Raise limits.retained (memory) or limits.stored (disk), or delete what you no longer need."
       - alert: RiverbusOtherCluster
         expr: "count by (job) (count by (job, id) (last_over_time(riverbus_cluster_info[1d]))) > 1"
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "The nodes have had more than one cluster id within a day: a new cluster does not have the old one's data."
-          description: "After a restore this is as it should be. Otherwise stop the nodes, and see whether their volumes are mounted."
+          summary: "The nodes have reported more than one cluster ID within a day. A new cluster does not contain the old cluster's data."
+          description: "This is expected after a restore. Otherwise, stop the nodes and check that their volumes are mounted."
       - alert: RiverbusNoBackup
         expr: "time() - (max by (job) (max_over_time(riverbus_node_backup_timestamp_seconds[14d])) > 0) > 86400 unless min by (job) (riverbus_backup_period_seconds > 0)"
         for: 120m
         labels: {severity: warning}
         annotations:
-          summary: "The last whole backup is {{ $value | humanizeDuration }} old."
-          description: "See why the job that takes backups fails, and take one now: `riverbus backup save FILE`."
+          summary: "The last complete backup is {{ $value | humanizeDuration }} old."
+          description: "Find out why the backup job is failing, and take a backup now: `riverbus backup save FILE`."

@@ -57,8 +57,8 @@ async function send(method, path, body, signal) {
   } catch (error) {
     if (signal?.aborted) throw error
     isAnswering = false
-    if (method === 'GET') throw new Refused(0, ['the node does not answer: check that it is running'])
-    throw new Refused(0, ['the node has not answered: check whether the change was made before you try again'])
+    if (method === 'GET') throw new Refused(0, ['the node is not responding: check that it is running'])
+    throw new Refused(0, ['the node did not respond: check whether the change was made before you try again'])
   }
   let said = text.trim()
   try {

@@ -32,7 +32,7 @@ function withWrite(before, record) {
   if (record.kind === 'append') {
     answer.details = record.details
     answer.process = record.process
-    answer.way = { http: 'the last over HTTP', xadd: 'the last by XADD' }[record.what]
+    answer.way = { http: 'last append over HTTP', xadd: 'last append by XADD' }[record.what]
   } else {
     answer.steps = [...answer.steps, record.text.replace(`stream ${record.stream}`, 'It')].slice(-STEPS_KEPT)
     answer.advice = record.advice

@@ -38,7 +38,7 @@ export function polled(page, { id, draw }, route, fixed, name = '') {
 }
 
 const counted = (all, shown, what, first = 'first') => all > 0
-  && h('p', { class: 'soft' }, `${many(all, what)}.${shown.length < all ? ` These are the ${first} ${count(shown.length)}.` : ''}`)
+  && h('p', { class: 'soft' }, `${many(all, what)}.${shown.length < all ? ` Showing the ${first} ${count(shown.length)}.` : ''}`)
 
 export function channelsPart(page, shown) {
   if (page.given.channel) return oneChannel(page, shown, page.given.channel)
@@ -46,14 +46,14 @@ export function channelsPart(page, shown) {
   const row = ({ name, subscribers, members }) => h('a', { class: 'row', key: name, href: appLink(shown.id, { part: 'channels', channel: name }) },
     h('span', { class: 'name' }, name), h('span', {}, members !== null && many(members, 'member')), h('span', { class: 'when' }, many(subscribers, 'subscriber')))
   return () => [
-    state.search('The start of a channel’s name'),
+    state.search('Channel name prefix'),
     problems(state.reasons),
     state.found && [
       counted(state.found.count, state.found.channels, 'occupied channel'),
       h('div', { class: 'rows occupied' }, state.found.channels.map(row)),
       !state.found.count && (state.asked
-        ? empty('No occupied channel begins with this', 'Type the name from its start, with private- or presence- if it has that.')
-        : empty('No channel is occupied', 'A channel is listed while a client is subscribed. If one should be, look for a refusal in ', h('a', { href: appLink(shown.id) }, 'the log'), '.')),
+        ? empty('No occupied channel has this prefix', 'Type the name from the beginning, including any private- or presence- prefix.')
+        : empty('No channel is occupied', 'A channel is listed while a client is subscribed. If a channel is missing, look for a refusal in ', h('a', { href: appLink(shown.id) }, 'the log'), '.')),
     ],
   ]
 }
@@ -66,10 +66,10 @@ function oneChannel(page, shown, channel) {
     h('span', { class: 'name' }, member.id), h('code', { class: 'soft' }, member.user_info !== null && asText(member.user_info)))
   return () => [
     h('div', { class: 'title' }, h('h2', { class: 'name' }, channel),
-      h('p', { class: 'links' }, h('a', { href: appLink(id, { channel }) }, 'Its log'),
-        shown.app && h('a', { href: link('channel', { channel: shown.app.settings.prefix + channel }) }, 'Its history'))),
+      h('p', { class: 'links' }, h('a', { href: appLink(id, { channel }) }, 'View log'),
+        shown.app && h('a', { href: link('channel', { channel: shown.app.settings.prefix + channel }) }, 'View history'))),
     members && [problems(members.reasons), members.found && [
-      counted(members.found.count, members.found.members, 'member') || h('p', { class: 'soft' }, 'It has no members.'),
+      counted(members.found.count, members.found.members, 'member') || h('p', { class: 'soft' }, 'The channel has no members.'),
       h('div', { class: 'rows members' }, members.found.members.map(row)),
     ]],
     connectionList(id, connections, h('p', { class: 'soft' }, 'No client is subscribed.')),
@@ -80,10 +80,10 @@ export function connectionsPart(page, shown) {
   const state = polled(page, shown, '/connections', {}, 'match')
   const log = h('a', { href: appLink(shown.id) }, 'the log')
   return () => [
-    state.search('A user, member or socket id'),
+    state.search('User, member or socket ID'),
     connectionList(shown.id, state, state.asked
-      ? empty('Nobody with this id is connected', 'Type the whole id. A connection has a user once it has signed in, shown a token or joined a presence channel.')
-      : empty('Nobody is connected', 'Open your page. If it stays away, ', log, ' says whether it was refused.')),
+      ? empty('No client with this ID is connected', 'Type the complete ID. A connection has a user once it has signed in, presented a token or joined a presence channel.')
+      : empty('No client is connected', 'Open your page. If its connection does not appear here, ', log, ' shows whether it was refused.')),
   ]
 }
 
@@ -104,5 +104,5 @@ function connection(id, { socket_id: socket, process, address, transport, age_s:
       stream && h('a', { href: appLink(id, { part: 'streams', stream }) }, `reads ${stream}`),
       h('span', { class: 'soft' }, channels.length > CHANNELS_SHOWN ? 'and more' : !channels.length && transport !== 'stream' && 'no channels')),
     h('span', {}, `${transport} for ${duration(Math.max(1, Math.round(age)) * 1000)}`, h('small', {}, `from ${address}`), h('small', {}, `at ${processName(process)}`)),
-    h('a', { href: appLink(id, { socket_id: socket }), 'aria-label': `Its log: ${socket}` }, 'Its log'))
+    h('a', { href: appLink(id, { socket_id: socket }), 'aria-label': `View log: ${socket}` }, 'View log'))
 }

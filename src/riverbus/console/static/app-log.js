@@ -102,7 +102,7 @@ export function logPart(page, { id, draw, log: whole, draft }) {
     return [
       h('div', { class: 'tools' },
         h('form', { role: 'search', onsubmit: follow },
-          h('input', { id: 'search', name: 'who', type: 'search', placeholder: 'Follow a user, member or socket id', 'aria-label': 'Follow a user, member or socket id',
+          h('input', { id: 'search', name: 'who', type: 'search', placeholder: 'Follow a user, member or socket ID', 'aria-label': 'Follow a user, member or socket ID',
             maxlength: 200, autocomplete: 'off', spellcheck: false, enterkeyhint: 'search' })),
         h('span', { class: `state ${state === 'Live' ? 'live' : ''}` }, state),
         h('button', { type: 'button', class: 'plain', onclick: pause }, paused ? 'Resume' : 'Pause'),
@@ -129,14 +129,14 @@ const chips = (rows, chosen, choose) => h('div', { class: 'chips', role: 'group'
 }))
 
 const omissions = ({ leftOut, lapse }) => [
-  leftOut > 0 && h('p', { class: 'notice' }, `${many(leftOut, 'record was', 'records were')} left out, because too many came at once. Follow one user, socket, channel or stream to see all of theirs.`),
+  leftOut > 0 && h('p', { class: 'notice' }, `${many(leftOut, 'record was', 'records were')} left out because too many arrived at once. Follow a single user, socket, channel or stream to see all of its records.`),
   lapse && h('p', { class: 'notice' }, `Records before ${time(lapse.at, false)} may be missing from ${processNames(lapse.processes)}. `,
-    'Recording stops soon after this app’s page is left or hidden, so keep it in a window of its own.'),
+    'Recording stops soon after you leave or hide this page, so keep it open in a separate window.'),
 ]
 
 function nothing(id, hasOthers, paused) {
-  if (paused) return empty('The log is paused', 'Resume it to see what has come since.')
+  if (paused) return empty('The log is paused', 'Resume it to see new records.')
   if (hasOthers) return empty('Nothing of this kind yet', 'Choose “all” to see the other records.')
-  return empty('Waiting for something to happen', 'Keep this log in sight, and reload your page or send an event. If nothing appears, your page does not reach Riverbus: check ',
+  return empty('Waiting for activity', 'Keep this log visible, and reload your page or send an event. If nothing appears, your page is not reaching Riverbus, so check ',
     h('a', { href: appLink(id, { part: 'setup' }) }, 'its host and port'), '.')
 }

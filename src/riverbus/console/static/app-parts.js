@@ -21,15 +21,15 @@ export const processName = (name) => name.replace(/^(\d+)\/(.*)/s, '$2 of $1').r
 export const processNames = (names) => names.slice(0, NAMED).map(processName).join(', ') + (names.length > NAMED ? ` and ${names.length - NAMED} more` : '')
 
 export const uncounted = (answer) => answer.uncounted.length > 0
-  && h('p', { class: 'notice' }, `The connections of ${processNames(answer.uncounted)} are not counted: there was no answer.`)
+  && h('p', { class: 'notice' }, `The connections of ${processNames(answer.uncounted)} are not counted, because there was no response.`)
 
 /** One note for each reason. */
 export const silences = (silent) => [...new Set(Object.values(silent))].map((reason) => h('p', { class: 'notice' },
-  `Nothing is known of ${processNames(Object.keys(silent).filter((name) => silent[name] === reason))}: ${reason}.`))
+  `No information from ${processNames(Object.keys(silent).filter((name) => silent[name] === reason))}: ${reason}.`))
 
 /** Reports a change, with the processes that may not know it yet. */
 export const confirmed = (text, { unconfirmed }) =>
-  say(unconfirmed.length ? `${text} It is not confirmed yet by ${processNames(unconfirmed)}.` : text)
+  say(unconfirmed.length ? `${text} The change has not yet been confirmed by ${processNames(unconfirmed)}.` : text)
 
 /** The node's reasons for a refusal, as it has written them: they may begin with a setting's name. */
 export const problems = (reasons) => reasons.length > 0

@@ -19,7 +19,7 @@ export const KINDS = {
   readers: ['reader'],
 }
 const LABELS = { refusal: 'refused', signin: 'sign-in' }
-const BODIES = { data: 'Data', user_info: 'User info', events: 'Events sent', body: 'Answer' }
+const BODIES = { data: 'Data', user_info: 'User info', events: 'Events sent', body: 'Response' }
 const PREVIEW = 240
 
 export const asText = (value) => (typeof value === 'string' ? value : JSON.stringify(value))
@@ -51,16 +51,16 @@ function opened({ process, socket_id: socket, user, member, channel, stream, det
     Member: only('user', member),
     Channel: only('channel', channel),
     Stream: only('stream', stream),
-    'Its messages': stream && h('a', { href: appLink(id, { part: 'streams', stream }) }, 'open the stream'),
-    'Id of the data below': stream && details.id,
-    At: processName(process),
+    Messages: stream && h('a', { href: appLink(id, { part: 'streams', stream }) }, 'open the stream'),
+    'ID of the data below': stream && details.id,
+    Process: processName(process),
     From: details.address,
     Origin: details.origin,
     Size: details.bytes && bytes(details.bytes),
-    'Who got it': details.bus_channel && h('a', { href: link('message', { channel: details.bus_channel, id: details.id }) }, `message ${details.id}`),
+    Delivery: details.bus_channel && h('a', { href: link('message', { channel: details.bus_channel, id: details.id }) }, `message ${details.id}`),
   }
   return h('div', { class: 'opened' },
-    details.has_no_app && h('p', { class: 'soft' }, 'This client named no app that exists, so the log of every app shows it.'),
+    details.has_no_app && h('p', { class: 'soft' }, 'This client did not name an existing app, so the record appears in the log of every app.'),
     h('dl', { class: 'facts' }, Object.entries(facts).map(([name, value]) => value && h('div', {}, h('dt', {}, name), h('dd', {}, value)))),
     Object.entries(BODIES).map(([name, title]) => (details[name] ?? '') !== '' && h('div', {},
       h('div', { class: 'head' }, h('h2', {}, name === 'data' && details.is_cut ? 'The beginning of the message' : title), copyButton(asText(details[name]), title)),

@@ -19,7 +19,7 @@ export function eventForm(page, id, draft, draw) {
     draw()
     reasons = await page.reasons(async () => {
       await post(appPath(id, '/events'), { channel: draft.channel.trim(), name: draft.name.trim(), data: draft.data || '{}' }, page.signal)
-      say('The event is sent.')
+      say('The event was sent.')
     })
     isBusy = false
     draw()
@@ -32,7 +32,7 @@ export function eventForm(page, id, draft, draw) {
     field('Channel', h('input', { ...bound('channel'), required: true, list: 'channels-seen', placeholder: 'private-orders' })),
     field('Event', h('input', { ...bound('name'), required: true, placeholder: 'App\\Events\\OrderShipped' })),
     field('Data', h('textarea', { ...bound('data'), rows: 2, placeholder: '{}', onkeydown: submitOnEnter }),
-      isJson(draft.data || '{}') ? 'JSON, or any text.' : 'This is not JSON, so clients get it as text.'),
+      isJson(draft.data || '{}') ? 'JSON, or any text.' : 'This is not JSON, so clients receive it as text.'),
     h('button', { 'aria-disabled': isBusy }, 'Send'),
     problems(reasons),
     h('datalist', { id: 'channels-seen' }, [...new Set(channels)].filter(Boolean).sort().slice(0, 50).map((value) => h('option', { key: value, value }))))

@@ -9,43 +9,43 @@ import { link } from './page.js'
 const GROUPS = {
   General: {
     name: ['Name'],
-    origins: ['Allowed origins', 'such as https://*.example.com, with commas between them; empty allows all'],
-    native_clients: ['Admit clients that are not browsers', 'they send no origin'],
+    origins: ['Allowed origins', 'comma-separated, such as https://*.example.com; empty allows all origins'],
+    native_clients: ['Allow clients that are not browsers', 'these clients send no Origin header'],
     client_events: ['Clients may send events to each other'],
-    subscription_count: ['Tell clients the number of subscribers'],
+    subscription_count: ['Send the subscriber count to clients'],
   },
   Limits: {
-    connections: ['Connections', 'at each node; 0 is no limit'],
-    connections_per_second: ['New connections a second', 'from one address at each node; 0 is no limit'],
-    channels_per_connection: ['Channels of a connection'],
-    events_per_second: ['Events a second', 'at each node; 0 is no limit'],
-    client_events_per_second: ['Client events a second', 'of each client'],
-    data: ['Size of an event'],
+    connections: ['Connections', 'per node; 0 means no limit'],
+    connections_per_second: ['New connections per second', 'per address and node; 0 means no limit'],
+    channels_per_connection: ['Channels per connection'],
+    events_per_second: ['Events per second', 'per node; 0 means no limit'],
+    client_events_per_second: ['Client events per second', 'per client'],
+    data: ['Event size'],
   },
   Presence: {
-    members: ['Members of a channel'],
-    member_bytes: ['Size of a member'],
-    grace: ['Grace period', 'a member stays so long after its last connection'],
+    members: ['Members per channel'],
+    member_bytes: ['Member size'],
+    grace: ['Grace period', 'how long a member stays after its last connection closes'],
   },
   Streams: {
-    stream_prefix: ['Prefix of their keys'],
-    stream_ttl: ['Lifetime', 'such as 7d; empty keeps them'],
-    stream_idle: ['Abandon when idle for', 'such as 5m, for streams without a writer; empty is never'],
-    stream_bytes: ['Size of a stream'],
+    stream_prefix: ['Key prefix'],
+    stream_ttl: ['Lifetime', 'such as 7d; empty means that streams never expire'],
+    stream_idle: ['Abandon when idle for', 'such as 5m, for streams without a writer; empty means never'],
+    stream_bytes: ['Stream size'],
   },
   Tokens: {
-    tokens: ['Identity provider', 'JSON with jwks, issuer, audience, rights and info; empty is none'],
+    tokens: ['Identity provider', 'JSON with jwks, issuer, audience, rights and info; empty means none'],
     terminate_revokes: ['Terminating connections revokes tokens', 'otherwise it only closes signed-in connections'],
-    ban_waits: ['A ban waits until new tokens are valid', 'that takes up to a second'],
-    stream_shares: ['Streams leave room for other apps and users', 'otherwise one may take all memory and disk'],
+    ban_waits: ['A ban waits until new tokens are valid', 'this takes up to a second'],
+    stream_shares: ['Apply stream quotas per app and user', 'otherwise one app or user can use all memory and disk space'],
   },
 }
 const WEBHOOK = {
-  url: ['URL', 'its login and parameters are shown as ***, and are kept'],
+  url: ['URL', 'credentials and query parameters are shown as ***, and are preserved when you save'],
   events: ['Events', 'such as member_*, client_event'],
-  channels: ['Channels', 'a pattern'],
-  batch: ['Events in a request'],
-  concurrency: ['Requests at once', 'up to 256'],
+  channels: ['Channels', 'a glob pattern'],
+  batch: ['Events per request'],
+  concurrency: ['Concurrent requests', 'up to 256'],
   retry: ['Retry for'],
 }
 const NEW_WEBHOOK = { url: '', events: ['*'], channels: '*', batch: 1, concurrency: 16, retry: '5m' }
@@ -86,7 +86,7 @@ export function settingsPart(page, shown) {
       const app = await post(appPath(shown.id), Object.fromEntries(changes))
       shown.update(app)
       edits = Object.fromEntries(Object.entries(edits).filter(([name, typed]) => typed !== sent[name])) // typed meanwhile
-      confirmed('The settings are saved.', app)
+      confirmed('The settings were saved.', app)
     })
     isBusy = false
     shown.draw()
@@ -107,7 +107,7 @@ export function settingsPart(page, shown) {
 
   const webhooks = (hooks, canChange) => h('fieldset', { disabled: !canChange }, h('legend', {}, 'Webhooks'),
     h('div', { class: 'stack' },
-      !hooks.length && h('p', { class: 'soft' }, 'There is none. A webhook tells your backend of occupied channels, members, client events, and stopped or abandoned answers.'),
+      !hooks.length && h('p', { class: 'soft' }, 'This app has no webhooks. A webhook notifies your backend about occupied channels, members, client events, and stopped or abandoned answers.'),
       hooks.map((hook, at) => h('div', { class: 'panel controls hook' },
         Object.entries(WEBHOOK).map(([name, words]) =>
           control(`webhooks.${at}.${name}`, words, hook[name], (typed) => edit({ webhooks: hooks.with(at, { ...hook, [name]: typed }) }))),
@@ -131,7 +131,7 @@ export function settingsPart(page, shown) {
       h('form', { class: 'settings', onsubmit: save }, general, webhooks(values.webhooks, canChange), rest,
         Object.keys(edits).length > 0 && h('div', { class: 'unsaved' }, problems(reasons),
           h('button', {}, 'Save'), h('button', { type: 'button', class: 'plain', onclick: () => { edits = {}; reasons = []; shown.draw() } }, 'Discard'),
-          h('span', { class: 'soft' }, 'An empty field gets its default.'))),
+          h('span', { class: 'soft' }, 'Empty fields are reset to their defaults.'))),
       canChange && ending(app),
     ]
   }
@@ -146,7 +146,7 @@ function endingOf(page, shown) {
     reasons = await page.reasons(act)
     shown.draw()
   }
-  const toggle = (app) => (!app.enabled || confirm(`Disable ${titleOf(app)}? Its clients are disconnected.`)) && attempt(async () => {
+  const toggle = (app) => (!app.enabled || confirm(`Disable ${titleOf(app)}? Its clients will be disconnected.`)) && attempt(async () => {
     const changed = await post(appPath(app.id), { enabled: !app.enabled })
     shown.update(changed)
     confirmed(`The app is ${changed.enabled ? 'enabled' : 'disabled'}.`, changed)
@@ -154,19 +154,19 @@ function endingOf(page, shown) {
   function remove(event) {
     event.preventDefault()
     attempt(async () => {
-      confirmed('The app is removed.', await post(appPath(shown.id, '/remove'), {}))
+      confirmed('The app was removed.', await post(appPath(shown.id, '/remove'), {}))
       location.hash = link('apps')
     })
   }
 
   return (app) => h('section', { class: 'ending' },
     h('div', { class: 'panel stack' }, h('h2', {}, app.enabled ? 'Disable' : 'Enable'),
-      h('p', { class: 'soft' }, 'A disabled app refuses its clients and its backend. It keeps its settings and its data.'),
+      h('p', { class: 'soft' }, 'A disabled app rejects its clients and its backend. Its settings and data are kept.'),
       h('p', {}, h('button', { type: 'button', class: app.enabled ? 'danger' : null, onclick: () => toggle(app) }, app.enabled ? 'Disable the app' : 'Enable the app'))),
     h('form', { class: 'panel stack', onsubmit: remove }, h('h2', {}, 'Remove'),
-      h('p', { class: 'soft' }, 'This disconnects its clients, and can’t be undone. Its data stays, and its id is never used again. Type ', h('code', {}, app.id), ' to confirm.'),
+      h('p', { class: 'soft' }, 'Removing the app disconnects its clients and cannot be undone. Its data is kept, and its ID can never be used again. Type ', h('code', {}, app.id), ' to confirm.'),
       h('div', { class: 'search' },
-        h('input', { name: 'confirmation', value: typed, 'aria-label': 'The app’s id, to confirm', autocomplete: 'off', oninput: (event) => { typed = event.target.value; shown.draw() } }),
+        h('input', { name: 'confirmation', value: typed, 'aria-label': 'The app’s ID, to confirm', autocomplete: 'off', oninput: (event) => { typed = event.target.value; shown.draw() } }),
         h('button', { class: 'danger', disabled: typed.trim() !== app.id }, 'Remove the app'))),
     problems(reasons))
 }

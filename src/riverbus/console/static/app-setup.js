@@ -68,7 +68,7 @@ export function setupPart(page, shown) {
   if (revealed?.id === shown.id) {
     secret = revealed.secret
     shown.update(revealed)
-    confirmed(revealed.has_old_secret ? 'The app has a new secret.' : 'The app is added.', revealed)
+    confirmed(revealed.has_old_secret ? 'The app has a new secret.' : 'The app was added.', revealed)
   }
   revealed = null
   page.remember({ id: shown.id, part: 'setup' })
@@ -80,10 +80,10 @@ export function setupPart(page, shown) {
     reasons = await page.reasons(async () => then(await post(appPath(shown.id), given)))
     shown.draw()
   }
-  const rotate = change('Make a new secret? The present one works until you drop it.', { rotate: true }, reveal)
-  const drop = change('Drop the old secret? Backends that still use it will be refused.', { drop_old_secret: true }, (app) => {
+  const rotate = change('Generate a new secret? The current secret remains valid until you drop it.', { rotate: true }, reveal)
+  const drop = change('Drop the old secret? Backends that still use it will be rejected.', { drop_old_secret: true }, (app) => {
     shown.update(app)
-    confirmed('The old secret is dropped.', app)
+    confirmed('The old secret was dropped.', app)
   })
 
   return () => {
@@ -95,7 +95,7 @@ export function setupPart(page, shown) {
       h('section', { class: 'stack' },
         h('h2', {}, 'Credentials'),
         secret && h('p', { class: 'notice', role: 'status' }, h('b', {}, 'Copy the secret now.'), ' It is not shown again once you leave this page.'),
-        h('dl', { class: 'credentials' }, credential('Id', app.id), credential('Key', app.key), credential('Secret', known), credential('Streams', app.streams)),
+        h('dl', { class: 'credentials' }, credential('ID', app.id), credential('Key', app.key), credential('Secret', known), credential('Streams', app.streams)),
         readOnly(app) || rotation(app, rotate, drop),
         problems(reasons)),
       h('section', { class: 'stack' },
@@ -103,7 +103,7 @@ export function setupPart(page, shown) {
         h('div', { class: 'chips', role: 'group', 'aria-label': 'Settings for' }, Object.keys(SNIPPETS).map((name) =>
           h('button', { type: 'button', 'aria-pressed': name === chosen, onclick: () => { chosen = name; shown.draw() } }, name))),
         h('pre', { class: 'payload', tabindex: 0 }, snippet),
-        h('p', { class: 'soft' }, 'Host and port are those of one node. Behind a proxy or a balancer, write its address. Then open ',
+        h('p', { class: 'soft' }, 'The host and port are those of one node. If you use a proxy or load balancer, enter its address instead. Then open ',
           h('a', { href: appLink(app.id) }, 'the log'), ', and load your page.')))
   }
 }

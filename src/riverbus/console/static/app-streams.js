@@ -8,25 +8,25 @@ import { link } from './page.js'
 import { SCAN_PAGE, inline, name, scan } from './stored.js'
 
 const TYPING_MS = 250
-const MODES = { sse: 'event stream', 'long-poll': 'long poll' }
+const MODES = { sse: 'server-sent events', 'long-poll': 'long poll' }
 
 const FAILURES = ['failed', 'cancelled', 'abandoned']
 const ENDS = {
-  complete: 'Its writer has finished it.',
-  stopped: 'Somebody other than its writer has closed it.',
-  failed: 'Its writer has reported an error, or the bus has lost writes in a restore.',
-  cancelled: 'Its writer was cancelled.',
-  abandoned: 'Its writer has died, or could not reach the bus for as long as its lease.',
+  complete: 'The writer completed the stream.',
+  stopped: 'The stream was closed by a client other than its writer.',
+  failed: 'The writer reported an error, or writes were lost in a restore.',
+  cancelled: 'The writer was cancelled.',
+  abandoned: 'The writer crashed, or could not reach the bus before its lease expired.',
 }
 const ENDS_WITHOUT_WRITER = {
-  stopped: 'Somebody has closed it before a writer began.',
-  abandoned: 'It got no append for the app’s stream_idle.',
+  stopped: 'The stream was closed before a writer started.',
+  abandoned: 'Nothing was appended within the app’s stream_idle time.',
 }
 
 function stateOf(isClosed, writer) {
   if (!writer) return isClosed ? 'closed' : 'open'
   if (isClosed) return writer.end
-  return writer.end ? 'awaits a retry' : 'being written'
+  return writer.end ? 'awaiting retry' : 'being written'
 }
 
 function status(isClosed, writer) {
@@ -62,7 +62,7 @@ export function streamsPart(page, shown) {
 
   const pager = (text) => h('div', { class: 'pager' }, h('p', { class: 'soft' }, text),
     cursor && h('a', { href: appLink(id, { part: 'streams', match }) }, 'First page'),
-    found.next && !found.isSearching && h('a', { href: appLink(id, { part: 'streams', match, cursor: found.next }) }, found.rows.length < SCAN_PAGE ? 'Search on' : 'Next page'))
+    found.next && !found.isSearching && h('a', { href: appLink(id, { part: 'streams', match, cursor: found.next }) }, found.rows.length < SCAN_PAGE ? 'Continue search' : 'Next page'))
 
   function results() {
     if (found.refusal) return [problems([found.refusal]), pager('')]
@@ -84,7 +84,7 @@ export function streamsPart(page, shown) {
   search()
   return () => [
     h('form', { class: 'search', role: 'search', onsubmit: open },
-      h('input', { id: 'search', type: 'search', value: match, placeholder: 'A part of a stream’s name', 'aria-label': 'A part of a stream’s name',
+      h('input', { id: 'search', type: 'search', value: match, placeholder: 'Part of a stream name', 'aria-label': 'Part of a stream name',
         maxlength: 200, autocomplete: 'off', spellcheck: false, oninput: type }),
       h('button', { type: 'button', class: 'plain', onclick: search }, 'Refresh')),
     found && results(),
@@ -94,12 +94,12 @@ export function streamsPart(page, shown) {
 function summary({ rows, next, isSearching }, cursor) {
   const streams = many(rows.length, 'stream')
   if (isSearching) return `Searching … ${streams} so far.`
-  if (next) return `${streams} on this page. To open any stream, type its whole name and press Enter.`
+  if (next) return `${streams} on this page. To open any stream, type its complete name and press Enter.`
   return `${streams}${cursor ? ' on the last page' : ''}.`
 }
 
 const noStreams = (app, match) => empty(match ? 'No stream has this in its name' : 'This app has no streams',
-  'A writer or a PUT creates one, and so does an XADD to a key that begins with ',
+  'A stream is created by a writer, a PUT request, or an XADD to a key that begins with ',
   app ? h('code', {}, app.settings.stream_prefix ?? `${app.settings.prefix}stream:`) : 'the app’s stream prefix')
 
 const row = (id, stream) => h('a', { class: 'row', key: stream.name, href: appLink(id, { part: 'streams', stream: stream.name }) },
@@ -118,20 +118,20 @@ function oneStream(page, shown) {
   const contents = (found) => [
     facts(found),
     found.writer?.end && h('p', {}, (found.writer.attempt ? ENDS : ENDS_WITHOUT_WRITER)[found.writer.end]),
-    found.text && h('div', { class: 'payload answer-text', tabindex: 0, role: 'region', 'aria-label': 'Its text' }, found.text),
-    found.text && found.is_text_cut && h('p', { class: 'soft' }, 'This is only the beginning of its text.'),
+    found.text && h('div', { class: 'payload answer-text', tabindex: 0, role: 'region', 'aria-label': 'Text of the stream' }, found.text),
+    found.text && found.is_text_cut && h('p', { class: 'soft' }, 'Only the beginning of the text is shown.'),
     silences(found.silent),
-    h('p', { class: 'soft' }, found.reader_count ? `${many(found.reader_count, 'live reader')}.` : 'Nobody reads it now.',
-      found.readers.length < found.reader_count && ` These are ${count(found.readers.length)} of them.`),
+    h('p', { class: 'soft' }, found.reader_count ? `${many(found.reader_count, 'live reader')}.` : 'No live readers.',
+      found.readers.length < found.reader_count && ` Showing ${count(found.readers.length)} of them.`),
     h('div', { class: 'rows readers' }, found.readers.map((each) => reader(id, each))),
-    h('div', { class: 'pager' }, h('p', { class: 'soft' }, found.entries.length ? 'Its messages, the newest first.' : 'No messages.'),
+    h('div', { class: 'pager' }, h('p', { class: 'soft' }, found.entries.length ? 'Messages, newest first.' : 'No messages.'),
       cursor && h('a', { href: to() }, 'Newest'),
       found.next && h('a', { href: to({ cursor: found.next }) }, 'Older')),
     h('div', { class: 'rows appended' }, found.entries.map((each) => message(found.name, each))),
   ]
 
   return () => [
-    h('div', { class: 'title' }, h('h2', { class: 'name' }, name(stream)), h('p', { class: 'links' }, h('a', { href: appLink(id, { stream }) }, 'Its log'))),
+    h('div', { class: 'title' }, h('h2', { class: 'name' }, name(stream)), h('p', { class: 'links' }, h('a', { href: appLink(id, { stream }) }, 'View log'))),
     problems(state.reasons),
     state.found && (state.found.type === 'stream' ? contents(state.found) : missing(state.found)),
   ]
@@ -145,7 +145,7 @@ function facts(found) {
     State: status(found.http?.is_closed, found.writer),
     ...(found.writer?.attempt > 0 && { Writer: h('code', {}, found.writer.name), Attempt: found.writer.attempt }),
     Length: many(found.length, 'message'),
-    Takes: bytes(found.bytes),
+    Size: bytes(found.bytes),
     Expires: found.ttl_ms === null ? 'never' : `in ${duration(found.ttl_ms)}`,
     'Content type': name(found.http?.content_type ?? 'application/json'),
     Key: h('a', { href: link('key', { key: found.name }) }, h('code', {}, name(found.name))),
@@ -154,9 +154,9 @@ function facts(found) {
 }
 
 const reader = (id, { user, mode, address, process, after }) => h('div', { class: 'row' },
-  h('span', { class: 'name' }, user ? h('a', { href: appLink(id, { user }), title: 'The log of this user' }, `user ${user}`) : 'no user'),
+  h('span', { class: 'name' }, user ? h('a', { href: appLink(id, { user }), title: 'View the log of this user' }, `user ${user}`) : 'no user'),
   h('span', {}, `${MODES[mode]} from ${address}, at ${processName(process)}`),
-  h('span', { class: 'soft' }, after && ['has read to ', h('code', {}, after)]))
+  h('span', { class: 'soft' }, after && ['has read up to ', h('code', {}, after)]))
 
 /** A line that links to the whole entry. */
 function message(key, { id, fields }) {

@@ -42,7 +42,7 @@ function frame() {
     h('form', { class: 'find', role: 'search', hidden: !rights?.may_operate || here === 'channels', onsubmit: find },
       h('input', { id: 'find', type: 'search', placeholder: 'Find a channel', 'aria-label': 'Find a channel', 'aria-keyshortcuts': '/', autocomplete: 'off', spellcheck: false }),
       h('kbd', { 'aria-hidden': 'true' }, '/')),
-    h('button', { class: 'quiet theme', type: 'button', title: `Colours: ${theme}`, 'aria-label': `Colours: ${theme}. Change to ${next}`,
+    h('button', { class: 'quiet theme', type: 'button', title: `Theme: ${theme}`, 'aria-label': `Theme: ${theme}. Change to ${next}`,
       onclick: () => { localStorage.setItem('riverbus-theme', next); frame() } }, { auto: '◐', light: '○', dark: '●' }[theme]),
     hasToken() && h('button', { class: 'quiet', type: 'button', onclick: () => { useToken(null); start() } }, 'Sign out'),
   ], $('top'))
@@ -90,15 +90,15 @@ function locked(needsOperator) {
     start(true)
   }
   return h('section', { class: 'locked' },
-    h('h1', {}, needsOperator ? 'This is for operators' : 'This node asks who you are'),
+    h('h1', {}, needsOperator ? 'Operator access required' : 'Sign in to this node'),
     h('p', {}, needsOperator
-      ? 'Apps, messages and clients are shown to those who have the operator’s token.'
-      : 'Its figures are shown to those who have its token.'),
+      ? 'You need the operator token to view apps, messages and clients.'
+      : 'You need this node’s token to view its status.'),
     needsOperator && !rights.has_operators
-      ? h('p', {}, 'This node has none. On its machine, ', h('code', {}, 'riverbus console --data DIRECTORY'), ' opens this page for you. Or set ',
-        h('code', {}, 'admin.operator_token'), ' in the node’s configuration, and start it again.')
+      ? h('p', {}, 'This node has no operator token. To open the console, run ', h('code', {}, 'riverbus console --data DIRECTORY'), ' on the node’s machine. Alternatively, set ',
+        h('code', {}, 'admin.operator_token'), ' in the node’s configuration and restart the node.')
       : h('form', { onsubmit: enter },
-        h('label', {}, needsOperator ? 'The operator’s token' : 'Token',
+        h('label', {}, needsOperator ? 'Operator token' : 'Token',
           h('input', { name: 'token', type: 'password', autocomplete: 'off', required: true })),
         h('button', {}, 'Sign in')))
 }
@@ -112,8 +112,8 @@ async function start(isNew = false) {
     return
   }
   lose(false)
-  if (isNew && !rights.may_read) say('The node does not know this token.')
-  if (isNew && rights.may_read && !rights.may_operate) say('This token may read figures, and nothing else.')
+  if (isNew && !rights.may_read) say('The node does not accept this token.')
+  if (isNew && rights.may_read && !rights.may_operate) say('This token can only view status and metrics.')
   open()
 }
 

@@ -30,7 +30,7 @@ function all(page) {
     page.draw(
       h('div', { class: 'title' }, h('h1', {}, 'Apps'), h('a', { class: 'button', href: link('apps', { add: 1 }) }, 'Add an app')),
       h('div', { class: 'search' },
-        h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, id or key', 'aria-label': 'Filter apps', autocomplete: 'off', spellcheck: false, oninput: filter })),
+        h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, ID or key', 'aria-label': 'Filter apps', autocomplete: 'off', spellcheck: false, oninput: filter })),
       found && h('p', { class: 'soft' }, summary(found.apps, fitting, wanted)),
       found && uncounted(found),
       h('div', { class: 'rows apps' }, fitting.slice(0, shown).map(row)),
@@ -48,13 +48,13 @@ function all(page) {
 
 function summary(every, fitting, wanted) {
   if (!every.length) return 'There is no app yet. Add one to get a key for browsers and a secret for your backend.'
-  if (wanted) return fitting.length ? `${count(fitting.length)} of ${many(every.length, 'app')}.` : 'No app has this in its name, id or key.'
-  if (every.length === 1 && every[0].source === 'built-in') return 'There is only the built-in app, for trying things on this machine. Add an app of your own to go further.'
+  if (wanted) return fitting.length ? `${count(fitting.length)} of ${many(every.length, 'app')}.` : 'No app has this in its name, ID or key.'
+  if (every.length === 1 && every[0].source === 'built-in') return 'Only the built-in app exists, which is for trying Riverbus on this machine. Add your own app for anything else.'
   return `${many(every.length, 'app')} with ${many(every.reduce((sum, app) => sum + app.connections, 0), 'connection')}.`
 }
 
 const row = (app) => h('a', { class: 'row', key: app.id, href: appLink(app.id) },
-  h('span', { class: 'called' }, h('b', {}, titleOf(app)), h('small', {}, 'id ', h('code', {}, app.id))),
+  h('span', { class: 'called' }, h('b', {}, titleOf(app)), h('small', {}, 'ID ', h('code', {}, app.id))),
   h('code', { class: 'minor' }, app.key),
   h('span', { class: 'soft' }, SOURCES[app.source] ?? app.source),
   h('span', { class: 'when' }, app.enabled ? many(app.connections, 'connection') : h('b', { class: 'bad' }, 'disabled')))
@@ -80,15 +80,15 @@ function add(page) {
     page.draw(
       h('p', { class: 'path' }, h('a', { href: link('apps') }, 'Apps')),
       h('h1', {}, 'Add an app'),
-      h('p', { class: 'soft' }, 'An app has its own key, secret and channels. It works at once on all nodes, workers and edges.'),
+      h('p', { class: 'soft' }, 'An app has its own key, secret and channels. It is available immediately on all nodes, workers and edges.'),
       h('form', { class: 'stack narrow', onsubmit: submit },
-        field('Name', input('name', { id: 'app-name', maxlength: 100, placeholder: 'Shop' }), 'For people. You can change it later.'),
-        h('details', {}, h('summary', {}, 'Keep the id, key and secret of another server'),
+        field('Name', input('name', { id: 'app-name', maxlength: 100, placeholder: 'Shop' }), 'A display name. You can change it later.'),
+        h('details', {}, h('summary', {}, 'Reuse the ID, key and secret from another server'),
           h('div', { class: 'stack' },
-            field('Id', input('id'), 'What you leave empty is generated.'),
+            field('ID', input('id'), 'Empty fields are generated.'),
             field('Key', input('key')),
             field('Secret', input('secret', { type: 'password', autocomplete: 'new-password' })))),
-        hasBuiltIn && h('p', { class: 'notice' }, 'The first app ends the built-in one, with its demos, and disconnects its clients. Only “riverbus dev” and “make run” keep it.'),
+        hasBuiltIn && h('p', { class: 'notice' }, 'Adding the first app disables the built-in app and its demos, and disconnects its clients. Only “riverbus dev” and “make run” keep the built-in app.'),
         problems(reasons),
         h('p', {}, h('button', { 'aria-disabled': isBusy }, 'Add the app'))))
   }

@@ -32,5 +32,5 @@ function facts(caches) {
     fact('Eviction policy', [...new Set(all('policy'))].join(', ')),
     fact('Hit rate', reads ? `${(100 * total('hits') / reads).toFixed(1)}% of ${many(reads, 'read')}` : 'no reads yet'),
     fact('Evicted', many(Math.max(...all('evicted')), 'key')),
-    fact('Counted', "in all databases, since each node's start"))
+    fact('Counted', 'across all databases, since each node started'))
 }

@@ -70,7 +70,7 @@ export function channel(page) {
     const { text } = event.target.elements
     const done = await page.attempt(() => post('api/publish', { channel: name, text: text.value }, page.signal))
     if (!done) return
-    say(done.id === '0-0' ? 'Published. Such messages are not kept, and have no ids.' : `Published. Its id is ${done.id}.`)
+    say(done.id === '0-0' ? 'Published. Messages on this channel are not retained and have no IDs.' : `Published with ID ${done.id}.`)
     text.value = ''
     view.text = view.typed = ''
     jump(null)
@@ -86,14 +86,14 @@ export function channel(page) {
       h('div', { class: 'sides' },
         h('section', { class: 'history' },
           h('div', { class: 'head' }, h('h2', {}, 'History'),
-            h('input', { type: 'search', placeholder: 'Text, id, or $.user.id = 7', 'aria-label': 'Only messages with this text or this value in their JSON, or from this id on', value: view.typed, spellcheck: false,
+            h('input', { type: 'search', placeholder: 'Text, ID, or $.user.id = 7', 'aria-label': 'Filter messages by text or JSON value, or jump to a message ID', value: view.typed, spellcheck: false,
               oninput: (event) => search(event.target.value) }),
             h('button', { type: 'button', class: 'plain', 'aria-pressed': String(view.isLive), onclick: hold },
-              view.isLive ? 'Hold' : 'Follow')),
+              view.isLive ? 'Pause' : 'Follow')),
           view.times && scrubber(view.times, jump),
-          view.skipped > 0 && h('p', { class: 'soft' }, `Too many to read: ${count(view.skipped)} more came meanwhile.`),
+          view.skipped > 0 && h('p', { class: 'soft' }, `Messages arrive too quickly to show them all: ${count(view.skipped)} were skipped.`),
           h('div', { class: 'rows messages' }, view.messages.map((message) => line(name, message))),
-          !view.messages.length && h('p', { class: 'soft' }, view.isSearching ? 'Searching …' : view.text ? view.next ? 'None of the messages that were searched fits.' : 'No message fits.' : view.isLive ? 'It keeps no messages.' : 'There is none before.'),
+          !view.messages.length && h('p', { class: 'soft' }, view.isSearching ? 'Searching …' : view.text ? view.next ? 'None of the messages searched so far matches.' : 'No message matches.' : view.isLive ? 'The channel has no retained messages.' : 'There are no earlier messages.'),
           view.next && h('button', { type: 'button', class: 'plain', onclick: () => page.attempt(() => read(view.next, true)) }, view.text ? 'Search further back' : 'Older messages')),
         h('aside', {},
           h('form', { class: 'publish', onsubmit: publish },
@@ -119,8 +119,8 @@ export function channel(page) {
 function facts(one, reports) {
   const listening = reports.reduce((sum, node) => sum + node.listeners, 0)
   return [
-    one.messages ? `It keeps ${many(one.messages, 'message')} of ${bytes(one.bytes)}, and gets ${rate(one.rate)} a second. ` : 'It keeps no messages now. ',
-    listening ? `${many(listening, 'subscription')} on ${many(reports.filter((node) => node.listeners).length, 'node')}.` : 'Nobody is subscribed.',
+    one.messages ? `Retains ${many(one.messages, 'message')} (${bytes(one.bytes)}), and receives ${rate(one.rate)} per second. ` : 'No messages are retained. ',
+    listening ? `${many(listening, 'subscription')} on ${many(reports.filter((node) => node.listeners).length, 'node')}.` : 'No subscribers.',
   ]
 }
 
@@ -133,7 +133,7 @@ function scrubber({ first_ms: first, last_ms: last, counts }, jump) {
     const step = { ArrowLeft: -1, ArrowRight: 1 }[event.key]
     if (step) slots[at < 0 ? slots.length - 1 : at + step]?.focus()
   }
-  return h('div', { class: 'scrubber', tabindex: 0, role: 'group', 'aria-label': 'When the messages came. The arrow keys choose a time.', onkeydown: move },
+  return h('div', { class: 'scrubber', tabindex: 0, role: 'group', 'aria-label': 'Messages over time. Use the arrow keys to select a time.', onkeydown: move },
     bars(counts.map((value, at) => ({
       value,
       label: `${time(first + at * slot, false)}: ${many(value, 'message')}`,
@@ -156,15 +156,15 @@ function listeners(nodes) {
   return found.length > 0 && [h('h2', {}, 'Subscribers'), h('ul', { class: 'plainly' }, found.slice(0, 50).map((each) =>
     h('li', { key: `${each.node} ${each.id} ${each.pattern}` },
       h('a', { href: link('clients', { match: each.address }) }, each.name || each.address),
-      h('span', { class: 'soft' }, ` node ${each.node}`, each.gateway && `, ${each.gateway}`, each.pattern && [', by ', h('code', {}, each.pattern)]),
+      h('span', { class: 'soft' }, ` node ${each.node}`, each.gateway && `, ${each.gateway}`, each.pattern && [', pattern ', h('code', {}, each.pattern)]),
       each.is_behind && h('b', { class: 'bad' }, ' behind'))))]
 }
 
 function rule({ is_on_disk: isOnDisk, is_stream: isStream, rule: { match, count: most, age_ms: age, bytes: size, durability } }) {
-  const safe = { quorum: 'on the disks of a majority', memory: 'in the memory of a majority' }[durability]
-  const limits = [most < NO_LIMIT && `the newest ${count(most)} messages`, age < NO_LIMIT && `of the last ${duration(age)}`, size < NO_LIMIT && `up to ${bytes(size)}`]
-  return [h('h2', {}, 'Rule'), h('p', { class: 'soft' }, 'The rule for ', h('code', {}, match), ' holds. ',
-    isStream ? 'It is a stream, so its messages stay until a client trims or deletes them, or until BUS.ACK has finished with them.'
-      : durability === 'none' ? 'Messages are not kept.' : `A message is safe ${safe}. Kept are ${limits.filter(Boolean).join(', ') || 'all messages'}.`,
-    isOnDisk && ' Its history is on disk.')]
+  const safe = { quorum: 'persisted on a quorum', memory: 'in the memory of a quorum' }[durability]
+  const limits = [most < NO_LIMIT && `the newest ${count(most)} messages`, age < NO_LIMIT && `from the last ${duration(age)}`, size < NO_LIMIT && `up to ${bytes(size)}`]
+  return [h('h2', {}, 'Rule'), h('p', { class: 'soft' }, 'The rule for ', h('code', {}, match), ' applies. ',
+    isStream ? 'This is a stream, so its messages are retained until a client trims or deletes them, or until BUS.ACK removes them.'
+      : durability === 'none' ? 'Messages are not retained.' : `A message is acknowledged once it is ${safe}. The channel retains ${limits.filter(Boolean).join(', ') || 'all messages'}.`,
+    isOnDisk && ' The history is stored on disk.')]
 }

@@ -29,7 +29,7 @@ export function channels(page) {
     page.draw(
       h('h1', {}, 'Channels'),
       h('div', { class: 'search' },
-        h('input', { id: 'search', type: 'search', value: match, placeholder: 'A part of the name, or orders.*', 'aria-label': 'Search channels',
+        h('input', { id: 'search', type: 'search', value: match, placeholder: 'Part of a name, or orders.*', 'aria-label': 'Search channels',
           autocomplete: 'off', spellcheck: false, oninput: (event) => { match = event.target.value; change(TYPING_MS) } }),
         h('select', { 'aria-label': 'Order', value: order, onchange: (event) => { order = event.target.value; change(0) } },
           Object.entries(ORDERS).map(([value, name]) => h('option', { value }, name)))),
@@ -50,7 +50,7 @@ export function channels(page) {
 }
 
 function summary({ count: all, channels: shown }, match) {
-  if (!all) return match ? `No channel has “${match}” in its name.` : 'There are no channels yet. The first message makes one.'
-  const what = match ? `${many(all, 'channel')} ${all === 1 ? 'fits' : 'fit'}` : many(all, 'channel')
-  return shown.length < all ? `${what}. These are the first ${count(shown.length)}.` : `${what}.`
+  if (!all) return match ? `No channel has “${match}” in its name.` : 'There are no channels yet. Publishing a message creates one.'
+  const what = match ? `${many(all, 'channel')} ${all === 1 ? 'matches' : 'match'}` : many(all, 'channel')
+  return shown.length < all ? `${what}. Showing the first ${count(shown.length)}.` : `${what}.`
 }

@@ -107,7 +107,7 @@ export class River {
       this.flowing = flow.animate([{ transform: 'none' }, { transform: `translateX(${-3 * scale}px)` }], 3000)
     }
     const said = [...nodes.values()].map((node) => `node ${node.name} ${rate(figure(node, name, end) ?? 0)}`)
-    box.setAttribute('aria-label', `Messages ${name} each second. Now: ${said.join(', ')}`)
+    box.setAttribute('aria-label', `Messages ${name} per second. Now: ${said.join(', ')}`)
     this.read(this.at)
   }
 
@@ -125,7 +125,7 @@ export class River {
       h('b', {}, at > 0.99 ? 'now' : `${duration(Math.round((1 - at) * shown()) * 1000)} ago`),
       [...nodes.values()].map((node) => {
         const value = figure(node, this.figure, when)
-        return h('span', { class: tone(node.name) }, h('i', { class: 'swatch' }), `node ${node.name} `, value === null ? 'away' : `${rate(value)}/s`)
+        return h('span', { class: tone(node.name) }, h('i', { class: 'swatch' }), `node ${node.name} `, value === null ? 'down' : `${rate(value)}/s`)
       }),
     ], reading)
   }

@@ -6,7 +6,7 @@ import { h } from './dom.js'
 import { bytes, count, duration, many, rate } from './figures.js'
 import { link, say, unheard } from './page.js'
 
-const SORTS = { delivered_bytes: 'gets most', published_bytes: 'sends most', unread_bytes: 'has most unread', late: 'behind' }
+const SORTS = { delivered_bytes: 'most received', published_bytes: 'most published', unread_bytes: 'most unread', late: 'lagging' }
 
 export function clients(page) {
   let { match = '', sort = 'delivered_bytes' } = page.given
@@ -29,11 +29,11 @@ export function clients(page) {
 
   async function disconnect(client) {
     const who = client.name || client.address
-    if (!confirm(`Disconnect ${who}? Most clients come back at once.`)) return
+    if (!confirm(`Disconnect ${who}? Most clients reconnect immediately.`)) return
     const done = await page.attempt(() => post('api/disconnect', { node: client.node, id: client.id }, page.signal))
-    if (done?.silent[client.node]) say(`Node ${client.node} has not answered: ${who} may still be connected.`)
-    else if (done?.silent[`${client.node}/${client.gateway}`]) say(`No answer from ${client.gateway}: ${who} may still be connected.`)
-    else if (done) say(Object.values(done.nodes).includes(true) ? `${who} is disconnected.` : `${who} had gone already.`)
+    if (done?.silent[client.node]) say(`Node ${client.node} did not respond, so ${who} may still be connected.`)
+    else if (done?.silent[`${client.node}/${client.gateway}`]) say(`No response from ${client.gateway}, so ${who} may still be connected.`)
+    else if (done) say(Object.values(done.nodes).includes(true) ? `${who} is disconnected.` : `${who} had already disconnected.`)
     await page.attempt(poll)
   }
 
@@ -41,9 +41,9 @@ export function clients(page) {
     page.draw(
       h('h1', {}, 'Clients'),
       h('div', { class: 'search' },
-        h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, address, user, or a channel', 'aria-label': 'Search clients', autocomplete: 'off', spellcheck: false,
+        h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, address, user or channel', 'aria-label': 'Search clients', autocomplete: 'off', spellcheck: false,
           oninput: (event) => { match = event.target.value; change(250) } }),
-        h('select', { 'aria-label': 'Who comes first', value: sort, onchange: (event) => { sort = event.target.value; change(0) } },
+        h('select', { 'aria-label': 'Sort order', value: sort, onchange: (event) => { sort = event.target.value; change(0) } },
           Object.entries(SORTS).map(([value, name]) => h('option', { value }, name)))),
       found && h('p', { class: 'soft' }, summary(found, match, sort)),
       found && unheard(found.silent),
@@ -55,8 +55,8 @@ export function clients(page) {
 }
 
 function summary({ clients: shown, count: all }, match, sort) {
-  if (!all) return sort === 'late' ? 'Nobody is behind.' : match ? 'Nobody fits.' : 'Nobody is connected.'
-  return `${many(all, 'client')}${sort === 'late' ? (all === 1 ? ' is behind' : ' are behind') : ''}.${shown.length < all ? ` These are the first ${count(shown.length)}.` : ''}`
+  if (!all) return sort === 'late' ? 'No client is behind.' : match ? 'No client matches.' : 'No client is connected.'
+  return `${many(all, 'client')}${sort === 'late' ? (all === 1 ? ' is behind' : ' are behind') : ''}.${shown.length < all ? ` Showing the first ${count(shown.length)}.` : ''}`
 }
 
 const row = (client, disconnect) => h('div', { class: 'row', key: `${client.node} ${client.id}` },
@@ -64,9 +64,9 @@ const row = (client, disconnect) => h('div', { class: 'row', key: `${client.node
     h('small', {}, [client.kind === 'page' ? `browser of app ${client.user}` : client.user !== 'default' && client.user, client.name && client.address, client.library, `node ${client.node}`, client.gateway].filter(Boolean).join(', '))),
   h('span', {}, client.subscriptions ? [`${many(client.subscriptions, 'subscription')}`, h('small', {}, client.channels.map((channel) =>
     h('a', { key: channel, href: link('channel', { channel }) }, channel)))] : ''),
-  h('span', {}, `gets ${bytes(client.delivered_bytes)}/s`, h('small', {}, client.published ? `sends ${rate(client.published)} messages/s` : '')),
+  h('span', {}, `receives ${bytes(client.delivered_bytes)}/s`, h('small', {}, client.published ? `publishes ${rate(client.published)} messages/s` : '')),
   h('span', { class: 'when' }, client.late && lateness(client.late)),
   h('button', { type: 'button', class: 'plain', 'aria-label': `Disconnect ${client.name || client.address}`, onclick: () => disconnect(client) }, 'Disconnect'))
 
 const lateness = ({ channel, late_s: late, left_s: left }) => h('span', { class: 'bad' }, `${duration(late * 1000)} behind`,
-  h('small', {}, left === null ? `in ${channel}` : `loses messages of ${channel} in ${duration(left * 1000)}`))
+  h('small', {}, left === null ? `in ${channel}` : `will lose messages of ${channel} in ${duration(left * 1000)}`))

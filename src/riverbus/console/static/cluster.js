@@ -36,8 +36,8 @@ export function cluster(page) {
         h('div', { class: 'caption' }, h('span', {}, `${duration(shown() * 1000)} ago`), choice(river, draw), h('span', {}, 'now'))),
       isDev && trial(draw),
       h('section', {}, h('h2', {}, 'Nodes'), h('ul', { class: 'nodes' }, [...nodes.values()].map((node) => row(node, seen, change, gatewaysOf))),
-        Object.values(seen.status.nodes).some((node) => node.shards?.length > 1) && h('p', { class: 'legend' }, h('i', { class: 'shard leader' }), ' leads the shard', h('i', { class: 'shard follower' }), ' has a copy of it',
-          h('i', { class: 'shard behind' }), ' is behind')),
+        Object.values(seen.status.nodes).some((node) => node.shards?.length > 1) && h('p', { class: 'legend' }, h('i', { class: 'shard leader' }), ' leader of the shard', h('i', { class: 'shard follower' }), ' follower',
+          h('i', { class: 'shard behind' }), ' lagging')),
       !isBlind() && gauges(evicts(seen.status)))
   }
 
@@ -69,15 +69,15 @@ function takesMessages(status) {
 function headline({ status, dev, machines }) {
   const all = [...nodes.values()]
   if (!all.length) return 'Waiting for the nodes …'
-  if (isBlind()) return 'No answer. The state of the cluster is not known.'
+  if (isBlind()) return 'No response. The state of the cluster is unknown.'
   const away = all.filter((node) => node.isSilent).map((node) => node.name)
   const isPaused = away.length === 1 && dev?.nodes[away[0]]?.state === 'paused'
   const waiting = Object.values(status.nodes).filter((node) => !node.ready)
   const names = `Node${away.length > 1 ? 's' : ''} ${away.join(' and ')}`
   const takes = takesMessages(status)
-  if (away.length && !takes) return `${names} can't be reached from here.${takes === false ? ' This node takes no messages now.' : ''}`
-  if (away.length) return `${names} ${isPaused ? 'is paused' : away.length > 1 ? 'are away' : 'is away'}. The others go on.`
-  if (waiting.length) return `All nodes answer, and ${many(waiting.length, 'node')} ${waiting.length > 1 ? 'are' : 'is'} not ready yet.`
+  if (away.length && !takes) return `${names} cannot be reached from here.${takes === false ? ' This node cannot accept messages.' : ''}`
+  if (away.length) return `${names} ${isPaused ? 'is paused' : away.length > 1 ? 'are down' : 'is down'}. The cluster still has a quorum.`
+  if (waiting.length) return `All nodes respond, but ${many(waiting.length, 'node')} ${waiting.length > 1 ? 'are' : 'is'} not ready yet.`
   return (all.length > 1 ? `All ${all.length} nodes are up.` : 'The node is up.') + troubles(status.nodes, machines)
 }
 
@@ -85,9 +85,9 @@ function summary({ status }) {
   const takes = takesMessages(status) ? total('publish_ms', true) : null
   const history = Object.values(status.nodes).find((node) => node.history?.channels)?.history
   return [
-    h('b', {}, rate(total('published'))), ' messages a second come in, ', h('b', {}, rate(total('delivered'))), ' go out to subscribers and readers.',
+    h('b', {}, rate(total('published'))), ' messages per second are published, and ', h('b', {}, rate(total('delivered'))), ' are delivered to subscribers and readers.',
     takes !== null && [' A publish is acknowledged after ', h('b', {}, duration(takes)), '.'],
-    history && [' History on disk takes ', h('b', {}, bytes(history.stored_bytes)), ` of ${bytes(history.stored_bytes_max)}.`],
+    history && [' History on disk uses ', h('b', {}, bytes(history.stored_bytes)), ` of ${bytes(history.stored_bytes_max)}.`],
     lastBackup(status),
   ]
 }
@@ -96,19 +96,19 @@ function summary({ status }) {
 function lastBackup(status) {
   const known = Object.values(status.nodes).flatMap((node) => node.backup ?? [])
   const goodAt = Math.max(0, ...known.map((each) => each.good_at))
-  const failure = known.some((each) => each.failed_at > goodAt) && ' The last try has failed.'
+  const failure = known.some((each) => each.failed_at > goodAt) && ' The last backup attempt failed.'
   if (!goodAt) return (failure || known.some((each) => each.every_s)) && [' No good backup is known.', failure]
   const ageS = Math.max(1, Math.floor(Date.now() / 1000) - goodAt)
   return [' The last verified backup is ', h('b', {}, duration(ageS * 1000)), ' old.', failure]
 }
 
-const choice = (river, draw) => h('span', { class: 'choice', role: 'group', 'aria-label': 'What the chart shows' }, ['delivered', 'published'].map((name) =>
+const choice = (river, draw) => h('span', { class: 'choice', role: 'group', 'aria-label': 'Metric to chart' }, ['delivered', 'published'].map((name) =>
   h('button', { type: 'button', 'aria-pressed': String(river.figure === name), onclick: () => { river.chosen = name; river.draw(); draw() } }, name)))
 
 function row(node, { status, dev, machines }, change, gatewaysOf) {
   const report = node.isSilent ? null : status.nodes[node.name]
   const process = dev?.nodes[node.name]
-  const state = process && process.state !== 'running' ? process.state : isBlind() ? 'not known' : node.isSilent ? 'away' : report && !report.ready ? 'not ready' : ''
+  const state = process && process.state !== 'running' ? process.state : isBlind() ? 'unknown' : node.isSilent ? 'down' : report && !report.ready ? 'not ready' : ''
   const newest = (name) => figure(node, name, now() - 1.5)
   const measure = (label, name) => h('div', { class: 'measure' }, h('span', {}, label), spark(node, name),
     h('b', {}, node.isSilent || newest(name) === null ? '–' : duration(newest(name))))
@@ -134,7 +134,7 @@ function served({ sessions, gateways }) {
 const actions = (state) => ({
   running: [['pause', 'Pause'], ['kill', 'Kill']],
   starting: [['kill', 'Kill']],
-  paused: [['resume', 'Go on'], ['kill', 'Kill']],
+  paused: [['resume', 'Resume'], ['kill', 'Kill']],
   stopped: [['start', 'Start now']],
 }[state] ?? [])
 
@@ -143,7 +143,7 @@ function dot(shard, status, isOnly) {
   const applied = Object.values(status.nodes).map((node) => node.shards?.[shard.shard]?.applied ?? 0)
   const missing = Math.max(...applied) - shard.applied
   const kind = shard.role === 'leader' ? 'leader' : missing > BEHIND_ENTRIES ? 'behind' : shard.role === 'follower' ? 'follower' : 'voting'
-  const said = { leader: 'leads', follower: 'follows', behind: `is ${count(missing)} entries behind`, voting: 'waits for a leader' }[kind]
+  const said = { leader: 'leader', follower: 'follower', behind: `${count(missing)} entries behind`, voting: 'waiting for a leader' }[kind]
   if (isOnly) return [h('i', { class: `shard ${kind}` }), said]
-  return h('i', { class: `shard ${kind}`, role: 'img', title: `shard ${shard.shard}: ${said}`, 'aria-label': `shard ${shard.shard} ${said}` })
+  return h('i', { class: `shard ${kind}`, role: 'img', title: `shard ${shard.shard}: ${said}`, 'aria-label': `shard ${shard.shard}: ${said}` })
 }

@@ -6,44 +6,44 @@ import { count, duration, many } from './figures.js'
 import { link, unheard } from './page.js'
 
 const REASONS = {
-  window_passed: ['Subscribers came too late', 'The channel’s history had passed them, and they were notified of the gap. A longer history helps, unless the messages were trimmed or erased.'],
-  restore_gap: ['Subscribers read past a restore', 'What came after the backup, or was in an earlier cluster, is lost, and they were notified of the gap. No history is too short.'],
-  unsubscribed_behind: ['Subscribers left a channel that they had not read to its end', 'They asked for it.'],
-  too_many_cursors: ['Slow subscribers were behind in too many channels', 'They were disconnected. Narrower patterns help.'],
+  window_passed: ['Subscribers needed messages that were no longer retained', 'They received a gap notification. Retain more history, unless the messages were trimmed or erased.'],
+  restore_gap: ['Subscribers read past the point of a restore', 'Messages from after the backup, or from an earlier cluster, are lost. The subscribers received a gap notification. Retaining more history would not help.'],
+  unsubscribed_behind: ['Subscribers unsubscribed before they had caught up', 'The remaining messages were not delivered to them.'],
+  too_many_cursors: ['Slow subscribers were behind in too many channels', 'They were disconnected. Use narrower patterns.'],
   replies_unread: ['Clients did not read their replies', 'They were disconnected.'],
-  commands_abandoned: ['Clients left before their commands were executed', 'Those that made no progress were dropped.'],
-  clients_memory: ['Clients held too much of a node’s memory', 'Those that held most were disconnected.'],
-  user_revoked: ['Clients lost their rights', 'They were disconnected.'],
-  monitor_slow: ['Clients of MONITOR did not keep up', 'They were disconnected.'],
-  api_unsigned: ['Requests of backends were not authorized', 'Their signature, secret or token was missing or refused. The log of their app, under Apps, says why.'],
-  api_crowded: ['Backends had too many connections', 'The oldest were closed.'],
-  events_unread: ['Keyspace events did not reach a slow subscriber', 'They are in no history.'],
-  relay_dropped: ['Messages of durability none did not reach another node', 'It was away, or did not keep up.'],
-  fleeting_unread: ['Messages of durability none did not reach a slow subscriber', 'They are in no history.'],
-  cursors_unsaved: ['The last offsets of durable subscribers were not saved', 'They get some messages twice.'],
-  lapses_forgotten: ['Expired durable offsets were forgotten', 'There were too many. Subscribers that return get no gap.'],
-  cursors_evicted: ['Offsets of durable subscribers were evicted', 'There were too many. Subscribers that were away start with new messages.'],
-  durable_unavailable: ['Durable subscribers found no leader', 'They were disconnected, to try another node.'],
-  home_lost: ['An edge lost its home node', 'Clients with a command under way there, a transaction or a durable name were disconnected.'],
-  pop_undelivered: ['Popped elements may be lost', 'Their clients had left, and putting them back failed.'],
-  memory_unconfirmed: ['Messages of durability memory were not seen on disk in time', 'They had been answered.'],
-  history_unreadable: ['A node could not read the history that subscribers needed', 'They got an error, and were disconnected.'],
-  page_silent: ['Browsers did not answer', 'They were disconnected.'],
-  page_refused: ['Browsers were not let in', 'Their app does not take them, or the node had no majority.'],
-  page_unsigned: ['Browsers were not authorized', 'Their token or signature was missing or refused. The log of their app, under Apps, says why.'],
-  pages_full: ['There were too many browsers', 'Some were sent to other nodes.'],
-  web_overloaded: ['A node was too busy for new browsers', 'They try again. Add workers, edges or nodes.'],
-  pages_fast: ['Too many browsers of one address came at once', 'Some were sent away for a moment.'],
-  web_oversized: ['Messages, URLs or headers of web clients were too long', 'The clients were disconnected, and may be trying again and again.'],
-  presence_full: ['Presence was full', 'Members were refused, or users stayed offline until there was room.'],
-  members_full: ['Presence channels were full', 'Browsers were refused.'],
-  client_events_fast: ['Browsers sent too many events', 'Some were refused.'],
-  events_fast: ['Backends published too many events', 'Some were refused.'],
-  event_large: ['Events were too large', 'They were refused.'],
-  web_offsets_full: ['Browsers will not resume by name', 'There was no room for their offsets. Raise limits.retained.'],
+  commands_abandoned: ['Clients disconnected before their commands were executed', 'Commands that made no progress were dropped.'],
+  clients_memory: ['Clients used too much of a node’s memory', 'The clients that used the most were disconnected.'],
+  user_revoked: ['Clients lost their permissions', 'They were disconnected.'],
+  monitor_slow: ['MONITOR clients did not keep up', 'They were disconnected.'],
+  api_unsigned: ['Backend requests were not authorized', 'Their signature, secret or token was missing or rejected. The app’s log, under Apps, shows the reason.'],
+  api_crowded: ['Backends had too many connections', 'The oldest connections were closed.'],
+  events_unread: ['Keyspace events did not reach a slow subscriber', 'They are not retained, so they cannot be replayed.'],
+  relay_dropped: ['Messages with durability “none” did not reach another node', 'The node was disconnected or did not keep up.'],
+  fleeting_unread: ['Messages with durability “none” did not reach a slow subscriber', 'They are not retained, so they cannot be replayed.'],
+  cursors_unsaved: ['The last offsets of durable subscribers were not saved', 'The subscribers may receive some messages twice.'],
+  lapses_forgotten: ['Expired durable offsets were forgotten', 'There were too many. Subscribers that return receive no gap notification.'],
+  cursors_evicted: ['Offsets of durable subscribers were evicted', 'There were too many. Subscribers that were disconnected start with new messages.'],
+  durable_unavailable: ['Durable subscribers found no leader', 'They were disconnected, so that they try another node.'],
+  home_lost: ['An edge lost its upstream node', 'Clients with a command in flight, a transaction or a durable name were disconnected.'],
+  pop_undelivered: ['Popped elements may be lost', 'The clients had disconnected, and the elements could not be put back.'],
+  memory_unconfirmed: ['Messages with durability “memory” were not confirmed on disk in time', 'They had already been acknowledged.'],
+  history_unreadable: ['A node could not read the history that subscribers needed', 'The subscribers received an error and were disconnected.'],
+  page_silent: ['Browsers did not respond to pings', 'They were disconnected.'],
+  page_refused: ['Browser connections were refused', 'The app is unknown, is disabled or does not allow their origin, or the node had no quorum.'],
+  page_unsigned: ['Browsers were not authorized', 'Their token or signature was missing or rejected. The app’s log, under Apps, shows the reason.'],
+  pages_full: ['The limit on browser connections was reached', 'Some browsers were told to reconnect, so that they can try another node.'],
+  web_overloaded: ['A node was too busy for new browsers', 'The browsers will retry. Add workers, edges or nodes.'],
+  pages_fast: ['Too many browsers connected from one address at once', 'Some were told to retry shortly.'],
+  web_oversized: ['Messages, URLs or headers from browsers were too long', 'The clients were disconnected, and may be retrying repeatedly.'],
+  presence_full: ['The presence table was full', 'Members were rejected, or users appeared offline until there was free capacity.'],
+  members_full: ['Presence channels were full', 'Subscriptions were rejected.'],
+  client_events_fast: ['Browsers sent too many events', 'Some events were rejected.'],
+  events_fast: ['Backends published too many events', 'Some events were rejected.'],
+  event_large: ['Events were too large', 'They were rejected.'],
+  web_offsets_full: ['Browsers cannot resume by name', 'The table for their offsets was full. Raise limits.retained.'],
   revocations_full: ['Tokens were not revoked', 'There were too many revocations in a day. Raise limits.retained.'],
-  apps_full: ['Apps were not added', 'The cluster has as many apps, or ids of removed ones, as it may.'],
-  hook_refused: ['Webhooks were not taken', 'Not in the time that the app allows.'],
+  apps_full: ['Apps were not added', 'The cluster has reached its limit on apps, or on the IDs of removed apps.'],
+  hook_refused: ['Webhook events were dropped', 'The backend did not accept them within the retry period, or too many were waiting.'],
 }
 
 export function drops(page) {
@@ -63,11 +63,11 @@ export function drops(page) {
     const reasons = Object.keys(sums).sort((a, b) => sums[b] - sums[a])
     before ??= sums
     page.draw(
-      h('h1', {}, reasons.length ? 'What was given up' : 'Nothing was given up'),
+      h('h1', {}, reasons.length ? 'Dropped messages and connections' : 'Nothing was dropped'),
       unheard(silent),
       h('p', { class: 'soft' }, reasons.length
-        ? 'Since each node started. Whoever missed something was notified, or disconnected.'
-        : 'No node that answers, and none of its edges, has dropped a message or a connection since it started.'),
+        ? 'Counted since each node started. Clients that missed something were notified or disconnected.'
+        : 'The responding nodes and their edges have not dropped any message or connection since they started.'),
       h('div', { class: 'rows drops' }, reasons.map((reason) => {
         const [title, text] = REASONS[reason] ?? [reason, '']
         const more = sums[reason] - (before[reason] ?? 0)
@@ -75,9 +75,9 @@ export function drops(page) {
           h('span', { class: 'number' }, count(sums[reason])),
           h('span', {}, h('b', {}, title), h('small', {}, text)),
           h('span', { class: 'minor' }, found[reason].map(([where, number]) => `${where}: ${count(number)}`).join(', ')),
-          h('span', { class: 'when' }, more > 0 && h('b', { class: 'bad' }, `${many(more, 'more', 'more')} since you opened this`)))
+          h('span', { class: 'when' }, more > 0 && h('b', { class: 'bad' }, `${many(more, 'more', 'more')} since you opened this page`)))
       })),
-      gaps.length > 0 && [h('h2', {}, 'Who came too late'), h('div', { class: 'rows groups gaps' }, gaps.sort((a, b) => a.ago_s - b.ago_s).slice(0, 50).map(gap))])
+      gaps.length > 0 && [h('h2', {}, 'Subscribers that missed messages'), h('div', { class: 'rows groups gaps' }, gaps.sort((a, b) => a.ago_s - b.ago_s).slice(0, 50).map(gap))])
   })
 }
 

@@ -12,6 +12,6 @@ export function findings(page) {
       found = (await ask('api/doctor', {}, page.signal)).findings
     })
   }
-  return () => found.length > 0 && h('ul', { class: 'findings', 'aria-label': 'What is wrong' }, found.map(({ severity, what, effect, cure }) =>
+  return () => found.length > 0 && h('ul', { class: 'findings', 'aria-label': 'Problems' }, found.map(({ severity, what, effect, cure }) =>
     h('li', { key: what, class: severity }, h('b', {}, sentence(what)), h('span', {}, sentence(effect)), h('span', { class: 'cure' }, sentence(cure)))))
 }

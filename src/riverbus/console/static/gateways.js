@@ -25,7 +25,7 @@ const title = ({ name, is_worker: isWorker }) => (isWorker ? name.replace('worke
 /** What the headline says of them, or ''. Both arguments are by node. */
 export function troubles(statuses, machines) {
   const found = Object.entries(statuses).flatMap(([node, status]) => all(status, machines[node]).map((each) => ({ ...each, node })))
-  return [['lost', 'is lost', 'edges are lost'], ['ended', 'has ended', 'workers have ended'], ['lags', 'lags', 'workers or edges lag']].map(([trouble, one, more]) => {
+  return [['lost', 'is lost', 'edges are lost'], ['ended', 'has exited', 'workers have exited'], ['lags', 'is lagging', 'workers or edges are lagging']].map(([trouble, one, more]) => {
     const names = new Set(found.filter((each) => each.trouble === trouble).map((each) => title(each) + (each.is_worker ? ` of node ${each.node}` : '')))
     return names.size > 1 ? ` ${names.size} ${more}.` : names.size ? ` ${[...names]} ${one}.` : ''
   }).join('')
@@ -59,10 +59,10 @@ function linked(gateway, home) {
 
 function state({ silent_s: silent, behind_s: behind, backlog_bytes: backlog, up_s: up, ends }) {
   if (Math.max(silent, behind) >= LAG_S) {
-    return h('span', {}, h('b', { class: 'bad' }, behind >= silent ? `${duration(behind * 1000)} behind` : `silent for ${duration(silent * 1000)}`),
+    return h('span', {}, h('b', { class: 'bad' }, behind >= silent ? `${duration(behind * 1000)} behind` : `unresponsive for ${duration(silent * 1000)}`),
       backlog > 0 && h('small', {}, `${bytes(backlog)} not sent yet`))
   }
-  const linkedFor = `linked for ${duration(Math.max(1, up) * 1000)}`
+  const linkedFor = `connected for ${duration(Math.max(1, up) * 1000)}`
   if (ends) return h('span', {}, h('span', { class: 'warn' }, ends > 1 ? `restarted ${ends} times` : 'restarted'), h('small', {}, linkedFor))
   return h('span', {}, behind ? `${duration(behind * 1000)} behind` : 'up to date', h('small', {}, linkedFor))
 }
@@ -70,6 +70,6 @@ function state({ silent_s: silent, behind_s: behind, backlog_bytes: backlog, up_
 const gone = (gateway, what, why) => [h('b', {}, title(gateway)), h('b', { class: 'bad' }, what), h('span', { class: 'soft why' }, why)]
 
 const CELLS = {
-  lost: (edge) => gone(edge, `lost ${duration(edge.ago_s * 1000)} ago`, `It had ${many(edge.clients, 'client')}, and no node has it now.`),
-  ended: (worker) => gone(worker, 'has ended', 'The node starts it again.'),
+  lost: (edge) => gone(edge, `lost ${duration(edge.ago_s * 1000)} ago`, `It had ${many(edge.clients, 'client')}, and is not connected to any node.`),
+  ended: (worker) => gone(worker, 'has exited', 'The node will restart it.'),
 }

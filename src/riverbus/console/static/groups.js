@@ -14,11 +14,11 @@ function all(page) {
     page.draw(
       h('h1', {}, 'Consumer groups'),
       unheard(silent),
-      !found.length && h('p', { class: 'soft' }, 'No consumer group was found. XGROUP CREATE makes one.'),
+      !found.length && h('p', { class: 'soft' }, 'No consumer group was found. Create one with XGROUP CREATE.'),
       h('div', { class: 'rows groups' }, found.map((group) =>
         h('a', { class: 'row', key: `${group.database} ${group.stream} ${group.group}`, href: link('groups', { stream: group.stream, group: group.group, database: group.database }) },
           h('span', { class: 'name' }, group.group, h('small', {}, ` of ${group.stream}`, group.database > 0 && ` in database ${group.database}`)),
-          h('span', {}, group.lag === null ? 'waiting unknown' : `${count(group.lag)} waiting`),
+          h('span', {}, group.lag === null ? 'backlog unknown' : `${count(group.lag)} waiting`),
           h('span', {}, `${count(group.pending)} pending`),
           h('span', { class: 'minor' }, many(group.consumers, 'consumer')),
           h('span', { class: 'when' }, worry(group))))))
@@ -26,9 +26,9 @@ function all(page) {
 }
 
 function worry({ waits_s: waits, silent_s: silent, oldest_s: oldest, oldest_consumer: holder, lag }) {
-  if (lag && (silent === null || silent > 60)) return h('b', { class: 'bad' }, silent === null ? 'nobody reads it' : `nobody has read for ${duration(silent * 1000)}`)
-  if (oldest !== null && oldest > 60) return h('b', { class: 'bad' }, `${holder} has held one for ${duration(oldest * 1000)}`)
-  return waits !== null && waits > 1 ? `waits for ${duration(waits * 1000)}` : ''
+  if (lag && (silent === null || silent > 60)) return h('b', { class: 'bad' }, silent === null ? 'no consumer is reading' : `no consumer has read for ${duration(silent * 1000)}`)
+  if (oldest !== null && oldest > 60) return h('b', { class: 'bad' }, `${holder} has held an entry for ${duration(oldest * 1000)}`)
+  return waits !== null && waits > 1 ? `waiting for ${duration(waits * 1000)}` : ''
 }
 
 function one(page) {
@@ -36,9 +36,9 @@ function one(page) {
   const isLinked = database === '0' // the console reads no history of other databases
 
   async function claim({ id, consumer: holder }, consumers) {
-    const consumer = prompt(`Which consumer gets ${id}?`, consumers.find((each) => each.name !== holder)?.name)
+    const consumer = prompt(`Reassign ${id} to which consumer?`, consumers.find((each) => each.name !== holder)?.name)
     if (!consumer) return
-    if (await page.attempt(() => post('api/claim', { stream, database, group, id, consumer }, page.signal))) say(`${consumer} has ${id} now.`)
+    if (await page.attempt(() => post('api/claim', { stream, database, group, id, consumer }, page.signal))) say(`${id} was reassigned to ${consumer}.`)
     await page.attempt(poll)
   }
 
@@ -54,15 +54,15 @@ function one(page) {
         h('span', { class: 'name' }, each.name),
         h('span', {}, `${count(each.pending)} pending`),
         h('span', { class: 'minor' }),
-        h('span', { class: 'when' }, each.inactive < 0 ? 'never got an entry' : `got one ${duration(each.inactive)} ago`)))),
+        h('span', { class: 'when' }, each.inactive < 0 ? 'never received an entry' : `received an entry ${duration(each.inactive)} ago`)))),
       pending.length > 0 && [
-        h('h2', {}, 'Not acknowledged'),
+        h('h2', {}, 'Pending entries'),
         h('div', { class: 'rows entries pending' }, pending.map((each) => h('div', { class: 'row', key: each.id },
           h('a', { class: 'name', href: isLinked && link('message', { channel: stream, id: each.id }) }, each.id),
-          h('span', {}, each.consumer || 'given back'),
+          h('span', {}, each.consumer || 'released'),
           h('span', { class: 'minor' }, `delivered ${each.deliveries === 1 ? 'once' : `${count(each.deliveries)} times`}`),
           h('span', { class: 'when' }, each.idle < 0 ? '' : `held for ${duration(each.idle)}`),
-          h('button', { type: 'button', class: 'plain', 'aria-label': `Give to another consumer: ${each.id}`, onclick: () => claim(each, consumers) }, 'Give to …'))))])
+          h('button', { type: 'button', class: 'plain', 'aria-label': `Reassign to another consumer: ${each.id}`, onclick: () => claim(each, consumers) }, 'Reassign …'))))])
   }
 
   page.every(2000, poll)

@@ -24,7 +24,7 @@ export function headroom(page, draw) {
   return (isEvicting) => gauges.length > 0 && h('section', { class: 'headroom' },
     h('h2', {}, 'Headroom'),
     h('ul', {}, gauges.filter((gauge, at) => showsAll || at < ROWS_AT_FIRST || gauge.is_nearly_full).map((gauge) => row(gauge, isEvicting))),
-    gauges.length > ROWS_AT_FIRST && h('button', { type: 'button', class: 'quiet', onclick: toggle }, showsAll ? 'Show the fullest' : 'Show every budget'))
+    gauges.length > ROWS_AT_FIRST && h('button', { type: 'button', class: 'quiet', onclick: toggle }, showsAll ? 'Show fewer' : 'Show all limits'))
 }
 
 function row({ name, title, where, share, amount, is_nearly_full: isNearlyFull, remedy }, isEvicting) {
@@ -33,7 +33,7 @@ function row({ name, title, where, share, amount, is_nearly_full: isNearlyFull, 
     h('b', {}, title),
     h('span', { class: 'fill', 'aria-hidden': 'true' }, h('i', { style: { width: `${Math.min(100, percent)}%` } })),
     h('span', { class: 'percent' }, `${percent}% used`),
-    h('span', { class: 'soft' }, amount, isEvicting && name === 'retained' && ', without what can be evicted'),
+    h('span', { class: 'soft' }, amount, isEvicting && name === 'retained' && ', excluding evictable keys'),
     h('span', { class: 'soft where' }, where),
     isNearlyFull && h('p', {}, sentence(remedy)))
 }

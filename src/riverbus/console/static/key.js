@@ -25,7 +25,7 @@ export function key(page) {
   /** A value of the element at this cursor. */
   const shown = (value, at) => [
     isAlone ? large(value) : small(value),
-    value.shown < value.bytes && h('small', {}, `Cut after ${bytes(value.shown)} of ${bytes(value.bytes)}. `, !isAlone && h('a', { href: to({ cursor: at, limit: 1 }) }, 'Show more')),
+    value.shown < value.bytes && h('small', {}, `Truncated to ${bytes(value.shown)} of ${bytes(value.bytes)}. `, !isAlone && h('a', { href: to({ cursor: at, limit: 1 }) }, 'Show more')),
   ]
 
   function pager(text) {
@@ -51,7 +51,7 @@ export function key(page) {
         h('button', { type: 'button', class: 'plain', onclick: read }, 'Refresh')),
       h('h1', { class: 'name of-key' }, name(wanted)),
       found?.refusal && h('p', { class: 'bad' }, sentence(found.refusal), ' ', cursor && h('a', { href: to() }, 'First page')),
-      found?.type === 'none' && h('p', {}, 'There is no such key. Perhaps it has expired, or was deleted or evicted.'),
+      found?.type === 'none' && h('p', {}, 'There is no such key. It may have expired, or been deleted or evicted.'),
       found?.type in TYPES && [facts(found, database), contents()])
   }
 
@@ -65,11 +65,11 @@ function facts(found, database) {
   return h('dl', { class: 'facts' },
     fact('Type', TYPES[found.type], found.is_on_disk && ', on disk'),
     fact('Length', length(found)),
-    fact('Takes', bytes(found.bytes)),
+    fact('Size', bytes(found.bytes)),
     fact('Expires', found.ttl_ms === null ? 'never' : `in ${duration(found.ttl_ms)}`),
     'idle_s' in found && fact('Idle for', found.idle_s ? duration(1000 * found.idle_s) : 'under 1 s'),
     http && fact('Content type', name(http.content_type)),
-    found.last_id && fact(http?.is_closed ? 'Closed at' : 'Last id', h('code', {}, found.last_id)),
+    found.last_id && fact(http?.is_closed ? 'Closed at' : 'Last ID', h('code', {}, found.last_id)),
     found.has_history && fact('History', h('a', { href: link('channel', { channel: found.name }) }, 'Search and follow')),
     groupCount > 0 && fact('Groups', groups.map((group) => [h('a', { href: link('groups', { stream: found.name, group, database }) }, name(group)), ' ']),
       groups.length < groupCount && `and ${count(groupCount - groups.length)} more`))
@@ -77,14 +77,14 @@ function facts(found, database) {
 
 /** Which part of the key this page has. */
 function extent({ type, length: all, start, value, elements, entries, next }) {
-  if (entries) return entries.length ? `${many(entries.length, 'entry', 'entries')}${entries.length > 1 ? ', the newest first' : ''}.` : 'No entries.'
+  if (entries) return entries.length ? `${many(entries.length, 'entry', 'entries')}${entries.length > 1 ? ', newest first' : ''}.` : 'No entries.'
   const size = value ? value.shown : elements.length
-  const kind = value?.hex ? 'Binary data. ' : type === 'zset' ? 'The lowest score first. ' : ''
+  const kind = value?.hex ? 'Binary data. ' : type === 'zset' ? 'Lowest score first. ' : ''
   if (!start && !next) return kind
-  return size ? `${kind}${value ? 'Bytes' : 'Showing'} ${exact(start + 1)} to ${exact(start + size)} of ${exact(all)}.` : 'This page is beyond its end.'
+  return size ? `${kind}${value ? 'Bytes' : 'Showing'} ${exact(start + 1)} to ${exact(start + size)} of ${exact(all)}.` : 'This page is past the end of the value.'
 }
 
-const label = (value) => [inline(value), value.shown < value.bytes && h('small', {}, `Cut after ${bytes(value.shown)} of ${bytes(value.bytes)}.`)]
+const label = (value) => [inline(value), value.shown < value.bytes && h('small', {}, `Truncated to ${bytes(value.shown)} of ${bytes(value.bytes)}.`)]
 
 const element = ({ field, score, value }, type, rank, shown) => h('div', { class: 'row' },
   type !== 'set' && h('div', { class: 'label' }, field ? label(field) : score ?? rank),
@@ -96,5 +96,5 @@ function entry({ id, fields, field_count: all }, shown, more) {
     h('div', { class: 'label' }, id, ms > TIMES[0] && ms < TIMES[1] && h('small', {}, time(ms))),
     h('div', {},
       h('dl', { class: 'fields' }, fields.map(({ field, value }) => [h('dt', {}, label(field)), h('dd', {}, shown(value, id))])),
-      fields.length < all && h('small', {}, `Cut after ${count(fields.length)} of ${count(all)} fields. `, more && h('a', { href: more }, 'Show more'))))
+      fields.length < all && h('small', {}, `Truncated to ${count(fields.length)} of ${count(all)} fields. `, more && h('a', { href: more }, 'Show more'))))
 }

@@ -37,7 +37,7 @@ export function keys(page) {
 
   const pager = (text) => h('div', { class: 'pager' }, h('p', { class: 'soft' }, text),
     asked.cursor && h('a', { href: link('keys', given({ cursor: '' })) }, 'First page'),
-    found.next && !found.isSearching && h('a', { href: link('keys', given({ cursor: found.next })) }, found.rows.length < SCAN_PAGE ? 'Search on' : 'Next page'))
+    found.next && !found.isSearching && h('a', { href: link('keys', given({ cursor: found.next })) }, found.rows.length < SCAN_PAGE ? 'Continue search' : 'Next page'))
 
   function draw() {
     const numbers = [...new Set(['0', ...Object.keys(databases), asked.database])].sort((a, b) => a - b)
@@ -45,7 +45,7 @@ export function keys(page) {
       h('div', { class: 'pager' }, h('h1', {}, 'Keys'), h('button', { type: 'button', class: 'plain', onclick: search }, 'Refresh')),
       cacheFacts(),
       h('div', { class: 'search of-keys' },
-        h('input', { id: 'search', type: 'search', value: asked.match, placeholder: 'A part of the name, or user:*', 'aria-label': 'Search keys',
+        h('input', { id: 'search', type: 'search', value: asked.match, placeholder: 'Part of a name, or user:*', 'aria-label': 'Search keys',
           autocomplete: 'off', spellcheck: false, oninput: change('match', TYPING_MS) }),
         h('select', { 'aria-label': 'Type', value: asked.type, onchange: change('type') },
           Object.entries({ '': 'any type', ...TYPES }).map(([value, text]) => h('option', { value }, text))),
@@ -64,15 +64,15 @@ export function keys(page) {
 
 function summary({ rows, next, isSearching }, { match, type, database, cursor }) {
   if (isSearching) return `Searching … ${many(rows.length, 'key')} so far.`
-  if (rows.length) return `${many(rows.length, 'key')}${next ? ' on this page. Other pages may have names in between' : cursor ? ' on the last page' : ''}.`
-  if (next) return 'No key fits so far, but not all have been searched.'
-  if (cursor) return 'There are no more.'
-  return match || type ? 'No key fits.' : `Database ${database} has no keys.`
+  if (rows.length) return `${many(rows.length, 'key')}${next ? ' on this page. Keys are sorted only within each page' : cursor ? ' on the last page' : ''}.`
+  if (next) return 'No key matches so far, but the search is not complete.'
+  if (cursor) return 'There are no more keys.'
+  return match || type ? 'No key matches.' : `Database ${database} has no keys.`
 }
 
 const row = (key, database) => h('a', { class: 'row', key: key.name, href: link('key', { key: key.name, database }) },
   h('span', { class: 'name' }, name(key.name)),
   h('span', {}, TYPES[key.type]),
   h('span', {}, length(key)),
-  h('span', { class: 'minor' }, `takes ${bytes(key.bytes)}`),
+  h('span', { class: 'minor' }, `uses ${bytes(key.bytes)}`),
   h('span', { class: 'when' }, key.ttl_ms !== null && `expires in ${duration(key.ttl_ms)}`))

@@ -9,7 +9,7 @@ import { link } from './page.js'
 
 export function message(page) {
   const { channel, id } = page.given
-  if (!channel || !/^\d+-\d+$/.test(id ?? '')) return page.draw(h('p', {}, 'This address names no message.'))
+  if (!channel || !/^\d+-\d+$/.test(id ?? '')) return page.draw(h('p', {}, 'This URL does not identify a message.'))
   const view = { message: undefined, timeline: null }
 
   function draw() {
@@ -18,15 +18,15 @@ export function message(page) {
       h('p', { class: 'path' }, h('a', { href: link('channels') }, 'Channels'), ' / ', h('a', { href: link('channel', { channel, before: after(id) }) }, channel)),
       h('h1', {}, time(timeOf(id))),
       h('p', { class: 'soft' }, h('code', {}, id), found && `, ${bytes(found.bytes)}, by ${{ publish: 'PUBLISH', spublish: 'SPUBLISH', xadd: 'XADD' }[found.kind]}`),
-      found === null && h('p', {}, 'The channel does not keep this message any more, or never had it.'),
+      found === null && h('p', {}, 'This message is no longer retained, or never existed in this channel.'),
       found && h('section', {},
-        h('div', { class: 'head' }, h('h2', {}, 'What it says'), found.fields ? null : copyButton(found.text, 'the message')),
+        h('div', { class: 'head' }, h('h2', {}, 'Content'), found.fields ? null : copyButton(found.text, 'the message')),
         found.fields
           ? h('dl', { class: 'fields' }, found.fields.map(([name, value]) => [h('dt', {}, name), h('dd', {}, payload(value))]))
           : payload(found.text),
         !found.fields && eventData(found.text),
-        found.is_cut && h('p', { class: 'soft' }, 'This is its beginning.')),
-      view.timeline && h('section', {}, h('h2', {}, 'Its timeline'), timeline(view.timeline)))
+        found.is_cut && h('p', { class: 'soft' }, 'Only the beginning of the message is shown.')),
+      view.timeline && h('section', {}, h('h2', {}, 'Timeline'), timeline(view.timeline)))
   }
 
   page.every(2000, async () => { // until the node has answered: it can't during an election
@@ -47,7 +47,7 @@ export function message(page) {
 function eventData(text) {
   try {
     const { event, data } = JSON.parse(text)
-    return typeof event === 'string' && typeof data === 'string' && /^\s*[{[]/.test(data) && [h('h3', {}, 'The event’s data'), payload(data)]
+    return typeof event === 'string' && typeof data === 'string' && /^\s*[{[]/.test(data) && [h('h3', {}, 'Event data'), payload(data)]
   } catch {
     return null
   }

@@ -61,9 +61,9 @@ export function oneApp(page) {
     const { app } = shown
     page.draw(
       h('div', { class: 'title' }, h('div', { class: 'crumbs' }, h('a', { href: link('apps') }, 'Apps'), h('h1', {}, app ? titleOf(app) : `App ${id}`)),
-        app && h('p', { class: 'soft' }, 'id ', h('code', {}, id), h('span', { class: 'source' }, ` · ${SOURCES[app.source] ?? app.source}`), ' · ',
+        app && h('p', { class: 'soft' }, 'ID ', h('code', {}, id), h('span', { class: 'source' }, ` · ${SOURCES[app.source] ?? app.source}`), ' · ',
           app.enabled ? `${app.uncounted?.length ? 'at least ' : ''}${many(app.connections ?? 0, 'connection')}` : h('b', { class: 'bad' }, 'disabled'))),
-      h('nav', { class: 'parts', 'aria-label': 'Parts of the app' }, [...PARTS].map(([name, [title]]) =>
+      h('nav', { class: 'parts', 'aria-label': 'App sections' }, [...PARTS].map(([name, [title]]) =>
         h('a', { href: appLink(id, { part: name }), 'aria-current': name === here ? 'page' : null }, title))),
       here !== '' && problems(reasons), // the log has its own
       part())

@@ -9,7 +9,7 @@ export const link = (view, given = {}) => `#/${view}?${new URLSearchParams(given
 
 /** A note for a view that adds up the nodes' answers, if some are missing. */
 export const unheard = (silent) => Object.keys(silent).length > 0
-  && h('p', { class: 'bad' }, `This may be incomplete: no answer from node ${Object.keys(silent).join(' and ')}.`)
+  && h('p', { class: 'bad' }, `This may be incomplete: no response from node ${Object.keys(silent).join(' and ')}.`)
 
 /** One view, from when it is opened until another one is. */
 export class Page {
@@ -110,7 +110,7 @@ let isLost = false
 export function lose(isLostNow) {
   if (isLost === isLostNow) return
   isLost = isLostNow
-  say(isLost ? 'The node does not answer. The console tries again.' : '', isLost)
+  say(isLost ? 'The node is not responding. Retrying …' : '', isLost)
 }
 
 let saying

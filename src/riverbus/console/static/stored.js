@@ -57,7 +57,7 @@ export function large({ text, hex: digits }, start = 0) {
 
 /** The answer of `act`, or `{ refusal }`, which stays on the page: these views ask only when their user does. */
 export async function answerOf(page, act) {
-  let refusal = 'the node has not answered'
+  let refusal = 'the node did not respond'
   const answer = await page.attempt(() => act().catch((error) => {
     if (!(error instanceof Refused) || [0, 401, 403].includes(error.status)) throw error
     refusal = error.message

@@ -15,18 +15,18 @@ const LANE = 66
 const GAP = 66 // the least between two steps; what is left of the width shows how long they took
 
 export function timeline(answer) {
-  const silent = Object.entries(answer.silent).map(([node, reason]) => `node ${node} reports nothing: ${reason}`)
+  const silent = Object.entries(answer.silent).map(([node, reason]) => `node ${node} did not report: ${reason}`)
   return [
     h('p', { class: 'summary' }, sentence(answer.summary)),
     answer.steps.length > 0 && picture(answer),
     answer.missed.length > 0 && [
-      h('h3', {}, 'Who did not get it'),
+      h('h3', {}, 'Subscribers that did not receive it'),
       h('ul', { class: 'plainly missed' }, answer.missed.map(({ node, who, text, has_elsewhere: isFine }) => h('li', { class: isFine && 'soft' },
-        h('b', {}, who.name || who.address || `client ${who.id}`), ` ${text}`, isFine && ', and got it elsewhere', h('small', {}, `node ${node}`)))),
+        h('b', {}, who.name || who.address || `client ${who.id}`), ` ${text}`, isFine && ', but received it elsewhere', h('small', {}, `node ${node}`)))),
       answer.left_out > 0 && h('p', { class: 'soft' }, `${many(answer.left_out, 'more is', 'more are')} not shown.`),
     ],
     [...answer.remarks, ...silent].map((remark) => h('p', { class: 'soft' }, sentence(remark))),
-    answer.steps.length > 0 && h('details', { open: NARROW.matches }, h('summary', {}, 'Each step in words'), h('ol', { class: 'steps' }, answer.steps.map((step) =>
+    answer.steps.length > 0 && h('details', { open: NARROW.matches }, h('summary', {}, 'List of steps'), h('ol', { class: 'steps' }, answer.steps.map((step) =>
       h('li', {}, h('time', {}, duration(step.after_ms)), h('span', {}, `node ${step.node}: ${step.text}`))))),
   ]
 }
@@ -56,7 +56,7 @@ function picture({ steps, deliveries, leader, missed }) {
   }
   const height = 30 + lanes.length * LANE
   const times = new Map([...steps].reverse().map((step) => [step.after_ms, x(step)]))
-  return h('div', { class: 'timeline', role: 'img', 'aria-label': 'The way of the message through the nodes. Each step is below in words.' },
+  return h('div', { class: 'timeline', role: 'img', 'aria-label': 'The path of the message through the nodes. The steps are listed below.' },
     h('svg', { viewBox: `0 0 ${WIDTH} ${height + 12}`, width: WIDTH, height: height + 12 },
       lanes.map((node) => h('g', { class: tone(node) },
         h('line', { class: 'lane', x1: LEFT, x2: WIDTH - RIGHT, y1: y(node), y2: y(node) }),
@@ -74,8 +74,8 @@ function ends(outcomes, refused, y) {
   const got = GOT.reduce((sum, outcome) => sum + (outcomes[outcome] ?? 0), 0)
   const others = Object.entries(outcomes).filter(([outcome]) => !GOT.includes(outcome)).reduce((sum, [, number]) => sum + number, refused)
   return h('g', {},
-    h('text', { class: got ? 'got' : 'time nobody', x: WIDTH - RIGHT + 18, y: y + (others ? -3 : 4) }, got ? `${many(got, 'subscriber')} got it` : others ? 'nobody got it here' : 'nobody subscribed here'),
-    others > 0 && h('text', { class: 'lacks', x: WIDTH - RIGHT + 18, y: y + 14 }, others === refused ? `${many(refused, 'was', 'were')} refused` : `${others} did not, or not yet`))
+    h('text', { class: got ? 'got' : 'time nobody', x: WIDTH - RIGHT + 18, y: y + (others ? -3 : 4) }, got ? `${many(got, 'subscriber')} reached` : others ? 'not delivered here' : 'no subscribers here'),
+    others > 0 && h('text', { class: 'lacks', x: WIDTH - RIGHT + 18, y: y + 14 }, others === refused ? `${many(refused, 'was', 'were')} refused` : `${others} missed or pending`))
 }
 
 const columnOf = ({ after_ms: after, what }) => `${String(after).padStart(9, '0')} ${ORDER.indexOf(what)}`

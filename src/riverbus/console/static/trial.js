@@ -87,23 +87,23 @@ function start() {
 
 function bar({ began, took }) {
   const waited = took ?? performance.now() - began
-  return { value: Math.log10(1 + waited), kind: took === null ? 'waits' : waited > SLOW_MS ? 'slow' : '', label: took === null ? 'on its way' : duration(took) }
+  return { value: Math.log10(1 + waited), kind: took === null ? 'waits' : waited > SLOW_MS ? 'slow' : '', label: took === null ? 'in flight' : duration(took) }
 }
 
 /** Only messages that were searched for in the history are counted. The newest ones are named apart. */
 const result = () => h('p', {},
   h('b', {}, count(found.size)), ' of ', h('b', {}, count(found.size + lost())), ' messages are in the history of ',
   h('a', { href: link('channel', { channel: CHANNEL }) }, CHANNEL), ': ',
-  h('b', { class: lost() || twice.size ? 'bad' : 'good' }, lost() ? `${lost()} lost` : 'none lost', twice.size ? `, ${twice.size} twice` : ''),
-  `. The longest wait was ${duration(longest)}. `,
+  h('b', { class: lost() || twice.size ? 'bad' : 'good' }, lost() ? `${lost()} lost` : 'none lost', twice.size ? `, ${twice.size} duplicated` : ''),
+  `. The highest latency was ${duration(longest)}. `,
   h('span', { class: 'unchecked' }, unchecked() > 0 ? `Checking the next ${count(unchecked())} …` : ''))
 
 /** `redraw` shows a change at once. */
 export const trial = (redraw) => h('section', { class: 'trial' },
-  h('div', { class: 'head' }, h('h2', {}, 'Take a node away, and watch'),
+  h('div', { class: 'head' }, h('h2', {}, 'Test a node failure'),
     h('button', { type: 'button', class: sending ? 'plain' : '', onclick: () => { if (sending) stop(); else start(); redraw() } }, sending ? 'Stop' : 'Send messages')),
   sent
     ? [bars([...Array(SHOWN - newest.length).fill({ value: 0 }), ...newest.map(bar)], 3.5, 'trip'),
-      h('div', { class: 'caption' }, `A bar is one message's wait, on a log scale. Orange is over ${duration(SLOW_MS)}.`),
+      h('div', { class: 'caption' }, `Each bar is the latency of one message, on a log scale. Orange bars took more than ${duration(SLOW_MS)}.`),
       result()]
-    : h('p', {}, 'Send eight messages a second, and kill a node below. Each message is a bar: the longer it waits, the higher it is.'))
+    : h('p', {}, 'Send eight messages per second, then kill a node below. Each message appears as a bar whose height shows its latency.'))

@@ -34,39 +34,49 @@ _REFUSED = {
 }
 _STREAM_CHANGES = {
     "created": "was created",
-    "closed": "was closed: it takes no more messages",
-    "removed": "is gone: it has expired, or was deleted or renamed",
+    "closed": "was closed and accepts no more messages",
+    "removed": "no longer exists: it expired, or was deleted or renamed",
 }
 _ENDS = {
     "complete": ("is complete", ""),
     "stopped": ("was stopped", ""),
     "failed": ("has failed", "See the backend's log for the error."),
     "cancelled": ("was cancelled", ""),
-    "abandoned": ("was abandoned", "Its writer has died, or could not reach the bus for as long as its lease."),
+    "abandoned": ("was abandoned", "The stream's writer crashed, or could not reach the bus before its lease expired."),
 }
-_IDLE = "It got no append for the app's stream_idle. Close each stream at its end, or raise this setting."
-_AGAIN = {"restart": ", which starts anew", "continue": ", which continues it"}
+_IDLE = (
+    "Nothing was appended within the app's stream_idle time. Close each stream when it is complete, or raise "
+    "stream_idle."
+)
+_AGAIN = {"restart": ", which starts from the beginning", "continue": ", which continues the stream"}
 _WAYS = {"http": "over HTTP", "xadd": "by XADD", "writer": "from its writer"}
-_READ_MODES = {"sse": "as an event stream", "long-poll": "by a long poll", "plain": "once"}
+_READ_MODES = {"sse": "with server-sent events", "long-poll": "with a long poll", "plain": "once"}
 
 _MISSING_RIGHTS = (Cause.TOKEN_LACKS_CHANNEL, Cause.TOKEN_LACKS_STREAM)
 _TEMPLATES = (
-    "A provider's token has the rights of the app's setting tokens: check that it has their claims, and that the name "
-    "is escaped, such as auth0=7C1 for auth0|1 in a channel."
+    "The permissions of an identity provider's token come from the app's `tokens` setting. Check that the token has "
+    "the claims that the setting uses, and that the name is escaped. For example, auth0|1 is written auth0=7C1 in a "
+    "channel name."
 )
 _NO_SUBSCRIBER = (
-    "Nobody is subscribed to this channel. Compare its name with the subscriptions in this log, also private- or "
-    "presence- in front, and look for a refused one."
+    "Nobody is subscribed to this channel. Compare its name with the subscriptions in this log, including any "
+    "private- or presence- prefix, and look for a refused subscription."
 )
-_NO_CHANNEL = "No browser can subscribe to this name. It must have up to 200 of the characters A-Z a-z 0-9 _-=@,.;"
+_NO_CHANNEL = (
+    "Browsers cannot subscribe to this name. A channel name has at most 200 characters from A-Z a-z 0-9 _-=@,.;"
+)
 _NO_EVENT = 'Publish JSON such as {"event": "name", "data": {}}. The name must not begin with pusher:.'
-_KEEP_MORE = "If events are missing, give the channel a rule with a longer history."
+_KEEP_MORE = "If events are missing, give the channel a rule that retains more history."
 _HOOK_ADVICE = {
     **dict.fromkeys((301, 302, 303, 307, 308), "Redirects are not followed: set the webhook's final URL."),
-    **dict.fromkeys((401, 403), "The backend must check X-Pusher-Signature with this app's secret, and need no login."),
+    **dict.fromkeys(
+        (401, 403),
+        "The backend must verify X-Pusher-Signature with this app's secret, and must not require a login for this "
+        "route.",
+    ),
     **dict.fromkeys((404, 405), "The backend has no route for POST at this URL."),
     419: "Exempt this route from the backend's CSRF check.",
-    0: "Check that every node reaches this URL, and that the backend answers at once.",
+    0: "Check that every node can reach this URL, and that the backend responds promptly.",
 }
 
 
@@ -151,7 +161,10 @@ def _event(record: Record, app: App) -> Words:
         if data.encode() in (record.payload, b64encode(record.payload)):  # an event's data is only a part of it
             record.what = "invalid"
     if record.what == "invalid":
-        return f"a message to {channel} is no event: browsers get it as the event {details['event']}", _NO_EVENT
+        return (
+            f"a message to {channel} is not a valid event, so browsers receive it as the event {details['event']}",
+            _NO_EVENT,
+        )
     text, count = f"event {details['event']} to {channel}", details.get("subscribers")
     if count is None:
         return text, ""
@@ -167,14 +180,14 @@ def _stream(record: Record, _: App) -> Words:
     attempt = details.get("attempt", 0)
     if record.what == "taken":
         again = _AGAIN.get(details["again"], "") if attempt > 1 else ""
-        return f"{stream} was taken by {details['writer']} for attempt {attempt}{again}", ""
+        return f"{stream} was claimed by {details['writer']} for attempt {attempt}{again}", ""
     if record.what == "created" or not details.get("end"):
         return f"{stream} {_STREAM_CHANGES[record.what]}", ""
     verb, advice = _ENDS[details["end"]]
     text = f"{stream} {verb} after {_messages(details.get('length', 0))}"
     if not attempt:
         return text, _IDLE
-    waits = ", and waits for another" if record.what == "interrupted" else ""
+    waits = ", and is waiting for another attempt" if record.what == "interrupted" else ""
     return f"{text} in attempt {attempt}{waits}", advice
 
 
@@ -212,8 +225,8 @@ def _webhook(record: Record, app: App) -> Words:
     text += f", attempt {details['attempt']}" if details["attempt"] > 1 else ""
     if record.what == "taken":
         return text, ""
-    advice = _HOOK_ADVICE.get(details["status"], "The backend must answer with 2xx: see its log.")
-    return f"{text}; {'it is given up' if record.what == 'given_up' else 'it will be sent again'}", advice
+    advice = _HOOK_ADVICE.get(details["status"], "The backend must respond with a 2xx status. Check its log.")
+    return f"{text}; {'it will not be retried' if record.what == 'given_up' else 'it will be retried'}", advice
 
 
 _WORDS: dict[str, Callable[[Record, App], Words]] = {
