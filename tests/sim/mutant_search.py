@@ -8,6 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 from riverbus.sim.campaign import run_seed
+from riverbus.sim.planted_bugs import PLAIN_CLUSTER
 from riverbus.sim.world import Options
 from tests.sim.answer_mutants import ANSWER_MUTANTS
 from tests.sim.app_mutants import APP_MUTANTS
@@ -20,7 +21,7 @@ from tests.sim.group_mutants import GROUP_MUTANTS
 from tests.sim.history_mutants import HISTORY_MUTANTS
 from tests.sim.member_mutants import MEMBER_MUTANTS
 from tests.sim.memory_mutants import MEMORY_MUTANTS
-from tests.sim.mutants import MUTANTS, NO_DISK
+from tests.sim.mutants import MUTANTS
 from tests.sim.pusher_mutants import PUSHER_MUTANTS
 from tests.sim.read_lease_mutants import LEASE_MUTANTS
 from tests.sim.stream_mutants import STREAM_MUTANTS
@@ -32,20 +33,7 @@ CACHE = Path(__file__).parents[2] / "build" / "seeded-bugs"
 SEEDS_MAX = 300
 CHAOS_S = (5, 5, 10, 10, 20)  # the time of faults of the first seeds; the last is that of all further ones
 # The cheapest cluster. A bug that needs more, such as a workload or several shards, says so in its `changes`.
-PLAIN = NO_DISK | {
-    "nodes": 3,
-    "shards": 1,
-    "browsers": 0,
-    "members": 0,
-    "producers": 0,
-    "transactors": 0,
-    "durable_subscribers": 0,
-    "lease_share": 0.0,
-    "has_twin": False,
-    "has_administrator": False,
-    "has_operator": False,
-    "has_upgrade": False,
-}
+PLAIN = PLAIN_CLUSTER | {"nodes": 3}
 ALL = {
     **MUTANTS,
     **ANSWER_MUTANTS,

@@ -1,7 +1,7 @@
 """Seeded bugs: each plants one mistake that systems of this kind have really made, while its `with` lasts.
 
-They live here and nowhere else: a mutant never ships. `test_mutants.py` proves that the simulator finds each of them; a
-simulator that cannot fail proves nothing.
+Bugs that patch the server's code live only in the tests, and never ship. `test_mutants.py` proves that the simulator
+finds each of them; a simulator that cannot fail proves nothing.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 from unittest.mock import Mock, patch
 
-from riverbus._native import Log, Raft
+from riverbus._native import Log
 from riverbus.commands import Publish
 from riverbus.core.consensus.batch_numbers import SEQ_MASK
 from riverbus.core.consensus.clocks import Clocks
@@ -34,14 +34,10 @@ from riverbus.core.state.restore import Restore
 from riverbus.core.turn.peer_inbox import PeerInbox
 from riverbus.limits import LINGER_S
 from riverbus.messages import Message, MessageId, NotAccepted, Repeated
-from riverbus.messages.peer import CheckedForward, PeerMessage, RaftMessage
+from riverbus.messages.peer import CheckedForward
 from riverbus.sim.disk import Disk, SimIdentity
-from riverbus.sim.network import SimLinks
+from riverbus.sim.planted_bugs import skipped_fsync, unchecked_vote
 from riverbus.sim.swarm import Weather, Window
-
-_VOTE_RESPONSES = (6, 18)  # MsgRequestVoteResponse, MsgRequestPreVoteResponse
-_REJECTED = b"\x50\x01"  # field `reject` of a raft message, true
-
 
 NO_DISK = {"stored_bytes": 0}  # for runs that are not about history on disk, which takes longer
 
@@ -55,38 +51,6 @@ def fsync_skipped() -> Iterator[None]:
         disk.log = Log.in_memory(seed)
 
     with patch.object(Disk, "power_loss", power_loss):
-        yield
-
-
-@contextmanager
-def sync_reported_too_soon() -> Iterator[None]:
-    """One sync in three does nothing, and is believed to have done it."""
-    sync = Disk.sync
-    calls = 0
-
-    def lying(disk: Disk) -> None:
-        nonlocal calls
-        calls += 1
-        if calls % 3:
-            sync(disk)
-        else:
-            disk.durable_batch = disk.log.flush()
-
-    with patch.object(Disk, "sync", lying):
-        yield
-
-
-@contextmanager
-def votes_twice() -> Iterator[None]:
-    """The vote is not remembered: who asks gets it, whoever got it before."""
-    send = SimLinks.send
-
-    def forgetful(links: SimLinks, peer: int, message: PeerMessage) -> None:
-        if type(message) is RaftMessage and Raft.peek(message.data)[0] in _VOTE_RESPONSES:
-            message = RaftMessage(message.shard, message.data.replace(_REJECTED, b""))
-        send(links, peer, message)
-
-    with patch.object(SimLinks, "send", forgetful):
         yield
 
 
@@ -389,8 +353,8 @@ _CLOCKS = {"fault_kinds": ("clock_jump",), "fault_pace_s": 1.0, "nodes": 3, "dri
 
 MUTANTS: dict[str, Mutant] = {
     "fsync skipped": Mutant(fsync_skipped, ("C1", "C12", "C13", "C14"), {**_FAULTY, "nodes": 3}),
-    "sync reported too soon": Mutant(sync_reported_too_soon, ("C13", "C14"), _BLACKOUTS),
-    "vote not remembered": Mutant(votes_twice, ("C12", "C13"), {**_FAULTY, "nodes": 5}),
+    "sync reported too soon": Mutant(skipped_fsync, ("C13", "C14"), _BLACKOUTS),
+    "vote not remembered": Mutant(unchecked_vote, ("C12", "C13"), {**_FAULTY, "nodes": 5}),
     "acknowledged before quorum": Mutant(
         acknowledged_before_quorum, ("C1", "C10"), _waiting("isolate") | _LONE_PUBLISHES
     ),

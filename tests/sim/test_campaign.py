@@ -34,8 +34,10 @@ def test_a_failure_is_shrunk_to_the_faults_that_it_needs() -> None:
     assert len(runs) < 100
 
 
-def test_a_failure_that_needs_no_faults_keeps_one() -> None:
-    assert len(failing_with(set())[0].struck) == 1
+def test_a_failure_that_needs_no_faults_keeps_none() -> None:
+    shrunk, _ = failing_with(set())
+    assert shrunk.struck == []
+    assert replay_command(shrunk.options).endswith("--only-faults ''")
 
 
 def test_the_replay_command_says_all_that_makes_the_run() -> None:

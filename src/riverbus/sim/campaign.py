@@ -9,15 +9,19 @@ from __future__ import annotations
 
 import gc
 import multiprocessing
+import shlex
 import time
 import traceback
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field, fields, replace
 
 import xxhash
 
 from riverbus.sim.cluster import Tally
+from riverbus.sim.invariants import exercised_by
+from riverbus.sim.planted_bugs import BUGS, PLAIN_CLUSTER
 from riverbus.sim.world import Options, Report, World
 
 GATEWAYS = (0, 4)  # the default of `riverbus sim`
@@ -35,6 +39,9 @@ class Outcome:
     fault_log: list[str]
     struck: list[int]
     cpu_s: float = field(default=0.0, compare=False)
+    size: dict[str, int] = field(default_factory=dict)  # the numbers of nodes, shards and gateways at the start
+    injected: list[str] = field(default_factory=list)  # the kinds of the faults
+    exercised: list[str] = field(default_factory=list)  # the statements of the invariants
 
     @property
     def is_failed(self) -> bool:
@@ -92,18 +99,27 @@ def run_seed(options: Options, inspect: Callable[[World, Report], None] | None =
     gc.disable()
     gc.freeze()  # older objects need not be searched at the end
     began = time.process_time()
-    world = World(options)
-    try:
-        outcome = _run_world(world, inspect)
-        outcome.cpu_s = time.process_time() - began
-        return outcome
-    finally:
-        world.free()
-        del world
-        gc.collect()
-        gc.unfreeze()
-        if is_enabled:
-            gc.enable()
+    with nullcontext() if options.planted_bug is None else BUGS[options.planted_bug].plant():
+        world = World(options)
+        try:
+            outcome = _run_world(world, inspect)
+            outcome.cpu_s = time.process_time() - began
+            outcome.size = {"node": world.swarm.nodes, "shard": world.swarm.shards, "gateway": world.swarm.gateways}
+            outcome.injected, outcome.exercised = world.faults.injected, exercised_by(world)
+            return outcome
+        finally:
+            world.free()
+            del world
+            gc.collect()
+            gc.unfreeze()
+            if is_enabled:
+                gc.enable()
+
+
+def planted_options(name: str, seed: int, nodes: int, chaos_s: float) -> Options:
+    """Returns the options of a plain cluster with a planted bug, and frequent faults of the kinds that expose it."""
+    changes = PLAIN_CLUSTER | {"fault_kinds": BUGS[name].fault_kinds, "fault_pace_s": 1.0}
+    return Options(seed, nodes, chaos_s, changes=changes, planted_bug=name)
 
 
 def _run_world(world: World, inspect: Callable[[World, Report], None] | None) -> Outcome:
@@ -132,6 +148,8 @@ def run_seeds(all_options: Sequence[Options], jobs: int) -> Iterator[Outcome]:
 
 def shrink(failed: Outcome, run: Callable[[Options], Outcome] = run_seed, seconds: float = 120.0) -> Outcome:
     """The failure with as few faults as delta debugging finds in `seconds` of real time (complement reduction)."""
+    if (without_faults := run(replace(failed.options, only_faults=()))).is_failed:
+        return without_faults
     best = failed
     left = failed.struck
     pieces = 2
@@ -159,12 +177,25 @@ def shrink(failed: Outcome, run: Callable[[Options], Outcome] = run_seed, second
 def replay_command(options: Options) -> str:
     """The command that repeats this run."""
     parts = ["riverbus", "sim", "--seed", str(options.seed)]
+    if options.planted_bug is not None:
+        parts += ["--plant", options.planted_bug]
     if options.nodes is not None:
         parts += ["--nodes", str(options.nodes)]
-    if options.chaos_s != Options(0).chaos_s:
+    if options.chaos_s != Options(0).chaos_s or options.planted_bug is not None:
         parts += ["--chaos", f"{options.chaos_s:g}"]
     if options.publishes_per_s is not None:
         parts += ["--rate", f"{options.publishes_per_s:g}"]
+    if options.planted_bug is None:
+        parts += _workload_flags(options)
+    if not options.has_faults:
+        parts += ["--no-faults"]
+    elif options.only_faults is not None:
+        parts += ["--only-faults", ",".join(map(str, options.only_faults))]
+    return shlex.join(parts)
+
+
+def _workload_flags(options: Options) -> list[str]:
+    parts = []
     if options.gateways != GATEWAYS:
         parts += ["--gateways", "-".join(map(str, dict.fromkeys(options.gateways)))]
     if options.has_http_streams is not None:
@@ -177,8 +208,4 @@ def replay_command(options: Options) -> str:
         parts += ["--slow" if options.is_slow else "--no-slow"]
     if options.crowd:
         parts += ["--crowd", str(options.crowd)]
-    if not options.has_faults:
-        parts += ["--no-faults"]
-    elif options.only_faults is not None:
-        parts += ["--only-faults", ",".join(map(str, options.only_faults))]
-    return " ".join(parts)
+    return parts

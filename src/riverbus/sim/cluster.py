@@ -62,6 +62,7 @@ class Options:
     has_added_apps: bool | None = False  # likewise
     has_small_presence: bool | None = False  # likewise
     is_slow: bool | None = False  # likewise: all disks or all links are
+    planted_bug: str | None = None  # a name in planted_bugs.py; only `run_seed` of campaign.py plants it
 
 
 @dataclass

@@ -33,8 +33,7 @@ class Faults:
     def __init__(self, world: SimCluster, operator: Operator | None = None) -> None:
         self._world = world
         self._operator = operator
-        self._random, kinds, self._pace_s = self._plan()
-        self._kinds: list[Callable[[Random], str]] = [getattr(self, f"_{kind}") for kind in kinds]
+        self._random, self._kinds, self._pace_s = self._plan()
         self._until = 0.0
         self._drawn = 0
         self._wrong_until: dict[int, float] = {}  # by peer: when the others know that its clock is right again
@@ -42,6 +41,7 @@ class Faults:
         self.backup: Saved | None = None  # the last one that was taken
         self.log: list[str] = []
         self.struck: list[int] = []  # their positions, for `only_faults`
+        self.injected: list[str] = []  # the kinds of the logged faults, except those that had to be skipped
 
     def _plan(self) -> tuple[Random, Sequence[str], float]:
         """Returns the random stream that draws the faults, their kinds, and the mean time between them."""
@@ -67,7 +67,9 @@ class Faults:
         random = Random(self._random.getrandbits(64))
         only = world.options.only_faults
         if only is None or self._drawn in only:
-            text = f"{self._drawn}: {world.clock.now:.3f} {kind(random)}"
+            self.injected.append(kind)
+            inject: Callable[[Random], str] = getattr(self, f"_{kind}")
+            text = f"{self._drawn}: {world.clock.now:.3f} {inject(random)}"
             world.trace.add(text)
             world.calm.disturb()
             self.log.append(text)
@@ -86,6 +88,11 @@ class Faults:
             node.revive()
 
     # --- helpers ----------------------------------------------------------------------------------------------------
+
+    def _skip(self, reason: str) -> str:
+        """Records that the current fault cannot be injected, and returns the reason for the log."""
+        self.injected.pop()
+        return reason
 
     def _later(self, random: Random, low: float, high: float, action: Callable[[], object]) -> float:
         lasts = random.uniform(low, high)
@@ -148,7 +155,7 @@ class Faults:
     def _stop(self, random: Random) -> str:
         node = self._pick(random)
         if not node.takes_clients or node.is_draining:
-            return f"node {node.id} is not stopped: it does not serve, or was told to"
+            return self._skip(f"node {node.id} is not stopped: it does not serve, or was told to")
         closes_s, away_s = random.uniform(0.001, 0.1), random.uniform(0.15, 4.0)
         if random.random() < 0.5:
             return self._drain(node, closes_s, away_s)
@@ -189,7 +196,7 @@ class Faults:
         nodes = self._world.nodes
         leader = self._world.leader_of(0, nodes)
         if leader is None or not self.is_whole():
-            return "no node crashes: not all are whole"
+            return self._skip("no node crashes: not all are whole")
         others = [node for node in nodes if node is not leader]
         random.shuffle(others)
         few = (len(nodes) - 1) // 2
@@ -201,13 +208,13 @@ class Faults:
     def _crash_everyone(self, random: Random) -> str:
         """Like `_crash_minority`, but with all nodes."""
         if not self.is_whole():
-            return "no node crashes: not all are whole"
+            return self._skip("no node crashes: not all are whole")
         return self._crash_forgetful(random, self._world.nodes, [])
 
     def _crash_majority(self, random: Random) -> str:
         """Like `_crash_everyone`, but the other nodes live on with what the majority has forgotten."""
         if not self.is_whole():
-            return "no node crashes: not all are whole"
+            return self._skip("no node crashes: not all are whole")
         nodes = self._world.nodes
         victims = random.sample(nodes, len(nodes) // 2 + 1)
         return self._crash_forgetful(random, victims, [], [node for node in nodes if node not in victims])
@@ -369,14 +376,14 @@ class Faults:
         """Takes a backup from a random node. A backup is no fault, but it has to bear all the faults."""
         node = self._pick(random)
         if not node.takes_clients:
-            return f"no backup: node {node.id} does not serve"
+            return self._skip(f"no backup: node {node.id} does not serve")
         save(node, lambda saved: setattr(self, "backup", saved))
         return f"backup of node {node.id}"
 
     def _bit_rot(self, random: Random) -> str:
         node = self._pick_casualty(random)
         if node is None:
-            return "no bit rot: no node can be spared"
+            return self._skip("no bit rot: no node can be spared")
         where = node.disk.rot(random)
         if node.is_alive and random.random() < 0.7:  # damage is found by reading: at the start
             self._power_loss(random, node, 0.1, 3.0)
@@ -385,13 +392,13 @@ class Faults:
     def _rotten_tree(self, random: Random) -> str:
         node = self._pick_casualty(random)
         if node is None:
-            return "no tree rots: no node can be spared"
+            return self._skip("no tree rots: no node can be spared")
         return f"{node.disk.rot_tree(random)} of node {node.id} damaged"
 
     def _wipe(self, random: Random) -> str:
         node = self._pick_casualty(random)
         if node is None:
-            return "nothing wiped: no node can be spared"
+            return self._skip("nothing wiped: no node can be spared")
         node.kill()
         node.wipe()
         lasts = self._later(random, 0.1, 3.0, node.revive)

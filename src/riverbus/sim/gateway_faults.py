@@ -22,7 +22,7 @@ class GatewayFaults(Faults):
         """Makes the faults of gateways, which share the log of the `others`."""
         super().__init__(world)
         self._drawn = FIRST
-        self.log, self.struck = others.log, others.struck
+        self.log, self.struck, self.injected = others.log, others.struck, others.injected
         self._ends: list[Callable[[], None]] = []  # of the routes' faults that last now
 
     def _plan(self) -> tuple[Random, Sequence[str], float]:
