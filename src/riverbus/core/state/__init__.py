@@ -1,1 +1,4 @@
-"""The replicated state of a shard: the same entries give the same state on every replica. It has no clock."""
+"""The replicated state machine of a shard.
+
+Applying the same log entries must produce the same state on every replica, so this package never reads a clock.
+"""

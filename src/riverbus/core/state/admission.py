@@ -1,17 +1,24 @@
-"""Admits a transaction as a whole, before its first write. Scripts are transactions in the log, too.
+"""Decides before a transaction's first write whether the whole transaction may run.
 
-If memory or a limit of the bus would refuse one of its commands, none is carried out. Other errors, such as WRONGTYPE,
-concern only their command, as in Redis. The size of all replies has a limit too, beyond which they would be lost.
-So has the work, for which all clients of the shard wait.
+A transaction must not stop halfway because the shard is full. If the memory limit or another Riverbus limit would
+reject one command, none of the commands is executed. Other errors, such as WRONGTYPE, affect only the failing command,
+as in Redis. The total size of the replies is also limited, because larger replies would be lost. The total work
+(work.py) is limited because all clients of the shard wait while a transaction runs.
 
-Cheap bounds show that most transactions are far from every limit (write_bounds.py, reply_bounds.py). The others are
-rehearsed on copies of their keys, so memory that one command frees counts for the next. Once admitted, no command is
-refused for memory: a bound that is too low lets the shard exceed its memory a little, but never leaves a transaction
+For most transactions, cheap upper bounds prove that no limit can be reached (write_bounds.py, reply_bounds.py). The
+remaining transactions are *rehearsed*: they run once on copies of their keys. A rehearsal accounts for the order of
+commands, so the memory that a DEL frees is available to a later SET. After admission, no command is rejected for lack
+of memory. A bound that is too low can therefore let the shard slightly exceed its limit, but cannot leave a transaction
 half done.
 
-A script is a conflict if one of its stamps has changed (drafts/stamps.py). Where no stamps vouch for its writes to
-streams, as at level 6, it is rehearsed. They must then have the results that it saw (`Transaction.expected`).
-Its writes set and meet deadlines at the time when it ran, so a key that it saw does not expire between two of them.
+The writes of a script are also logged as a transaction, with these additional rules:
+
+- The script records a *stamp*, or version, for each name that it uses (drafts/stamps.py). If a stamp has changed, the
+  transaction is rejected as a conflict.
+- If no stamps cover the script's stream writes, as at format version 6, the transaction is rehearsed. Those writes must
+  then return the results that the script saw (`Transaction.expected`).
+- The writes set and check expiry times as of the time when the script ran, so a key that the script saw cannot expire
+  between two of the writes.
 """
 
 from __future__ import annotations

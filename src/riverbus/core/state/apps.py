@@ -1,7 +1,10 @@
-"""Applies the changes of added apps. The table is core/access/apps.py.
+"""Applies the commands that add, change and remove Pusher apps at run time.
 
-It is bounded, and is not charged to the shard's memory: a secret must be changeable when that is full. A node visits
-all its apps after a change, so that counts as a write for each: a node that catches up applies few of them in a turn.
+The table of apps (core/access/apps.py) has its own size limit. The table does not count toward the shard's memory
+limit, because an operator must be able to change an app's secret even when the shard is full.
+
+After each change, a node revisits all of its apps. A change therefore counts as one unit of work per app, so that a
+node that is catching up applies only a few changes in each event loop iteration.
 """
 
 from __future__ import annotations

@@ -1,13 +1,16 @@
-"""The file format of a backup, and the states of the shards in it. Nothing here needs a running node.
+"""Reads and writes the backup file format, and builds shard states from a backup without a running node.
 
-    file  := MAGIC, frame(Header), shard*, frame(End)                    little endian
-    shard := frame(Section), slice*, empty frame, tree*                  the shards in order, from 0 on
-    tree  := frame(TreeHead), frame(block)*, empty frame                 from level 9 on: see snapshot/trees.py
-    frame := u32 length, u64 xxh3_64 of the payload, payload             a slice of a snapshot is framed in the same way
+    file  := MAGIC, frame(Header), shard*, frame(End)             little endian
+    shard := frame(Section), slice*, empty frame, tree*           the shards in order, starting at 0
+    tree  := frame(TreeHead), frame(block)*, empty frame          since format version 9: see snapshot/trees.py
+    frame := u32 length, u64 xxh3_64 of the payload, payload      a snapshot slice uses the same framing
 
-The parts with capitals are JSON, so that a later version can still say what a file is. `End` has a digest of all
-bytes before it, and a file that was cut short has no End. A node that can't go on writes an End that says why. The
-reader trusts nothing, and holds one frame in memory.
+`Header`, `Section`, `TreeHead` and `End` are encoded as JSON, so that a later release can still identify the file.
+
+`End` contains a digest of all preceding bytes, and a missing `End` shows that the file was truncated. If a node cannot
+complete a backup, it writes an `End` that states the reason.
+
+The reader validates all input, and keeps only one frame in memory at a time.
 """
 
 from __future__ import annotations

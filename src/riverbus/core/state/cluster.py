@@ -1,7 +1,11 @@
-"""Commands that configure the cluster: membership, levels, restore gaps, users, settings, rules and shares of memory.
+"""Applies the commands that configure the cluster.
 
-Only shard 0 has the membership, the users and the settings. BUS.RULE changes the commanded rules of shard 0, and the
-other shards copy them. model/rules.py says what a rule means, and handlers/rules.py how all shards get it.
+These commands change the membership, the format version (`level`), users, settings, channel rules and each shard's
+memory quota. They also record restore gaps, the points in a shard's history at which a backup was restored.
+
+Only shard 0 stores the membership, the users and the settings. BUS.RULE also changes the rules in shard 0, and the
+other shards then copy those rules. model/rules.py defines what a rule means, and handlers/rules.py distributes the
+rules to all shards.
 """
 
 from __future__ import annotations

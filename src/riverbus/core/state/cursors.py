@@ -1,17 +1,22 @@
-"""The offsets of a shard's durable subscribers. They are replicated, so a subscriber can resume at any node.
+"""Stores the offsets of a shard's durable subscribers, replicated so that a subscriber can resume at any node.
 
-A cursor belongs to (user, name, target). Its offset never goes back: each connection reports its own, and the furthest
-one counts. So a report may come late, or twice, or from a dead connection whose node has not noticed yet. None of these
-makes the client get a message again.
+A *cursor* is the stored offset for one combination of user, durable name and subscription target. Each connection
+reports its own progress, and the cursor keeps the furthest offset reported. Because the offset never moves backward, a
+report cannot cause redelivery, even if the report is late, is repeated, or comes from a dead connection whose node has
+not yet noticed the failure.
 
-That holds from level DATABASES_AND_SCRIPTS on. Below it, a cursor has an offset for each connection, by its token. A
-connection that opens the cursor begins at the earliest offset, and the others are forgotten.
+Below format version DATABASES_AND_SCRIPTS, a cursor instead stores one offset per connection, identified by the
+connection's token. A connection that opens such a cursor starts at the earliest offset, and the other offsets are
+discarded.
 
-A cursor expires `keep_ms` after the last report, by the time of the entries. If a limit is exceeded, the user whose
-cursors take the most memory loses those that were untouched for longest. They are counted.
+A cursor expires `keep_ms` after its last report, measured by the timestamps of log entries. If a limit on cursors is
+exceeded, the user whose cursors occupy the most memory loses the least recently used cursors. `Cursors.dropped` counts
+these evictions.
 
-From level LAPSED_CURSORS on, a cursor that expires or is evicted leaves its id behind, under a digest of its names. So
-a subscriber that comes back gets a gap. The id stays until a report beyond it shows that the gap has arrived.
+A subscriber that returns after losing its cursor must learn that it missed messages. Since format version
+LAPSED_CURSORS, an expired or evicted cursor therefore leaves its message ID behind, stored under a digest of the
+cursor's names, and the subscriber receives a gap notification. The ID is kept until the subscriber reports a later
+offset, which proves that the notification arrived.
 """
 
 from __future__ import annotations

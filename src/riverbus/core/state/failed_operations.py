@@ -1,6 +1,6 @@
-"""Names the operation at which a bug has broken off an entry, and leaves such operations out of an entry.
+"""Identifies the operation at which a bug interrupted a log entry, and can remove that operation from the entry.
 
-Only a salvage leaves any out (docs/decisions/0059-a-failing-write-is-set-aside-offline.md).
+Operations are removed only during an offline salvage (docs/decisions/0059-a-failing-write-is-set-aside-offline.md).
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
-"""Bounds the memory that writes may add, by their own arguments. What is stored plays no part.
+"""Computes an upper bound on the memory that writes can add, from the arguments of the writes.
 
-A bound shows cheaply that a batch fits. Where it does not, the leader measures the batch (memory_needs.py).
-Unlike the bounds of write_bounds.py, these decide nothing on a replica, so a release may change them.
+The leader needs to know whether a batch of writes fits in memory. The bound is a cheap test, because it does not depend
+on the size of the stored values. If the bound cannot show that the batch fits, the leader measures the batch
+(memory_needs.py).
+
+These bounds never affect what a replica does, unlike the bounds in write_bounds.py. A release may therefore change them
+without a new format version.
 """
 
 from __future__ import annotations

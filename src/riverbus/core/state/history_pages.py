@@ -1,8 +1,10 @@
-"""Reads a page of a channel's events for a backend, in either direction.
+"""Reads one page of a channel's events, forward or backward, for an application's backend.
 
-A page covers a range of ids, and the next page begins where it ends. So each loss is reported by the page whose range
-has it, also if it happens between two requests. Entries of XADD are left out, as they are for subscribers. They count
-against the page's bounds, so that its work is bounded whatever the channel holds.
+Each page covers a range of message IDs, and the next page starts where the previous page ended. Lost messages are
+therefore always reported by the page whose range contains them, even if they were dropped between two requests.
+
+Entries added by XADD are omitted, as they are for subscribers. The omitted entries still count toward the page's
+limits, so that the work per page is bounded regardless of what the channel contains.
 """
 
 from __future__ import annotations

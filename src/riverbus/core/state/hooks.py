@@ -1,4 +1,4 @@
-"""The hooks that wait to be posted to the apps' webhooks: part of each shard's replicated state."""
+"""The replicated queue of webhook events ("hooks") that a shard has yet to post to the apps' webhook URLs."""
 
 from __future__ import annotations
 

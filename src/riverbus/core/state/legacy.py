@@ -1,6 +1,9 @@
-"""Code that only entries of old levels reach. It decides what those entries do, so it must never change.
+"""Applies operations that appear only in log entries of old format versions.
 
-Where a level changes only a step of a function, that function compares the level with a name from model/levels.py.
+This code must never change, because replaying an old entry must produce the original result.
+
+If a format version changes only one step of a function, the old behavior stays in that function, which compares the
+version in force with a named constant from model/levels.py.
 """
 
 from __future__ import annotations

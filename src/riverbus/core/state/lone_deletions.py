@@ -1,7 +1,11 @@
-"""Admits a long transaction without rehearsing its lone deletions: the DELs whose keys no other command of it uses.
+"""Admits a long transaction without rehearsing the DEL commands that are independent of its other commands.
 
-A cache deletes a tag's keys so. To rehearse such a DEL takes longer than to carry it out, and can only show that it
-frees memory. So if the other commands are admitted without that memory, the whole transaction is.
+A *lone deletion* is a DEL whose keys are not used by any other kind of command in the transaction. For example, a cache
+sends many lone deletions when it invalidates all keys with a given tag.
+
+Rehearsing a lone deletion (admission.py) takes longer than executing it, and can only show that the deletion frees
+memory. So if the other commands are admitted without that memory, the whole transaction is admitted. Otherwise the
+transaction needs a full rehearsal.
 """
 
 from __future__ import annotations

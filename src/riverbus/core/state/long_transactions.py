@@ -1,14 +1,20 @@
-"""Transactions with too many commands to decode in one turn. consensus/split_transactions.py makes the parts.
+"""Applies transactions that have too many commands to decode in one event loop iteration.
 
-The first part has all fields but the stamps and the commands. The others have some of those each, about STEP_WORK.
-A replica decodes the parts, compares the stamps, rehearses the commands, and then carries them out. The rehearsal is
-never left out, because the bound that spares it (write_bounds.py) takes one long step. But see lone_deletions.py.
+consensus/split_transactions.py splits a long transaction into parts. The first part contains every field except the
+commands and the stamps (the versions of the keys that a script used). Each later part contains either stamps or
+commands, amounting to about STEP_WORK units of work.
 
-The log has the parts, and pauses change nothing. So a replica that takes all steps at once gets the same state.
-Between two steps the store refuses lookups (`StateMachine.step`), so nobody sees a part of the writes.
+A replica decodes the parts, checks the stamps, rehearses the commands on copies of their keys, and then executes the
+commands. The rehearsal is never skipped, because the bound that would make it unnecessary (write_bounds.py) must be
+computed in one long step. lone_deletions.py does exempt some DEL commands from the rehearsal.
 
-No leader has decoded the parts, as that would take several turns. So one that can't be read refuses its transaction,
-and does not stop the node. All replicas agree on that: their level says which commands they know.
+The division into parts is recorded in the log, and pausing between steps changes no state. A replica that runs all
+steps at once therefore reaches the same state. Between steps the store rejects lookups (`StateMachine.step`), so no
+client can observe a partly applied transaction.
+
+The leader does not decode the parts before proposing them, because decoding would take several iterations. A malformed
+part therefore causes the transaction to be rejected, instead of stopping the node. All replicas reach the same verdict,
+because the format version in force determines which commands they recognize.
 """
 
 from __future__ import annotations

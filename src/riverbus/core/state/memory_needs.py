@@ -1,7 +1,10 @@
-"""Measures the room that writes will need, by running them on a draft. The leader evicts for no more than that.
+"""Measures how much free memory writes will need, so that the leader evicts no more keys than necessary.
 
-The draft has copies of strings and collections. A write to a stream counts with its own bytes (growth.py), so nothing
-is read from disk. A write that would not fit even if all evictable keys were gone needs no room: it will be refused.
+The writes run on a draft, which is a copy-on-write working copy of the keyspace. The draft copies only strings and
+collections. A stream write is estimated from its own size (growth.py), so measuring never reads from disk.
+
+A write that would not fit even after evicting every evictable key counts as needing no memory, because the write will
+be rejected anyway.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""How a command is encoded in the log: a code for its type, and the msgpack array of its fields.
+"""Encodes and decodes commands for the Raft log, as a type code followed by a msgpack array of the fields.
 
-The codes are in the log for ever: never reuse one, never change the order of a command's fields. A command may get
-further fields at its end, with defaults. A code or a field that this node does not know was written by a newer one.
+Old log entries must stay readable, so never reuse a code and never reorder a command's fields. You may add fields at
+the end of a command if they have defaults. An unknown code or field means that a newer release wrote the entry.
 
-Decoding checks the whole form, whoever sent it: msgspec checks the annotations (commands/bounds.py), and `_CHECKS` the
-rest. So what execute.py carries out can be refused, but is never malformed.
+Decoding validates the whole command, regardless of who sent it. msgspec checks the type annotations
+(commands/bounds.py), and `_CHECKS` covers the remaining conditions. A command that reaches execute.py can still be
+rejected, but is never malformed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
-"""Applies a shard's part of an outbox's batch, once. The receipt and the messages change in one operation.
+"""Applies a shard's part of a batch from a transactional outbox exactly once.
 
-Receipts are not charged to the shard's memory, because a relay must work when that is full. Their number and their size
-have limits instead. None is ever evicted: its batch could then be published again.
+A relay publishes batches of rows from an application's database, and may send a batch again after a failure. To
+recognize the repeat, each shard stores a *receipt* for the last batch of each outbox. One operation both appends the
+messages and updates the receipt.
+
+Receipts do not count toward the shard's memory limit, because a relay must keep working when the shard is full. Their
+number and size are limited separately. A receipt is never evicted, because its batch could then be published twice.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Says where an entry may pause.
+"""Classifies operations to determine where a replica may pause while applying a log entry.
 
-The store's gate hides keys and channels while an entry is applied in part. It does not hide presence, users, rules and
-the other tables. So an entry never pauses after an operation on those, and routes and leaders put no operation that may
-be heavy behind one.
+Readers must not see a partly applied entry. During a pause, the store's gate blocks reads of keys and channels, but it
+does not block reads of presence, users, rules or the other tables. An entry therefore never pauses after an operation
+on one of those tables. For the same reason, forwarding nodes and leaders never place a potentially expensive operation
+(`MAY_BE_HEAVY`) after a table operation.
 """
 
 from __future__ import annotations

@@ -1,13 +1,15 @@
-"""The presence members of each channel. Replication keeps them the same on all nodes.
+"""Tracks the members of each presence channel, as replicated state that is identical on all nodes.
 
-A member is held by *origins*: the boot ids of the nodes to which the member is connected. A client that moves to
-another node is held by both for a moment, so nobody notices. A member joins with its first origin, and leaves with its
-last one.
+A member can be connected to several nodes. The table records these nodes by boot ID, as the member's *origins*. A
+member joins the channel when its first origin is added, and leaves when its last origin is removed. For example, a
+client that moves to another node briefly has two origins, so the other members see neither a leave nor a join.
 
-A dead node cannot remove its presence entries, so the shard's leader does it (core/cluster/dead_processes.py).
+A crashed node cannot remove its own presence entries, so the shard's leader removes them
+(core/cluster/dead_processes.py).
 
-From level PRESENCE_BY_MEMORY on, members may exceed the fixed limits of lower levels while they fit their budget.
-From APP_SHARES on, a full table has a reserve for the apps that have not filled it.
+Since format version PRESENCE_BY_MEMORY, the number of members may exceed the fixed limits of earlier versions, as long
+as the members fit in the table's memory limit. Since APP_SHARES, a full table keeps a reserve for the apps that did not
+fill it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""Guesses what entries will read from the archive, and makes one job that fetches it.
+"""Predicts what log entries will read from the on-disk history, and builds one disk job that prefetches the data.
 
-A probe does the reads of each command without its changes: it trims and deletes in copies. It can't get past a cache
-miss, so it is repeated after the job. It knows the state before the entries, and follows only their appends, trims and
-group reads. A wrong guess costs a blocking read, and never changes a result.
+A cache miss while applying an entry blocks the event loop. To find misses in advance, a *probe* performs each command's
+reads without changing the state: trims and deletions run on copies. A probe cannot continue past a miss, so the probe
+is repeated after the disk job has finished.
+
+The prediction is approximate. A probe starts from the state before the entries, and simulates only their appends, trims
+and consumer group reads. A wrong prediction costs a blocking read, but never changes a result.
 """
 
 from __future__ import annotations

@@ -1,11 +1,15 @@
-"""Lets a replica continue past a logged operation that it can't carry out, because a file of its history is damaged.
+"""Lets a replica continue past a logged operation that cannot be applied because a history file is damaged.
 
-Such an operation may have been acknowledged before a restart. So it is not dropped: it is *skipped*, and its names are
-quarantined. Reads of them fail, and later operations on them are skipped too, with all of their names. The rest of the
-state is what it would be without the damage. A state that lacks writes gets no snapshot, so the log keeps them: they
-take effect when the file is back, in a salvage, and at any other replica.
+The operation may have been acknowledged before a restart, so it must not be discarded. Instead, the replica *skips* the
+operation and quarantines the keys and channels that the operation names. Reads of a quarantined name fail. A later
+operation on a quarantined name is also skipped, and all of its names are quarantined in turn. The rest of the state is
+the same as it would be without the damage.
 
-If the index of expiries can't be read, streams in the catalog are not freed. They are hidden all the same.
+A replica that has skipped writes takes no snapshots, so the writes remain in its log. They take effect when the file is
+restored or the data is salvaged, and any other replica applies them normally.
+
+If the index of expiry times is unreadable, expired streams in the on-disk catalog are not freed, but they are still
+hidden from clients.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""The replies of commands on keys: the errors in Redis' own words, and replies with messages.
+"""Defines the replies to key commands: errors in Redis's wording, and replies that contain messages.
 
-A reply with messages is `Deferred`. Applying an entry only finds the pieces that hold the messages, which never change.
-Only the node whose client waits renders the reply from them. `effect` is the part of the reply that the running hash
-covers.
+Every replica applies a command, but only the node whose client is waiting needs the reply. A reply that contains
+messages is therefore `Deferred`. Applying the entry only locates the immutable pieces of history that contain the
+messages, and the client's node renders the reply from those pieces.
+
+`Deferred.effect` is the part of the reply that is included in the running hash, which replicas compare to detect
+divergence.
 """
 
 from __future__ import annotations

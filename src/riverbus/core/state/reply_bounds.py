@@ -1,7 +1,8 @@
-"""Proves that most transactions can't have too large replies, nor too much work. admission.py rehearses the others.
+"""Proves cheaply that a transaction cannot exceed the limits on reply size and work.
 
-The proof uses the whole size of the keys, and so holds however uneven their elements are. It assumes that every command
-returns all of that data, once for each name or field that it lists.
+The proof succeeds for most transactions, and admission.py rehearses the rest. The bound assumes that every command
+returns all data in its keys, once for each name or field that the command lists. Because the bound uses the total size
+of each key, it holds even if the elements differ greatly in size.
 """
 
 from __future__ import annotations

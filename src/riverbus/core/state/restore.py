@@ -1,8 +1,10 @@
-"""Makes a shard's state from the slices of a snapshot. snapshot/writer.py describes the format.
+"""Rebuilds a shard's state from the slices of a snapshot, whose format snapshot/writer.py describes.
 
-Nothing is trusted: each slice's checksum, the order of the records, the digest over all of them, and the totals are
-checked. A flipped bit, or a slice that is lost, doubled or out of order, raises DamagedSnapshot. The restored state
-equals the written one in its running hash, and in all that later entries and reads can see.
+The reader verifies the checksum of each slice, the order of the records, the digest over all records, and the totals. A
+flipped bit, or a missing, duplicated or reordered slice, raises `DamagedSnapshot`.
+
+The restored state has the same running hash as the state that was written, and no later log entry or read can tell the
+two states apart.
 """
 
 from __future__ import annotations

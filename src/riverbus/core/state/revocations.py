@@ -1,6 +1,7 @@
-"""Applies a revocation of tokens, or a withdrawal of access. The table is core/access/revocations.py.
+"""Applies the commands that revoke a user's tokens or withdraw a user's access.
 
-Its budget follows the shard's memory, but it is not charged to that: a revocation must work when the shard is full.
+The size limit of the revocation table (core/access/revocations.py) scales with the shard's memory. However, the table
+does not count toward the shard's memory limit, because revoking access must work even when the shard is full.
 """
 
 from __future__ import annotations

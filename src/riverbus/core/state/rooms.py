@@ -1,9 +1,11 @@
-"""Stores the members of all presence channels of a shard, in the order in which they came.
+"""Stores the members of all presence channels ("rooms") in a shard, in order of arrival.
 
-All rooms share three persistent trees. So no step grows with the number of rooms or with the size of one, and a copy
-for a snapshot or a slow reader takes constant time. presence.py decides who comes and goes.
+All rooms share three persistent (copy-on-write) trees. As a result, no single step grows with the number or size of the
+rooms, and copying the table for a snapshot or a slow reader takes constant time. This module only stores members, and
+presence.py decides who joins and leaves.
 
-Rooms and members are numbered as they arrive. Replicas agree on the order of these numbers, but not on their values.
+Rooms and members receive sequence numbers as they arrive. The numbers may differ between replicas, but their order is
+the same everywhere.
 """
 
 from __future__ import annotations

@@ -1,9 +1,13 @@
-"""Makes a consistent state of a snapshot whose trees are damaged, and says what it lacks. Only for a salvage.
+"""Rebuilds a consistent state from a snapshot whose LSM trees are damaged, and reports what was lost.
 
-All readable rows are copied. Then each channel is counted again, and the catalog's indexes and the shard's totals are
-made anew. Where a record is lost, an older layer may have an outdated one: it is used unless its name is taken.
+This module is used only by a salvage. It copies all readable rows, recounts each channel, and rebuilds the catalog's
+indexes and the shard's totals.
 
-A channel's dropped id moves to the end of its last loss, so subscribers get a gap. XRANGE still finds what is before.
+If a channel's catalog record is lost, an older layer of the catalog may still contain an outdated record. The outdated
+record is used unless the name already has a channel, a tombstone or a key in memory.
+
+If a channel has lost messages, its dropped ID advances to the end of the last lost range, so that subscribers are
+notified of a gap. XRANGE still returns the surviving messages before that ID.
 """
 
 from __future__ import annotations

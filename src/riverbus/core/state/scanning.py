@@ -1,12 +1,16 @@
-"""Pages through the channels or keys of a shard, whether they are in memory or in the catalog.
+"""Iterates over a shard's channels or keys in pages, covering both memory and the on-disk catalog.
 
-A page covers a range of (partition, name), at one moment. The ranges don't overlap, so what exists during a whole scan
-is found exactly once, even if it is loaded, evicted or flushed between two pages, or a snapshot replaces the state.
+Each page reads one range of (partition, name) at a single moment, and the ranges do not overlap. A name that exists
+throughout a scan is therefore returned exactly once. This holds even if the name is loaded, evicted or flushed between
+two pages, or a snapshot replaces the state.
 
-KEYS, SCAN and RANDOMKEY read the pages of a `Selection`, which leave out the records that it can't match. Alone, their
-pages end wherever this node's trees make them end. In a transaction or a script, replies and costs must depend only on
-the replicated state, because work can refuse a transaction. So there a page is a *span* of whole partitions, whose
-width follows from the number of keys.
+KEYS, SCAN and RANDOMKEY read through a `Selection`, whose pages skip the records that cannot match. Page boundaries
+depend on where the command runs:
+
+- For a standalone command, the boundaries depend on the layout of this node's LSM trees.
+- In a transaction or script, replies and costs must depend only on replicated state, because too much work causes the
+  transaction to be rejected. Each page is then a *span* of whole partitions, whose width is derived from the number of
+  keys.
 """
 
 from __future__ import annotations

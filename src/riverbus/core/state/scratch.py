@@ -1,7 +1,8 @@
-"""What the commands of one log entry share while it is applied. They find it as `space.entry`.
+"""Holds the temporary state that the commands of one log entry share, available to them as `space.entry`.
 
-None of it is in a snapshot. Each entry with commands gets a new scratch, and a draft has its own. Between entries, a
-shard keeps that of the last one, whose index and time then say how recent the keys are.
+Each entry that contains commands starts with a new `EntryScratch`, and each draft (a working copy of the keyspace) has
+its own. The scratch is never included in a snapshot. Between entries, a shard keeps the last entry's scratch, whose
+index and timestamp show how recent the keyspace is.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Applies SCRIPT LOAD, SCRIPT FLUSH and changes of libraries. The table is core/model/known_scripts.py.
+"""Applies SCRIPT LOAD, SCRIPT FLUSH and changes to function libraries, and returns the logged replies of scripts.
 
-It is bounded, and is not charged to the shard's memory: a script that frees memory must be loadable when that is full.
+The table of scripts (core/model/known_scripts.py) has its own size limit. The table does not count toward the shard's
+memory limit, because a client must be able to load a script that frees memory even when the shard is full.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""Applies a `Sweep`. Disk channels are in no heap, so a leader scans them, and names those that can free space.
+"""Applies `Sweep` operations, which reclaim space from channels that are stored on disk.
 
-A sweep also moves channels to the disk, after an upgrade or a change of their rule, and forgets expired IDMP producers.
+Unlike channels in memory, disk channels are not tracked in a heap that shows when their messages expire. The leader
+therefore scans the disk channels, and proposes a `Sweep` that names the channels with space to free. A sweep also moves
+channels to disk after an upgrade or a rule change, and discards expired XADD IDMP producers.
 
-Streams are never cut. The other channels share what the streams leave of `stored_max`. A cut is due when they fill
-15/16 of that, early enough for a scan to end before appends are refused. It stops at 7/8.
+When disk space runs short, a sweep drops old messages early, but never from streams. The other channels share the part
+of `stored_max` that streams do not use. Dropping starts when the channels fill 15/16 of that part, which leaves time
+for a scan to finish before appends are rejected. Dropping stops when the channels are down to 7/8.
 """
 
 from __future__ import annotations

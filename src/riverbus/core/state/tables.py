@@ -1,7 +1,9 @@
-"""The replicated tables that a shard has beside its keys and channels. Commands find them as `space.tables`.
+"""Groups the replicated tables that a shard stores besides its keys and channels.
 
-Each table has its own module. This one holds them together, charges the store for their memory, and says how much of it
-they may take. FLUSHALL leaves them as they are, and snapshot/records.py stores them.
+Commands reach the tables through `space.tables`, and each table is implemented in its own module. This module adds the
+tables' memory to the store's total, and computes how much memory each table may use.
+
+FLUSHALL does not clear the tables. snapshot/records.py writes them to snapshots.
 """
 
 from __future__ import annotations

@@ -1,14 +1,16 @@
-"""The offsets of web clients that resume by a name in their URL, so any node can resume one (core/pusher/resuming.py).
+"""Stores the offsets of Pusher clients that resume by a name in their URL, so that they can resume at any node.
 
-A *mark* has a time for each shard: the client has received all events in that shard's log until then. While clients are
-connected, their node reports one mark for all of them now and then. That takes few writes, but a mark may be some
-seconds old: a client that lost its node gets some seconds of events again.
+A client's position is a *mark*, which contains one timestamp per shard: the client has received every event in that
+shard's log up to the timestamp. A node periodically reports a single mark for all of its connected clients. This needs
+few writes, but a mark can be several seconds old, so a client whose node fails receives several seconds of events
+again. core/pusher/resuming.py implements the resumption.
 
-A client that was away for WEB_AWAY_MS is forgotten. If there are too many, those that were away longest go first.
-There are too many if they fill their `budget`, in bytes, and are at least WEB_OFFSETS_MIN.
+An offset expires when its client has been disconnected for WEB_AWAY_MS. Since format version SCALED_TABLES, each write
+frees only a few expired offsets, and the remaining expired offsets are treated as missing.
 
-From level SCALED_TABLES on, a write frees only a few of the forgotten offsets. The others count as missing meanwhile.
-From APP_SHARES on, a full table has a reserve for the apps that have not filled it, and an app evicts only its own.
+The table is full when the offsets fill their `budget` in bytes and number at least WEB_OFFSETS_MIN. The clients that
+have been disconnected longest are then evicted first. Since format version APP_SHARES, a full table keeps a reserve for
+the apps that did not fill it, and an app evicts only its own offsets.
 """
 
 from __future__ import annotations

@@ -1,14 +1,19 @@
-"""Measures the work of commands while they run. The unit is a small write, which takes some 5 us.
+"""Measures the work that commands do, so that long log entries can pause and expensive transactions can be rejected.
 
-`Keyspace.work` is the meter. Whoever runs a command adds its `reply_work`. The command adds only what its reply does
-not show, such as a search: a write adds it to the meter, and a read returns a task that yields its cost.
+The unit of work is one small write, which takes about 5 microseconds. `Keyspace.work` is the counter. The code that
+runs a command adds the work implied by the reply (`reply_work`). The command itself accounts only for work that the
+reply does not show, such as a search. A write adds this work directly to the counter, while a read returns a task (a
+generator) that yields the cost of each step.
 
-A long write returns such a task too, after its checks. The task can fail only before its first change. Only a draft
-that is then dropped may leave it unfinished.
+A long write also returns a task, after checking its preconditions. That task may fail only before its first change. The
+task must run to completion, unless it runs on a draft (a working copy of the keyspace) that is then discarded.
 
-An entry pauses between commands or steps once the meter has reached `Keyspace.pause_at`. A pause changes no state, so
-replicas may pause at different points. But the work of a rehearsal can refuse its transaction (admission.py). So a
-command must count the same on every replica, whatever is cached. To change a count takes a new level.
+When the counter reaches `Keyspace.pause_at`, the entry pauses before its next command or step. Pausing changes no
+state, so replicas may pause at different points.
+
+The amount of work must nevertheless be deterministic, because the work counted in a rehearsal can cause a transaction
+to be rejected (admission.py). A command must count the same work on every replica, regardless of what is cached.
+Changing how work is counted requires a new format version.
 """
 
 from __future__ import annotations

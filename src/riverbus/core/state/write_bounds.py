@@ -1,9 +1,10 @@
-"""Proves that no write of most transactions can be refused. admission.py rehearses the others.
+"""Proves cheaply that none of a transaction's writes can be rejected by a limit.
 
-The proof rests on one number, `growth`: an upper bound on the memory that the transaction adds. It also bounds how much
-longer a string, a collection or a table of producers can get. reply_bounds.py does the same for replies and work.
+The proof succeeds for most transactions, and admission.py rehearses the rest. It relies on one number, `growth`, which
+is an upper bound on the memory that the transaction adds. The same number bounds how much a string, a collection or a
+producer table can grow. reply_bounds.py provides the corresponding proof for replies and work.
 
-These bounds decide what a logged transaction does, so a change needs a new level.
+These bounds determine the result of a logged transaction, so changing them requires a new format version.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Channels: how their messages are stored, read and dropped."""
+"""Stores, reads and drops the messages of channels."""

@@ -1,4 +1,4 @@
-"""What a command may use of channels, whether they are a shard's (store.py) or a draft's copies (drafts/store.py)."""
+"""Defines the channel operations that commands can use both on a shard (store.py) and on a draft (drafts/store.py)."""
 
 from __future__ import annotations
 

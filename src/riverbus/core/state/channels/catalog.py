@@ -1,10 +1,18 @@
-"""The disk channels of a shard. Each has a record in the archive, and some are resident: they have objects in memory.
+"""Loads, evicts and flushes the channels that a shard stores on disk.
 
-Which ones are resident differs among replicas, and must never affect a result. A resident channel takes precedence over
-its record, and `None` stands for a name that has no disk channel. A name stays resident while it is dirty (changed
-since the last flush began), while that flush runs, and while it is pinned (its key has groups or producer tables).
+Every disk channel has a record in the shard's on-disk history (the `archive`). A channel that also has objects in
+memory is *resident*, and the resident channel takes precedence over its record. A resident value of `None` means that
+the name has no disk channel. Replicas differ in which channels are resident, so residency must never affect the result
+of a command.
 
-Each snapshot begins with a flush. A flush captures each dirty channel before that changes again, or else in steps.
+A name cannot be evicted from memory in these cases:
+
+- The name is *dirty*: it has changed since the last flush began.
+- The flush that writes the name's changes is still running.
+- The name is *pinned*: its stream key has consumer groups or producer tables.
+
+Every snapshot begins with a flush. A flush captures the dirty channels in steps, and captures a channel immediately if
+that channel is about to change again.
 """
 
 from __future__ import annotations

@@ -1,14 +1,19 @@
-"""One channel: its retained messages, and the ids of the last one and of the last one that was dropped.
+"""Defines a channel: its retained messages, its last message ID, and the ID of the last message that it dropped.
 
-Messages are appended at the tail, and dropped at the head by exact count or bytes. store.py decides when to drop;
-history.py reads. Invariants:
-- chunks[base:], then `tail`, hold the messages in order of id. Chunks below `base` are freed: they are None.
-- `chunks` is None if there are none. `head` says which messages of the oldest chunk (or of a lone tail) are dropped.
-- dropped id < every retained id <= last id; `length` and `retained_bytes` count exactly the retained messages. A stream
-  may also have a few messages below the dropped id (streams/ack_retention.py).
-- No field refers back to the channel, so the cyclic collector need not know it: a million channels cost it nothing.
+Messages are appended at the tail and dropped from the head, by an exact message count or byte count. store.py decides
+when to drop messages, and history.py reads them. `Channel` is implemented in Rust (native/src/channel.rs, decision 32),
+and _native_types/channels.pyi lists its fields.
 
-The class is native (native/src/channel.rs, decision 32), and _native_types/channels.pyi lists its fields.
+Invariants:
+
+- `chunks[base:]`, followed by `tail`, contain the messages in ID order. The chunks below `base` have been freed and are
+  None. `chunks` itself is None if there are no chunks.
+- `head` records which messages of the oldest chunk have been dropped. If there are no chunks, `head` refers to `tail`.
+- dropped ID < every retained ID <= last ID. As an exception, a stream may keep a few unacknowledged messages at or
+  below the dropped ID (streams/ack_retention.py).
+- `length` and `retained_bytes` count exactly the retained messages.
+- No field refers back to the channel. The cyclic garbage collector therefore does not need to track channels, and a
+  million channels add nothing to its work.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Reads the retained messages of a channel by id: from an id on, or a range in either direction.
+"""Reads a channel's retained messages, either starting at an ID or as a range in either direction.
 
-What is too old at the time of the last entry is not shown, whether or not its memory is freed yet. Here, age is a bound
-on ids: messages of the millisecond `cut_ms` and before are too old. A read changes nothing.
+Reads never change the channel. They hide messages that have exceeded the age limit as of the last log entry, even if
+the memory of those messages has not been freed yet. The age limit is passed as a bound on IDs: a message is too old if
+the millisecond part of its ID is at most `cut_ms`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Reads the records of the catalog whose names have certain prefixes, and seeks past the others.
+"""Reads the catalog records whose names start with given prefixes, and seeks past all other records.
 
-Records are sorted by (partition, name). So a prefix takes one seek in each partition, however many other names there
-are. A small catalog is read through, which is faster.
+Records are sorted by (partition, name), so finding a prefix takes one seek per partition, regardless of how many other
+names exist. A small catalog is read sequentially instead, because that is faster than seeking.
 """
 
 from __future__ import annotations

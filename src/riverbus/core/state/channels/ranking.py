@@ -1,10 +1,14 @@
-"""Finds the channel that gives up memory next: an empty one, or else the largest. Streams are never chosen.
+"""Finds the next channel to reclaim memory from: an empty channel if there is one, and otherwise the largest.
 
-The answer depends on the channels alone. So this index is no part of the replicated state, and each replica builds it
-when it likes: partition by partition as memory fills up. While memory is plentiful it is empty, and costs nothing.
+Streams are never chosen.
 
-Each partition has a heap of ranks, and one more heap has their heads. A channel that changes gets a new rank. The old
-one is discarded when it comes to the top, or when its heap has grown enough to be rebuilt.
+The choice depends only on the channels themselves, so this index is not replicated and each replica can build it at any
+time. A replica builds the index one partition at a time as memory fills up. While memory is plentiful, the index is
+empty and costs nothing.
+
+Each partition has a heap of ranks (sort keys of channels), and one more heap contains the top rank of each partition.
+When a channel changes, a new rank is added. The outdated rank is discarded when it reaches the top of its heap, or when
+the heap has grown enough to be rebuilt.
 """
 
 from __future__ import annotations

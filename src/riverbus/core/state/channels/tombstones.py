@@ -1,8 +1,10 @@
-"""The last ids of dropped channels, the longest dropped first.
+"""Remembers the last message ID of each dropped channel, in the order in which the channels were dropped.
 
-They are kept in blocks, so that a snapshot takes them all at once, whatever their number: a block is copied only if it
-changes before it is written. Names are partitioned as in the store, so a reader of one partition also finds the
-channels that were dropped from it.
+These tombstones are stored in copy-on-write blocks, so that a snapshot can capture any number of them at once. A block
+is copied only if it changes before the snapshot has written it.
+
+Names are partitioned in the same way as in the channel store, so a reader of one partition also finds the channels that
+were dropped from that partition.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Which messages a channel keeps: a rule in force, and the age limits that earlier rules and restores leave behind."""
+"""Represents the retention limits that determine which messages a channel keeps.
+
+A `Window` is a channel rule that is currently in force. `PastCuts` and `RestoreGaps` track the age limits that remain
+from earlier rules and from restored backups.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Hashes, sets, sorted sets and lists. common.py has what their commands share."""
+"""Implements hashes, sets, sorted sets and lists, with their shared code in common.py."""

@@ -1,7 +1,8 @@
-"""Unions, intersections and differences of sets and sorted sets, and ZRANGESTORE. They answer as Redis 7.2 does.
+"""Implements unions, intersections and differences of sets and sorted sets, and ZRANGESTORE, as in Redis 7.2.
 
-A result is computed in chunks, from frozen copies of its sources. A read lets other work run between the chunks. A
-write can't, so it is refused if it would visit too many members. That follows from the sources' sizes, before any work.
+A result is computed in chunks from immutable copies of the source keys. A read lets other work run between chunks. A
+write cannot do that, so a write is rejected if it would visit too many members. The decision is based on the sizes of
+the source keys, and is made before any work is done.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""What collections share: how a command opens one, the commands that they have alike, and long reads.
+"""Provides the code that all collection types share: key lookup, common commands and long reads.
 
-A write opens its key with `for_adding` or `for_changing`, changes `key.items`, and then calls `changed`. No collection
-is empty between two commands. A long reply is read from a frozen copy while it is encoded.
+A write command opens its key with `for_adding` or `for_changing`, modifies `key.items`, and then calls `changed`.
+`changed` deletes the key if no items remain, so a collection is never empty between two commands.
+
+A long reply is encoded incrementally from an immutable ("frozen") copy of the collection.
 """
 
 from __future__ import annotations

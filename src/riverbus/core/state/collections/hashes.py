@@ -1,4 +1,4 @@
-"""Commands on hashes. They answer as Redis 7.2 does."""
+"""Implements the hash commands, with the same replies as Redis 7.2."""
 
 from __future__ import annotations
 

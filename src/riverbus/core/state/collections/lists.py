@@ -1,4 +1,4 @@
-"""Commands on lists. They answer as Redis 7.2 does."""
+"""Implements the list commands, with the same replies as Redis 7.2."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Pops from the first of several lists or sorted sets, and their undoing. core/handlers/pops.py does the waiting."""
+"""Pops from the first existing key among several lists or sorted sets, and can undo such a pop.
+
+These operations never block. core/handlers/pops.py implements the waiting for blocking pops.
+"""
 
 from __future__ import annotations
 

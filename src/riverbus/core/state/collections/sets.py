@@ -1,4 +1,4 @@
-"""Commands on sets. They answer as Redis 7.2 does."""
+"""Implements the set commands, with the same replies as Redis 7.2."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands on sorted sets. They answer as Redis 7.2 does. Every kind of range is first turned into ranks."""
+"""Implements the sorted set commands as in Redis 7.2, by first converting every kind of range to a range of ranks."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Working copies of keys, on which scripts and transactions run before they change anything."""
+"""Drafts: copy-on-write working copies of the keyspace, on which scripts and transactions run before taking effect."""

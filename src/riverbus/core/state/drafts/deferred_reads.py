@@ -1,10 +1,12 @@
-"""Answers the reads of sequences whose replies a leader has left out of the log.
+"""Computes the replies to reads whose results the leader left out of the log.
 
-The entry has each such read, and its position among the effects. Only the client's node runs it, when it has executed
-the effects before that position. So the read finds what it found on the draft, whoever leads by then.
+The leader runs a *sequence* (consecutive commands of one connection) on a draft, and normally logs the resulting writes
+together with the replies. If a read has a large reply, the entry contains the read and its position among the writes
+instead. Only the client's node runs this *deferred read*, after executing the writes that precede the position. The
+read therefore sees the same data as it did on the draft, even if the leader has changed since.
 
-The leader has run the read too, so the limits of a draft bound its work and its reply. No replicated state depends on
-it: the running hash covers the entry, and not these replies.
+Because the leader has already run the read, the limits of a draft bound the read's work and reply size. No replicated
+state depends on a deferred read: the running hash covers the entry, but not these replies.
 """
 
 from __future__ import annotations

@@ -1,14 +1,19 @@
-"""A draft is a keyspace of working copies. Commands run on it as on a shard's, and change nothing there.
+"""Implements the draft, a copy-on-write working copy of a shard's keyspace.
 
-Scripts use `run`, which borrows a name at its first write. Until then, reads go to the shard. admission.py borrows all
-names of a transaction at once. To drop a draft undoes everything.
+Commands run on a draft as they do on a shard, but the shard does not change, so discarding the draft undoes all writes.
+Copying a name into the draft is called *borrowing* the name. Scripts use `run`, which borrows a name on its first write
+and reads from the shard until then. admission.py borrows all names of a transaction at once.
 
-Copies are cheap: collections are persistent, and channels share their chunks. But a stream may have many groups, so its
-copy has only the parts that commands have needed so far. A command that needs more gets a larger copy, on which that
-stream's writes are replayed. In the same way, a publish to a channel is carried out only when somebody uses its name.
+Copies are cheap, because collections are persistent data structures and copies of a channel share its chunks. Two
+further kinds of work are done lazily:
 
-A borrowed name is either a *value*, which holds a string, a collection or nothing, or else a *log*. A leader installs
-the copies of values when the entry commits, and executes only the writes to logs again (effects.py).
+- A stream may have many consumer groups, so its copy contains only the parts that commands have needed so far. If a
+  command needs more, the draft makes a larger copy and replays the stream's writes on it.
+- A publish to a channel is executed only when a later command uses the channel's name.
+
+A borrowed name is either a *value* (a string, a collection or a missing key) or a *log* (a stream or channel). When the
+entry commits, the leader installs the draft's values directly, and executes only the writes to logs a second time
+(effects.py).
 """
 
 from __future__ import annotations

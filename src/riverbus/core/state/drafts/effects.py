@@ -1,10 +1,13 @@
-"""Applies the effects of the scripts that a leader has run on a draft.
+"""Applies the effects of scripts, which are the writes that the scripts made on the leader's draft.
 
-The effects are the first operation of their entry, and name its index. By Raft's log matching they meet the state on
-which the scripts ran, on every replica. So nothing is checked or refused here.
+The effects are the first operation of their log entry, and they state the index that the entry must have. Raft's log
+matching property then guarantees that every replica applies the effects to the same state on which the scripts ran. The
+writes therefore need no further checks and are never rejected. If the entry has a different index, the effects are
+ignored.
 
-A follower executes them. The leader still has the draft, and installs its copies instead. That must give the same
-state, which the running hash checks. So the leader may always drop its draft, and act as a follower.
+A follower executes the writes. The leader still has the draft, and installs the draft's copies instead. Both methods
+must produce the same state, which the running hash verifies. The leader can therefore discard its draft at any time and
+execute the writes as a follower does.
 """
 
 from __future__ import annotations

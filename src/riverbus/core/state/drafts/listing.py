@@ -1,4 +1,4 @@
-"""Lists and counts keys as a draft sees them: its copies replace the shards' keys of the same names."""
+"""Lists and counts keys as seen from a draft, whose copies override the shards' keys of the same names."""
 
 from __future__ import annotations
 

@@ -1,9 +1,12 @@
-"""Stamps of what a script has listed or counted. They notice the keys that have come or gone since.
+"""Detects whether keys have been created or deleted since a script listed or counted them.
 
-Such a stamp has a *listing name*, which holds a database and a pattern, and which no key can have. So it is logged,
-reserved and locked like the stamp of a key. It consists of the partitions that were read, and a digest of the names and
-types that matched there. Each replica lists them again to compare it. So a shard keeps nothing for these stamps, and
-other writes pay nothing. The stamp of DBSIZE is the count.
+A script's writes commit only if the versions (*stamps*) of everything that it read are unchanged (stamps.py). The stamp
+of a listing is stored under a *listing name*, which encodes a database and a pattern, and which cannot collide with a
+key's name. A listing can therefore be logged, reserved and locked in the same way as a key.
+
+The stamp consists of the partitions that the script read, and a digest of the matching names and their types. For
+DBSIZE, the stamp is the key count. Each replica validates a stamp by listing the partitions again, so a shard stores
+nothing for these stamps and other writes incur no extra cost.
 """
 
 from __future__ import annotations

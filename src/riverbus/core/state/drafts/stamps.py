@@ -1,7 +1,8 @@
-"""Stamps say whether the names that a script has used have changed since.
+"""Computes stamps: version values that show whether the keys and channels that a script used have changed since.
 
-Only a script on the slow path needs them, because entries are applied while it runs. listing_stamps.py has those
-of KEYS, SCAN, RANDOMKEY and DBSIZE.
+Only a script on the slow path needs stamps. Such a script runs on the client's node while other log entries continue to
+be applied, so its writes may commit only if its stamps are still current. listing_stamps.py provides the stamps for
+KEYS, SCAN, RANDOMKEY and DBSIZE.
 """
 
 from __future__ import annotations

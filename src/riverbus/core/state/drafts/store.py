@@ -1,4 +1,4 @@
-"""The channels of a draft. They are in no heap, catalog or snapshot."""
+"""Stores a draft's copies of channels, which are not part of any of the shard's heaps, its catalog or its snapshots."""
 
 from __future__ import annotations
 

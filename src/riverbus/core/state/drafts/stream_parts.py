@@ -1,4 +1,4 @@
-"""Says which parts of a stream a command needs. A draft copies only those, because a stream may have many groups."""
+"""Determines which parts of a stream a command needs, so that a draft does not have to copy every consumer group."""
 
 from __future__ import annotations
 

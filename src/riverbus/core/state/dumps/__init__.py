@@ -1,1 +1,1 @@
-"""DUMP and RESTORE: between keys and the payloads of core/model/rdb/."""
+"""Implements DUMP and RESTORE, which convert between keys and the RDB payloads of core/model/rdb/."""

@@ -1,7 +1,8 @@
-"""Builds a value from the parts of a RESTORE (commands/dumps.py), outside any keyspace.
+"""Builds a value from the parts of a RESTORE command (commands/dumps.py), without touching any keyspace.
 
-The client's node builds it once, to refuse a value that can't exist before it is logged. Each replica builds it again
-before its first change. So both apply the same rules, and to change one of them needs a new level.
+Each value is built more than once. The client's node builds the value first, so that an invalid value is rejected
+before it reaches the log. Each replica builds the value again before changing any state. Both apply the same validation
+rules, so changing a rule requires a new format version.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""Answers DUMP, in the oldest version of RDB that can hold the value, so that the most servers can restore it.
+"""Implements DUMP.
 
-A large value is encoded in steps, from a copy. The size and the cost can refuse a logged transaction (work.py), so to
-change them needs a new level.
+The payload uses the oldest RDB version that can represent the value, so that as many servers as possible can restore
+it. A large value is encoded in steps from a copy of the key.
+
+The size of the payload and the work of encoding it can cause a logged transaction to be rejected (work.py), so changing
+either requires a new format version.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Encodes a stream for DUMP. core/model/rdb/streams.py has the format."""
+"""Encodes a stream for DUMP, in the format that core/model/rdb/streams.py describes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Applies RESTORE. A value is built first, in steps if it is large, and then takes its name in one step."""
+"""Applies RESTORE by building the value, in steps if it is large, and then storing it under its name in one step."""
 
 from __future__ import annotations
 

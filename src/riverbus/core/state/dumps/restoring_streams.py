@@ -1,4 +1,4 @@
-"""Applies the RESTORE of a stream. As with RENAME, its entries appear without being published."""
+"""Applies RESTORE for a stream, whose entries appear without being published to subscribers, as with RENAME."""
 
 from __future__ import annotations
 

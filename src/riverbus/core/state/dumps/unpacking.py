@@ -1,7 +1,8 @@
-"""Makes a command of the log from a client's RESTORE, or refuses it. It uses no state.
+"""Validates the payload of a client's RESTORE and converts it into a command for the log, without using any state.
 
-A value is measured while it is read: each item counts its strings and a fixed amount. So the memory follows the
-caller's limit, whatever the payload claims, and however well it is compressed.
+A small payload can claim a huge length or decompress to a huge value. The value is therefore measured while it is read,
+and each item counts as the size of its strings plus a fixed overhead. Memory use stays proportional to the caller's
+limit, regardless of what the payload claims or how well it is compressed.
 """
 
 from __future__ import annotations

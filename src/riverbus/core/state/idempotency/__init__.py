@@ -1,1 +1,1 @@
-"""Remembers earlier publishes: a client that retries gets the original id, and no second message is made."""
+"""Deduplicates publishes, so that a client that retries receives the original ID and no second message is stored."""

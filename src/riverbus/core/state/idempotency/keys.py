@@ -1,7 +1,10 @@
-"""Idempotency keys: each stands for the id of its message, for a while by the time of the entries.
+"""Maps idempotency keys to the IDs of their messages, for XADD IDMP and for BUS.PUBLISH with KEY.
 
-A forgotten key may be used again. A producer or a bucket is copied before its first change after a snapshot began, so
-that a snapshot copies only references.
+A key is remembered for a limited time, measured by the timestamps of log entries. After a key has been forgotten, it
+can be used again for a new message.
+
+A snapshot copies only references to these tables. To keep the snapshot consistent, a producer or a bucket of keys is
+copied before its first change after the snapshot began.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""A map in the order of its last writes, for tables that may have very many producers.
+"""Provides a map that is ordered by the time of the last write, for tables that may contain very many producers.
 
-Snapshots and rehearsals copy such a table, and appends check its oldest entry. With a dict, both would take time in
-proportion to its size. Here the order is a persistent sorted set, and the values are spread over buckets. A copy shares
-the buckets, and each side copies a bucket before it changes it. The values themselves stay shared.
+Snapshots and transaction rehearsals copy these tables, and appends check the oldest entry. With a dict, both operations
+would take time proportional to the size of the table.
+
+`RecencyMap` instead stores the order in a persistent sorted set, and spreads the values over buckets. A copy shares the
+buckets with the original, and either map copies a bucket before changing it. The values themselves are never copied.
 """
 
 from __future__ import annotations

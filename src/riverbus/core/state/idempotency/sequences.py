@@ -1,14 +1,18 @@
-"""The idempotency window of numbered runs (BUS.PUBLISHRUN): which numbers each producer has used, and for which ids.
+"""Deduplicates BUS.PUBLISHRUN by remembering each producer's sequence numbers and the IDs that they received.
 
-A producer numbers its messages. A new run gets consecutive ids for its consecutive numbers, so one `Stretch` remembers
-all of it, whatever its size. Stretches are forgotten in the order in which they were made, when they are older than the
-window or when there are too many. A number that is known is a duplicate. One below the forgotten ones of its producer
-may be a duplicate, so it is refused (`FORGOTTEN`), and not published again.
+A producer numbers its messages and publishes them in *runs*, which are consecutive messages to one channel. The
+consecutive numbers of a new run receive consecutive IDs, so one `Stretch` record describes a run of any length.
+Stretches are forgotten oldest first, when they leave the idempotency window or when there are too many.
 
-A producer whose last stretch is pushed out within the window is *dormant* for the rest of it. Only its highest number
-is kept, so its retries are refused too. Below LASTING_PRODUCERS it is forgotten altogether.
+A number that is still remembered is a duplicate. A number in the producer's forgotten range might be a duplicate, so
+the message is rejected (`FORGOTTEN`) rather than published again.
 
-A producer's record is copied before its first change after a snapshot began, so that a snapshot copies only references.
+If a producer's last stretch is evicted before the window ends, the producer becomes *dormant* for the rest of the
+window. Only its highest number is kept, which is enough to reject its retries. Below format version LASTING_PRODUCERS,
+the producer is forgotten entirely.
+
+A snapshot copies only references to the producers. To keep the snapshot consistent, a producer's record is copied
+before its first change after the snapshot began.
 """
 
 from __future__ import annotations

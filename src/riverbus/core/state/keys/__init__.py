@@ -1,1 +1,1 @@
-"""Keys: strings, expiry, and the commands on keys of any type."""
+"""Implements the keyspace: strings, expiry, and the commands that work on keys of any type."""

@@ -1,7 +1,7 @@
-"""What a command may use of a keyspace, whether that is a shard's (keyspace.py) or a draft of it (drafts/draft.py).
+"""Defines the keyspace operations that are available both on a shard (keyspace.py) and on a draft (drafts/draft.py).
 
-A command that can be part of a script or a transaction takes a `BaseKeyspace`. So the type checker keeps it from the
-tables that only a shard has.
+A command that can run in a script or transaction must also work on a draft, which lacks most of a shard's tables. Such
+a command declares its parameter as `BaseKeyspace`, so that the type checker rejects any use of the shard-only tables.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Commands on parts of a string: SETRANGE, and those on bits. They answer as Redis 7.2 does.
+"""Implements SETRANGE and the bitmap commands, with the same replies as Redis 7.2.
 
-A write changes the pieces that it touches (key.py). A read of a long range goes through a frozen copy in steps.
+A long string is stored in pieces (key.py), and a write changes only the pieces that it touches. A read of a long range
+proceeds in steps over an immutable copy of the string.
 """
 
 from __future__ import annotations

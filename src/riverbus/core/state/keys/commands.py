@@ -1,7 +1,11 @@
-"""Commands on keys of any type, such as DEL, RENAME and EXPIRE, and on strings. They answer as Redis 7.2 does.
+"""Implements the string commands and the generic key commands, such as DEL, RENAME and EXPIRE, as in Redis 7.2.
 
-Writes happen at the time of their entry, `space.entry.time_ms`. Reads are given the time of the client that asks.
-The deadlines of a script on the slow path count from when it ran, which is `space.entry.lag_ms` earlier.
+Expiry depends on the current time, which has three sources:
+
+- A write uses the timestamp of its log entry, `space.entry.time_ms`.
+- A read uses the time of the client's request, `now_ms`.
+- A script on the slow path runs before its writes are logged. Its expiry times count from when the script ran, which is
+  `space.entry.lag_ms` before the entry's timestamp.
 """
 
 from __future__ import annotations

@@ -1,11 +1,15 @@
-"""The keys that were deleted lately, so that EXEC knows whether a missing name had a key after its WATCH.
+"""Remembers recently deleted keys, so that EXEC can tell whether a watched key was created and deleted after WATCH.
 
-A deleted key leaves a digest of its name and its version: the index of the entry that wrote it last. The name had a key
-after a WATCH if that version is above the index of the WATCH.
+If a client watches a missing key, and another client sets and then deletes that key, the transaction must abort even
+though the key is missing again. A deleted key therefore leaves behind a digest of its name and its version, which is
+the index of the log entry that last wrote the key. The transaction aborts if that version is greater than the log index
+of the WATCH.
 
-Each partition keeps the highest versions, one for each name. `forgotten` is the highest that it has dropped, and a
-WATCH from before that index must abort. So keys that are older than a WATCH never abort it, however many are deleted.
-What is kept does not depend on the order of deletions.
+To bound memory, each partition keeps only the highest versions, one per name. `forgotten` is the highest version that
+the partition has discarded, and a WATCH from before that index must abort. Deleting keys that were last written before
+a WATCH therefore never aborts the watch of a missing key, however many keys are deleted.
+
+The set of remembered versions does not depend on the order of the deletions.
 """
 
 from __future__ import annotations

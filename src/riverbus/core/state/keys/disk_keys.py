@@ -1,7 +1,11 @@
-"""The keys in the catalog, with their channels: those of disk streams without groups, producer tables or a lease.
+"""Manages the stream keys that are stored in the on-disk catalog together with their channels.
 
-They are in no partition of the keyspace, and count as no memory. The resident ones are in the heap of expiries.
-The others are loaded when they are due, by an index in the catalog, so keys expire in the same order on every replica.
+The key of a disk stream is stored in the catalog unless it has consumer groups, producer tables or a lease. Catalog
+keys belong to no partition of the keyspace, and do not count toward the memory limit.
+
+Keys must expire in the same order on every replica, regardless of what each replica has cached. Catalog keys that are
+currently in memory are in the expiry heap. The other keys are found through an index in the catalog, and are loaded
+when they are due to expire.
 """
 
 from __future__ import annotations

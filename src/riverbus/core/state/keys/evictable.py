@@ -1,7 +1,8 @@
-"""An index of the keys that an operator allows to be evicted. With it, no search has to pass over protected keys.
+"""Indexes the keys that the eviction policy allows to be evicted, so that eviction never scans protected keys.
 
-It is not replicated, and exists only while a policy is set. The keyspace reports each key that comes, goes, or gains or
-loses its deadline. Keys that are older than the index are added in steps, by `build_some`.
+The index is not replicated, and exists only while a policy is set. The keyspace notifies the index whenever a key is
+created or removed, or gains or loses an expiry time. `build_some` incrementally adds the keys that existed before the
+index was created.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Applies an `Evict`. The leader has chosen the keys, so a replica needs neither the policy nor times of use."""
+"""Applies an `Evict` operation, which names the keys that the leader has chosen to evict.
+
+Because the leader makes the choice, a replica needs neither the eviction policy nor the keys' access times.
+"""
 
 from __future__ import annotations
 

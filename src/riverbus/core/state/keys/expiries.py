@@ -1,12 +1,16 @@
-"""When the keys of a shard expire, in the order of (time, name), which is the same on every replica.
+"""Queues a shard's expiring keys by (expiry time, name), an order that is the same on every replica.
 
-Each key that expires has an item in a heap, with its time of expiry or an earlier one. The item is corrected when it
-comes to the top, so a key whose expiry is renewed all the time costs its heap nothing. Changed and deleted keys leave
-stale items behind. Once these are more than half, a new heap begins, and each change moves a few items from the end of
-the old one, which so remains a heap. To move a million items at once would take 1.7 s. A stale item keeps its name in
-memory, so one with a long name counts as several.
+Each expiring key has an item in a heap, with a time no later than the key's actual expiry time. The item is corrected
+only when it reaches the top, so repeatedly extending a key's TTL causes no heap operations.
 
-keyspace.py decides what expiry does. Replicas may differ in their stale items, which have no effect.
+Changed and deleted keys leave stale items in the heap. Stale items have no effect, and may differ between replicas.
+When more than half of the items are stale, a new heap is started. A stale item keeps its key's name in memory, so an
+item with a long name counts as several items toward this threshold.
+
+Moving a million items to the new heap at once would take 1.7 s, so each later change moves only a few items. The items
+are taken from the end of the old heap, which therefore remains a valid heap.
+
+keyspace.py defines what happens when a key expires.
 """
 
 from __future__ import annotations

@@ -1,8 +1,14 @@
-"""FLUSHDB, while other databases have keys too. It is one short step, however many keys there are.
+"""Implements FLUSHDB in one short step, for a shard that also contains keys of other databases.
 
-A large shard only notes the entry's index (`DatabaseFlush`). The database's older keys are then like expired ones: no
-command sees them, and the first one that names a key frees it. Each entry frees some of those in memory, and so does a
-write that needs their room. Sweeps free those in the catalog. Until then they are stored as before, in snapshots too.
+Deleting many keys at once would block the event loop, so a large shard only records the index of the log entry
+(`DatabaseFlush`). The database's older keys then behave like expired keys: no command can see them, and they are freed
+later.
+
+- The first command that names a flushed key frees that key.
+- Each log entry frees some of the flushed keys in memory. A write that needs their memory also frees some.
+- Sweeps free the flushed keys in the on-disk catalog.
+
+Until a flushed key is freed, it remains stored as before, and is also written to snapshots.
 """
 
 from __future__ import annotations

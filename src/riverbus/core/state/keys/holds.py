@@ -1,13 +1,17 @@
-"""Holds keep expired keys in memory while a script runs on the slow path.
+"""Implements expiry holds, which keep expired keys in memory while a script runs on the slow path.
 
-Time stands still for a script, but the log goes on, and frees the keys that expire. Each would be a conflict, which no
-reservation prevents. So a script that uses many keys with TTLs would never commit.
+On the slow path, a script runs while other log entries continue to be applied. Time is frozen for the script, but those
+entries free keys as they expire. Each freed key that the script used would cause a conflict, which reserving the keys
+cannot prevent. Without holds, a script that uses many keys with TTLs would never commit.
 
-A hold is named by the time of the entry that began it, and its script runs at that time. No sweep frees a key that
-expires later, and the script's stamps are compared at that time. For all other clients these keys expire as usual, and
-a write that names one frees it. A hold that is not renewed ends by itself.
+A hold is identified by the timestamp of the entry that started it. The script runs as of that time, and its stamps (key
+versions) are also validated as of that time. While the hold exists, the expiry sweep frees no key that expires after
+that time. A hold ends automatically unless it is renewed.
 
-The script must see no key that was written after that entry, because its writer may have seen another one expire.
+Other clients see the held keys expire as usual, and a write that names an expired key still frees the key.
+
+The script must not see any key that was written after the hold's entry, because the writer of that key may already have
+seen another key expire.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""PFADD, PFCOUNT and PFMERGE. A HyperLogLog is a string in the format of Redis (native/src/strings/hyperloglog.rs)."""
+"""Implements PFADD, PFCOUNT and PFMERGE on Redis-compatible HyperLogLog strings (native/src/strings/hyperloglog.rs)."""
 
 from __future__ import annotations
 

@@ -1,8 +1,13 @@
-"""The records of keys. A key holds a string, a collection, or a stream's groups and windows of idempotency.
+"""Defines the in-memory record for each type of key.
 
-The messages of a stream are in the channel of its `log_name`. A channel that only PUBLISH made has no key. The records
-refer to nothing that refers back to them, so the cyclic collector need not know them. `memory` is exactly what a key
-costs, and `invariants` counts it anew.
+A key contains a string, a collection, or a stream's metadata, such as its consumer groups and idempotency windows. A
+stream's messages are stored separately, in the channel named by the key's `log_name`. A channel that has only received
+PUBLISH messages has no key.
+
+The records contain no reference cycles, so the cyclic garbage collector does not need to track them.
+
+A key's `memory` is the exact amount that the key counts toward the memory limit. `invariants` verifies the amount by
+recomputing it.
 """
 
 from __future__ import annotations

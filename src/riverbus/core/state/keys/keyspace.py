@@ -1,15 +1,19 @@
-"""The keys of a shard: where they are, when they expire, and what WATCH compares.
+"""Stores a shard's keys, expires them, and tracks the versions that WATCH compares.
 
-Time is that of the entries. From its `expire_ms` on a key does not exist, though it may still hold memory. The first
-command that names it frees it; otherwise a sweep at the end of an entry does. All replicas free keys in the order of
-(time, name), and emit an `expired` event for each.
+Expiry follows the timestamps of log entries. From its `expire_ms` onward a key does not exist, although it may still
+occupy memory. The key is freed by the first command that names it, or else by a sweep at the end of an entry. All
+replicas free expired keys in (time, name) order, and emit an `expired` event for each key.
 
-A key's `version` is the index of the entry that last changed it. Deleted keys leave theirs behind (deletions.py). Below
-level 10 only the index of the last deletion in each partition is kept, so that aborts the WATCH of any missing name.
+A key's `version` is the index of the entry that last changed the key. The versions of deleted keys are remembered too
+(deletions.py). Below format version 10, each partition remembers only the index of its last deletion, so any deletion
+aborts the WATCH of every missing key in that partition.
 
-FLUSHALL replaces the partitions by empty ones, and later entries free the old keys, a bounded part each. Until then the
-messages of their streams are hidden, and they go before any command works on their name. No snapshot begins meanwhile.
-Streams in the catalog (disk_keys.py) stay hidden until a sweep names them. FLUSHDB is in flushing.py.
+FLUSHALL replaces the partitions with empty ones, and each later entry frees a bounded number of the old keys. No
+snapshot starts until all old keys are freed. In the meantime, the messages of a flushed stream are hidden, and they are
+freed before any command operates on the stream's name. Flushed streams in the on-disk catalog (disk_keys.py) stay
+hidden until a `Sweep` names them.
+
+FLUSHDB is implemented in flushing.py.
 """
 
 from __future__ import annotations

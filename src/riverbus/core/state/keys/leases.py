@@ -1,7 +1,7 @@
-"""Finds the open streams of a shard by their writers' leases.
+"""Indexes a shard's open streams by the leases of their writers.
 
-It is an index of the keys, and is in no snapshot: a key with a lease stays in memory, so loading the keys rebuilds it.
-Only the leader's clock decides when a lease lapses (core/cluster/expired_leases.py).
+The index is not stored in snapshots. A key with a lease always stays in memory, so loading the keys rebuilds the index.
+Only the leader's clock decides when a lease expires (core/cluster/expired_leases.py).
 """
 
 from __future__ import annotations

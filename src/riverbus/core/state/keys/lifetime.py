@@ -1,8 +1,11 @@
-"""How a channel becomes a stream with a key, and how it stops being one.
+"""Converts an ordinary channel into a stream with a key (an "explicit" channel), and back.
 
-A channel belongs to its name and stays. DEL drops the messages and makes the channel an ordinary one,
-which is forgotten when it is idle for long enough. RENAME moves the messages to another channel. So ids that the bus
-makes for a name never go back, and nothing is taken out of the middle of a heap.
+A channel stays attached to its name when the stream's key is deleted or renamed. DEL drops the messages and turns the
+stream back into an ordinary channel, which is forgotten after it has been idle long enough. RENAME moves the messages
+to the channel of the new name.
+
+Keeping the channel has two benefits: the IDs that Riverbus generates for a name never decrease, and no channel has to
+be removed from the middle of a heap.
 """
 
 from __future__ import annotations

@@ -1,11 +1,16 @@
-"""Keeps the offsets of a stream distinct from those of earlier and later streams of its name.
+"""Keeps a stream's HTTP offsets distinct from the offsets of earlier and later streams with the same name.
 
-The ids that the bus makes in a log only rise, so as a rule an id belongs to one stream, and is its own offset. These
-break the rule: an id that a client chooses, RENAME, and a move between the two logs of a name (streams/stream.py).
-The stream then gets a `Marking`, and the offsets in doubt carry its mark.
+A reader may present an offset from a stream that has since been deleted and recreated, and the new stream must not
+accept that offset. The IDs that Riverbus generates in a message log only increase, so an ID normally belongs to one
+stream and can serve as the offset by itself.
 
-Invariant: an id that was given without a mark is at or below the last id that its stream leaves to its log
-(`last_id_without_key`). No later stream of the name accepts such an id without its own mark.
+Two streams can have the same ID if a client chooses its own IDs, after RENAME, or if a stream moves between the two
+logs of a name (streams/stream.py). In these cases the stream receives a `Marking`, and every offset that could be
+ambiguous includes the marking's hash, called the *mark*.
+
+Invariant: an ID that was issued without a mark is at or below the last ID that the log retains after the stream is
+deleted (`last_id_without_key`). A later stream with the same name accepts such an ID only together with that later
+stream's own mark.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""What a node notes when keys are used: for LRU eviction, OBJECT IDLETIME, and the counts of hits and misses.
+"""Records key accesses on this node, for LRU eviction, OBJECT IDLETIME, and the hit and miss counters.
 
-None of it is replicated, so no write may depend on it. Each replica sees all writes. It learns of the other nodes'
-reads from their reports (cluster/use_reports.py). A key's `used_at` is a time of this node's monotonic clock.
+This information is not replicated, so the result of a write must never depend on it. Every replica sees all writes, but
+learns of reads on other nodes only from their reports (cluster/use_reports.py). A key's `used_at` is a time on this
+node's monotonic clock.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Chooses the keys that a leader evicts. It changes no replicated state.
+"""Chooses the keys that a leader evicts, without changing any replicated state.
 
-A *sample* is the evictable keys (evictable.py) of the next few partitions, and so a random part of all. Its worst
-eighth by the policy become the next victims.
+The choice is based on a sample that consists of the evictable keys (evictable.py) in the next few partitions. Keys are
+assigned to partitions by hash, so the sample is effectively random. The eighth of the sample that the eviction policy
+ranks worst is evicted next.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The records of a snapshot, and how a shard's state is written while it changes."""
+"""Defines the snapshot format, and writes a consistent snapshot while the shard's state continues to change."""

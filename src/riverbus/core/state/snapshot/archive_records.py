@@ -1,7 +1,10 @@
-"""The records of a snapshot that describe history on disk: ARCHIVE, PINNED*. A shard without a disk budget has none.
+"""Writes and reads the snapshot records that describe a shard's on-disk history: ARCHIVE, PINNED*.
 
-ARCHIVE names the trees, and has the totals of the channels in them. PINNED is the catalog's record of a stream whose
-key is in the snapshot. So a snapshot can be restored without reading any tree.
+ARCHIVE names the LSM trees and contains the totals of the channels stored in them. Each PINNED record is the catalog
+record of a stream whose key is stored in the snapshot. Together, these records allow a snapshot to be restored without
+reading any tree.
+
+A shard without a disk limit writes neither kind of record.
 """
 
 from __future__ import annotations

@@ -1,14 +1,20 @@
-"""The records of the keyspace in a snapshot: how keys are written, and how they are read again.
+"""Writes and reads the snapshot records of a shard's keys and tables.
+
+The records appear in this order, where `?` means optional, `*` zero or more, and `+` one or more:
 
     KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, DORMANT*, CURSORS*, LAPSED*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
     PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*, APPS*, SCRIPT_FLUSHES?, SCRIPT*,
     LIBRARY*, EXPIRY_HOLDS?, RECEIPT*,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*, HTTP_TABLE*
 
-A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
-be long comes in several records: pending entries, consumers, windows of idempotency, and the elements of a collection.
-ELEMENTS has a list's values, or else alternating names and values. The reader trusts nothing: whatever does not add up
-is a ValueError.
+Each record is the msgpack array of one of the structs below. The exception is PENDING, which stores the raw columns of
+a block of pending entries. An ELEMENTS record contains the values of a list, or alternating names and values for the
+other collection types.
+
+Data that can be large is split across several records: pending entries, consumers, idempotency windows, and the
+elements of a collection.
+
+The reader validates all input, and raises ValueError for any inconsistency.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""The trees that a snapshot names, as they leave a node.
+"""Exports the LSM trees that a snapshot refers to, either for a peer or for a backup.
 
-A peer gets each tree whole and under its id, so that it can skip those that it has. A backup gets only live rows, so
-nothing that was erased. Its trees get new ids: beside another catalog they would give wrong answers.
+A peer receives each tree complete and under its original ID, so that the peer can skip the trees that it already has.
+
+A backup contains only live rows, so it includes no erased data. The filtered trees receive new IDs, because they would
+return wrong results if they were combined with a different catalog.
 """
 
 from __future__ import annotations

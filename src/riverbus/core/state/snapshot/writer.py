@@ -1,16 +1,19 @@
-"""Writes a shard's state as it is at one entry, in small slices, while later entries are applied. restore.py reads it.
+"""Writes a snapshot of a shard's state as of one log entry, in small slices, while later entries are applied.
 
-    slice  := u32 payload_bytes, u64 xxh3_64(payload), payload          the payloads, joined, are a stream of records:
-    record := u8 type, u32 bytes, ...                                   a record may span slices
+    slice  := u32 payload_bytes, u64 xxh3_64(payload), payload      the concatenated payloads form a stream of records
+    record := u8 type, u32 bytes, ...                               a record may span slices
     stream := HEAD, archive, SHARE?, RESTORE_GAPS?, TOMBSTONES*, (CHANNEL, CHUNK*)*, keyspace, START?, END
 
-A new type of record belongs behind the keyspace's CLUSTER, which has the level. An older release then refuses that
-level, and does not take the unknown record for damage.
+HEAD contains the totals, and END contains a digest of all records. records.py defines `keyspace`. archive_records.py
+defines `archive`, which can be written only after a flush has finished. restore.py reads the format.
 
-A channel or key that is about to change, and is not written yet, is copied first. That is cheap: chunks never change,
-and blocks of pending entries are copied before they do. Partitions are written one by one, so neither the beginning nor
-any slice grows with the number of channels and keys, or with the size of a channel. HEAD has the totals, END a digest
-of all records. `keyspace` is in records.py. `archive` is in archive_records.py, and waits for a flush.
+To keep the snapshot consistent, a channel or key that has not been written yet is copied before it changes. Copying is
+cheap, because message chunks are immutable and blocks of pending entries are copy-on-write. Partitions are written one
+at a time, so neither starting a snapshot nor writing a slice takes longer with more channels, more keys or larger
+channels.
+
+Place any new record type after the keyspace's CLUSTER record, which contains the format version. An older release then
+rejects the snapshot for its format version, instead of mistaking the unknown record for corruption.
 """
 
 from __future__ import annotations

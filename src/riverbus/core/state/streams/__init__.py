@@ -1,1 +1,1 @@
-"""Streams as Redis has them, and their consumer groups."""
+"""Implements Redis streams and their consumer groups."""

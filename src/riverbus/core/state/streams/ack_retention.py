@@ -1,13 +1,15 @@
-"""BUS.ACK: acknowledges messages, and then applies the channel's rule to those that all groups are done with.
+"""Implements BUS.ACK, which acknowledges messages and then applies retention limits to fully processed messages.
 
-Only commands take entries out of a stream, so a channel with a group would grow for ever. To delete each message when
-its last group acknowledges it (XACKDEL) is no solution: other subscribers may lag or be away, and would miss the
-message without notice. So it stays as long as the channel's rule keeps it. A subscriber that comes later gets a gap,
-as in a channel without groups.
+A channel with a consumer group is a stream, and only commands remove entries from a stream, so the channel would grow
+forever. Deleting each message when the last group acknowledges it (XACKDEL) does not solve the problem, because a slow
+or disconnected subscriber would miss the message without being told. BUS.ACK instead keeps a message for as long as the
+channel's rule would retain it. A subscriber that arrives too late is notified of a gap, as on a channel without groups.
 
-Whole chunks are dropped, the oldest first, so the work of a command does not depend on the channel's length. A message
-that some group has not acknowledged, perhaps because it can't be processed, is left behind alone. It is then at or
-below the channel's dropped id, where subscribers find a gap, and its groups still find it.
+Messages are dropped in whole chunks, oldest first, so the work of a command does not depend on the channel's length.
+
+If a group has not acknowledged a message, for example because the message cannot be processed, that message is kept
+while the rest of its chunk is dropped. The message is then at or below the channel's dropped ID. Subscribers see a gap
+there, but consumer groups can still read the message.
 """
 
 from __future__ import annotations

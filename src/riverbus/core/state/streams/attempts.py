@@ -1,14 +1,20 @@
-"""Gives a stream to a writer, for its first attempt or for a job that runs again.
+"""Assigns a stream to a writer, either for a first attempt or for a job that is being retried.
 
-    the stream                          by default   "restart"     "continue"
-    is absent, or has had no writer     writes       replaces it   goes on
-    is open, of another attempt         TAKEN        replaces it   fences that attempt, and goes on
-    has ended by a failure              that end     replaces it   reopens it without the error, and goes on
-    is complete, or was stopped         that end     that end      that end
+A *writer* is a producer that holds a stream exclusively, under a lease. The result of `StreamTake` depends on the state
+of the stream and on the command's `again` option:
 
-By the protocol, a closed stream never opens again. So one that is reopened becomes another incarnation, like one that
-is replaced, and refuses the offsets that it gave before. That is why no reader can join two attempts. The same holds
-if "continue" names a step, and so takes back the messages from there on (steps.py).
+    state of the stream             default           "restart"         "continue"
+    missing, or has had no writer   writes            replaces it       appends
+    open, held by another attempt   TAKEN             replaces it       fences the other attempt, then appends
+    ended with a failure            reports the end   replaces it       reopens it, removes the error, then appends
+    complete or stopped             reports the end   reports the end   reports the end
+
+The Durable Streams protocol does not allow a closed stream to open again. A reopened stream therefore becomes a new
+incarnation, as a replaced stream does, and rejects all offsets that it issued earlier. This prevents a reader from
+unknowingly combining the output of two attempts.
+
+The stream also becomes a new incarnation if "continue" names a step, which removes the messages from that step onward
+(steps.py).
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""What a group hands out and takes back: XREADGROUP, XACK, XCLAIM and XAUTOCLAIM, as in Redis 7.2.
+"""Implements the commands that deliver, claim and acknowledge the entries of a consumer group.
 
-Also here are CLAIM of XREADGROUP (Redis 8.4), XACKDEL (8.2) and XNACK (8.8). Who gets an entry is decided when the
-command is applied, at the time of its log entry, so every replica knows it. One command hands out a limited number of
-bytes and fields (`_Budget`); the rest is left for the next one.
+XREADGROUP, XACK, XCLAIM and XAUTOCLAIM behave as in Redis 7.2. The module also implements XACKDEL (Redis 8.2), the
+CLAIM option of XREADGROUP (8.4) and XNACK (8.8).
+
+An entry is assigned to a consumer when the command is applied, using the timestamp of the log entry, so all replicas
+agree on the assignment. One command delivers a limited number of bytes and fields (`_Budget`), and leaves the remaining
+entries for the next command.
 """
 
 from __future__ import annotations

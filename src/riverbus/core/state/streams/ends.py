@@ -1,8 +1,14 @@
-"""Ends streams and the attempts of their writers.
+"""Closes streams and ends the attempts of their writers.
 
-An attempt that has failed, was cancelled or was abandoned leaves a last entry with `streamError`, so no reader
-takes a part for the whole. If its writer expects a retry, the stream first stays open under a lease that nobody renews.
-No end needs room: the readers of a stream that a full shard has cut short must still learn of it.
+A reader must not mistake partial output for a complete result. If an attempt fails, is canceled or is abandoned, a JSON
+stream therefore receives a final `streamError` entry. Streams of other content types receive no such entry, because it
+would corrupt their data.
+
+If the writer expects a retry, the stream first stays open under a lease that nobody renews. The stream is closed if
+that lease expires before a new attempt starts.
+
+Ending a stream is never rejected for lack of space, because readers must learn that a stream has ended even if a full
+shard caused the failure.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Consumer groups and their consumers, as in Redis 7.2: XGROUP, and how many entries a group has read.
+"""Implements XGROUP and the read counters of consumer groups, as in Redis 7.2.
 
-A group knows the last id that it delivered, its consumers, its pending entries, and, for its lag, how many entries it
-has read, as far as that can be known. deliveries.py hands out entries; inspection.py answers questions.
+A group stores its last delivered ID, its consumers and its pending entries. To report its lag, the group also counts
+the entries that it has read, whenever that number can be determined.
+
+deliveries.py delivers entries to consumers, and inspection.py implements the read-only commands.
 """
 
 from __future__ import annotations

@@ -1,11 +1,16 @@
-"""Keeps the epoch and the last number of each producer of a stream over HTTP (Durable Streams, section 5.2.1).
+"""Tracks the epoch and last sequence number of each producer of an HTTP stream (Durable Streams, section 5.2.1).
 
-A stream keeps its producers until it is closed or deleted. It must forget none: a retry would be stored twice, and the
-next append would get a 409 on which the official client retries for ever.
+A stream must remember all of its producers until it is closed or deleted. If the stream forgot a producer, a retried
+append would be stored twice, and the producer's next append would receive a 409 response, which the official client
+retries forever.
 
-Up to STREAM_RECORD_PRODUCERS are in the key's `HttpState`, and so leave memory with an idle stream on disk. With one
-more, all move to a persistent table, in which neither an append nor a copy visits the others. That table counts as
-memory of the key, and pins it. Below LASTING_PRODUCERS there is no table, and the longest silent producer is forgotten.
+Up to STREAM_RECORD_PRODUCERS producers are stored in the key's `HttpState`, so they are evicted from memory together
+with an idle disk stream. When one more producer arrives, all producers move to a persistent (copy-on-write) table,
+which can be updated or copied without visiting every producer. That table counts toward the key's memory and pins the
+key in memory.
+
+Below format version LASTING_PRODUCERS there is no separate table, and the producer that has been idle longest is
+forgotten instead.
 """
 
 from __future__ import annotations

@@ -1,8 +1,15 @@
-"""Reads a page of a stream for the Durable Streams protocol, and decides which offsets are gone.
+"""Reads a page of a stream for the Durable Streams protocol, and decides whether the reader's offset is still valid.
 
-An id does not say which stream gave it. But the ids of the name's earlier streams are at or below the key's `floor`, or
-the name's other log has dropped them. Those that a restore has lost are below its gap. There an id counts only if this
-stream can have given it. If both streams may have it, the reader compares marks (keys/stream_generations.py).
+A message ID does not identify the stream that issued it, so an offset might come from data that no longer exists. An ID
+is suspect in these cases:
+
+- The ID is at or below the key's `floor`, so an earlier stream with the same name may have issued it.
+- The name's other log (stream.py) has dropped the ID, which also points to an earlier stream.
+- The ID is below the last restore gap, so its message may have been lost when a backup was restored.
+
+A suspect ID is accepted only if the current stream could have issued it, for example because the stream contains an
+entry with that ID. If both the current and an earlier stream could have issued the ID, the reader tells them apart by
+the mark in the offset (keys/stream_generations.py).
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""Creates, appends to, closes and deletes streams by the rules of Durable Streams (sections 5.1 to 5.4); BUS.CLOSE.
+"""Creates, appends to, closes and deletes streams as in Durable Streams (sections 5.1 to 5.4), and applies BUS.CLOSE.
 
-An append is checked in the protocol's order: closed, content type, producer, Stream-Seq. The producer comes before
-Stream-Seq so that a retry is a duplicate, and no conflict. A refused write changes nothing but a sliding expiry.
+An append is checked in the order that the protocol specifies: whether the stream is closed, then the content type, the
+producer, and Stream-Seq. The producer is checked before Stream-Seq so that a retry is reported as a duplicate rather
+than as a conflict.
+
+A rejected write changes nothing, except that it renews a sliding TTL.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""Reads of streams and groups: XRANGE, XLEN, XREAD, XPENDING and XINFO, as Redis 7.2 answers them.
+"""Implements the read-only stream commands XRANGE, XLEN, XREAD, XPENDING and XINFO, as in Redis 7.2.
 
-`now_ms` is the time of the client that asks. It decides what has expired, and for how long something has been idle. A
-channel that only PUBLISH made is read like a stream; for XINFO it is one while it has messages.
+`now_ms` is the time of the client's request. It determines which keys have expired, and is the basis for idle times.
 
-A reply that may be long is made in steps. The first step copies what the later ones read.
+A channel that has only received PUBLISH messages can be read like a stream. XINFO treats such a channel as a stream
+only while the channel contains messages.
+
+A potentially long reply is built in steps. The first step copies the data that the later steps read, so the reply
+describes a single moment.
 """
 
 from __future__ import annotations

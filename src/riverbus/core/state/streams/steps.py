@@ -1,9 +1,12 @@
-"""Marks where the steps of an answer begin, and takes back the messages of a step that is repeated.
+"""Marks where each step of a writer's output begins, so that a retried job can replace the messages of a step.
 
-A mark is in the `WriterState`, so no reader meets it. It is a hash of the step's name, and the id before the step.
-Marks are packed, because each append hashes that state.
+A mark consists of a hash of the step's name and the last message ID before the step. Marks are stored in the
+`WriterState` rather than in the stream, so readers never see them. They are packed into bytes because every append
+hashes the `WriterState`.
 
-A name stands for one step. Otherwise a job that died before it had marked a loop's next round would lose the last one.
+Each step must have a unique name. For example, suppose that a loop used the same name for every iteration, and the job
+crashed before marking its next iteration. Repeating that step would then remove the output of the iteration that had
+already completed.
 """
 
 from __future__ import annotations

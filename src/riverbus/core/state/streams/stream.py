@@ -1,11 +1,13 @@
-"""Streams: how commands find and make one, as Redis 7.2 does; XSETID and XCFGSET.
+"""Finds and creates streams for other commands, as Redis 7.2 does, and implements XSETID and XCFGSET.
 
-A stream consists of a key (`StreamKey`: groups, expiry and the like) and the channel of its `log_name` (the messages).
-What would exceed the shard's budget is refused, as only commands take messages out of a stream (trimming.py).
+A stream consists of a key and a channel. The `StreamKey` stores metadata such as the consumer groups and the expiry
+time, and the channel named by the key's `log_name` stores the messages. Only commands remove messages from a stream
+(trimming.py), so a write that would exceed the shard's limits is rejected.
 
-Under the rule `streams = "apart"` a stream has a log of its own, beside the channel of its name (decision 39). The key
-keeps its name, and so does the channel. Only the stream's log is stored under `APART_PREFIX`, which is decided when the
-stream is made (`Store.log_name`). So at most one of a name's two logs belongs to a key.
+By default, a stream shares one message log with the pub/sub channel of the same name. Under the rule
+`streams = "apart"`, the stream has a separate log (decision 39). The key and the pub/sub channel keep their name, and
+only the stream's log is stored under `APART_PREFIX`. The log is chosen when the stream is created (`Store.log_name`). A
+name can therefore have two logs, of which at most one belongs to a key.
 """
 
 from __future__ import annotations

@@ -1,8 +1,14 @@
-"""Takes entries out of a stream, as Redis does: XTRIM, XDEL, XDELEX, and the trimming of XADD. Also BUS.ERASE.
+"""Removes entries from a stream, for XTRIM, XDEL, XDELEX, the trimming options of XADD, and BUS.ERASE.
 
-`~` trims whole nodes (native/src/channel/trim.rs), counted in the order of their entries. After deletions from
-the middle, the nodes of Redis hold fewer entries than these, so Redis may trim a little more. As in Redis 8.2, groups
-are ignored (KEEPREF), or forget the entries that go (DELREF), or keep the entries that they still need (ACKED).
+As in Redis, approximate trimming (`~`) removes only whole stream nodes. Riverbus derives the nodes by counting the
+entries in order (native/src/channel/trim.rs). After deletions from the middle of a stream, Redis's nodes contain fewer
+entries than the derived nodes, so Redis may trim slightly more.
+
+Consumer groups are treated as in Redis 8.2:
+
+- KEEPREF ignores the groups.
+- DELREF also removes the deleted entries from the groups' pending entries.
+- ACKED keeps the entries that a group still needs.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Carries out the requests of the writer that has taken a stream (attempts.py).
+"""Applies the requests of the writer that currently holds a stream (attempts.py).
 
-A writer has one request in flight. So a gap in its numbers is no request that has overtaken another: the bus has lost
-writes, as after a restore, and the attempt fails. A request without messages or an end only asks for its verdict.
+A writer has at most one request in flight, so a gap in its sequence numbers cannot be caused by reordering. A gap means
+that Riverbus has lost writes, for example because a backup was restored, and the attempt therefore fails.
+
+A request that neither appends messages nor ends the attempt is only a status check, and returns the writer's `Verdict`.
 """
 
 from __future__ import annotations

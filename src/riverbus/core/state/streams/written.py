@@ -1,4 +1,4 @@
-"""Packs the replies to writes over HTTP and to writers, which `written_of` reads."""
+"""Encodes the replies to HTTP writes and to writers' requests, in the format that `written_of` decodes."""
 
 from __future__ import annotations
 
