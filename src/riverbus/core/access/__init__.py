@@ -1,1 +1,1 @@
-"""Users, their rules, and the checks of commands, keys and channels."""
+"""Authenticates users and tokens, and checks their permissions for commands, keys and channels."""

@@ -1,11 +1,14 @@
-"""The apps that operators have added: part of shard 0's replicated state.
+"""Stores the Pusher apps that operators have added at run time, as part of shard 0's replicated state.
 
-A replica reads only an app's id and key. Its settings are bytes, which each node makes an `App` of
-(core/pusher/served_apps.py). So a new setting changes nothing here, and no configuration file decides what an entry
-does.
+The state machine interprets only an app's ID and key. The settings are opaque bytes, from which each node builds an
+`App` (core/pusher/served_apps.py). Adding a setting therefore requires no change here, and the result of a log entry
+never depends on a configuration file.
 
-An app's prefix is its id and a colon, and no id has a colon: no prefix begins like another. A removed app leaves its
-data behind, and perhaps clients that still try its key. So its row stays, without settings.
+An app's channel prefix is its ID followed by a colon. IDs cannot contain colons, so no app's prefix is a prefix of
+another's.
+
+A removed app leaves its data behind, and clients may still try to use its key. The app's row therefore stays in the
+table, with empty settings.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Reads the public keys of an identity provider from its JWKS (RFC 7517), and verifies signatures with them.
+"""Reads an identity provider's public keys from its JSON Web Key Set (JWKS, RFC 7517), and verifies signatures.
 
-A key decides its algorithm, and a token never does. Keys for encryption, symmetric and weak keys, and those of other
-algorithms are skipped: real sets have them beside the keys that sign.
+The algorithm is always determined by the key, and never by the token.
+
+Real key sets often contain more than signing keys, so unusable keys are skipped instead of causing an error. These
+include encryption keys, symmetric keys, weak keys, and keys for unsupported algorithms.
 """
 
 from __future__ import annotations

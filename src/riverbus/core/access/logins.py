@@ -1,14 +1,17 @@
-"""Counts failed logins, so that a client that guesses passwords has to wait, and nobody else does.
+"""Throttles clients that guess passwords, without delaying legitimate clients.
 
-Many programs share an address: behind a balancer, a NAT, on one machine. So failures are counted by address and user,
-FAILED_LOGINS_MAX within FAILED_LOGINS_S, and by address alone only if it tries many users. A program that sends the
-same old password again and again guesses nothing: it is counted once. A client that is held back still gets in with a
-password that was right before. Without a bound that would be a way to guess, so an address gets one such check in
-_CHECK_INTERVAL_S. A client that comes sooner waits for its turn. A guesser sends most of the attempts, but only one at
-a time on each connection.
+Many programs can share one address, for example behind a load balancer or NAT, or on one machine. Failures are
+therefore counted per address and user, with a limit of FAILED_LOGINS_MAX within FAILED_LOGINS_S. A whole address is
+throttled only if it fails for many users. Repeating the same wrong password counts as a single failure, because a
+program with an outdated password is not guessing.
 
-An address is a host, or for IPv6 the first 64 bits, because one customer has all addresses that share them. All tables
-are bounded: they forget the oldest entry first.
+A throttled client can still authenticate with a password that was correct before. An attacker could use this exception
+to keep guessing, so each address is allowed one such check per _CHECK_INTERVAL_S, and a client that arrives sooner
+waits in line. Waiting protects legitimate clients: an attacker sends most of the attempts, but can have only one
+attempt waiting on each connection.
+
+An address is the client's host. For IPv6, only the first 64 bits are used, because one customer controls all addresses
+with that prefix. All tables are bounded, and evict their oldest entry first.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Reads a token of an identity provider: checks its signature, issuer and audience, and gives it the app's rights.
+"""Verifies a token from an identity provider, and assigns the permissions that the app has configured.
 
-Only the app's settings say where keys come from: `jku`, `jwk`, `x5u` and `x5c` of a header are never read. Time and
-revocations are left to tokens.py, which caches what is found here.
+Verification covers the signature, the issuer and the audience. Keys come only from the source in the app's settings, so
+the `jku`, `jwk`, `x5u` and `x5c` fields of a token's header are never read.
+
+tokens.py caches the result, and checks the token's validity period and revocations.
 """
 
 from __future__ import annotations

@@ -1,10 +1,13 @@
-"""The users that ACL SETUSER made: part of shard 0's replicated state, so that every node knows them.
+"""Stores the users created by ACL SETUSER in shard 0's replicated state, so that every node knows them.
 
-Deterministic: rules are applied to texts, in the order of the log, and nothing here asks which commands exist (that was
-asked where the rules came in), what this node's configuration says, or the clock. `changes` counts the operations that
-changed something, so that a node knows when to read the users again.
+Changes must be deterministic, so ACL rules are applied as text, in log order. This module never consults the clock, the
+node's configuration or the list of existing commands. The node that received the rules has already checked the command
+names.
 
-An entry is applied as a whole before sessions hear of it. So `_recent` keeps the result of each of its operations.
+`changes` counts the operations that changed something, so that a node knows when to reload the users.
+
+Sessions are notified only after a whole log entry has been applied. `_recent` therefore keeps the result of each
+operation in the entry.
 """
 
 from __future__ import annotations

@@ -1,15 +1,17 @@
-"""The access that apps have taken from users: part of shard 0's replicated state. Each gateway has a copy.
+"""Stores revoked tokens and withdrawn access in shard 0's replicated state, of which each gateway has a copy.
 
-A row refuses the tokens that a user got up to a second. That second only rises, so copies can be merged in any order.
-A row goes once all of those tokens have expired, and never to make room. That is after a day. An app whose
-provider's tokens last longer writes a second row for them (`long_term`).
+A row rejects the tokens that were issued to a user up to a given second. That timestamp only increases, so copies of
+the table can be merged in any order.
 
-A *withdrawal* is a row whose scope is a channel, or everything. It also has a stamp, which rises with each withdrawal.
-By that a process knows which of its connections are older than the row, without a clock
-(core/pusher/user_connections.py).
+A row is never evicted to free space. It is removed only when all affected tokens have expired, which takes one day. If
+an app's identity provider issues longer-lived tokens, a second row is written for them (`long_term`).
 
-Rows are kept in the order of their last change, which is the same at all replicas. A gateway gets them in that order.
-So one of its newest rows shows any home where to go on (core/feeds/revocations.py).
+A *withdrawal* is a row that removes a user's access to one channel or to everything. Each withdrawal also has a
+revocation number (`stamp`) that is higher than all previous numbers. A process uses that number to determine, without a
+clock, which of its connections predate the withdrawal (core/pusher/user_connections.py).
+
+Rows are ordered by their last change, and the order is the same on all replicas. A gateway receives the rows in that
+order, so any upstream node can tell from the gateway's newest rows where to resume sending (core/feeds/revocations.py).
 """
 
 from __future__ import annotations

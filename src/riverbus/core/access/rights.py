@@ -1,12 +1,15 @@
-"""What a user may do, compiled from its rules for the commands that this node has: `Rights.denial` judges a command.
+"""Compiles a user's ACL rules into `Rights`, whose `denial` method checks whether the user may run a command.
 
-A command is allowed if one selector allows all of it: its name, every key with what is done to it, every channel; a
-pattern only if it is granted letter for letter. What it touches is taken from its facts (commands/facts.py), so that a
-command in a transaction, or one that waits, is judged like any other. A user who may do everything has no `Rights` at
-all, so nothing is checked.
+The rules are compiled for the commands that this node supports. A user with unrestricted access has no `Rights` object,
+so nothing is checked.
 
-A stream shares its messages with the channel of its name. So a write to a channel may change a key, and then needs the
-right to that key too (`_with_streams`).
+A command is allowed if a single ACL selector permits all of it: the command's name, the required access to every key,
+and every channel. A pattern subscription is allowed only if the selector grants that exact pattern, or all channels.
+The keys and channels come from the command's metadata (commands/facts.py), so commands in transactions and blocking
+commands are checked in the same way as all others.
+
+A stream shares its messages with the channel of the same name, so a write to a channel can also modify a key. In that
+case the user needs write permission for the key too (`_with_streams`).
 """
 
 from __future__ import annotations

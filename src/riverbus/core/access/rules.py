@@ -1,12 +1,15 @@
-"""Reads the rules of Redis' ACL, and prints them again.
+"""Parses and prints Redis ACL rules.
 
-A `User` keeps its rules in a canonical form that does not depend on the commands of this version: `+get` and
-`-@dangerous` stay as they are, in order. So every replica makes the same user of the same rules. rights.py computes
-what the rules allow. `check_names` finds rules about unknown commands, where a client sends them.
+The rules and error messages match Redis 7.2 (https://redis.io/docs/management/security/acl/).
 
-Rules and texts are those of Redis 7.2 (https://redis.io/docs/management/security/acl/). Passwords are SHA-256 digests:
-the caller hashes a `>secret` first (`hashed`). If the output of `rules_of` is read into a new user, that user is equal
-to the first.
+Every replica must build the same user from the same rules, even if the replicas run different releases. A `User`
+therefore stores its rules in a canonical form that does not depend on which commands exist. For example, `+get` and
+`-@dangerous` are stored unexpanded and in order. rights.py computes what the rules allow, and `check_names` detects
+unknown commands at the point where a client submits the rules.
+
+Passwords are stored as SHA-256 digests, so the caller must first convert a `>secret` rule with `hashed`.
+
+Applying the output of `rules_of` to a new user produces a user that is equal to the original.
 """
 
 from __future__ import annotations

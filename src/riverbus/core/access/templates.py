@@ -1,10 +1,13 @@
-"""Makes the rights of an identity provider's token from an app's templates, such as `runs/{sub}/*`.
+"""Derives the permissions of an identity provider's token from an app's templates, such as `runs/{sub}/*`.
 
-A claim stays text, and two values never give the same name. Three rules see to that:
+The token's claims are substituted into the templates. A claim must never act as a wildcard or separator, and two
+different values must never produce the same name. Three rules guarantee this:
 
-- A value is escaped: `=` and two hex digits stand for each byte that is a separator, a `*`, a `=`, or illegal there.
-- A claim ends its segment of the name. With `runs/{sub}*`, user 4 would read the streams of user 42.
-- No claim can spell a part of another template. Beside `runs/{sub}/*`, there can be no `runs/teams/{team}`.
+- Values are escaped. Each byte that is a separator, a `*`, a `=` or illegal in the name is replaced by `=` and two hex
+  digits. For example, in a stream name the value `a/b` becomes `a=2Fb`.
+- A claim must end its segment of the name. Otherwise, `runs/{sub}*` would let user 4 read the streams of user 42.
+- A claim must not be able to spell out part of another template. For example, `runs/{sub}/*` cannot be combined with
+  `runs/teams/{team}`, because a user named `teams` could then access the streams of every team.
 """
 
 from __future__ import annotations

@@ -1,12 +1,15 @@
-"""Checks tokens (messages/tokens.py): from an app, a token and the time to a grant, or to the reason for a refusal.
+"""Checks a token (messages/tokens.py) for an app at a given time, and returns a `Grant` or the reason for rejection.
 
-The URL names the app, whose secret or provider's key decides the algorithm. No reason quotes any part of a token.
+The request's URL selects the app, and the app's secret or its identity provider's key determines the algorithm. A
+rejection reason never quotes any part of the token.
 
-Bad tokens in a loop are cheap. A forged one costs one HMAC, and is never parsed or kept. What a signed one says is
-cached, also if it is refused. Time, secret and revocations are checked at each use, so the cache is never stale.
+Repeated bad tokens must be cheap to reject. A forged token costs one HMAC, and is never parsed or cached. The contents
+of a correctly signed token are cached, even if the token is rejected. The time, the secret and the revocations are
+checked on every use, so the cache never returns a stale result.
 
-A provider's token (provider_tokens.py) costs more, so its verdict is cached even if it is forged: for these settings
-and keys. core/pusher/token_waits.py gets that verdict before the token is used.
+A token from an identity provider (provider_tokens.py) is more expensive to verify, so the result is cached even for a
+forged token. That result is valid only for the current settings and keys. core/pusher/token_waits.py obtains the result
+before the token is used.
 """
 
 from __future__ import annotations

@@ -1,11 +1,14 @@
-"""The users that this node knows, and what they may do: those of its configuration, and the replicated ones.
+"""Combines this node's configured users with the replicated users, and looks up their permissions.
 
-The configuration goes first: a user of it is as it says on this node, and can't be changed by ACL SETUSER. Where it has
-users, `default` is one of them; it is off unless it is configured itself. Without any there is `default`, who may do
-everything without a password, until ACL SETUSER says otherwise.
+The configuration takes precedence. A configured user is defined entirely by this node's configuration, and cannot be
+changed with ACL SETUSER.
 
-Users are known by what this node has applied: a node that is cut off judges by what it last knew
-(docs/operate/security.md). core/sessions/ decides what a change means for connected clients.
+If the configuration defines any users, `default` also counts as configured, and is disabled unless the configuration
+defines it. If the configuration defines no users, `default` may run every command without a password until ACL SETUSER
+changes that.
+
+The replicated users reflect the log entries that this node has applied, so a partitioned node uses the last state that
+it knew (docs/operate/security.md). core/sessions/ decides how a change affects connected clients.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""What happened to each entry and to each subscriber of late: `riverbus explain` reads it."""
+"""Records what recently happened to each log entry and each subscriber, for `riverbus explain`."""

@@ -1,13 +1,16 @@
-"""What a node remembers of the past, for `riverbus explain`: entries with their times, and what subscribers missed.
+"""Records a node's recent log entries, their timing, and what subscribers missed, for `riverbus explain`.
 
-It is written in entries and batches, never in messages or deliveries. Who got a message follows from when it was
-applied, and from when to when somebody was subscribed, unless a note says that it lagged. Both are measured in moments:
-numbers that rise with each entry, and with the node's monotonic clock (`ms_of`).
+Recording every delivery would be too expensive, so the journal is written per entry and per batch, never per message.
+Deliveries are inferred instead: a subscriber received a message if the subscription was active when the message was
+applied, unless a note says that the subscriber lagged. These times are compared as *moments*, which are logical
+timestamps that increase with each entry and with the node's monotonic clock (`ms_of`).
 
-It is in memory, bounded by `size`, and the oldest goes first. A node that starts begins anew.
+A subscriber that keeps up needs no note. A `CaughtUp` note describes a subscriber that lagged, and a `GaveUp` note
+describes a subscription that ended before it caught up. The journal also remembers ended subscriptions, closed
+connections and rejected commands for a while.
 
-A subscriber that keeps up needs no note: it got every message. `CaughtUp` describes one that lagged, `GaveUp` one that
-ended before it had caught up. Ended subscriptions and connections are remembered for a while, and so are refusals.
+The journal is kept in memory, so it is empty after a restart. When the journal reaches `size`, the oldest records are
+discarded.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The last refusals of web clients and their backends, for `riverbus explain` and the debug log of each app.
+"""Records recently rejected requests of Pusher clients and backends, for `riverbus explain` and each app's debug log.
 
-They are kept whether or not anybody watches, because a developer asks only afterwards. Each app has a queue of its own,
-so a flood at one app makes no other forget. If all queues together are too long, the longest quiet app forgets first.
+Rejections are recorded even when nobody is watching the debug log, because a developer usually investigates only
+afterward. Each app has its own queue, so a flood of rejections in one app does not push out the records of another. If
+the queues together grow too long, records are discarded first from the app that has been quiet longest.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The replicas' side of the sessions' port: answers from the state machines of this node."""
+"""Implements the interface that client sessions use to read data, backed by this node's own replicas."""

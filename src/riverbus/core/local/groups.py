@@ -1,7 +1,9 @@
-"""Reports on consumer groups: how many entries wait for them, and for how long.
+"""Reports the backlog of each consumer group: how many entries are waiting, and for how long.
 
-Only the leader of a stream's shard reports on it, so each group is reported once. To find the streams that have groups,
-all keys in memory are examined, but at most EXAMINED_PER_S a second, however often somebody asks.
+Only the leader of a stream's shard reports on the stream, so each group appears once.
+
+Finding the streams that have groups requires examining all keys in memory. The scan is limited to EXAMINED_PER_S keys
+per second, regardless of how often reports are requested.
 """
 
 from __future__ import annotations

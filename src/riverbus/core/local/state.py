@@ -1,4 +1,4 @@
-"""The state machines of this node, and the parts of the sessions' port that they serve: queries, history, the view."""
+"""Serves client sessions from this node's state machines: queries, history reads, and the view of rules and users."""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""Fetches what a write reads before it is proposed: for its rights, its split into operations, or a rehearsal.
+"""Loads from disk the data that a write needs before the write can be proposed.
 
-None of these can be repeated after a miss, as a read is. So the command waits beforehand
-(consensus/prefetch.py). If the disk is stuck, it is refused. It waits in the same way while its shard is halfway
-through an entry.
+A write may read data to check permissions, to be split into operations, or to be rehearsed on copies of its keys.
+Unlike a read command, these steps cannot be restarted after a cache miss. The command therefore waits until the data
+has been loaded (consensus/prefetch.py), and is rejected if the disk is stuck.
+
+A command waits in the same way while its shard is partway through applying a log entry.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Shares the event loop: timers, long work in steps, and reads that wait for the disk."""
+"""Shares the event loop fairly, through timers, long tasks that run in steps, and reads that wait for the disk."""

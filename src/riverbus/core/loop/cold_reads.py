@@ -1,13 +1,18 @@
-"""Reads of history on disk that don't block the event loop.
+"""Reads on-disk history without blocking the event loop.
 
-A read is a function that is safe to repeat. It is tried against memory alone. On a miss its task yields a `Fetch`, and
-is parked until a thread has read the page. Then the read begins again, so its result shows the state of one moment.
-Entries are applied and channels evicted in between: a read must look its channel up each time, or use a frozen one.
+A read is a function that is safe to run again. It first runs against memory only. On a cache miss, its task yields a
+`Fetch` and is suspended until a thread has loaded the page. The read then restarts from the beginning, so that its
+result reflects a single moment.
 
-While the disk is stuck, commands that need it fail: those that wait, and new ones at once, so that the timeouts of a
-pipeline don't add up. Only patient readers wait on, such as a subscriber that catches up.
+Between attempts, log entries may be applied and channels may be evicted. A read must therefore look up its channel
+again on each attempt, or use an immutable ("frozen") copy.
 
-A shard that is halfway through an entry is like a page that is not there: its lookups miss, and their job is a `Gate`.
+While the disk is stuck, commands that need the disk fail. Waiting commands fail, and new commands fail immediately, so
+that the timeouts of pipelined commands do not add up. Only *patient* readers keep waiting, such as a subscriber that is
+catching up.
+
+The same mechanism hides a partly applied log entry. While a shard is partway through an entry, its lookups behave like
+cache misses, and the reader waits for a `Gate` instead of a disk job.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The port for history on disk: a node's trees, and the threads that work on them."""
+"""Defines the core's interface to on-disk history: a node's LSM trees, and the threads that run jobs on them."""
 
 from __future__ import annotations
 

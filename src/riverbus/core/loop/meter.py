@@ -1,11 +1,12 @@
-"""Sums the event loop's time for the work that grows with the load: applying, feeding gateways, and scripts.
+"""Measures the event loop time spent on load-dependent work: applying entries, feeding gateways and running scripts.
 
-A node commits as often as it can, so the fixed cost of commits fills the loop even at a low load. Each measurement
-therefore counts only what exceeds an allowance for that cost. On a faster machine the allowances are too high, which
-matters little: near its limit a node has few, large entries.
+Plain utilization would be misleading. A node commits as often as it can, so the fixed cost of commits fills the loop
+even under light load. Each measurement therefore counts only the time that exceeds an allowance for the fixed cost. The
+allowances are too high for a faster machine, but that matters little, because a node near its capacity processes few,
+large entries.
 
-Callers read the clock around a whole entry, frame or draft, and add to the sums themselves, which saves a Python call.
-No decision of the core depends on the sums.
+Callers read the clock before and after a whole entry, frame or draft, and update the sums directly to save a Python
+call. No decision in the core depends on the sums.
 """
 
 from __future__ import annotations

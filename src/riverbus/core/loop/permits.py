@@ -1,4 +1,4 @@
-"""Lets tasks take turns at something that only one may have, in order of arrival."""
+"""Provides a lock for tasks, which is granted to one task at a time in order of arrival."""
 
 from __future__ import annotations
 

@@ -1,10 +1,13 @@
-"""The run queue shares a turn among all work that may be long, so that no client holds up the others.
+"""Shares each event loop iteration ("turn") among long-running tasks, so that no client can stall the others.
 
-A task is a generator that yields what its last step cost (steps.py). Tasks take turns, each for at most one quantum a
-turn. New tasks go before those that were preempted, as sparse flows do in FQ-CoDel (RFC 8290), but can't starve them.
+A task is a generator that yields the cost of its last step (steps.py). Tasks run in rotation, each for at most one
+quantum per turn. New tasks run before preempted tasks, like sparse flows in FQ-CoDel (RFC 8290), but cannot starve the
+preempted tasks.
 
-A short command never enters the queue. It runs when it arrives, if `left` is above 0, and is charged to it.
-A task that waits for the disk (cold_reads.py) is parked: it is out of the queue until its page is there.
+A short command never enters the queue. It runs on arrival if the turn's remaining CPU budget (`left`) is above 0, and
+its cost is subtracted from that budget.
+
+A task that waits for the disk (cold_reads.py) is *parked*: it leaves the queue until its page has been loaded.
 """
 
 from __future__ import annotations

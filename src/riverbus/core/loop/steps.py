@@ -1,7 +1,7 @@
-"""Long work is a generator, so that the run queue (run_queue.py) can serve others in between.
+"""Provides helpers for writing long work as a generator, so that run_queue.py can serve other clients between steps.
 
-It yields what its last step cost, in microseconds. That is an estimate, because the core has no clock and the simulator
-must be deterministic.
+The generator yields the cost of its last step in microseconds. The cost is an estimate rather than a measurement,
+because the core has no clock and the simulator must be deterministic.
 """
 
 from __future__ import annotations

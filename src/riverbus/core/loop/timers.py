@@ -1,7 +1,7 @@
-"""The time of the present turn, and callbacks that wait for a later one.
+"""Stores the time of the current event loop iteration ("turn"), and schedules callbacks for later turns.
 
-The engine sets the time when a turn begins, and runs the callbacks that are due when it ends. The world around it asks
-when the next one is due, and sees to it that there is a turn then.
+The engine sets the time at the start of each turn, and runs the due callbacks at the end of the turn. The runtime or
+simulator asks when the next callback is due, and ensures that a turn happens at that time.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""What every part of the core shares: levels, channel rules, slots, membership, patterns and status."""
+"""Data types that the whole core shares: format versions, channel rules, slots, membership, patterns and status."""

@@ -1,7 +1,10 @@
-"""The list of budgets: all that fills up as a cluster grows. The console, `top`, metrics, doctor and alerts read it.
+"""Lists the resources that can fill up as a cluster grows, called *budgets*.
 
-core/observe/headroom.py measures the replicated ones, and runtime/headroom.py those of a process. Only what can't be
-evicted counts as used, and caches have no row: they are full by design. The names are public.
+The console, `riverbus top`, the metrics, `riverbus doctor` and the alerts all use this list, so the budget names are
+part of the public interface. core/observe/headroom.py measures the replicated budgets, and runtime/headroom.py measures
+the budgets of a process.
+
+Only data that cannot be evicted counts as used. Caches are not listed, because a cache is expected to be full.
 """
 
 from __future__ import annotations

@@ -1,10 +1,14 @@
-"""The counters of a node's sessions, for /metrics, INFO and `riverbus status`. They are plain numbers.
+"""Counts the activity of a node's client sessions, for /metrics, INFO and `riverbus status`.
 
-Every way in which a message or a connection is given up is in `dropped`, by reason.
-A gateway reports the growth of its `totals`, and its home adds that to its own counters (core/sessions/gateways.py).
+The counters are plain numbers. Every case in which a message or a connection is dropped is counted in `dropped`, by
+reason.
 
-A command counts once, by the name that its client gave it, however it is batched, split or repeated. One that MULTI has
-queued counts only if it runs. The methods take whole batches, because a call for each command would slow those down.
+A gateway (a worker or an edge) reports the increase in its `totals` to its upstream node, which adds the increase to
+its own counters (core/sessions/gateways.py).
+
+Each command is counted once, under the name that the client used, even if Riverbus batches, splits or retries the
+command. A command queued by MULTI is counted only if it runs. The counting methods accept whole batches, because one
+Python call per command would slow down batch processing.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Reads what Lua code declares: a script's flags or a library's name in the first line, and registered functions."""
+"""Parses the declarations in Lua code: a script's flags, a library's name, and the functions that a library registers.
+
+The flags and the name are on the first line of the code, as in `#!lua name=jobs`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an operator lets a full shard evict. consensus/evictor.py does it."""
+"""Describes the eviction policy, which selects the keys that a full shard may evict (consensus/evictor.py)."""
 
 from __future__ import annotations
 

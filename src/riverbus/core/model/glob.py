@@ -1,6 +1,7 @@
-"""Redis' glob patterns (`*`, `?`, `[a-z]`, `[^x]`, `\\` to escape) over bytes, as in PSUBSCRIBE and CONFIG GET.
+r"""Matches byte strings against Redis glob patterns, as used by PSUBSCRIBE and CONFIG GET.
 
-The crate matches them (native/src/glob.rs). Its `GlobIndex` finds those of many patterns that match a name.
+Patterns support `*`, `?`, `[a-z]`, `[^x]`, and `\` as the escape character. The matching is implemented in the Rust
+extension (native/src/glob.rs), whose `GlobIndex` finds which of many patterns match a given name.
 """
 
 from __future__ import annotations

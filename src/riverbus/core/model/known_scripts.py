@@ -1,12 +1,14 @@
-"""The scripts that a node knows by their digest, for EVALSHA. They are of three kinds:
+"""Tracks the scripts that a node can look up by digest for EVALSHA.
 
-- Loaded: the scripts of SCRIPT LOAD are a replicated table in shard 0, and stay until SCRIPT FLUSH.
-- Held: loaded scripts that the log can't take yet, because the disks are full. Every node keeps them in
-  memory until they are in the table (cluster/held_scripts.py).
-- Cached: the scripts of EVAL, and those fetched from other nodes. The least recently used ones make room.
+There are three kinds of known scripts:
 
-The table counts its flushes. A node drops its held and cached scripts when it learns of a higher count, from its
-replica or from another node, whichever is first.
+- *Loaded* scripts come from SCRIPT LOAD. They are stored in a replicated table in shard 0 until SCRIPT FLUSH.
+- *Held* scripts come from SCRIPT LOAD too, but cannot be logged yet because the disks are full. Every node keeps them
+  in memory until they reach the table (cluster/held_scripts.py).
+- *Cached* scripts come from EVAL or were fetched from other nodes. The least recently used scripts are evicted first.
+
+SCRIPT FLUSH must also remove the scripts that are not replicated, so the table counts its flushes. A node discards its
+held and cached scripts as soon as it learns of a higher count, either from its own replica or from another node.
 """
 
 from __future__ import annotations

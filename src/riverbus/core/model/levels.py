@@ -1,14 +1,18 @@
-"""One number, the level, stands for everything that two releases must agree on.
+"""Defines the format version, one number that covers everything on which two releases must agree.
 
-It covers the log's operations and their fields, what applying an entry does, snapshots, the data directory, and frames
-between nodes. A release that changes one of these brings the next level, and can work at the one before it. The
-membership has the level in force, and the state of each shard follows it. Nothing that needs a higher level is written
-or sent. So until an operator raises the level (`riverbus upgrade finalize`), every node can go back to the release
-before.
+The code, the command line and the status call the format version the `level`. It covers the operations in the log and
+their fields, the effect of applying an entry, snapshots, the data directory, and the frames that nodes exchange.
 
-Code that needs a new level checks first: `members.membership.level` for frames, `machine.level` for a shard's log.
-A node serves only at the newest level and the one before, so nothing above the state machine asks for an older one.
-tests/test_levels.py checks that.
+A release that changes any of these introduces the next format version, and can also run at the previous version. The
+cluster membership records the version in force, and the state of each shard follows the membership. Nodes never write
+or send anything that requires a higher version. Every node can therefore be rolled back to the previous release until
+an operator raises the version with `riverbus upgrade finalize`.
+
+Code that depends on a new format version must first check the version in force: `members.membership.level` before
+sending a frame, and `machine.level` before writing to a shard's log.
+
+A node serves clients only at the newest format version and the previous one. Code above the state machine therefore
+never checks for older versions, which tests/test_levels.py enforces.
 """
 
 from __future__ import annotations

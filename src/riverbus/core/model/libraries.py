@@ -1,9 +1,10 @@
-"""The libraries of functions. They are a part of the replicated table of loaded scripts (known_scripts.py).
+"""Stores the libraries of Redis functions, as part of the replicated table of loaded scripts (known_scripts.py).
 
-A change makes a new `Libraries`, and leaves the old one as it is. So a refused change needs no undo, and a transaction
-or a snapshot can keep the one that it began with.
+Every change creates a new `Libraries` object and leaves the old object untouched. A rejected change therefore needs no
+rollback, and a transaction or snapshot can keep using the object that it started with.
 
-A function's *stamp* names it and one load of its library. A call takes effect only while the table has that stamp.
+A function's *stamp* identifies both the function and one particular load of its library. A call takes effect only if
+the table still contains that stamp, so a call cannot commit after its library has been replaced.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The payload of FUNCTION DUMP and FUNCTION RESTORE. It has Redis' format, so libraries can move in both directions.
+"""Encodes and decodes the payload of FUNCTION DUMP and FUNCTION RESTORE.
 
-Its body (rdb/payloads.py) has the byte 0xF5 and a string with the code, for each library.
+The format is the same as in Redis, so libraries can be moved in either direction. For each library, the body of the
+payload (rdb/payloads.py) contains the byte 0xF5 followed by a string with the library's code.
 """
 
 from __future__ import annotations

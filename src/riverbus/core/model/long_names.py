@@ -1,6 +1,7 @@
-"""Names of more than SHORT_NAME_BYTES_MAX: what they count in bounded tables.
+"""Weights names that are longer than SHORT_NAME_BYTES_MAX, for tables that limit their number of names.
 
-A table that is bounded by a number of names counts a long one several times, so that its memory stays the same.
+A limit on the number of names would not bound a table's memory if the names could be very long. A long name therefore
+counts as several names, in proportion to its length.
 """
 
 from __future__ import annotations

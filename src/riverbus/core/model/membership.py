@@ -1,12 +1,17 @@
-"""Who belongs to the cluster, and the target role of each node. It is one value, in the state of shard 0.
+"""Describes which nodes belong to the cluster, and the role that each node should have.
 
-The Raft group of each shard follows it. Until somebody changes the members, none is stored: the founders are the
-members. Every change is a function from one membership to the next, which raises `Refusal` if it can't be made. A
-repeated command changes nothing more.
+The membership is a single value in the state of shard 0, and the Raft group of each shard is reconfigured to match it.
+No membership is stored until the first change. Before that, the members are the founding nodes.
 
-- A **node** is a number that the operator chooses. Its **disk number** counts the disks that it had before this one.
-  Both together are a **peer**: the id that Raft knows, which is never reused.
-- A member without an incarnation is an invitation: shards ignore it until a node with an empty disk has joined.
+Each change is a function from one membership to the next, which raises `Refusal` if the change is not possible. Changes
+are idempotent, so repeating a command has no further effect.
+
+- A **node** is identified by a number that the operator chooses.
+- A node's **disk number** counts the disks that the node had before its current disk.
+- A **peer** combines a node number and a disk number. It is the ID that Raft uses, and is never reused. For example,
+  the peer of node 3 is displayed as `3` at first, and as `3.1` after the node's disk has been replaced.
+- An **invitation** is a member whose `incarnation` is still empty. Shards ignore the invitation until a node with an
+  empty disk joins as that member.
 """
 
 from __future__ import annotations

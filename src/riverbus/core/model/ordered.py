@@ -1,7 +1,7 @@
-"""Ordered mappings for replicated tables that grow with the users.
+"""Provides ordered mappings for replicated tables that grow with the number of users.
 
-Like a `TypedTable`, they keep their entries as msgpack in the crate's persistent trees. So they grow, are copied and
-are freed without a pause. Each read makes a new object.
+Like `TypedTable`, these mappings store their entries as msgpack in the persistent trees of the Rust extension. Growing,
+copying or freeing a mapping therefore never pauses the event loop. Each read decodes a new object.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""A sorted set of tuples of numbers, for indexes that must take far less memory than what they point to.
+"""Provides a compact sorted set of numeric tuples, for indexes that must be far smaller than the data they refer to.
 
-A row takes only the bytes of its fields. In a dict or in the crate's trees it would take 100 to 200 bytes more.
+A row occupies only the bytes of its fields. In a dict, or in the trees of the Rust extension, each row would need
+another 100 to 200 bytes.
 """
 
 from __future__ import annotations

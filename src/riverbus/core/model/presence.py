@@ -1,4 +1,4 @@
-"""The values that the replicated state and the Pusher protocol share: presence, and where clients resume."""
+"""Defines the presence members and resume positions that the state machine and the Pusher protocol both use."""
 
 from __future__ import annotations
 

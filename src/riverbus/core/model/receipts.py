@@ -1,4 +1,4 @@
-"""What a shard remembers of an outbox: its last batch, and the last report of its relay."""
+"""Defines the receipt that a shard stores for each outbox: the last batch, and the last report from the relay."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Redis' own words for what a session refuses. Clients and their tests compare them."""
+"""Defines the errors with which a session rejects commands.
+
+Where Redis has the same error, the wording must match exactly, because clients and their tests compare the text.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""What a client can do instead, when a command is refused for its size.
+"""Suggests what a client can do instead when a command is rejected because of its size.
 
-The state machine's errors don't say that: their texts are in the running hash, and know nothing of a node's memory.
-`RequestBudget.explained` adds it on the way to the client.
+The state machine's errors cannot include this advice. Their text is part of the running hash that replicas compare, and
+must not depend on the memory of any one node. `RequestBudget.explained` adds the advice before the error is sent to the
+client.
 """
 
 from __future__ import annotations

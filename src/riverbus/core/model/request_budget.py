@@ -1,10 +1,12 @@
-"""Derives the limits of commands, transactions, scripts and replies from one size, which follows the memory.
+"""Derives the size limits for commands, transactions, scripts and replies from one size that scales with memory.
 
-Every node copies a request several times on its way through the log, and again when a start replays it. So the node
-with the least memory decides for all: nodes state their size to each other (consensus/config_agreement.py), and a home
-passes the result on to its gateways. Requests are refused before the log, so no entry's result depends on this budget.
+Every node copies a request several times as it passes through the log, and again when the log is replayed at startup.
+The node with the least memory therefore determines the size for the whole cluster. Nodes announce their sizes to each
+other (consensus/config_agreement.py), and each node passes the result to its gateways.
 
-At the full size, the limits are those of limits.py.
+An oversized request is rejected before it reaches the log, so the result of a log entry never depends on these limits.
+
+At the maximum size, the limits equal the constants in limits.py.
 """
 
 from __future__ import annotations

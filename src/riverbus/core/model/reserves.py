@@ -1,9 +1,10 @@
-"""The memory that history and streams get, whatever other keys take.
+"""Computes the memory that is reserved for channel history and for streams, however much the other keys use.
 
-Each of the two has a reserve on top of the budget. To set it aside within the budget would refuse the writes of an
-application whose keys fill that already. Presence and the other tables need none: they have minimums of their own.
+History and streams each have a reserve in addition to the memory limit. Taking the reserves out of the limit instead
+would cause writes to be rejected for an application whose keys already fill the limit. Presence and the other tables
+need no reserve, because they have their own guaranteed minimum sizes.
 
-These formulas decide what an entry does, so a change needs a new level.
+These formulas determine the result of log entries, so changing them requires a new format version.
 """
 
 from __future__ import annotations

@@ -1,12 +1,18 @@
-"""The rules for channels, and the limit of a shard's memory. The first rule whose pattern matches a name holds for it.
+"""Defines the channel rules, which set retention and durability, and the memory limit of a shard.
 
-Rules are replicated, so that all replicas drop the same messages. The configured ones are an operation of a batch.
-Those of BUS.RULE, the commanded ones, come before them. They are changed in shard 0, and the other shards follow their
-`version`. As bytes, rules are canonical JSON, since the running hash covers them.
+The first rule whose pattern matches a channel's name applies to the channel, and all limits of that rule apply
+together. Rules are replicated so that all replicas drop the same messages. They come from two sources, which are
+searched in this order:
 
-All limits of a rule hold together. With durability `none` a channel keeps nothing, and its messages are in no log.
-`memory` changes when a publish is answered and applied, but not what applying does. `UNLIMITED` is a number, so that
-comparisons need no special case.
+- *Commanded* rules are set with BUS.RULE. They are changed in shard 0, and the other shards copy them whenever their
+  `version` increases.
+- *Configured* rules come from the configuration, and enter the log as an operation in a batch.
+
+A channel with durability `none` retains nothing, and its messages never enter the log. Durability `memory` changes when
+a publish is acknowledged and applied, but not the effect of applying it.
+
+Rules are serialized as canonical JSON, because they are included in the running hash that replicas compare. `UNLIMITED`
+is an ordinary large number, so that comparisons need no special case.
 """
 
 from __future__ import annotations

@@ -1,13 +1,15 @@
-"""Keeps one tenant, an app or a user, from using up a table or a budget that all share (decision 58).
+"""Prevents one tenant (an app or a user) from exhausting a table or resource that all tenants share (decision 58).
 
-What refuses when it is full has one rule: a tenant may hold a multiple of what is still free. So something is always
-left, however many tenants there are. That needs no list of them, which replicas don't have.
+For a resource that rejects requests when it is full, a tenant's quota is a multiple of the capacity that is still free.
+For example, with a multiple of 3, a single tenant can fill three quarters of the resource. Some capacity therefore
+always remains, however many tenants there are. The rule needs no list of tenants, which replicas do not have.
 
-Where one app must be able to reach a limit alone, a *reserve* of `limit / multiple` beyond it counts as free too.
+If a single app must be able to reach the full limit, a *reserve* of `limit / multiple` beyond the limit also counts as
+free capacity.
 
-What evicts when it is full takes from the app that holds the most.
+A resource that evicts when it is full evicts from the app that currently uses the most.
 
-Both follow from what is held, so nothing of this is stored.
+Both policies are computed from current usage, so they add no stored state.
 """
 
 from __future__ import annotations

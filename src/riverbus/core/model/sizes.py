@@ -1,4 +1,7 @@
-"""The limits that were lower below LARGE_WRITES. Entries of those levels keep their results when they are replayed."""
+"""Returns the size limits that were raised in format version LARGE_WRITES.
+
+Log entries from earlier versions still use the lower limits, so that replaying them produces the original results.
+"""
 
 from __future__ import annotations
 

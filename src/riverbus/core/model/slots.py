@@ -1,6 +1,6 @@
-"""Which shard a channel belongs to: the key slots of Redis Cluster, dealt to shards in ranges.
+"""Maps channel and key names to shards, by assigning each shard a range of Redis Cluster key slots.
 
-Source: Redis Cluster specification, "Key distribution model" and "Hash tags"; CRC16 is the XMODEM variant.
+See "Key distribution model" and "Hash tags" in the Redis Cluster specification. The CRC16 is the XMODEM variant.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""A node's status. /status, metrics, INFO, `riverbus doctor`, `top`, the console and the log all read it.
+"""Defines the status of a node, which observe/health.py collects.
 
-observe/health.py gathers it. The field names are those of the JSON, so they are public. Every field has a default, so
-that the status of an earlier release decodes too. Counts of events are totals since the node's start.
+The status is the source for /status, the metrics, INFO, `riverbus doctor`, `riverbus top`, the console and the log. The
+field names appear in the JSON, so they are part of the public interface. Every field has a default, so that the status
+from an earlier release can still be decoded.
 
-A node's figures include its workers. Those of its edges stand apart, because each edge has metrics of its own.
+Event counts are totals since the node started. A node's figures include its workers. The figures of its edges are
+reported separately, because each edge exports its own metrics.
 """
 
 from __future__ import annotations

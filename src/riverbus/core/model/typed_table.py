@@ -1,7 +1,8 @@
-"""A mapping for replicated tables that may have millions of rows.
+"""Provides a mapping for replicated tables that may contain millions of rows.
 
-A dict of that size stops the event loop when it grows, is copied, or is freed. The crate's `Table` is a persistent
-tree: it grows by one node at a time, a copy shares its nodes, and another thread frees it.
+A dict of that size blocks the event loop whenever it is resized, copied or freed. `TypedTable` instead uses the Rust
+extension's `Table`, a persistent tree. The tree grows one node at a time, shares its nodes with its copies, and is
+freed by another thread.
 """
 
 from __future__ import annotations

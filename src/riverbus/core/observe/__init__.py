@@ -1,1 +1,1 @@
-"""What a node reports about itself: its health, and what became of a message."""
+"""Reports a node's health, and explains what happened to a message."""

@@ -1,4 +1,4 @@
-"""Measures the budgets of the replicated state (model/budgets.py). It reads counters, and scans no table."""
+"""Measures how full the replicated resources in model/budgets.py are, from counters and without scanning tables."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Gathers a node's status (model/status.py), its warnings, its readiness, and whether balancers should avoid it."""
+"""Collects a node's status (model/status.py), warnings and readiness, and decides if load balancers should avoid it."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Keeps memory and disk within their budgets: retention, sweeps, and the space of the log."""
+"""Keeps memory and disk usage within their limits, through retention, sweeps and reclaiming log space."""

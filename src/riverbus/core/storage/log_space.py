@@ -1,11 +1,13 @@
-"""Gives the log's disk space back before the disk is full, whatever `limits.snapshot_log` says.
+"""Reclaims the Raft log's disk space before the disk fills up, regardless of the `limits.snapshot_log` setting.
 
-A pass begins when the log is half as large as the spare space (consensus/disk_watch.py). It snapshots the shards, cuts
-their logs without a tail, and deletes the files that this empties. It waits for no follower: one that is behind gets a
-snapshot. `ErasureCleanup` uses the same means to remove erased messages.
+A reclaiming pass starts when the log has grown to half the size of the spare disk space (consensus/disk_watch.py). The
+pass snapshots the shards, truncates their logs right up to the snapshots, and deletes the log files that become empty.
+The pass does not wait for followers, so a follower that is behind must catch up from a snapshot. `ErasureCleanup` uses
+the same steps to remove erased messages from the disk.
 
-Regular snapshots cut logs too, and so does the install of a leader's snapshot. The log's files are purged here
-after those cuts as well. A purge may copy live entries before it deletes a file, so it waits for enough free space.
+Logs are also truncated by regular snapshots and when a leader's snapshot is installed. This module purges the log's
+files after those truncations too. A purge may have to copy live entries out of a file before deleting it, so a purge
+waits until enough disk space is free.
 """
 
 from __future__ import annotations

@@ -1,13 +1,17 @@
-"""All shards of a node share one budget of memory, and one of disk. Warnings say what a lack of either has cost.
+"""Divides a node's memory and disk limits among its shards, and warns when a shortage drops or rejects data.
 
-Replicas must drop and refuse the same messages. So the state of each shard has a limit of its own, which only entries
-change. Each leader sees from its own replicas what all shards hold, and moves the limits of the shards that it leads:
+All replicas of a shard must drop and reject the same messages. Each shard therefore has its own limit in its replicated
+state, which only log entries can change. A node sees the usage of every shard in its own replicas, and adjusts the
+limits of the shards that it leads:
 
-- While the budget has room, a shard may grow into all of it.
-- Once the budget is passed, the largest shards shrink to one common level. So a shard always keeps an equal part.
+- While total usage is below the overall limit, any shard may grow into all of the free capacity.
+- When total usage exceeds the overall limit, the largest shards shrink to one common size. Each shard is therefore
+  always guaranteed an equal fraction of the overall limit.
 
-New messages may pass the budget until the next tick. History makes room for keys and streams, down to its reserve.
-Until every node has stated its configuration, each shard has its equal part of the memory.
+New messages can exceed the overall limit until the next tick. When keys and streams need memory, channel history is
+dropped until only its reserve remains.
+
+Until every node has reported its configuration, each shard is limited to an equal fraction of the memory.
 """
 
 from __future__ import annotations

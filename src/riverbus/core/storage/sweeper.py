@@ -1,10 +1,14 @@
-"""A leader scans its shard's channels, and proposes a `Sweep` of those that need one (core/state/sweeping.py).
+"""Scans the channels of each shard that this node leads, and proposes a `Sweep` for the channels that need one.
 
-A scan of the disk begins only if counters say that it may find something: never for streams alone. Each notes when
-the next channel will be overdue. A node takes one step at a time, whatever the number of its shards, and hurries only
-while clients may be waiting for room, or channels move to the disk.
+core/state/sweeping.py describes what a sweep does. Scanning the disk is expensive, so a scan starts only if the
+counters suggest that it may find something, and never just for streams. Each scan also records when the next channel
+will be overdue.
 
-A scan goes on when its last `Sweep` has been applied, and flushes have kept up. It ends with its leader's term.
+A node runs one scan step at a time, regardless of how many shards it leads. The steps speed up only while clients may
+be waiting for free space, or while channels are being moved to disk.
+
+A scan continues only after its previous `Sweep` has been applied and flushes have caught up. A scan ends when the
+leader's term ends.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Redis' serialization format (RDB), as far as the payloads of DUMP and FUNCTION DUMP use it."""
+"""Implements the parts of Redis's serialization format (RDB) that DUMP and FUNCTION DUMP payloads use."""

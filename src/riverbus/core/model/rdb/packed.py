@@ -1,10 +1,13 @@
-"""Redis' compact containers, each of which is one string of a payload. Their headers are little endian.
+"""Reads Redis's compact container encodings, and writes listpacks.
+
+Each container is stored as one string within a payload. The headers are little endian, and each item is a string or an
+integer.
 
     intset   := u32 width, u32 count, integer*
-    ziplist  := u32 size, u32 offset of the last item, u16 count, (size of the item before, item)*, 0xFF
-    listpack := u32 size, u16 count, (item, its size backwards)*, 0xFF
+    ziplist  := u32 size, u32 offset of the last item, u16 count, (size of the previous item, item)*, 0xFF
+    listpack := u32 size, u16 count, (item, the item's size encoded backward)*, 0xFF
 
-An item is a string or an integer. The readers are lazy, so a container is known to be sound only at its end.
+The readers are lazy, so a container is fully validated only after its last item has been read.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""The envelope of a payload, and the lengths and strings that its body is made of.
+"""Reads and writes the envelope of a DUMP payload, and the lengths and strings that make up its body.
 
-    payload := body, u16 version of RDB, u64 CRC-64 of all before it        these two are little endian
+    payload := body, u16 RDB version, u64 CRC-64 of all preceding bytes     the version and CRC are little endian
     length  := 00 and 6 bits | 01 and 14 bits | 0x80, u32 | 0x81, u64       big endian
     string  := length, bytes | 0xC0, i8 | 0xC1, i16 | 0xC2, i32 | 0xC3, compressed length, length, bytes in LZF
 
-A reader allocates nothing for a length until it has checked it against the payload and its own limit. Nothing is
-compressed here, but Redis compresses.
+The reader checks each length against the payload and against its own limit before allocating any memory. Riverbus never
+compresses the strings that it writes, but must read the compressed strings that Redis writes.
 """
 
 from __future__ import annotations

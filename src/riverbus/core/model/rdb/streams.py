@@ -1,13 +1,16 @@
-"""Reads a stream in any of Redis' five forms, and encodes its nodes. A number in brackets is a part's first type.
+"""Reads a stream in any of Redis's five RDB encodings, and encodes the nodes of a stream.
+
+A part in brackets is present only if the RDB value type is at least the given number. A "raw id" is a message ID stored
+as two big-endian u64 values.
 
     stream    := count, (string with a raw id, string with a node)*, length, last id,
                  [19: first id, highest deleted id, entries added], count, group*, [26: producers]
     group     := name, last id, [19: entries read], count, (raw id, time, deliveries)*, count, consumer*,
-                 [27: count, raw id*]                                             the ids that XNACK gave back
+                 [27: count, raw id*]                                             the IDs that XNACK released
     consumer  := name, time seen, [21: time active], count, raw id*
     producers := duration, size, count, (name, count, (idempotent id, id)*)*, added, duplicates
 
-A node is a listpack, whose ids are differences from its raw id:
+A node is a listpack, in which each entry's ID is stored as the difference from the node's raw id:
 
     node      := live entries, deleted entries, count, field*, 0, entry*
     entry     := flags, ms, seq, (value* | count, (field, value)*), the number of these items

@@ -1,6 +1,6 @@
-"""Reads the value in a key's payload as items (commands/dumps.py), whichever encoding it has.
+"""Decodes the value in a key's DUMP payload into a sequence of items (commands/dumps.py), for any RDB encoding.
 
-Only the format is checked here. core/state/dumps/building.py checks that the items make a value.
+This module validates only the encoding. core/state/dumps/building.py checks that the items form a valid value.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Finds out where a message went, for `riverbus explain`. It reads the journals of all nodes."""
+"""Traces what happened to a message from the journals of all nodes, for `riverbus explain`."""

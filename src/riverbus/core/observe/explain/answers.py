@@ -1,9 +1,9 @@
-"""The answers about past messages, as JSON: each node's, and those that /api/explain makes of them.
+"""Defines the JSON answers about past messages: each node's own answer, and the combined answers of /api/explain.
 
-Times are Unix milliseconds, by the clocks of the majority of the nodes.
+Times are Unix milliseconds, according to the clocks of the majority of the nodes.
 
-`OUTCOMES` are the words for what became of a message for one subscriber, the best first. A client that has the message
-at one node did not miss it at another.
+`OUTCOMES` lists what can happen to a message for one subscriber, ordered from best to worst. The order matters when
+nodes report different outcomes, because a client that received the message at one node did not miss it at another.
 """
 
 from __future__ import annotations

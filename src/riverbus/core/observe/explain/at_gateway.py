@@ -1,8 +1,11 @@
-"""A gateway's part in `riverbus explain`, and how its home (explain.py) adds that to its own answer.
+"""Answers `riverbus explain` at a gateway, and merges that answer into the answer of the upstream node (explain.py).
 
-A gateway's journal has only the messages that it was fed, of the channels that it watched, and apart from them its own
-writes. So the home says where a message stands, and has the list of all messages. A message that a gateway was not
-fed has reached its subscribers only if a note says that they read it from the history.
+A gateway (a worker or an edge) stores no data. Its journal contains only the messages that it was sent for the channels
+that it watched, plus a separate record of its own writes. The upstream node (`home`) therefore supplies each message's
+position and the complete list of messages.
+
+If a gateway was never sent a message, its subscribers received that message only if a journal note says that they read
+it from the history.
 """
 
 from __future__ import annotations

@@ -1,8 +1,12 @@
-"""Answers questions about past messages: the report `explain` (core/delivery/reports.py).
+"""Implements a node's `explain` report (core/delivery/reports.py), which answers questions about past messages.
 
-`riverbus explain` asks for it. A `channel` alone is answered by `Newest`, an `id` by `Trip`, and a `subscriber` by
-`Followed`: see answers.py. joining.py joins the answers of all nodes. A node's answer includes those
-of its gateways (at_gateway.py).
+`riverbus explain` requests the report. The type of the answer (answers.py) depends on the question:
+
+- A `channel` alone returns `Newest`, the channel's latest messages.
+- A message `id` returns `Trip`, which describes what happened to that message.
+- A `subscriber` returns `Followed`, which describes what that subscriber received and missed.
+
+A node's answer includes the answers of its gateways (at_gateway.py). joining.py combines the answers of all nodes.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Joins the nodes' answers about a message, or about a subscriber, into what /api/explain answers.
+"""Combines the nodes' answers about a message or a subscriber into the response of /api/explain.
 
-`reports` is what `joined` in core/delivery/reports.py made of these answers. Each step and each outcome has a word for
-programs (`what`), and a sentence.
+The `reports` parameter contains the nodes' answers, as collected by `joined` in core/delivery/reports.py. Each step and
+each outcome in the response has both a machine-readable code (`what`) and a sentence for people.
 """
 
 from __future__ import annotations

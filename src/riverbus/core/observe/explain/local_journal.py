@@ -1,4 +1,4 @@
-"""What one process knows from its journal about its own clients. A node and a gateway both have one."""
+"""Reads what one process, either a node or a gateway, has recorded in its journal about its own clients."""
 
 from __future__ import annotations
 

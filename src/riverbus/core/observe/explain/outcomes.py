@@ -1,7 +1,8 @@
-"""What became of a message for each subscription on this node.
+"""Determines what happened to a message for each subscription on this node.
 
-A subscriber that keeps up is in no record of deliveries. So it got a message if it was subscribed when the message was
-applied, unless a note says that it lagged, or its connection ended with bytes that never arrived.
+The journal does not record deliveries to subscribers that keep up, so the outcome is inferred. A subscriber received a
+message if it was subscribed when the message was applied. There are two exceptions: a journal note says that the
+subscriber lagged, or the subscriber's connection closed with output that never arrived.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""What a node does on its own for its history on disk. None of it is replicated. maintenance.py drives the parts."""
+"""Maintains a node's on-disk history. None of this work is replicated, and maintenance.py coordinates it."""

@@ -1,8 +1,8 @@
-"""Keeps the resident disk channels of all shards within `limits.cache`, by flushes, eviction and backpressure.
+"""Keeps the cached disk channels of all shards within `limits.cache`, using flushes, eviction and backpressure.
 
-Only what is flushed can be evicted. When the rest nearly fills the cache, a leader delays writes, and then refuses them
-(consensus/disk_watch.py). A replica that follows or replays can't refuse, so it stalls: committed entries wait in the
-log.
+Only data that has been flushed can be evicted. When unflushed data nearly fills the cache, a leader first delays writes
+and then rejects them (consensus/disk_watch.py). A follower, or a replica that is replaying its log, cannot reject
+committed entries. Such a replica stops applying entries instead, and they wait in the log.
 """
 
 from __future__ import annotations

@@ -1,11 +1,20 @@
-"""Compacts the trees of one shard, and releases the replaced ones.
+"""Compacts the LSM trees of one shard, and releases the trees that a compaction has replaced.
 
-Space comes back in four steps: a flush records what is dead, a sample finds it, a compaction leaves it out, and a
-snapshot names the new trees. Under load the first and the last happen anyway. On an idle node they are started here.
+Reclaiming disk space takes four steps:
 
-Only adjacent trees are merged. A lookup searches every layer, so there are few, and their sizes fall geometrically.
-Segments are merged late and many at a time, so that a message is rewritten about once. In the functions that choose,
-lists have the oldest tree first, and `room` is the most that a compaction may write.
+- A flush records which data is dead.
+- Sampling finds the dead data.
+- A compaction rewrites the trees without the dead data.
+- A snapshot refers to the new trees, so that the old trees can be released.
+
+Under load, flushes and snapshots happen anyway. On an idle node, this module triggers them.
+
+There are two kinds of trees, and only adjacent trees are merged. *Layers* store the catalog of channels. A lookup
+searches every layer, so the layers are kept few, with geometrically decreasing sizes. *Segments* store the messages.
+They are merged late and many at a time, so that each message is rewritten about once.
+
+In the functions that choose what to compact, lists start with the oldest tree, and `room` is the maximum number of
+bytes that the compaction may write.
 """
 
 from __future__ import annotations

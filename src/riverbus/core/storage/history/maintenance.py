@@ -1,6 +1,7 @@
-"""Maintains all shards' trees, shares the disk's room among them, and removes the trees that nobody holds.
+"""Coordinates the maintenance of all shards' LSM trees, divides free disk space among them, and deletes unused trees.
 
-The node runs one compaction of layers and one of segments at a time. Shards take turns.
+A node runs at most one compaction of layers and one compaction of segments (compactor.py) at a time, and the shards
+take turns.
 """
 
 from __future__ import annotations

@@ -1,12 +1,18 @@
-"""Finds damage in a node's history, and repairs it from a peer.
+"""Detects damage in a node's on-disk history, and repairs it with a copy from a peer.
 
-The scrub verifies each tree once a day, so that damage is found while other nodes still have the data. A tree's time of
-day follows from its id. So the work is spread out, and restarts neither repeat nor put off any of it. A tree remembers
-its damage, whichever read has met it. Such a tree is verified at once: only the read may have failed.
+The *scrub* verifies each LSM tree once a day, so that damage is found while other nodes still have the data. The time
+of day is derived from the tree's ID, which spreads the work out and means that a restart neither repeats nor delays a
+verification.
 
-A damaged replica gets a copy of the shard's state, and keeps its log and its vote. It asks one peer after the other. A
-sound one takes a new snapshot and offers it, and consensus/snapshot_install.py fetches that. Meanwhile the replica
-serves what it can. Only an entry that needs the damaged part halts it (consensus/prefetch.py).
+A tree also remembers damage that any read has encountered. That tree is verified immediately, because the read may have
+failed even though the file is intact.
+
+To repair a damaged replica, the node fetches a copy of the shard's state, and keeps its own Raft log and vote. The node
+asks one peer after another. A peer with an intact replica takes a new snapshot and offers it, and
+consensus/snapshot_install.py fetches the snapshot.
+
+In the meantime, the damaged replica serves all data that is still readable. The replica halts only if a log entry needs
+the damaged part (consensus/prefetch.py).
 """
 
 from __future__ import annotations
