@@ -1,1 +1,1 @@
-"""Runs the cluster: members, leaders, drains, and what the nodes send each other beside the log."""
+"""Cluster management: membership, leader placement, draining, and node-to-node traffic outside the Raft log."""

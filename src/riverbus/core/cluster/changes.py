@@ -1,8 +1,10 @@
-"""Changes the cluster's membership in one step, from any node.
+"""Changes the cluster membership atomically, from any node.
 
-A change is a function from one membership to the next (core/model/membership.py). It reads the newest one behind a read
-index, and writes its result by compare-and-set. If another change came first, the function runs again on the new
-membership. So a refused change has changed nothing, and one whose outcome is unknown may be repeated.
+A change is a function from the current membership to the next one (core/model/membership.py). `Change` reads the newest
+membership after a read index, applies the function, and writes the result with compare-and-set. If another change
+committed first, the function runs again on the new membership.
+
+As a result, a rejected change has no effect, and a change with an unknown outcome can safely be repeated.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Cleans up after a process that has died: its presence members, and the offsets of its web clients."""
+"""Cleans up after a crashed process by removing its presence members and releasing its Pusher clients' offsets."""
 
 from __future__ import annotations
 

@@ -1,14 +1,18 @@
-"""Takes a node out of its cluster for a while: it hands over what it leads, so that nobody waits for an election.
+"""Drains a node before it stops, by transferring its shard leaderships so that clients do not wait for an election.
 
-1. The node announces that it was asked to stop: from now on the others hand no shard to it.
-2. It marks itself `away` in the membership, which all nodes share. So of two nodes that are asked to stop at the
-   same moment, one goes, and the other one waits until the first is back. Both wait for other nodes that are down. But
-   if all others are stopping as well, or are out of reach, it is no use to wait.
-3. It hands over one shard after the other. Writes that arrive meanwhile wait at their nodes, and go to the new leader.
+1. The node announces that it has been asked to stop. From then on, other nodes do not transfer shards to it.
+2. The node marks itself `away` in the replicated membership, provided that a quorum of voters remains. If two nodes are
+   asked to stop at the same time, one proceeds and the other waits until the first is back. Both also wait for any
+   other node that is down. A node does not wait if waiting cannot help, such as when all other nodes are stopping or
+   unreachable.
+3. The node transfers its shards one at a time. Writes that arrive during a transfer wait at the node that received
+   them, and are then sent to the new leader.
 
-Then the node works on while its clients go to others. The runtime limits the time for all of it. When the node is back
-and has been ready for READY_S, it takes itself out of `away`, and gets its shards back. Clients find the nodes
-that stay by `ClientAddresses`.
+The node then continues to serve while its clients move to other nodes. Clients discover the remaining nodes through
+`ClientAddresses`. The runtime limits the total duration of the drain.
+
+After the node has restarted and has been ready for READY_S, it clears its `away` mark, and its shards are transferred
+back.
 """
 
 from __future__ import annotations

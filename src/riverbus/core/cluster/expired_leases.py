@@ -1,9 +1,11 @@
-"""Ends the streams of writers whose leases have lapsed, in the shards that this node leads.
+"""Ends the streams of writers whose leases have expired, in the shards that this node leads.
 
-An outage of the cluster abandons nobody. A new leader grants every lease afresh, and it counts only the time in which
-its log advances: not that of a pause, a stuck disk or a lost majority. No wall clock takes part.
+A writer cannot renew its lease during a cluster outage, so an outage must not expire any lease. A new leader therefore
+restarts the timer of every lease. The leader also measures time with `ServedTime`, a clock that runs only while the log
+is advancing. The clock stops during a process pause, a stuck disk or a loss of quorum. Wall-clock time is never used.
 
-A quiet log would hide a lost majority until the leader steps down. So it gets an entry in each tick before a lapse.
+If the log is idle, the leader cannot tell that it has lost its quorum until it steps down. When a lease is about to
+expire, the leader therefore proposes a probe entry on every tick, and the clock advances only if the probes commit.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Hands over the shards of a leader whose disk is full, so that clients notice a pause and no error.
+"""Transfers leadership away from a node whose disk is full, so that clients see a pause instead of errors.
 
-Writes wait meanwhile, and then go to the next leader as in any failover. They are refused if no other voter has room,
-or if none has taken over after FULL_HANDOVER_S. From then on, maintenance.py tries once a second.
+Writes wait during the transfer and are then sent to the new leader, as in any failover. They are rejected if no other
+voter has free disk space, or if no voter has taken over within FULL_HANDOVER_S. After that, maintenance.py retries the
+transfer once a second.
 """
 
 from __future__ import annotations

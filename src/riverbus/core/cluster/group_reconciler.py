@@ -1,8 +1,11 @@
-"""Brings the Raft groups that this node leads in line with the membership, one step a second for each.
+"""Reconciles the Raft groups that this node leads with the cluster membership.
 
-core/consensus/conf_change.py decides the step. An operator's command takes effect when the membership has it, and is
-complete when all groups agree. The next leader continues an unfinished change. A removed node first sends its clients
-to other nodes. The groups wait until it reports that they are gone, because outside the groups it could answer nobody.
+An operator's command takes effect when it is stored in the membership, and is complete when the Raft groups of all
+shards match the membership. The leader of each group takes one step per second toward that state, and
+core/consensus/conf_change.py chooses the step. If leadership changes, the next leader continues the unfinished change.
+
+A node that is being removed first sends its clients to other nodes. The groups keep the node until it reports that its
+clients are gone, because a node outside the groups could no longer answer them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""Spreads and stores the loaded scripts that the log can't take yet (model/known_scripts.py).
+"""Distributes loaded scripts that cannot be written to the Raft log yet, and stores them once that is possible.
 
-A peer gets them whenever its link comes up, so they outlast a rolling restart. Every node submits its own once the
-disk allows that, because no node is sure to have all. To store a script twice changes nothing.
+Until they are stored, these scripts exist only in memory (model/known_scripts.py). A node sends them to a peer whenever
+the link to that peer comes up, so that they survive a rolling restart.
+
+No single node is guaranteed to have all of the scripts, so every node submits the scripts that it holds as soon as the
+disk permits. Storing a script twice is harmless.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""Abandons the open streams without a writer that got no append for their app's `stream_idle`.
+"""Abandons open streams that have no writer and have received no append for their app's `stream_idle` period.
 
-A shard's leader finds such streams by one scan, when its term begins or an app turns the setting on. From then on it
-follows the applied entries. Nothing of this is replicated, so a new leader times every stream afresh, and only the time
-in which it serves counts (expired_leases.py).
+A shard's leader finds candidate streams with one scan, when its term begins or when an app enables the setting. After
+the scan, the leader keeps its timers current by observing the applied entries.
 
-A timed name is only a candidate: its key is checked when it is due. If the names fill their memory, the scan waits,
-and another one finds those that were left out.
+The timers are not replicated, so a new leader restarts the timer of every stream. As with writer leases, only time
+during which the leader is serving counts (expired_leases.py).
+
+A stream with a timer is only a candidate, and its key is checked again when the timer fires. The memory for timers is
+limited. When that memory is full, the scan pauses, and a later scan finds the streams that were skipped.
 """
 
 from __future__ import annotations

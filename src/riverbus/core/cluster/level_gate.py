@@ -1,16 +1,21 @@
-"""Keeps clients away from a node until its data is at a level that this release serves, and raises an older one.
+"""Keeps clients away from a node until its data has a format version that this release serves.
 
-A node replays data of any level. It takes clients and gateways only when the membership and all its shards have reached
-SERVED_MIN, so the code that serves them need not know older levels. The gate never closes again.
+The code and the command line call the format version `level`. A node can replay data of any format version. However, it
+accepts clients and gateways (workers and edges) only after the membership and all of its shards have reached
+SERVED_MIN, so that the serving code does not need to support older formats. Once open, the gate never closes.
 
-1. If the membership is older, the node waits for all voters, and changes it as `riverbus upgrade finalize` does. Every
-   node tries that, because a leader of the last release would not.
-2. Each shard's leader puts the membership's level into its log (maintenance.py).
+Older data is upgraded in two steps:
 
-Each step is one log entry, so after a crash the rest follows. A new cluster and a restored backup need only step 2.
+1. If the membership has an older format version, the node waits for all voters and then raises the version, as
+   `riverbus upgrade finalize` does. Every node attempts this step, because a leader that still runs the previous
+   release would not.
+2. The leader of each shard writes the membership's format version to the shard's log (maintenance.py).
 
-The gate also waits until shard 0 has replayed what was committed before the start. Otherwise the node would admit a
-user whose ban it has confirmed (core/pusher/withdrawals.py).
+Each step is a single log entry, so the upgrade continues where it stopped after a crash. A new cluster and a restored
+backup need only step 2.
+
+The gate also waits until shard 0 has replayed the entries that were committed before the node started. Otherwise the
+node could admit a user whose ban it had already confirmed (core/pusher/withdrawals.py).
 """
 
 from __future__ import annotations

@@ -1,15 +1,28 @@
-"""What a node does without being asked: it spreads leaders, brings channel rules into force, and lets time pass.
+"""Runs a node's periodic background work, such as balancing leaders, applying channel rules and expiring data.
 
-- A shard's leader hands over to the preferred node when that one has caught up: one shard a second, so that clients
-  don't notice. If its own disk is full or its clock is wrong, it hands over to any node that is fit. It also does so if
-  another node reaches more of the shard's members (successors.py).
-- The level of each shard's log follows the one that is in force for the cluster (core/model/levels.py).
-- Channel rules are replicated state, so all replicas trim alike. A leader proposes the rules that most configurations
-  ask for (consensus/config_agreement.py). It also copies rules that a command has set in shard 0 to the other shards.
-- Messages and keys expire when an entry brings a later time. A shard without traffic gets an empty entry for that.
-- A dead node's presence entries are removed after some seconds (dead_processes.py).
-- The streams of a dead writer end when its lease lapses (expired_leases.py).
-- A follower may never report what became of a snapshot, and Raft would wait for ever. So it is sent the snapshot again.
+Leader placement:
+
+- A leader transfers its shard to the shard's preferred node once that node has caught up. It transfers one shard per
+  second, so that clients do not notice.
+- If the leader's disk is full or its clock is wrong, it transfers the shard to any suitable node. It also transfers the
+  shard if another node can reach more of the shard's members (successors.py).
+
+Replicated settings:
+
+- The leader raises the format version (`level`) of the shard's log to match the cluster's (core/model/levels.py).
+- Channel rules are replicated state, so that all replicas trim history identically. The leader proposes the rules on
+  which a majority of the nodes' configurations agree (consensus/config_agreement.py). It also copies rules that a
+  command has set in shard 0 to the other shards.
+
+Expiry and cleanup:
+
+- Messages and keys expire only when a log entry carries a later timestamp. If a shard has no traffic, the leader
+  proposes an empty entry to advance the time.
+- The presence members of a crashed node are removed after several seconds (dead_processes.py).
+- The streams of a crashed writer are ended when its lease expires (expired_leases.py).
+
+Finally, a follower may never report the result of a snapshot transfer, in which case Raft would wait forever. The
+leader sends the snapshot again if no report arrives in time.
 """
 
 from __future__ import annotations

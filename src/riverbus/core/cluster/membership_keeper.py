@@ -1,6 +1,7 @@
-"""The parts of a node that follow the membership, correct it, and let the node come and go.
+"""Coordinates the components of a node that follow the membership, correct it, and let the node join and leave.
 
-A membership comes from shard 0, or earlier from a peer. Either way it enters through `follow`.
+A node learns of a new membership from its replica of shard 0, or from a peer if the peer has it sooner. In both cases
+the membership enters through `MembershipKeeper.follow`.
 """
 
 from __future__ import annotations

@@ -1,10 +1,14 @@
-"""Messages of channels of durability `none`: delivered here at once, sent to the other nodes once a turn, and gone.
+"""Delivers the messages of channels with durability `none`, which bypass the Raft log and are never stored.
 
-They touch no log, so nothing is promised of them but their order: what one connection publishes to such channels
-arrives in that order, or is missing. They are given up, and counted, for a peer without a link or with too much waiting
-on it (RELAY_DROPPED), and for a subscriber whose socket is full (EPHEMERAL_UNREAD): there is no history to read later.
+A message is delivered to local subscribers immediately. Once per event loop iteration, the accumulated messages are
+sent to each peer as one `Relay` frame, encoded like a batch in the log (state/entries.py).
 
-A turn's messages travel to each peer as one `Relay` frame, in the form that a log's batch has (state/entries.py).
+The only guarantee is ordering: messages that one connection publishes to these channels arrive in the order of
+publication, although some may be missing. There is no history to catch up from, so a message is dropped and counted in
+two cases:
+
+- RELAY_DROPPED: the link to a peer is down, or too much data is waiting on it.
+- EPHEMERAL_UNREAD: a subscriber's socket is full.
 """
 
 from __future__ import annotations

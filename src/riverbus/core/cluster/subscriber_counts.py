@@ -1,14 +1,19 @@
-"""Nodes exchange the subscriber count of each channel and pattern, so that PUBLISH can count them all.
+"""Exchanges subscriber counts between nodes, so that PUBLISH can report the receivers in the whole cluster.
 
-A node sends `WatchCounts` to each peer. From then on the peer pushes the counts that a turn has changed, before it
-confirms the subscriptions. It also answers each `WatchCounts` with the next piece of its full table, so the watcher
-sets the pace of a resync. Counts are absolute and read when they are sent, so pieces and changes may interleave.
+A node (the watcher) sends `WatchCounts` to each peer, and a peer sends counts only to its watchers. From then on, the
+peer pushes the counts of the channels and patterns that changed in each event loop iteration. It pushes them before it
+confirms the subscriptions to its clients.
 
-Frames are numbered. After a gap or a damaged frame, the watcher keeps what it has and asks for a resync. It repeats
-`WatchCounts` once a second, and the empty answer shows whether the last frame was lost. Nothing is queued for a
-congested link: its watcher is forgotten, and gets a resync at its next `WatchCounts`.
+The peer also answers each `WatchCounts` with the next piece of its full table, so the watcher controls the pace of a
+resync. Pieces and pushed changes may safely interleave, because counts are absolute values that are read at the moment
+of sending.
 
-Only watchers get frames.
+Frames are numbered so that the watcher can detect a loss. After a gap or a damaged frame, the watcher keeps its current
+counts and requests a resync. The watcher also repeats `WatchCounts` once a second, and the number of the empty answer
+reveals whether the last frame was lost.
+
+Nothing is queued for a congested link. The peer forgets the watcher instead, and starts a resync when the watcher's
+next `WatchCounts` arrives.
 """
 
 from __future__ import annotations

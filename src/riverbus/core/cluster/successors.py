@@ -1,14 +1,15 @@
-"""Finds the other nodes that can take over a shard that this node leads.
+"""Finds the peers that could take over a shard that this node leads.
 
-A node says once a second how it is (`Health`). It is settled when it has been well for some seconds and is to stay. It
-is fit for a shard when it also votes there and has nearly all of the log: then the shard changes its leader without a
-pause.
+Every node reports its `Health` once a second. A peer is *settled* if it has been healthy for SETTLED_S and is not
+leaving. A settled peer is *fit* to lead a shard if it also votes in that shard and has nearly all of the log, so that
+leadership can move without a pause.
 
-It also says which nodes it is linked to. Where only the link between two nodes is down, a third one reaches more of a
-shard's members than a leader at one end of it, and can serve them all.
+The health report also lists the nodes to which the peer is connected, which helps in a partial partition. For example,
+if only the link between leader A and node B is down, node C reaches more members than A does, and could serve all of
+them as the leader.
 
-Clients notice when a node loses the shards that it leads. So a node that loses them again and again gets them back
-later each time: it is on probation.
+Clients notice whenever a node unexpectedly loses leadership. A node that loses its shards repeatedly is therefore put
+on *probation*, and waits longer each time before the shards are transferred back.
 """
 
 from __future__ import annotations

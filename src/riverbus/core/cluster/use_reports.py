@@ -1,7 +1,10 @@
-"""Reports to the other nodes which keys were read here, so that any leader evicts by the whole cluster's reads.
+"""Tells the other nodes which keys were read on this node, so that eviction reflects the whole cluster's reads.
 
-A key is reported once in each period in which it is read. Under an LRU policy a period is a tick. Otherwise it is long,
-because only OBJECT IDLETIME asks. Reports are hints: they are in no log, and a lost one is not sent again.
+Reads do not pass through the Raft log, so without these reports a leader would know only about its own clients' reads.
+A key is reported once per period in which it is read. Under an LRU eviction policy, a period is one tick. Under other
+policies the period is much longer, because only OBJECT IDLETIME uses the information.
+
+Reports are only hints. They are not logged, and a lost report is not sent again.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Carries out each command for its client. Each family of commands has a file; `table.py` lists them all."""
+"""The Redis command handlers, with one module per command family. `table.py` maps each command to its handler."""

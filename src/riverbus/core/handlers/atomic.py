@@ -1,13 +1,24 @@
-"""Decides which transactions are operations of the log, and makes these operations: one for each shard.
+"""Plans a MULTI/EXEC transaction as Raft log operations, with one operation per shard.
 
-A transaction that changes or watches keys has to be one. With WATCH it is all or nothing, so it is refused if its keys
-are of several shards. Without, each shard has its part, one after the other. A transaction of plain XADDs is an
-operation if one operation is enough. All others are carried out command by command (transactions.py), and so are
-commands that belong to no operation, such as a message for a channel of another shard. They come after the operations.
-If there is only one shard, a transaction that lists or counts keys is an operation too.
+Replicas apply an operation atomically, but an operation belongs to the log of a single shard. `atomic_plan` therefore
+decides which commands must be logged together:
 
-The shard's clients wait for an operation on every node, so its work has a bound. Only the arguments count here.
-Replicas measure the rest (state/work.py). Planning is a task, whose steps take STEP_WORK commands each.
+- A transaction that writes or watches keys must become an operation. With WATCH the transaction is all or nothing, so
+  it is rejected if its keys span several shards. Without WATCH, each shard receives its own operation, and the
+  operations are submitted one after another.
+- A transaction of plain XADDs becomes an operation if a single operation can hold all of them.
+- In a cluster with one shard, a transaction that lists or counts keys also becomes an operation.
+- Any other transaction runs command by command (transactions.py).
+
+Commands that belong to no operation run individually after the operations. An example is a PUBLISH to a channel in a
+different shard from the transaction's keys.
+
+While an operation is being applied, the shard's clients wait on every node, so the work in one operation is limited.
+This module counts only the work that the arguments reveal. Replicas measure the work that depends on stored data
+(state/work.py).
+
+Planning a long transaction must not block the event loop either, so planning runs as a task that handles STEP_WORK
+commands per step.
 """
 
 from __future__ import annotations

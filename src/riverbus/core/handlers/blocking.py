@@ -1,10 +1,13 @@
-"""What all commands share that block until a key has data: the reply's slot, the wait queue and the timeout.
+"""Base classes for commands that block until a key has data. They manage the reply slot, wait queue and timeout.
 
-A blocking write (a pop, XREADGROUP) may find something at once. So the first attempts of all connections in a turn are
-one `Write`, and only those that find nothing enter the wait queue.
+A blocking write, such as BLPOP or XREADGROUP, consumes the data that it waits for, so each attempt goes through the
+Raft log. The first attempt may succeed without blocking. The first attempts of all connections in one event loop
+iteration are therefore submitted as a single `Write`, and only the commands that find nothing enter the wait queue.
 
-An edge may have closed a waiting client without its home's knowledge. So the home checks the edge's liveness before it
-takes something for that client. Other waiters get their chance if the answer is late.
+A client of an edge (a process on another machine that serves clients but stores no data) blocks at the edge's upstream
+node. The edge may have closed that client's connection without the node's knowledge. To avoid consuming data for a
+client that is gone, the node checks that the edge is alive before each attempt on behalf of the waiting client. If the
+edge is slow to answer, the other waiters may take the data.
 """
 
 from __future__ import annotations

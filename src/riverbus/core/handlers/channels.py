@@ -1,4 +1,4 @@
-"""BUS.APP, BUS.CHANNELS, BUS.ERASE and BUS.ERASED: commands for operators."""
+"""Handles the operator commands BUS.APP, BUS.CHANNELS, BUS.ERASE and BUS.ERASED."""
 
 from __future__ import annotations
 

@@ -1,11 +1,16 @@
-"""CLIENT LIST, KILL and UNBLOCK, over the clients of all nodes, workers and edges.
+"""Handles CLIENT LIST, CLIENT KILL and CLIENT UNBLOCK across all nodes, workers and edges.
 
-Each is a job (core/sessions/broadcast.py) in three layers: the handler asks the nodes, a node asks its gateways, and
-each process searches its sessions. KILL and UNBLOCK fail if their client may be at a process that was not reached.
-A client never changes its process, so the one that has given out an id knows whether that client has left.
+The target client may be connected to any process, so each command runs as a cluster-wide job
+(core/sessions/broadcast.py) in three layers. The handler asks every node, each node asks its gateways (its workers and
+edges), and each process searches its own sessions.
 
-A gateway's client may have a proxy at the node. Only one of the two represents it: the proxy while it is pinned,
-blocked or the one that asks, and otherwise the gateway's session. The node names those that gateways leave out.
+KILL and UNBLOCK fail if the target client might be connected to a process that did not answer. A client never moves to
+another process, so the process that assigned a client ID can tell for certain whether that client has disconnected.
+
+A gateway's client may have two sessions: one at the gateway, and a proxy session at the node that runs its forwarded
+commands. Only one of the two may represent the client. The proxy does so while it is pinned (it holds state such as an
+open transaction), while it is blocked, or while it runs the CLIENT command itself. Otherwise the gateway's session
+represents the client. The node tells its gateways which clients to omit.
 """
 
 from __future__ import annotations

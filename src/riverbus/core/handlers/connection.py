@@ -1,4 +1,4 @@
-"""The commands about the connection and the node: HELLO, AUTH, PING, RESET, CLIENT, INFO, TIME."""
+"""Handles commands about the connection and the node: HELLO, AUTH, PING, RESET, CLIENT, INFO and TIME."""
 
 from __future__ import annotations
 

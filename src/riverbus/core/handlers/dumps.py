@@ -1,7 +1,11 @@
-"""RESTORE at the client's node, which unpacks the payload before anything is logged (core/state/dumps/unpacking.py).
+"""Handles RESTORE. The client's node unpacks the payload before anything is written to the Raft log.
 
-A short value is unpacked at once, so a pipeline of them shares commits. A large one takes steps, and the permit of
-large scripts: a node unpacks only one at a time, however many clients send a small payload that expands.
+A short value is unpacked immediately, so that pipelined RESTORE commands can share a commit. A large value is unpacked
+in steps. core/state/dumps/unpacking.py does the decoding in both cases.
+
+A small payload can expand into a very large value, and many clients could send such payloads at once. To bound memory,
+unpacking a large value requires the same permit as running a large script. A node has only one permit, so it unpacks
+one large value at a time.
 """
 
 from __future__ import annotations

@@ -1,12 +1,14 @@
-"""XREADGROUP. It is an operation of the log, because all nodes must know which consumer has which entry.
+"""Handles XREADGROUP, which goes through the Raft log because all nodes must agree on which consumer has which entry.
 
-A read with BLOCK asks at once, usually in a batch (blocking.py). If the answer is empty, it waits on this node and asks
-again when there may be something for it. If it gets nothing again, because a consumer on another node was faster, it
-keeps its queue position. It also asks again if the cluster had no leader meanwhile. If the key or the group is gone,
-the client gets that error.
+A read with BLOCK makes its first attempt immediately, usually in a batch with other connections (blocking.py). If the
+result is empty, the read waits on this node and tries again when new entries may be available. A consumer on another
+node may take those entries first, in which case the read keeps its position in the wait queue. The read also tries
+again if the cluster had no leader in the meantime. If the key or the group no longer exists, the client receives the
+corresponding error.
 
-Keys of several shards need an operation each. This node first checks that every key has the group. Otherwise entries
-could be handed out to a consumer that sees only the error of another key.
+A read of keys in several shards needs one log operation per shard. Before it submits them, this node checks that the
+group exists on every key. Without that check, one shard could assign entries to a consumer that never sees them,
+because the consumer's reply is the error from another shard.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""Describes a node and its clients in Redis' words: INFO, CONFIG GET, the lines of CLIENT LIST.
+"""Describes a node and its clients in the formats of Redis: INFO, CONFIG GET and the lines of CLIENT LIST.
 
-Fields that tools parse have Redis' names and true values. If the thing doesn't exist here, the value is Redis' value
-for "none". Riverbus' own fields have their own sections, `# Riverbus` and `# History`.
+Fields that tools parse keep their Redis names and report real values. If a field describes a feature that Riverbus
+lacks, it has the value that Redis reports when the feature is unused. Fields specific to Riverbus are in two separate
+sections, `# Riverbus` and `# History`.
 
-Like CLIENT LIST, INFO covers the clients of the node's workers and edges. Memory and CPU are those of its own machine.
+Like CLIENT LIST, INFO includes the clients of the node's workers and edges. The memory and CPU figures cover only the
+node's own machine.
 """
 
 from __future__ import annotations

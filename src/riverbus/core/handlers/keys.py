@@ -1,8 +1,11 @@
-"""Commands on keys: those of one shard are handed to it as they are; the others are split by shard and put together.
+"""Handles general commands on keys, and splits the commands that span several shards.
 
-A write becomes an operation of the shard's log (sessions/writing.py), and its result is the reply. A read
-asks the local replica behind a barrier. What touches several shards is not atomic: DEL of keys of two shards is two
-operations, KEYS reads one shard after the other. SCAN's cursor names the shard that it is in.
+A write becomes an operation in the Raft log of its shard (sessions/writing.py), and the result of the operation is the
+reply. A read waits for a read index and then queries the local replica.
+
+A command whose keys are all in one shard is passed to that shard unchanged. Other commands are split by shard, and
+their partial replies are merged. These commands are not atomic. For example, a DEL of keys in two shards is two
+operations, and KEYS reads the shards one after another. A SCAN cursor encodes the shard that the scan has reached.
 """
 
 from __future__ import annotations

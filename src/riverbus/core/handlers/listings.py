@@ -1,4 +1,7 @@
-"""Prepares KEYS, SCAN, RANDOMKEY and DBSIZE for a transaction or a script. core/state/scanning.py answers them."""
+"""Converts KEYS, SCAN, RANDOMKEY and DBSIZE to the `ListKeys` command that transactions and scripts use.
+
+core/state/scanning.py executes `ListKeys`.
+"""
 
 from __future__ import annotations
 

@@ -1,11 +1,17 @@
-"""BUS.OUTBOX: publishes the batches of relays, and lists or forgets their receipts.
+"""Handles BUS.OUTBOX, which publishes the batches of outbox relays, and lists or deletes their receipts.
 
-A batch goes to every shard, also to one that gets none of its messages, so that all receipts count alike. The parts
-commit separately. After an error the relay sends the batch again, and only the shards that lack it take it.
+A relay reads rows from an application's outbox table and sends them in batches. Each shard stores a receipt for the
+last batch that it accepted, so that it can recognize a retry.
 
-Rows that rights or rules refuse are logged as refused, so a repeat gets the same answer whatever has changed since.
-Messages of durability `none` stay out of the log, as those of scripts do. They go out once their shard has taken the
-batch as new, and so at most once.
+Every shard receives a part of every batch, even if none of the messages belong to that shard, so that the receipts of
+all shards count the same batches. The parts commit independently. After an error the relay sends the whole batch again,
+and only the shards that missed the batch apply it.
+
+If permissions or channel rules reject a row, the rejection is written to the Raft log. A retry therefore receives the
+same answer even if the permissions or rules have since changed.
+
+Messages with durability `none` are never written to the log, which is also true when a script publishes them. They are
+sent only after their shard has accepted the batch as new, so they are delivered at most once.
 """
 
 from __future__ import annotations

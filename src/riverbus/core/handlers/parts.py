@@ -1,10 +1,12 @@
-"""Commands in parts: those with keys of several shards, and writes with very many keys or ids.
+"""Splits a command into parts if its keys span several shards, or if it writes a very large number of keys or IDs.
 
-Each part of such a long write is an operation of the log, and waits for the one before it.
+Every node applies a log operation without interruption. Deleting 60,000 keys in one operation would stop every node
+from serving clients for 0.2 s. A long write is therefore split into several operations, and each operation is submitted
+after the previous one has finished.
 
-An operation is applied at once, on every node: 60,000 keys that are deleted would be 0.2 s in which nobody is served.
-So such a command is not atomic, and neither is a DEL of several shards. Nothing behind it on its connection begins
-before it is done. In a transaction it stays whole.
+A split write is not atomic, just as a DEL across several shards is not atomic. The order of commands on the connection
+is still preserved, because later commands do not start until all parts have finished. Inside a transaction, a long
+write is not split.
 """
 
 from __future__ import annotations

@@ -1,10 +1,15 @@
-"""Pops that may wait, or that choose among the keys of several shards: BLPOP, BLMOVE, ZMPOP and their relatives.
+"""Handles pops that may block or that choose among keys in several shards, such as BLPOP, BLMOVE and ZMPOP.
 
-A waiter writes to the log only when this node's replica has an element that no pop under way has claimed. So idle
-clients cost the cluster nothing, and one element wakes one waiter on each node. The log decides between the nodes.
+A pop changes data, so each attempt is a write to the Raft log. A blocked client makes an attempt only when the local
+replica has an element that no other pop in flight has claimed. Idle clients therefore cause no log traffic, and one new
+element wakes one blocked client per node. The order of the log decides which node's client receives the element.
 
-If the client has left by the time that its pop is applied, the elements are put back. A move needs no such care.
-A gateway is checked for that, and the reply waits for its answer: a reply that was sent can't be taken back.
+If the client has disconnected by the time its pop is applied, the popped elements are pushed back. A move such as
+BLMOVE needs no undo, because its element is safe in the destination key.
+
+If the client is connected through a gateway (a worker or an edge), the node first asks the gateway whether the client
+is still connected. The reply waits for that answer, because the elements cannot be put back once the reply has been
+sent.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""The reads of all connections in a turn: one read index for each shard, and one loop that answers them.
+"""Batches the reads of all connections in one event loop iteration, so that they share one read index per shard.
 
-That is for the reads of one key, and for XREAD BLOCK (keys.py, tails.py). A reply that is short, and no error, goes
-straight into its slot. Anything else is left to the connection's pipeline, which answers all other reads too.
-Reads behind a command of another kind come from their pipeline, as a batch of one connection (`Registry.start_reads`).
+Batching applies to reads of a single key (keys.py) and to XREAD BLOCK (tails.py). Once the read index has passed, a
+single loop answers the whole batch. A short, successful reply is written directly into its reply slot. A long reply or
+an error is left to the connection's general pipeline, which also answers all other kinds of reads.
+
+Reads that follow a different kind of command on the same connection pass through the pipeline first. The pipeline then
+starts them as a batch for that one connection (`Registry.start_reads`).
 """
 
 from __future__ import annotations

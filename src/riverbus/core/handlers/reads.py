@@ -1,7 +1,11 @@
-"""How a command that reads is answered: behind a read barrier, from the local replica, when there is room for it.
+"""Helpers that answer a read command from the local replica.
 
-A `produce` returns the reply. If that may be long (XRANGE, XPENDING, KEYS), it returns a task (core/loop/steps.py).
-It must be safe to repeat, because it begins again when it has missed the cache (core/loop/cold_reads.py).
+A read first waits for a read index, which makes the result linearizable, and for the connection to have space for the
+reply. The handler's `produce` function then computes the reply. If the reply may be long, as with XRANGE, XPENDING and
+KEYS, `produce` returns a task that computes it in steps (core/loop/steps.py).
+
+`produce` must be safe to call repeatedly. If it needs data that is not in the cache, it is abandoned and starts over
+after the data has been read from disk (core/loop/cold_reads.py).
 """
 
 from __future__ import annotations

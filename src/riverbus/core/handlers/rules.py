@@ -1,8 +1,10 @@
-"""BUS.RULE: rules for channels. A rule can be set at any node, and holds on all of them.
+"""Handles BUS.RULE, which manages channel rules. A rule can be set at any node and applies to the whole cluster.
 
-SET and DEL are applied in shard 0, and copied to every other shard before they are answered. If one of these shards has
-no leader, the reply is an error, but maintenance copies the rule once it has one. It is safe to repeat the command.
-GET and LIST read behind a barrier, so every node gives the same answer.
+SET and DEL are first applied in shard 0. The change is then copied to every other shard before the client receives a
+reply. If one of the other shards has no leader, the client receives an error, but background maintenance copies the
+rule as soon as that shard has a leader again. Repeating the command is safe.
+
+GET and LIST wait for a read index, so every node returns the same answer.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""EVAL, FCALL and related commands, and the subcommands of SCRIPT and FUNCTION. scripting/ runs the scripts."""
+"""Handles EVAL, FCALL and their variants, and the SCRIPT and FUNCTION subcommands. scripting/ runs the scripts."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The sessions of the Sentinel port, which only answers questions about addresses.
+"""Sessions for the Sentinel port, which only answers questions about node addresses.
 
-They have a registry of their own. So they share no users, subscriptions or memory budget with other clients, and no
-published message reaches them, whatever its channel. Commands that `_ALLOWED` lacks never enter the pipeline.
+These sessions have their own registry, so they share no users, subscriptions or memory limit with other clients. No
+published message reaches them, regardless of its channel. A command that is not listed in `_ALLOWED` is rejected before
+it enters the pipeline.
 """
 
 from __future__ import annotations

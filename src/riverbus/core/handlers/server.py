@@ -1,7 +1,8 @@
-"""The commands about this node as a whole: CONFIG, MONITOR, WAIT, CLIENT PAUSE and UNPAUSE.
+"""Handles commands about the node as a whole: CONFIG, MONITOR, WAIT, CLIENT PAUSE and CLIENT UNPAUSE.
 
-WAIT asks the other nodes whether their replicas have applied all that this node's replicas have when it is asked, which
-includes whatever its connection was answered. It does not count this node, nor a node that is out of reach.
+WAIT records how far this node's replicas have applied their logs when the command arrives. That position includes every
+write that has been acknowledged to the connection. WAIT then asks the other nodes whether they have applied their logs
+up to the same position. The count in the reply excludes this node and any unreachable node.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""Submits a short transaction as one write, without queueing or planning its commands.
+"""A fast path that submits a short MULTI/EXEC transaction as one write, without queueing or planning its commands.
 
-A transaction is short if it has only a few plain writes of one shard, no key is watched, and all from MULTI to EXEC has
-arrived. Most client libraries send it so. The short transactions of all connections in a turn are one batch.
+A transaction is short if it contains only a few plain writes to one shard, no key is watched, and all commands from
+MULTI to EXEC have already arrived. Most client libraries send a transaction in one piece. The short transactions of all
+connections in one event loop iteration are submitted as one batch.
 
-The log, the replies and the statistics get what transactions.py would give them. That module has all other
-transactions, and every one of which this node would refuse a command.
+The log operations, replies and statistics are the same as on the general path in transactions.py. The general path
+handles all other transactions, including any short transaction with a command that this node would reject.
 """
 
 from __future__ import annotations

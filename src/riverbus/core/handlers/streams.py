@@ -1,7 +1,10 @@
-"""XRANGE, XREVRANGE, XLEN and BUS.READ: a channel's retained messages, however they came in. tails.py has XREAD.
+"""Handles XRANGE, XREVRANGE, XLEN and BUS.READ, which read the retained messages of a channel or stream.
 
-All are linearizable: a read barrier first (reads.py), then the local replica. A published message is an entry with
-the one field `message`. A reply is bounded: what would be larger is an error that asks for COUNT.
+These commands return messages regardless of which command or protocol wrote them. For example, a message sent with
+PUBLISH appears as an entry with a single field named `message`. XREAD is in tails.py.
+
+All four commands are linearizable, because they wait for a read index before they read the local replica (reads.py).
+The size of a reply is limited. If a reply would exceed the limit, the client receives an error that asks for COUNT.
 """
 
 from __future__ import annotations

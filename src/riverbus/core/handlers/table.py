@@ -1,7 +1,10 @@
-"""Finds the function that carries out a command: the one whose second parameter is annotated with its type.
+"""Maps each command type to its handler function.
 
-A command that changes, or asks about, the keys that it names and needs nothing more has no function of its own: the
-functions of keys.py serve all such commands.
+Handlers are discovered by their type annotations. A public function `f(session: Session, command: SomeCommand) ->
+Reply` in one of the `FAMILIES` modules is the handler for `SomeCommand`.
+
+A command that only reads or writes the keys that it names needs no handler of its own. The generic handlers in keys.py
+serve all of these commands.
 """
 
 from __future__ import annotations

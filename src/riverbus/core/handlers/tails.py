@@ -1,8 +1,12 @@
-"""XREAD: the entries above some offsets, behind a read barrier like the reads of streams.py.
+"""Handles XREAD, which returns the stream entries after the given IDs.
 
-XREAD BLOCK takes its `$` behind the barrier, and is then a subscriber for one delivery: it gets the entries above its
-offsets from the streams' tails, with no further barrier. Readers with equal offsets share the bytes. In a transaction
-it doesn't wait. Trimmed history is skipped, as in Redis; a client that must notice gaps uses BUS.SUBSCRIBE.
+Like the reads in streams.py, XREAD first waits for a read index. XREAD BLOCK resolves `$` after that read index, and
+then behaves like a subscriber for a single delivery. When new entries arrive, it reads them from the end of the stream
+without another read index. Readers that wait at the same IDs share one encoded reply. Inside a transaction, XREAD never
+blocks.
+
+As in Redis, XREAD silently skips entries that have been trimmed. A client that must detect gaps should use
+BUS.SUBSCRIBE.
 """
 
 from __future__ import annotations

@@ -1,8 +1,13 @@
-"""CLUSTER, SENTINEL and ROLE: true answers to what libraries ask while they connect, and when a node has died.
+"""Handles CLUSTER, SENTINEL and ROLE, which client libraries send when they connect and after a node fails.
 
-Any node takes any command, so all of them are masters, and no reply is ever MOVED. A client of Redis Cluster sends a
-command straight to the node that leads the key's shard. A node that leads nothing is shown as a replica, so that every
-client knows it. A client of Redis Sentinel uses the first of `ClientAddresses` (core/cluster/drain.py).
+The replies describe the real cluster in Redis terms. Every node accepts every command, so every node can act as a
+master and no reply is ever MOVED.
+
+For Redis Cluster clients, the leader of each shard is shown as the master of that shard's slots, so that clients send
+commands directly to the leader. A node that leads no shard is shown as a replica, so that every client still learns its
+address.
+
+Redis Sentinel clients are directed to the first node in `ClientAddresses` (core/cluster/drain.py).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""MULTI, EXEC, DISCARD, WATCH, UNWATCH: https://redis.io/docs/latest/develop/using-commands/transactions/"""
+"""Handles MULTI, EXEC, DISCARD, WATCH and UNWATCH.
+
+See https://redis.io/docs/latest/develop/using-commands/transactions/ for their behavior in Redis.
+"""
 
 from __future__ import annotations
 

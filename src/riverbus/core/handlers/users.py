@@ -1,8 +1,11 @@
-"""ACL, and logging in with AUTH or HELLO.
+"""Handles the ACL commands, and authentication with AUTH or HELLO.
 
-SETUSER and DELUSER are replicated in shard 0 (access/replicated.py). Before that, this node checks two things that only
-it can know: whether the commands in the rules exist, and whether the configuration has this user. USERS, LIST and
-GETUSER read behind a barrier, so every node gives the same answer. Each node has its own LOG.
+ACL SETUSER and ACL DELUSER are replicated through shard 0 (access/replicated.py). Before it submits them, this node
+makes two checks that depend on local knowledge: whether the commands named in the ACL rules exist, and whether the
+node's configuration defines the user.
+
+ACL USERS, LIST and GETUSER wait for a read index, so every node returns the same answer. ACL LOG is separate on each
+node.
 """
 
 from __future__ import annotations

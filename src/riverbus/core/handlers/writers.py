@@ -1,4 +1,7 @@
-"""BUS.TAKE, BUS.APPEND, BUS.STEP, BUS.END and BUS.LEASE: a stream's writer in Redis' protocol (commands/writers.py)."""
+"""Handles BUS.TAKE, BUS.APPEND, BUS.STEP, BUS.END and BUS.LEASE, the Redis commands of a stream writer.
+
+commands/writers.py defines these commands.
+"""
 
 from __future__ import annotations
 

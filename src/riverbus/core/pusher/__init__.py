@@ -1,1 +1,1 @@
-"""Serves web clients by the Pusher protocol: subscriptions, presence, client events and webhooks."""
+"""The Pusher protocol: subscriptions, presence, client events and webhooks for browsers and other Pusher clients."""

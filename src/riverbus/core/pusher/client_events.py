@@ -1,7 +1,11 @@
-"""Client events: a web client sends them to the others in a channel, without a backend. They are in no history.
+"""Handles client events, which a Pusher client sends directly to the other subscribers of a channel.
 
-If a webhook wants them, they are delivered only after their hook is in the log. `ClientWebhookEvents` logs these hooks,
-and the other kind that web clients cause: cache misses.
+Client events do not pass through the app's backend, and they are not stored in the channel's history.
+
+If a webhook subscribes to client events, an event is delivered only after its webhook event (a `hook` in the code) is
+in the Raft log. The webhook therefore learns of every event that a client has seen, even if a node crashes.
+`ClientWebhookEvents` logs these webhook events. It also logs cache misses, the other kind of client-triggered webhook
+event.
 """
 
 from __future__ import annotations

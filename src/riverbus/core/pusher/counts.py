@@ -1,9 +1,10 @@
-"""Sends a channel's cluster-wide subscriber count to web clients and webhooks, if its app asks for that.
+"""Sends a channel's cluster-wide subscriber count to Pusher clients and webhooks, if the app enables counts.
 
-The other nodes are polled once a second, so a channel whose subscribers come and go costs no more than a quiet one. The
-counts of large channels are sent less often.
+Counts are polled from the other nodes once a second, so a channel with frequent subscription changes costs no more than
+a quiet channel. The counts of large channels are sent less often.
 
-Each node notifies its own clients. The log holds the last count for webhooks, and a shard's leader writes changes.
+Each node notifies its own clients. For webhooks, the last reported count is stored through the Raft log, and the leader
+of the channel's shard writes each change.
 """
 
 from __future__ import annotations

@@ -1,12 +1,17 @@
-"""What happens in an app at this process, for whoever watches it: the report `app log` (core/delivery/reports.py).
+"""Records an app's activity on this process for the debug log, and serves it as the `app log` report.
 
-Each poll begins or renews a lease on a watch (watches.py). Without one nothing is recorded: callers test `watches`
-first, and the node calls a `Watcher` only while it is set. So the paths of events and streams gain no call. Refusals
-are the exception: the journal always keeps the last ones, and a new watcher begins with them.
+Recording happens only while someone is watching. Each poll of the report (core/delivery/reports.py) starts or renews a
+lease on a watch (watches.py). Without a watch, the code paths for events and streams make no extra calls: callers test
+`watches` first, and the node calls a `Watcher` only while one is set.
 
-Every node applies every event and every change of members. Only the node that submitted a batch records it, or the home
-of the gateway that did. So each is recorded once, and no node needs to subscribe to anything.
-stream_log.py records the writes of streams, and core/streams/reading.py their readers.
+Rejected requests and connections are the exception. The node's journal always retains the most recent rejections, and a
+new watcher receives them first.
+
+Every node applies every event and every presence change, but each should appear in the debug log only once. A batch is
+therefore recorded only by the node that submitted it. If a gateway (a worker or an edge) submitted the batch, the
+gateway's upstream node records it. No node needs to subscribe to a channel in order to record its events.
+
+stream_log.py records writes to streams, and core/streams/reading.py records stream readers.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""Tokens on the connections of web clients: which one holds each subscription, their renewal, and their revocation.
+"""Tracks the tokens that authorize a Pusher connection, and handles their renewal and revocation.
 
-A session keeps the grant that let it into each channel, and the one that signed it in. If one of them lapses, the whole
-connection ends with 4200: pusher-js then reconnects, but it would never repeat a single subscription.
+A *grant* is the access that a verified token confers. A session stores the grant that authorized each of its
+subscriptions, and the grant that signed the client in.
+
+If any of these grants expires or is revoked, the whole connection is closed with code 4200. Ending only the affected
+subscription would not work, because pusher-js reconnects after code 4200 but never retries an individual subscription.
 """
 
 from __future__ import annotations

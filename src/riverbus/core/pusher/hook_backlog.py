@@ -1,9 +1,11 @@
-"""Which of a shard's hooks one webhook has yet to get, and whose turn it is. hook_sender.py posts them.
+"""Indexes the events of one shard that one webhook has not yet received, and decides which channel is sent next.
 
-The hooks themselves stay in the shard's queue. This index takes about 100 bytes for each, which HOOK_COST covers.
+The webhook events (`hooks` in the code) stay in the shard's replicated queue, and hook_sender.py posts them. This index
+needs about 100 bytes per event, which is included in HOOK_COST.
 
-A channel is known here while it has hooks or a request. Without a request it waits for its turn in one of two lanes:
-HUNG if its last request was refused late or never answered, and else READY.
+The index tracks a channel for as long as the channel has pending events or a request in flight. A channel without a
+request in flight waits in one of two lanes. It waits in HUNG if its last request was rejected only after a long delay
+or was never answered, and in READY otherwise.
 """
 
 from __future__ import annotations

@@ -1,18 +1,24 @@
-"""Posts the hooks that wait for one webhook. Its request slots are its own, so it holds up no other webhook.
+"""Posts pending webhook events (`hooks` in the code) to one webhook URL.
 
-A webhook gets the hooks of one channel in order, and those of different channels concurrently. A refused hook is
-retried for as long as the app wants, and delays only its own channel.
+Each webhook has its own pool of request slots, so a slow webhook does not delay the others. Events of one channel are
+posted in order, while different channels are posted concurrently. A rejected event is retried for as long as the app's
+settings allow, and it delays only its own channel.
 
-A request carries one hook, or up to `batch` of those that are ready. A batch leaves when its first hook has waited for
-HOOK_FILL_S, and takes younger ones along. So a backlog leaves without pauses. A refused hook is retried alone, so a
-hook that is always refused blocks no others.
+A request carries one event or, with the `batch` setting, up to that many events that are ready. A batch is sent once
+its oldest event has waited for HOOK_FILL_S, and includes newer events too, so a backlog drains without pauses. A
+rejected event is retried in a request of its own, so that an event that always fails does not block the rest of its
+batch.
 
-A webhook may hang for some channels and serve the rest. Channels whose last request hung share a small pool of request
-slots, and use none of the others'. A webhook that refuses at once could be flooded with retries. So each such refusal
-removes one slot, down to the last one, and the next accepted hook restores them all.
+The sender protects itself and the webhook from two kinds of failure:
 
-Behind requests that hang, most hooks never get a try. So they are given up by their age too: those of hung channels,
-or all if the webhook takes nothing. A webhook that is only slow loses none.
+- A webhook may hang for some channels while it serves the rest. Channels whose last request hung therefore share a
+  small, separate pool of request slots, and cannot use up the slots of healthy channels.
+- A webhook that rejects requests immediately could be flooded with retries. Each immediate rejection therefore removes
+  one request slot, until only one is left. The next accepted event restores all slots.
+
+When requests hang, most queued events are never attempted at all, so events are also abandoned because of their age.
+The age limit applies to the events of hung channels, or to all events if the webhook accepts nothing. A webhook that is
+merely slow loses no events.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Hands the hooks of the shards that this node leads to their webhooks, and removes finished ones from the log.
+"""Dispatches webhook events from the shards that this node leads, and removes finished events from the queue.
 
-core/state/hooks.py has the queue, and hook_sender.py posts to one webhook. A new leader starts with what the log still
-has, so some hooks arrive twice, with the same number.
+Webhook events (`hooks` in the code) wait in a replicated queue in each shard (core/state/hooks.py). hook_sender.py
+posts them to one webhook. A new leader starts with every event that is still in the queue, so a webhook may receive an
+event twice. Both copies have the same sequence number.
 
-A hook that no webhook wants is finished at once. Only a node that has had no webhook since its start waits a while: the
-first one may be on its way to all configuration files.
+An event that no webhook subscribes to is normally removed immediately. A node that has had no webhooks since it started
+waits for a while first, because an operator may be in the middle of adding the first webhook to each node's
+configuration file.
 """
 
 from __future__ import annotations

@@ -1,11 +1,19 @@
-"""The reader of an event stream of channels: which of them it may have, and how far it has come.
+"""Serves channels over server-sent events (SSE): authorizes the reader's channels and tracks its position.
 
-It subscribes to each like any web client. With one channel an event's id is that of its message, so all readers get the
-same bytes. With several the id is a `Position` (messages/event_streams.py), which `own_part` adds as the output is
-taken. Invariants:
-- Every id that is written is exact: a reader that comes back with it gets all that follows, and nothing else.
-- No id is written before all channels have begun.
-- A shard's time advances only with what was delivered while no channel lagged. Only that comes in the log's order.
+The reader subscribes to each channel like any other Pusher client. When it reconnects, it resumes from the last SSE
+event ID that it received.
+
+With one channel, the event ID is the message ID, so all readers receive identical bytes. With several channels, the
+event ID is a `Position` that covers all of them (messages/event_streams.py). A position is specific to one reader, so
+`own_part` inserts it when the shared output is taken for writing.
+
+Invariants:
+
+- Every event ID that is written is exact. A reader that reconnects with that ID receives all later events, and no
+  earlier ones.
+- No event ID is written until the subscriptions to all channels have begun.
+- A position contains a log time for each shard. That time advances only with events that were delivered while no
+  channel was lagging, because only those events arrive in log order.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""The list of members that a web client gets when it subscribes to a presence channel.
+"""Builds the member list that a Pusher client receives when it subscribes to a presence channel.
 
-A list has the channel's first members as JSON, in the order in which they came. Members that leave are taken out, and
-new ones come last. So it can be completed in steps while the channel changes, and each member is read once.
+Encoding a large list at once would block the event loop, so a `MemberList` is built in steps while the channel
+continues to change. At any time, the list contains the channel's first members as JSON, in the order in which they
+joined. A member that leaves is removed, and a new member is added at the end, so each member is read only once.
 
-A member's info stays JSON all the way: `{"user_id":ID,"user_info":ANYTHING}`.
+A member's info is never decoded. It remains JSON of the form `{"user_id":ID,"user_info":ANYTHING}` throughout.
 """
 
 from __future__ import annotations

@@ -1,18 +1,21 @@
-"""Presence: which users are subscribed to a presence channel, on any node.
+"""Implements presence channels, which track the users that are subscribed to a channel on any node.
 
-The log holds the members (core/state/presence.py). This module reconciles the log with this node's web clients. It
-compares the two wherever they may differ, and writes a turn's differences as one operation per shard. So the next
-comparison repairs a lost write, or the removals of a leader that took this node for dead.
+The members are replicated through the Raft log (core/state/presence.py), and this module reconciles the replicated
+members with the clients on this node. Whenever the two may differ, it compares them. The differences found in one event
+loop iteration are written as one operation per shard. The next comparison therefore repairs a lost write, and restores
+members that a leader removed because it believed that this node had crashed.
 
-A client is subscribed once its member is in the log. It gets the member list of that moment, and then changes and
-messages in log order. A member outlasts its last connection by the app's grace period, so that nobody notices a reload.
+A client's subscription begins once its member is in the log. The client receives the member list as of that moment,
+followed by member changes and messages in log order. A member remains for the app's grace period after its last
+connection ends, so that other users do not notice a page reload.
 
-The clients of one user may have different infos. Others see the info of the first one. If a user returns within the
-grace period with another info, one operation removes and adds the member, so that everybody sees the new info. That
-does not happen while the user also has a client at another node.
+Several clients of one user may have different `user_info` values, and other users see the value of the first client. If
+a user reconnects within the grace period with a new value, a single operation removes and re-adds the member, so that
+everyone sees the new value. This replacement is skipped if the user also has a client on another node.
 
-A full shard leaves members out. A client that waits for its subscription is refused. Signed-in users, occupied channels
-and clients that are subscribed already stay, and their members are written again when there is room, the oldest first.
+A shard that is full does not store new members. A client that is still waiting for its subscription then receives an
+error. Signed-in users, occupied channels and already subscribed clients are unaffected locally, and their members are
+written again, oldest first, when the shard has free capacity.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""How the Pusher service reaches the outside: its encoder, its poster of webhooks, and its writes to the log.
+"""Interfaces between the Pusher service and its environment: event encoding, webhook requests and log writes.
 
-`WebSessions` is what a session needs from the service.
+`WebSessions` is the interface through which a client's session uses the service.
 """
 
 from __future__ import annotations

@@ -1,10 +1,15 @@
-"""Keeps the public keys of the apps' identity providers up to date. A node fetches them, and a gateway asks its home.
+"""Keeps the public keys of the apps' identity providers up to date.
 
-- Keys are held by their source, which is an app's `tokens.jwks`. A source has one fetch under way at most, and a node's
-  fetches begin JWKS_GAP_S apart, whatever clients send.
-- A key counts as missing only after a fetch that began after somebody asked for it.
-- A failure changes no keys, and older keys never replace newer ones. So an edge keeps its users at a home that has
-  started during an outage, or has not seen a rotation yet.
+A node fetches the keys from the provider. A gateway (a worker or an edge) requests them from its upstream node. Keys
+are cached per source, where a source is the value of an app's `tokens.jwks` setting.
+
+Invariants:
+
+- At most one fetch per source is in flight, and a node starts those fetches at least JWKS_GAP_S apart, no matter which
+  tokens clients send.
+- A key is considered missing only after a fetch that started after the key was requested.
+- A failed fetch changes no keys, and older keys never replace newer keys. An edge can therefore continue to verify its
+  users' tokens if its upstream node started during a provider outage, or has not yet seen a key rotation.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Publishes a backend's events: one message a channel, and one answer for all.
+"""Publishes the events that an app's backend sends over HTTP.
 
-With an idempotency key, a channel remembers the event for a while (`window` of its rule). The same request may then
-come again, at any node, and has no second effect.
+An event becomes one message in each of its channels, and the request receives a single response for all messages.
 
-Requests that arrive together share one `Write` for each shard. A request with several shards, or with a channel that
-keeps nothing, has its own: it must not make the others wait for a shard that they don't need.
+If an event has an idempotency key, each channel remembers the event for the `window` of the channel's rule. During that
+time the backend can repeat the request, at any node, without publishing a duplicate.
+
+Requests that arrive together share one `Write` per shard. A request that involves several shards, or a channel that
+stores nothing, is submitted separately, so that other requests do not wait for a shard that they do not need.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""Takes secrets out of the texts that logs show.
+"""Removes secrets from text that appears in logs.
 
-No record is made of a secret, a signature or a token. But clients and webhooks choose some of a record's text, and may
-put one there by mistake. Each is replaced by as many stars, so a text can be cut afterwards as it would be before.
+Riverbus never deliberately records a secret, a signature or a token. However, clients and webhooks control some of the
+text in a log record, and may include a secret by mistake.
+
+Each secret is replaced by the same number of asterisks. The length of the text does not change, so truncating it after
+redaction cuts at the same place as before.
 """
 
 from __future__ import annotations

@@ -1,13 +1,19 @@
-"""WebSocket clients that resume by name. pusher-js sends its `wsPath: "/page/NAME"` with each reconnect.
+"""Lets WebSocket clients resume by name after a reconnect, even though they do not track event IDs.
 
-Such a client cannot name the last event that it got. So it is sent a `pusher:ping` now and then, which pusher-js
-answers by itself. The pong proves that all earlier output has arrived, and so confirms a *mark*: a time in each shard's
-log (core/state/web_offsets.py). The mark is saved as a checkpoint when the connection ends. When the client returns, at
-any node, its channels resume after the mark: nothing is missing, and some events come twice. The mark does not advance
-until the client has subscribed to all of its channels again.
+pusher-js cannot report the last event that it received, but it does send its `wsPath: "/page/NAME"` on every reconnect.
+The server therefore tracks the position for each name:
 
-If a node dies, its clients resume from the mark of the slowest one. A *lagging* client is saved as if it had left, so
-that it holds back no others.
+1. The server periodically sends `pusher:ping`, which pusher-js answers automatically.
+2. The pong proves that all output before the ping has arrived. It confirms a *mark*, which is a time in the log of each
+   shard (core/state/web_offsets.py).
+3. When the connection ends, the mark is saved as a checkpoint.
+4. When the client reconnects to any node, its channels resume after the mark. No event is lost, but some events may be
+   delivered twice.
+
+After a reconnect, the mark does not advance until the client has subscribed to all of its channels again.
+
+If a node crashes, all of its clients resume from the mark of its slowest client. To keep one *lagging* client from
+holding that shared mark back, a lagging client's checkpoint is saved individually, as if the client had disconnected.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Finds an app's connections by socket id, user, member or channel: the report `app connections`.
+"""Implements the `app connections` report, which finds an app's connections by socket ID, user, member or channel.
 
-It scans the sessions in steps, because an index would cost every connection memory for what is rarely asked.
+The search scans all sessions in steps. An index would be faster, but would cost memory on every connection for a query
+that is rarely made.
 """
 
 from __future__ import annotations

@@ -1,12 +1,19 @@
-"""Decides which apps a node serves: those of its configuration, and those of the table (core/access/apps.py).
+"""Decides which apps a node serves, given its configured apps and the apps added at run time.
 
-- A configured app with the id, key and prefix of an added one is the same app, and its settings go first.
-- Any other configured app that shares a name with an added one is not served. Other nodes may serve the added one, and
-  its data is there, so only this keeps the two apart. Adding and reloading refuse such a pair, but a node can start so.
-- The built-in app ends with the first added one, and does not return: its secret is public. `riverbus dev` keeps it.
-  Its prefix is empty, but its clients can't name an added app's channel, because their names have no colon.
+Configured apps come from the node's configuration file. Added apps are in a replicated table (core/access/apps.py).
+These rules resolve overlaps:
 
-A gateway's table is empty. It is configured with all the apps that its home serves.
+- If a configured app has the same ID, key and prefix as an added app, they are the same app, and the configured
+  settings take precedence.
+- Any other configured app that shares one of these names with an added app is not served. Other nodes may be serving
+  the added app, and its data already exists, so this is the only way to keep the two apps isolated. Adding an app and
+  reloading the configuration both reject this conflict, but a node can still start with it.
+- The built-in app is disabled permanently when the first app is added, because its secret is public. Only
+  `riverbus dev` keeps it. The built-in app has an empty prefix, but its clients cannot reach the channels of an added
+  app, because the channel names that they may use contain no colon.
+
+On a gateway (a worker or an edge) the table is empty. A gateway is instead configured with all the apps that its
+upstream node serves.
 """
 
 from __future__ import annotations

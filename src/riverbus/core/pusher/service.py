@@ -1,7 +1,8 @@
-"""The Pusher service of a node or gateway: its apps, and the sessions of their web clients.
+"""The Pusher service of a node, worker or edge, which manages its apps and the sessions of their clients.
 
-The world that runs the node calls `open` for a connection, and then the session's methods. The sessions share the
-fan-out, the turns and the memory budget of the node's Redis clients (core/sessions/registry.py).
+The runtime or the simulator calls `open` for each new connection, and then calls the methods of the resulting session.
+Pusher sessions share the message fan-out, the event loop scheduling and the client memory limit with the Redis sessions
+of the same process (core/sessions/registry.py).
 """
 
 from __future__ import annotations

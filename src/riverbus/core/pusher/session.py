@@ -1,7 +1,7 @@
-"""A browser's connection, or that of another client of the Pusher protocol or of an event stream.
+"""The session of a browser or other client that uses the Pusher protocol or server-sent events.
 
-It is a subscriber like a Redis client (core/delivery/subscriber.py): events reach it by the same fan-out, and one that
-reads too slowly reads on from the channels' windows.
+Like a Redis session, a `WebSession` is a subscriber (core/delivery/subscriber.py) and receives events through the same
+fan-out. If the client reads too slowly, it catches up from the retained history of its channels.
 """
 
 from __future__ import annotations

@@ -1,11 +1,17 @@
-"""Counts what clients use, for limits and rates that hold for all workers of a node together.
+"""Counts client usage for the limits and rates that apply to all workers of a node together.
 
-Each worker notes in its `Tally` what its clients use and release, and reports that to the node before it answers them.
-The node's `Pool` forwards it to the other workers, at the latest before their next connection. So a limit is exact for
-clients that come one after the other, and clients that come at the same moment may exceed it.
+Each worker records in its `Tally` what its clients acquire and release, and reports the changes to the node before it
+replies to those clients. The node's `Pool` forwards the changes to the other workers, at the latest before their next
+connection. A limit is therefore exact for clients that arrive one after another, but clients that arrive simultaneously
+at different workers may exceed it.
 
-What is *held*, such as a connection, counts until it is released or its worker ends. What is *spent* counts in the
-other workers' rates, as if their own clients had spent it. In a process without workers, a tally notes nothing.
+There are two kinds of usage:
+
+- *Held* usage, such as a connection, counts until it is released or its worker exits.
+- *Spent* usage, such as a published event, counts toward the rate limits of the other workers as if their own clients
+  had caused it.
+
+In a process without workers, a `Tally` records nothing.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Checks that a sender knows an app's secret: HMAC-SHA256 in hex, compared in constant time.
+"""Verifies Pusher signatures, which prove that the sender knows an app's secret.
 
-https://pusher.com/docs/channels/library_auth_reference/auth-signatures/
-https://pusher.com/docs/channels/library_auth_reference/rest-api/#authentication
+A signature is an HMAC-SHA256 in hexadecimal, and is compared in constant time. Pusher specifies the formats at:
+
+  https://pusher.com/docs/channels/library_auth_reference/auth-signatures/
+  https://pusher.com/docs/channels/library_auth_reference/rest-api/#authentication
 """
 
 from __future__ import annotations

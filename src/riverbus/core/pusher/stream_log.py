@@ -1,8 +1,13 @@
-"""Records the writes of an app's streams in its debug log (debug_log.py). It runs only while somebody watches.
+"""Records writes to an app's streams in the app's debug log (debug_log.py), while someone is watching that log.
 
-Every node applies every write, and one of them records it. An append is recorded by the node that submitted it, or by
-the home of the gateway that did. A stream's creation, attempts and end are recorded by its shard's leader, because an
-expiry has no submitter. All these records have the time of their log entry, so they sort in the order of the log.
+Every node applies every write, but only one node records it:
+
+- An append is recorded by the node that submitted it. If a gateway (a worker or an edge) submitted the append, the
+  gateway's upstream node records it.
+- The creation of a stream, the attempts of its writers and its end are recorded by the shard's leader, because an end
+  caused by expiry has no submitter.
+
+Each record carries the timestamp of its Raft log entry, so records from different nodes sort in log order.
 """
 
 from __future__ import annotations

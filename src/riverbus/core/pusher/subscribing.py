@@ -1,7 +1,12 @@
-"""Which channels a client may subscribe to, and how a subscription begins.
+"""Authorizes a Pusher client's subscription to a channel, and starts the subscription.
 
-The first frames come in this order: `subscription_succeeded`; in a cache channel its newest event, or `cache_miss`;
-a gap if the client asks for more history than it may get; what it has missed; then live events.
+A new subscriber receives frames in this order:
+
+1. `subscription_succeeded`.
+2. In a cache channel, the newest event, or `cache_miss` if there is none.
+3. A gap notification, if the client requested more history than it may receive.
+4. The events that the client has missed.
+5. Live events.
 """
 
 from __future__ import annotations

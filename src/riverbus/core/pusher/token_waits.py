@@ -1,9 +1,11 @@
-"""Lets a client wait until its provider's token can be judged: for a new key, or for a turn with time to verify it.
+"""Holds a client's request until its token from an identity provider can be verified.
 
-Afterwards the verdict is cached, so the code that uses a token never waits.
+Verification may have to wait for a new public key, or for an event loop iteration with enough CPU time left. The result
+is then cached, so the code that uses the token never has to wait.
 
-pusher-js never repeats a subscription. So a WebSocket's message is held, and with it the later ones, to keep their
-order. If no keys can be had, the connection ends with 4100: the client then returns, and subscribes again.
+pusher-js never retries a failed subscription, so a WebSocket message whose token is not ready is held instead of
+rejected. Later messages from the same client are held too, to preserve their order. If the keys cannot be fetched, the
+connection is closed with code 4100, which makes the client reconnect and subscribe again.
 """
 
 from __future__ import annotations

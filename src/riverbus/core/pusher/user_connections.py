@@ -1,11 +1,16 @@
-"""Knows the connections of each user at this process, and ends their access when the app withdraws it.
+"""Tracks each user's connections on this process, and ends their access when the app withdraws it.
 
-A connection belongs to every user that a credential of it has named: a sign-in, a member, or a token's `sub`. That
-lasts until it ends. Deliveries check nothing. Instead a withdrawal ends subscriptions as soon as its row arrives
-(core/access/revocations.py), and older credentials begin no new ones.
+A connection belongs to every user that one of its credentials has named, whether in a sign-in, as a presence member or
+in a token's `sub` claim. The association lasts until the connection ends.
 
-A signature has no time, but it is for one socket. So it is as old as its connection, which has the table's stamp of
-its start. The backend would sign the same bytes again, so a client with a doubtful signature has to reconnect.
+Message delivery performs no access checks. Instead, a withdrawal ends the affected subscriptions as soon as its row
+arrives in the revocation table (core/access/revocations.py). Credentials that are older than the withdrawal cannot
+start new subscriptions.
+
+A Pusher signature contains no timestamp, but it is valid for only one socket. It is therefore treated as being as old
+as its connection, and each connection records the revocation number (`stamp`) that was current when it started. If a
+signature may predate a withdrawal, the client must reconnect. Asking for a new signature would not help, because the
+backend would produce the same bytes for the same socket.
 """
 
 from __future__ import annotations

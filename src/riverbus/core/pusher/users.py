@@ -1,8 +1,10 @@
-"""Signed-in users: their backend can reach all of their clients, and they see which other users are online.
+"""Implements Pusher user sign-in, which lets a backend reach all clients of a user and lets users see who is online.
 
-A user is online while the user's own channel, `#server-to-user-ID`, has a member in the log. members.py keeps that
-member, so the app's grace period applies, and a dead node's users are removed like its other members. Only the user's
-own clients may subscribe to that channel.
+Each user has a dedicated channel, `#server-to-user-ID`, to which only that user's clients may subscribe. A user is
+online while this channel has a replicated presence member.
+
+members.py maintains that member like any other. The app's grace period therefore applies, and the users of a crashed
+node go offline when the node's other members are removed.
 """
 
 from __future__ import annotations

@@ -1,10 +1,14 @@
-"""The data of an app's debug log (debug_log.py): its records, a watcher's filter, and what a process keeps for it.
+"""Data structures for an app's debug log (debug_log.py): records, filters and the buffer of each watch.
 
-A *watch* is an app and a filter. All who ask with the same ones share it, each with a `Position` of their own. The
-filter comes before the limits, so one user can be followed in a busy app. A watch numbers all records that match, also
-those that it has no room for: the numbers that a watcher does not get are the records that were left out.
+A *watch* is the combination of an app and a filter. All watchers that use the same app and filter share one watch, and
+each watcher has its own `Position` in it. The filter is applied before the recording limits, so that you can follow one
+user in a busy app.
 
-A query names the kinds that it wants, so a node of an earlier release gets no kind that it can't put into words.
+A watch numbers every matching record, including the records that it drops for lack of capacity. A watcher can therefore
+tell from gaps in the numbers how many records were omitted.
+
+A query lists the kinds of record that it accepts, so that a node running an older release never receives a kind that it
+cannot format.
 """
 
 from __future__ import annotations

@@ -1,12 +1,18 @@
-"""A backend's call that takes a channel, or everything, away from a user.
+"""Handles a backend's request to withdraw a user's access to one channel or to everything.
 
-1. It writes a row to the table of revocations. Each process acts on that row when it gets it (user_connections.py).
-2. A job asks every process to catch up with shard 0. That covers other shards and events that are in no log. Those that
-   don't confirm are named in the answer.
-3. The row refuses the tokens of the present second too. So for an app that uses tokens, the answer waits for the next.
-   No node could tell them apart: a token from just before the call and one from just after it have the same bytes.
+A withdrawal has three steps:
 
-If there is no row, because the table is full, the job itself ends the access.
+1. The call writes a row to the revocation table in shard 0. Each process ends the user's access when it receives the
+   row (user_connections.py).
+2. A cluster-wide job asks every process to catch up with shard 0. This step is needed because events in other shards,
+   and events that bypass the Raft log, are not ordered after the row. The response lists any process that did not
+   confirm.
+3. If the app uses tokens, the response is delayed until the next second begins. Token timestamps have a resolution of
+   one second, so a token issued just before the call and one issued just after it can be identical. The row must
+   therefore reject all tokens of the current second, and the delay ensures that a token issued after the response is
+   valid.
+
+If the table is full and the row cannot be written, the job in step 2 ends the user's access directly.
 """
 
 from __future__ import annotations

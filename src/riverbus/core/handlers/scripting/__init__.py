@@ -1,10 +1,16 @@
-"""Runs scripts, and the commands that travel with them. Only their effects and their replies go into the log.
+"""Runs Lua scripts and the commands pipelined with them. Only their effects and replies enter the Raft log.
 
-A connection's next commands become a sequence (sequence.py, gathering.py), which travels to its shard's leader like any
-write (sending.py). That runs it once, on the draft of its next entry (leader.py). answering.py makes the replies.
+A script normally runs at the leader of its shard:
 
-A script that can't run there takes the slow path (queue.py, slow_path.py): it runs at its client's node, beside the
-log (attempts.py). Its effects commit only if its keys are unchanged (commits.py), and otherwise it runs again.
+1. The client's node collects consecutive commands of one connection into a *sequence* (sequence.py, gathering.py).
+2. The node sends the sequence to the leader like any other write (sending.py).
+3. The leader runs the sequence once on a *draft*, a copy-on-write working copy of the keyspace. The writes made on the
+   draft become the leader's next log entry (leader.py).
+4. The client's node converts the leader's answers into replies (answering.py).
 
-On both paths, calls.py carries out the commands that a script calls.
+A script that cannot run at the leader uses the *slow path* (queue.py, slow_path.py). The script then runs at the
+client's node while the log continues to advance (attempts.py). Its effects commit only if its keys have not changed in
+the meantime (commits.py). Otherwise the script runs again.
+
+On both paths, calls.py executes the commands that a script calls.
 """

@@ -1,4 +1,7 @@
-"""Turns a leader's answers to a sequence into the client's replies, and counts the commands as their own ways would."""
+"""Converts a leader's answers to a command sequence (sequence.py) into replies for the client.
+
+This module also updates the command statistics, so that a command counts the same whether or not it ran in a sequence.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,13 @@
-"""One run of a job on the slow path. It collects the effects, and a stamp of each name that the job uses.
+"""Runs one attempt of a script on the slow path (slow_path.py).
 
-Its publishes are not carried out on the draft, so that a busy channel causes no conflict.
+The attempt runs on a draft, a copy-on-write working copy of the keyspace. It records the script's writes, called
+effects, and a version stamp for each key that the script uses. commits.py uses the stamps to detect conflicts.
 
-Its effects, its copies of keys and the replies that it reads all take memory. Once they or Lua need much, the attempt
-waits for the node's one permit, and keeps that until its effects are in the log.
+A PUBLISH is recorded but not executed on the draft, so that traffic on a busy channel does not cause a conflict.
+
+An attempt uses memory for its effects, its copies of keys and the replies that the script reads. Once these or the Lua
+interpreter need a large amount of memory, the attempt waits for the node's single permit for large scripts. It holds
+the permit until its effects are in the Raft log.
 """
 
 from __future__ import annotations

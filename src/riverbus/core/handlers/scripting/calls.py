@@ -1,7 +1,7 @@
-"""Checks the commands that a script calls, and carries them out on a draft.
+"""Checks the commands that a script calls, and executes them on a draft (a copy-on-write view of the keyspace).
 
-The leader (leader.py) and the slow path (attempts.py) each have a subclass, which says what becomes of a command that
-needs more than one shard's keys.
+`ScriptCaller` has one subclass for scripts that run at the leader (draft_caller.py, used by leader.py) and one for the
+slow path (attempts.py). Each subclass decides what happens to a command that needs more than the keys of one shard.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""Puts the effects of an attempt into the log: a transaction for each shard.
+"""Commits the writes of a slow-path script attempt (attempts.py) to the Raft log, as one transaction per shard.
 
-The first one is conditional on the stamps of its keys. If it conflicts, nothing is done, and the keys are reserved for
-the next attempt (consensus/reservations.py). Once it has committed, the other shards' parts follow, even if their
-results have changed.
+The first transaction decides the outcome. It applies only if the version stamps of its keys are unchanged since the
+script used them. If a stamp has changed, nothing is written, and the keys are reserved against other writers for the
+next attempt (consensus/reservations.py).
+
+Once the first transaction has committed, the script can no longer be undone. The transactions for the other shards are
+therefore committed too, even if their results now differ from the results that the script saw.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Carries out commands on the draft of a shard's next entry: those that scripts call, and the steps between scripts.
+"""Executes commands on the leader's draft, the copy-on-write keyspace from which its next log entry is built.
 
-To undo a step, a new draft gets the effects of the steps before it.
+`DraftCaller` executes both the commands that scripts call and the ordinary commands between the scripts of a sequence.
+To undo a step, it creates a new draft and replays the effects of all earlier steps on it.
 """
 
 from __future__ import annotations

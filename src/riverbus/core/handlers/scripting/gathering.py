@@ -1,10 +1,11 @@
-"""Gathers a sequence from the next commands of a connection, and makes the step that the leader gets for each.
+"""Collects the next commands of a connection into a sequence, and converts each command to a step for the leader.
 
-It ends before the first command that has to take its own way. A transaction joins whole or not at all.
-With several shards, a sequence has only scripts.
+The sequence ends before the first command that needs its own execution path. A MULTI/EXEC transaction joins a sequence
+either completely or not at all. In a cluster with several shards, a sequence contains only scripts.
 
-Gathering changes nothing that a client could notice, because any command may be sent back. The one exception is that
-keys are tracked from here on (CLIENT TRACKING), which at worst sends an invalidation too many.
+The leader may send any command back without running it, so gathering must have no effect that a client could observe.
+The one exception is CLIENT TRACKING, which starts tracking keys during gathering. At worst, the client receives an
+unnecessary invalidation.
 """
 
 from __future__ import annotations

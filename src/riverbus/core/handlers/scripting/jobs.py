@@ -1,4 +1,4 @@
-"""A script from its command until its reply, and how a task of the slow path waits for the node."""
+"""Defines `Job`, which represents a script from its command to its reply, and the callbacks of slow-path tasks."""
 
 from __future__ import annotations
 

@@ -1,17 +1,23 @@
-"""Runs the sequences of a leader's next entry, one after the other, on one draft. consensus/drafting.py says when.
+"""Runs command sequences at the leader to produce its next log entry. consensus/drafting.py decides when they run.
 
-The shard's writes wait meanwhile, so nothing can conflict, and everything here has to be short. A step is sent back
-without effect if it is long or large, if it needs another shard or its own node, or if a limit refuses it. A script
-then takes the slow path, and any other command its own way: those alone decide about refusals. The later steps of its
-connection are sent again. A transaction is sent back whole.
+The sequences run one after another on a single draft, a copy-on-write working copy of the keyspace. Each command or
+script in a sequence is one *step*. The shard's other writes wait in the meantime, so conflicts are impossible, but
+every step must be short.
 
-A read with a large reply is deferred: the log gets the read, and its node answers it (state/drafts/deferred_reads.py).
+The leader *sends back* a step, without any effect, if the step runs too long, is too large, needs another shard or the
+client's node, or exceeds a limit. A transaction is sent back as a whole. The client's node then runs a returned script
+on the slow path, and any other command on its normal execution path. Only those paths decide whether to reject a
+command. The node sends the later steps of the same connection again.
 
-A script that finds a page of a stream missing is undone, and begins again once the page has been read. Any other step
-is sent back then.
+A read with a large reply is *deferred*. The log entry contains the read instead of its reply, and the client's node
+executes the read when it applies the entry (state/drafts/deferred_reads.py).
 
-A step that raises an internal error is undone and fails, with its transaction if it is in one. To stop the node would
-only take the step to the next leader, and to send it back might put it into the log, where it stops every node.
+If a script needs a page of a stream that is not in memory, the script is undone and starts over once the page has been
+read from disk. Any other step that needs a missing page is sent back.
+
+If a step raises an internal error, the step is undone and fails, together with its transaction if it is in one. The
+alternatives are worse. Stopping the node would only move the step to the next leader, and sending the step back might
+put it into the log, where it would stop every node.
 """
 
 from __future__ import annotations

@@ -1,8 +1,12 @@
-"""Carries out the subcommands of FUNCTION, and finds the functions of the slow path, on a draft of the libraries.
+"""Executes the FUNCTION subcommands, and looks up functions for the slow path, on a working copy of the libraries.
 
-The draft begins as this node's table after a read index. It collects changes, and the stamps of what was used. A lone
-command logs its change as it is, and replicas check that again. A job's transaction has the changes beside its other
-writes, and conflicts if one of the stamps is gone (commits.py).
+`LibrariesDraft` starts from this node's table of libraries after a read index. It records the changes that are made,
+and the version stamps of the libraries that were used.
+
+A standalone FUNCTION command writes its change to the Raft log as is, and the replicas validate the change again. In a
+slow-path job, such as an EXEC that contains FUNCTION LOAD, the changes are committed in the same transaction as the
+job's other writes. That transaction fails with a conflict if one of the recorded stamps is no longer current
+(commits.py).
 """
 
 from __future__ import annotations

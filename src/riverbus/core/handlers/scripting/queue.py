@@ -1,4 +1,4 @@
-"""Runs the scripts of a connection that take the slow path, one after the other, and answers them."""
+"""Runs the slow-path scripts of one connection in order, and sends their replies."""
 
 from __future__ import annotations
 

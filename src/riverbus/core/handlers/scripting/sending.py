@@ -1,6 +1,6 @@
-"""Submits the sequences of a turn as writes, and hands each the answer of its leader.
+"""Submits the command sequences of one event loop iteration as writes, and passes each its leader's answer.
 
-A sequence of nothing but reads needs no entry. It runs at this node, after a read index.
+A sequence that contains only reads needs no log entry. It runs on this node after a read index.
 """
 
 from __future__ import annotations

@@ -1,8 +1,12 @@
-"""A connection's sequence, from its first command to its replies. A lone script is a sequence of one.
+"""Tracks a sequence, which is a group of consecutive commands from one connection that the leader runs in order.
 
-It begins when the connection has nothing in flight, and nothing else starts until it ends. It has one slot for all
-replies. The commands behind the first stay in the backlog until they are answered. So what the leader sends back needs
-no way home: it starts again by the start rule.
+A single script is a sequence of length one. A sequence begins only when its connection has no other command in flight,
+and no other command of the connection starts until the sequence ends. All replies of the sequence share one slot in the
+connection's reply queue.
+
+Every command except the first stays in the connection's backlog until it has been answered. If the leader sends a
+command back without running it, the command is therefore still in the backlog, and it starts again under the normal
+start rule (core/sessions/pipeline.py).
 """
 
 from __future__ import annotations

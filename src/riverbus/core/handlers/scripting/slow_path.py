@@ -1,12 +1,21 @@
-"""Runs a job at its client's node, optimistically. docs/reference/scripts.md lists the scripts that come here.
+"""The slow path: runs a script at its client's node with optimistic concurrency control.
 
-The log goes on meanwhile, so a key may change under the script. That is a conflict: nothing is done, the keys are
-reserved (consensus/reservations.py), and the job runs again. It keeps its reservations for as long as it runs.
-If it lists keys, or goes on conflicting, it also keeps keys from being freed as they expire (state/keys/holds.py).
-A snapshot that replaces the state under a job counts as a conflict.
+docs/reference/scripts.md lists the scripts that use this path. The unit of execution is a job, which is one script or
+an EXEC that contains scripts.
 
-A job gets its locks first, and then perhaps the permit for much memory, which it gives back before it asks for locks
-again. While it waits for the permit, it does not renew its reservations. So no jobs wait for each other in a circle.
+The Raft log continues to advance while the job runs, so another client may change a key that the job uses. That is a
+conflict. The job's writes are discarded, its keys are reserved against other writers (consensus/reservations.py), and
+the job runs again. It keeps the reservations for as long as it runs. A snapshot that replaces the state during a job
+also counts as a conflict.
+
+Reservations do not stop keys from expiring. If a job lists keys or conflicts repeatedly, it therefore also prevents
+expired keys from being freed (state/keys/holds.py).
+
+Three rules prevent deadlock between jobs:
+
+- A job acquires its key locks first, and only then the node's permit for large scripts, if it needs the permit.
+- A job releases the permit before it requests locks again.
+- A job does not renew its reservations while it waits for the permit.
 """
 
 from __future__ import annotations

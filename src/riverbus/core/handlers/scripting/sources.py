@@ -1,7 +1,7 @@
-"""The sources of scripts: finds, loads and flushes them, and applies the flags of scripts and functions.
+"""Finds, loads and flushes the source code of scripts, and applies the flags that scripts and functions declare.
 
-`KnownScripts.get` and `script_of` answer at once, from what this node has. The other functions begin with a
-read index, because the replica's table may be out of date.
+`KnownScripts.get` and `script_of` answer immediately from what this node already knows. The functions that fetch, load
+or flush scripts first wait for a read index, because the script table of the local replica may be out of date.
 """
 
 from __future__ import annotations
