@@ -1,1 +1,1 @@
-"""Decides who gets which message: fan-out, subscribers that lag, and readers that wait. It knows no command."""
+"""Message delivery, independent of any command: fan-out, catch-up for slow subscribers, and blocked readers."""

@@ -1,4 +1,4 @@
-"""Lets a task of the run queue wait for a callback."""
+"""Lets a task in the run queue wait for a callback."""
 
 from __future__ import annotations
 

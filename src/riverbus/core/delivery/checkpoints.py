@@ -1,10 +1,11 @@
-"""Writes the checkpoints of clients that resume by name to the log, so that any node can resume them.
+"""Writes the checkpoints of clients that resume by name to the Raft log, so that they can resume at any node.
 
-There are two tables: the cursors of durable subscriptions (durable/names.py), and the positions of named WebSocket
-clients (core/pusher/resuming.py). A table knows what its clients have received, and how to encode that. This service
-decides when it is written: it coalesces changes, bounds each flush, and retries.
+`Checkpoints` is the base class for two tables: the cursors of durable subscriptions (durable/names.py) and the
+positions of named WebSocket clients (core/pusher/resuming.py). Each subclass tracks what its clients have received and
+encodes that progress. The base class decides when to write: it coalesces changes, limits the size of each flush, and
+retries failed writes.
 
-A checkpoint is encoded when it is written, so a retry carries its current state and never a stale one.
+A checkpoint is encoded at the moment it is written, so a retry always carries the current state and never a stale one.
 """
 
 from __future__ import annotations

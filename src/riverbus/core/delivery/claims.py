@@ -1,7 +1,11 @@
-"""The pops that this node's blocked clients have under way (core/handlers/pops.py).
+"""Tracks the pops that this node's blocked clients have in flight (core/handlers/pops.py).
 
-No further waiter is woken for an element that one of them is about to take. And a read of their keys waits for them:
-Redis serves blocked clients before the pusher's next command, which therefore finds the element gone.
+A pop in flight *claims* the elements that it is about to take. A claim has two effects:
+
+- No other blocked client is woken for a claimed element.
+- A read of the key waits for the pop. Redis serves blocked clients before it runs the pushing client's next command,
+  and Riverbus must match that. For example, if one client is blocked in BLPOP and another sends LPUSH and then LLEN,
+  the LLEN finds the element already gone.
 """
 
 from __future__ import annotations

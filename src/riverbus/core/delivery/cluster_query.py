@@ -1,10 +1,13 @@
-"""Cluster queries: what nodes ask each other for PUBSUB, WAIT, scripts and functions, and for operators (reports.py).
+"""Defines the queries that nodes send each other for PUBSUB, WAIT, scripts, functions and operator reports.
 
-This file defines their encoding (msgpack), computes a node's answer, and gathers those of the others.
+This module encodes queries with msgpack, computes this node's answers, and gathers the answers of other nodes.
+reports.py builds the operator reports on top of it.
 
-A node answers b"" to a query that it can't decode, such as one from a newer node. The asker leaves out an answer that
-it can't decode, as it does for a node out of reach. Answers have a size limit, and a list that would exceed it is
-marked as incomplete. Long answers are computed and merged in steps, so that they delay no other work.
+Nodes may run different releases. A node that cannot decode a query answers with `b""`. The asking node ignores any
+answer that it cannot decode, just as it ignores an unreachable node.
+
+The size of an answer is limited, and a list that would exceed the limit is marked as incomplete. Long answers are
+computed and merged in steps, so that they do not delay other work.
 """
 
 from __future__ import annotations

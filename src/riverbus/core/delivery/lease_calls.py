@@ -1,7 +1,8 @@
-"""Renews a client's lease, and then waits for news of it: that one of its writers has lost its stream.
+"""Renews a client's lease, and then waits until one of the lease's writers loses its stream.
 
-The answer lists the writers that still hold theirs. So no news can get lost, whichever node is asked next. The client
-asks about each writer that is missing, and releases those that it has given up.
+The answer lists the writers that still hold their streams, instead of reporting individual losses. The client therefore
+cannot miss a loss, whichever node it asks next. The client queries each writer that is missing from the list, and
+releases any listed writer that it has already abandoned.
 """
 
 from __future__ import annotations

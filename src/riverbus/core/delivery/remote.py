@@ -1,7 +1,8 @@
-"""This node's copy of the subscriber counts of other processes, for PUBLISH's reply.
+"""This node's copy of the subscriber counts of other processes, which PUBLISH includes in its reply.
 
-Each process has a `CountTable` of its own, so that its counts go at once when it does. cluster/subscriber_counts.py
-updates those of peers, and feeds/cursor.py has those of gateways.
+Each remote process has its own `CountTable`, so that all of its counts can be dropped at once when the process goes
+away. cluster/subscriber_counts.py updates the tables of peer nodes, and feeds/cursor.py maintains the tables of workers
+and edges.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""A reply that is not known yet. Its slot in the connection's line keeps the order (native/src/connections/line.rs).
+"""Defines `PendingReply`, a placeholder for a reply that is not known yet.
 
-The plain writes of a batch need none of these: their `Tickets` name their slots.
+Each placeholder has a slot in the connection's reply queue (native/src/connections/line.rs), so that replies are sent
+in request order. Plain writes in a batch need no placeholder objects, because the batch's `Tickets` identify their
+slots directly.
 """
 
 from __future__ import annotations

@@ -1,12 +1,14 @@
-"""Named reports that each node makes about itself, for `riverbus top`, `explain`, `doctor` and the console.
+"""Named reports in which a node describes itself, for `riverbus top`, `explain`, `doctor` and the console.
 
-A report is a name and a function. The function takes its arguments as text, and returns a value that JSON can encode.
-A slow one is a task of the run queue (core/loop/steps.py). It raises ValueError to refuse its arguments. Any part of a
-node can add reports (`Delivery.reports`), and `ask_all` collects one from all nodes in reach. A report about clients
-also asks the node's workers and edges (`ask_gateways`), and includes their answers.
+A report consists of a name and a function. The function receives its arguments as text and returns a JSON-serializable
+value, or raises ValueError to reject the arguments. A slow report is written as a task for the run queue
+(core/loop/steps.py).
 
-Names of channels and clients are bytes. In JSON they are text, in which `\\xff` stands for a byte that is not valid
-text.
+Any component of a node can register reports in `Delivery.reports`, and `ask_all` collects a report from all reachable
+nodes. A report about clients also queries the node's workers and edges with `ask_gateways`, and includes their answers.
+
+Channel and client names are arbitrary bytes, but JSON requires text. A byte that is not valid text is therefore
+escaped, for example as `\\xff`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Finds the channels that have most of the messages that this node applies or relays, for `riverbus top`.
+"""Finds the busiest channels among the messages that this node applies or relays, for `riverbus top`.
 
-A run of messages costs one lookup in a table of bounded size, however many messages it has. When the table is full, the
-lighter half of its channels makes room. So a channel with a noticeable part of the traffic is always in it.
+Traffic is counted in a table of at most CHANNELS_MAX channels. A run (consecutive messages to one channel) costs a
+single lookup, regardless of its length. When the table is full, the half of its channels with the least traffic is
+evicted, so a channel with a significant share of the traffic always stays in the table.
 """
 
 from __future__ import annotations

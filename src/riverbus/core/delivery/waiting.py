@@ -1,9 +1,12 @@
-"""Wait queues by key, for blocked commands (core/handlers/blocking.py) and cached keys (core/sessions/tracking.py).
+"""Per-key wait queues for blocked commands (core/handlers/blocking.py) and cached keys (core/sessions/tracking.py).
 
-A change only marks its key as ready. A task of the run queue then wakes the key's waiters in order of arrival, so none
-sees half of a transaction. Waiters of one `group` compete for messages: only as many are woken as messages have come.
-Other changes (the key is gone, its group destroyed) wake them all. Blocking pops compete in the same way, for the
-elements that their key has.
+A change to a key only marks the key as ready. A task in the run queue later wakes the key's waiters in order of
+arrival, so that no waiter sees a half-applied transaction.
+
+Waiters with the same `group` compete for messages, so only as many are woken as there are new messages. For example, if
+ten consumers of one group are blocked and two entries arrive, two consumers are woken. Blocking pops compete for the
+elements of their key in the same way. Other changes, such as deleting the key or destroying the group, wake all
+waiters.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The report by which a node confirms that a change of apps is in force, there and at its gateways."""
+"""The report with which a node confirms that a change to the apps has taken effect on the node and its gateways."""
 
 from __future__ import annotations
 

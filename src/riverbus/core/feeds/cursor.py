@@ -1,11 +1,15 @@
-"""What a gateway watches, and its position in the ring. Later entries become records, as far as the link has room.
+"""Tracks what one gateway subscribes to, and the gateway's position in the ring of applied entries (ring.py).
 
-A shard whose entries the ring has dropped is skipped: the gateway learns which of its channels have changed, and its
-subscribers read them from history. That search takes many turns. It may name too many channels, which does no harm,
-because a subscriber ignores live messages while it reads history.
+The cursor converts the entries after its position into feed records, as fast as the link to the gateway accepts them.
 
-A gateway must act on a withdrawal of access before it delivers anything later. So after such an entry, after a skip,
-and at the start of a link, the feed waits until the gateway has been sent all revocations.
+If the ring has already dropped entries that the gateway needs, the cursor *skips* ahead in that shard. It tells the
+gateway which of its channels have changed, and the gateway's subscribers read the missed messages from history.
+Searching for the changed channels takes many event loop iterations, and may report more channels than necessary. Extra
+channels are harmless, because a subscriber ignores live messages while it reads history.
+
+When a user's access is withdrawn, the gateway must act on the withdrawal before it delivers any later message. The feed
+therefore pauses until all revocations have been sent in three cases: after an entry with a withdrawal, after a skip,
+and at the start of a link.
 """
 
 from __future__ import annotations

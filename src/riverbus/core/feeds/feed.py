@@ -1,8 +1,14 @@
-"""One gateway's link at its home: it handles the gateway's records, and sends one frame a turn.
+"""The node's end of the link to one gateway.
 
-Interests take time to apply, so they wait in a queue, and later requests wait behind them. A request about the state is
-answered only while the feed is live, so each answer matches what the gateway has been fed. A congested link gets only
-small answers, and the gateway limits how many of those are outstanding.
+A `Feed` handles the records that the gateway sends, and sends the gateway one frame per event loop iteration.
+
+Changes to the gateway's subscriptions (its *interests*) take time to apply, so they are queued, and later requests wait
+behind them.
+
+A request that reads the state is answered only while the feed is *live*, which means that every applied entry has been
+sent. Each answer is therefore consistent with the entries that the gateway has received.
+
+While the link is congested, only small answers are sent. The gateway limits how many of them can be outstanding.
 """
 
 from __future__ import annotations

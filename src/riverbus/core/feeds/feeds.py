@@ -1,7 +1,11 @@
-"""All gateways of a home. What the node applies and relays goes into the ring, and each feed reads it from there.
+"""Manages the feeds of all gateways that are attached to this node.
 
-The driver calls `start` if the node takes gateways, `open` for each link, and `flush` as the last step of a turn.
-Until `start` it records nothing. A node without gateways of its own still takes their batches when it leads.
+Everything that the node applies or relays is recorded once in a ring buffer (ring.py), and each gateway's feed reads
+from that ring.
+
+The driver calls `start` if the node accepts gateways, `open` for each new link, and `flush` as the last step of each
+event loop iteration. Nothing is recorded before `start`. A node without gateways of its own still accepts write batches
+from other nodes' gateways for the shards that it leads.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""Proxy sessions: they run the commands that one gateway's clients can't run there.
+"""Proxy sessions, which run commands on a node for clients whose gateway cannot run those commands itself.
 
-A proxy is an ordinary session with its client's id and state. It gets one batch of commands at a time, and says when it
-has settled. Its output waits here while the link is congested, and counts as memory that the client holds.
+A proxy is an ordinary session that has the ID and connection state of the gateway's client. It receives one batch of
+commands at a time, and tells the gateway when it has *settled*, which means that the whole batch has been answered.
+
+While the link to the gateway is congested, the proxy's output is buffered here and counts toward the client's memory
+usage.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""Sends a gateway the revocations that it lacks: oldest first, and a bounded number in each turn.
+"""Sends a gateway the revocations that it lacks, oldest first and a limited number per event loop iteration.
 
-A gateway that comes from another home names its newest rows, and gets only those behind them. If this home has none of
-these rows, it sends all. A link's first `View` waits for the last row, so a new gateway takes no client before that.
-Events wait for it too, wherever the gateway may lack a withdrawal (cursor.py).
+A gateway that was previously attached to another node reports its newest rows of the revocation table, and receives
+only the rows after them. If this node has none of the reported rows, it sends the whole table.
+
+The first `View` on a link is held back until the last row has been sent. A gateway accepts no clients before its first
+view, so a new gateway knows all revocations when it starts serving. Events are also held back whenever the gateway
+might not yet know of a withdrawal of access (cursor.py).
 """
 
 from __future__ import annotations

@@ -1,11 +1,14 @@
-"""What all feeds of a home read: a ring of the entries that it has applied lately, and its present view.
+"""The data that the feeds of all gateways share: a ring buffer of recently applied entries, and the current `View`.
 
-Each feed has a cursor, so a slow gateway costs no copies, and one from another home goes on at the next entry. The ring
-has at most FEED_RING_BYTES, or less on a small machine. It drops an entry once all feeds have read it and it is older
-than `keeps_s`.
+Each feed has its own cursor into the ring. A slow gateway therefore needs no private copy of the entries, and a gateway
+that moves here from another node can continue at its next entry.
 
-The ring is live delivery that has been delayed, so trims and deletions don't affect it. BUS.ERASE does: what a gateway
-has not been sent of that channel by the end of the turn is withheld, and its subscribers read history instead.
+The ring holds at most FEED_RING_BYTES, or less on a machine with little memory. Within that limit, an entry is dropped
+once all feeds have read it and it is older than `keeps_s`.
+
+Reading from the ring counts as delayed live delivery, so trimming and deleting messages do not affect the ring.
+BUS.ERASE is the exception. Messages of the erased channel that a gateway has not been sent by the end of the event loop
+iteration are withheld, and the gateway's subscribers read the channel's history instead.
 """
 
 from __future__ import annotations

@@ -1,9 +1,15 @@
-"""The home's side of the streams whose tails gateways follow (core/gateway/tails.py).
+"""Sends gateways the changes to the streams whose newest entries they cache (core/gateway/tails.py).
 
-A watch begins with the answer to `ReadTails` or `ReadPage`, which shows the stream at the feed's position. From then on
-the gateway gets each appended entry, how far trims and deletions have come, and for readers over HTTP each new expiry.
-After any other change it gets the stream's state anew, without entries. A watch ends with its link, so the ring has
-records only of watched streams.
+A gateway starts watching a stream with the answer to `ReadTails` or `ReadPage`, which describes the stream at the
+current position of the feed. From then on, the gateway receives:
+
+- each appended entry;
+- how far trimming and deletion have advanced;
+- each new expiry time, which HTTP readers need;
+- after any other change, the stream's complete new state, without its entries.
+
+A watch ends when the gateway's link ends, so the ring of applied entries needs records only for streams that are
+currently watched.
 """
 
 from __future__ import annotations

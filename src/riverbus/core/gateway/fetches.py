@@ -1,8 +1,11 @@
-"""Reads that need the home: presence members, which channels are streams, and the requests of history.py.
+"""Fetches data that a gateway lacks from its upstream node (`home`).
 
-They use the mechanism of reads from disk (core/loop/cold_reads.py): a miss raises `NotYet`. What a read has fetched
-stays current only while the home feeds its channel. So each name has a lease, which keeps it watched for some seconds
-after its last use.
+The fetched data is presence members, whether a channel is a stream, and the pages that history.py requests. A gateway
+waits for its upstream node with the same mechanism that a node uses to wait for its disk (core/loop/cold_reads.py). A
+read that misses raises `NotYet`, and is retried when the data has arrived.
+
+Fetched data stays current only while the upstream node sends the gateway the changes to that channel. Each name
+therefore has a lease, which keeps the gateway subscribed to the name for several seconds after its last use.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Applies what the feed brings to a gateway's sessions: messages, users and settings."""
+"""Applies the upstream node's feed of messages, user changes and settings to a gateway's sessions."""
 
 from __future__ import annotations
 

@@ -1,8 +1,12 @@
-"""The gateway's end of proxy sessions (core/feeds/proxies.py): it sends them commands, and writes what they answer.
+"""Forwards commands from a gateway to proxy sessions at its upstream node, and relays the replies to the clients.
 
-A proxy is made for a connection's first forwarded command, and released when it has been idle for a while. If the home
-is lost, a batch that only reads goes to the next one, unless the client has a part of its replies. Other connections
-whose proxy was busy or pinned end.
+A gateway has no replica, so a proxy session at the upstream node (`home`) runs the commands that need one
+(core/feeds/proxies.py). A proxy is created when a connection forwards its first command, and is released after it has
+been idle for a while.
+
+If the link to the upstream node is lost, a read-only batch is sent again to the next upstream node, unless the client
+has already received some of its replies. Any other connection is closed if its proxy was busy, or was pinned by state
+such as an open transaction.
 """
 
 from __future__ import annotations

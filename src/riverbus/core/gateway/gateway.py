@@ -1,9 +1,11 @@
-"""One gateway without its sockets and its clock. It is to a worker or an edge what `Engine` is to a node.
+"""The core of a worker or an edge, without sockets or a clock. `Gateway` is the counterpart of a node's `Engine`.
 
-It runs in turns (core/turn/base.py). `do_work` writes the link before any client is written, so the home has counted a
-subscription by the time it is confirmed.
+Like a node, a gateway runs in turns, which are event loop iterations (core/turn/base.py). `do_work` writes to the
+upstream node (`home`) before it writes to any client, so that the upstream node has counted a subscription by the time
+the client receives the confirmation.
 
-The runtime makes links. The gateway gives one up if its home is silent or unfit, and the runtime then tries the next.
+The runtime establishes the link to the upstream node. The gateway closes the link if that node is silent or unfit to
+serve, and the runtime then tries the next node.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""`History` at a gateway. It fetches messages from the home a page at a time, and caches none.
+"""Implements `History` on a gateway by fetching messages from the upstream node (`home`), one page at a time.
 
-Only the home knows what is retained. A page goes to the readers that have waited for it, and to no later one. So
-nothing has to be invalidated when messages are erased, trimmed or too old. The home answers at the feed's position, and
-the feed may bring more before a reader gets its turn. That is the page's tail, and its end is where live delivery goes
-on.
+Only the upstream node knows which messages are still retained, so the gateway caches no history. A page is given only
+to the readers that were waiting for it, never to a later reader. Nothing therefore needs to be invalidated when
+messages are erased, trimmed or expired.
+
+A page reflects the position of the gateway's feed at the time of the answer, but the feed may deliver more messages
+before a waiting reader runs. Those messages are attached to the page as its *tail*. Live delivery continues from the
+end of the tail.
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
-"""A gateway's link to its present home: the frame of the turn, the names that it watches, and its open requests.
+"""A gateway's link to its current upstream node, which identifiers call `home`.
 
-All three outlast the link. A new home gets the interests, the positions, and then each open request again.
-The home needs no records to arrive together, so a large frame leaves at once. Requests beyond its limit wait here.
+`HomeLink` holds the outgoing frame for the current event loop iteration, the names that the gateway subscribes to (its
+*interests*), and its unanswered requests. This state outlives any one connection. When the gateway connects to a new
+upstream node, it sends its interests, then its log positions, and then every unanswered request again.
+
+The upstream node never requires records to arrive in the same frame, so a frame that grows large is sent immediately.
+The node limits the number of outstanding requests, and requests beyond that limit wait here.
 """
 
 from __future__ import annotations

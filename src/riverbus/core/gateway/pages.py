@@ -1,11 +1,16 @@
-"""A gateway's `StreamSource` (core/streams/ports.py): pages come from the tails that it follows, or else from its home.
+"""Implements `StreamSource` (core/streams/ports.py) on a gateway, for clients that read streams over HTTP.
 
-The reads of one stream wait for a read index together, in one request of tails.py. Those that their tail can't answer
-ask the home, and equal ones share the request. That is safe even if the request is older than the read: answers come in
-the feed's order, so a page shows the feed's position when it arrives, which has passed the read index.
+A page is served from the stream's *tail*, the gateway's cache of its newest entries (tails.py), or else fetched from
+the upstream node (`home`). Concurrent reads of one stream wait for a read index together, in a single request made by
+tails.py.
 
-The home follows the stream of a live reader from its page on. Any change but an append resets the tail, and wakes the
-readers, who then ask the home again. So the gateway has no rules of its own for closing, expiry or lost offsets.
+Reads that the tail cannot answer are sent to the upstream node, and identical reads share one request. Sharing is safe
+even if the request was sent before the read began. Answers arrive in order with the feed of log entries, so a page
+reflects the feed's position on arrival, and that position is already past the reader's read index.
+
+For a live reader, the upstream node sends every change to the stream after the reader's page. Any change other than an
+append resets the tail and wakes the readers, which then ask the upstream node again. The gateway therefore needs no
+logic of its own for closed streams, expiry or lost offsets.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides which commands a gateway runs itself. It forwards the others in batches to the client's proxy."""
+"""Decides which commands a gateway runs itself, and batches the rest for the client's upstream proxy session."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Where a gateway's sessions differ from a node's: they forward, and the home counts and answers for them."""
+"""The session registry of a gateway.
+
+It differs from a node's registry in that sessions forward some commands to the upstream node (`home`). The upstream
+node also aggregates the gateway's statistics and answers cluster-wide queries on the gateway's behalf.
+"""
 
 from __future__ import annotations
 

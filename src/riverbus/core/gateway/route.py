@@ -1,7 +1,8 @@
-"""Takes a gateway's writes to a shard's leader, through whichever home it has. The feed brings their outcomes.
+"""Sends a gateway's writes to a shard's leader, by way of the gateway's current upstream node (`home`).
 
-A home may drop a batch silently, and a new home has none of them. So batches that stay without an outcome are
-sent again (core/consensus/route.py).
+The outcome of each batch comes back in the upstream node's feed. An upstream node may drop a batch silently, and a new
+upstream node knows nothing about earlier batches. The gateway therefore sends a batch again if no outcome arrives.
+Batches are numbered, so a repeated batch takes effect only once (core/consensus/route.py).
 """
 
 from __future__ import annotations

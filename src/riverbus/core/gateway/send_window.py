@@ -1,4 +1,4 @@
-"""Flow control for the commands that a gateway forwards to its home (forwarding.py)."""
+"""Flow control for the commands that a gateway forwards to its upstream node (forwarding.py)."""
 
 from __future__ import annotations
 

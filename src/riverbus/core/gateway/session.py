@@ -1,12 +1,22 @@
-"""A Redis client at a gateway. Each command runs in its own pipeline, or in its proxy's at the home.
+"""The session of a Redis client that is connected to a gateway.
 
-Only one of the two works at a time, so replies keep their order. Commands wait in a backlog meanwhile. A subscription
-also waits there until the home feeds its names: nothing that is published after its confirmation can be missed.
-A subscriber's PING or UNSUBSCRIBE waits for the feed too, so it follows what another gateway has acknowledged.
-Nothing leaves the backlog while an XREAD BLOCK is here, because the proxy may have to go on with that (xread.py).
-Subscriptions stay here while the proxy works, unless a command needs them there (placement.py).
+Each command runs either in the session's own pipeline, or in the pipeline of a proxy session at the upstream node
+(`home`). Only one of the two pipelines is active at a time, so that replies stay in request order. Commands wait in a
+backlog while the other pipeline is busy.
 
-These waits are the rows `proxy` and `feed` of the start rule (core/sessions/pipeline.py).
+Commands also wait in the backlog in these cases:
+
+- A subscription waits until the upstream node has added its channels or patterns to the gateway's feed. The client
+  therefore cannot miss a message that is published after the confirmation.
+- A subscriber's PING or UNSUBSCRIBE waits for the feed to catch up, so that its reply follows any message that another
+  gateway has already acknowledged to a publisher.
+- All commands wait while the gateway is serving an XREAD BLOCK for this client, because the proxy may have to take over
+  that read (xread.py).
+
+These waits are the rows `proxy` and `feed` of the start rule in core/sessions/pipeline.py.
+
+Subscriptions stay at the gateway while the proxy runs commands, unless a command needs the proxy to take them over
+(placement.py).
 """
 
 from __future__ import annotations

@@ -1,11 +1,16 @@
-"""The tails of the streams that a gateway's clients read (core/feeds/tails.py). xread.py serves them.
+"""Caches the newest entries of the streams that a gateway's clients are reading.
 
-A `Tail` has every entry of its stream above its `floor`, as of the feed's position. Entries stay for a moment, for the
-readers that come back at once. A new reader first waits for a read index, which it shares with all others of its
-`_IndexRequest`. Then it is answered from the tails, or blocks. Readers over HTTP do the same (pages.py).
+The cache for one stream is a `Tail`. The upstream node (`home`) keeps it current through the feed
+(core/feeds/tails.py). A tail contains every entry of its stream with an ID above its `floor`, as of the feed's
+position. Entries are kept briefly, for readers that immediately ask for more.
 
-After a change of home or a skip, blocked readers wait on while their tails are fetched again. Those that have missed an
-entry are then below the floor, and go to the home.
+A new reader first waits for a read index, which it shares with the other readers in the same `_IndexRequest`. The
+reader is then answered from the tails, or blocks. XREAD BLOCK (xread.py) and HTTP readers (pages.py) both work this
+way.
+
+If the gateway changes its upstream node, or the feed skips entries, the tails are fetched again while blocked readers
+continue to wait. A reader that has missed an entry is then below the new floor, so its read is sent to the upstream
+node.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Serves XREAD BLOCK at a gateway, from the tails of its streams (tails.py).
+"""Serves XREAD BLOCK on a gateway from the cached newest entries of each stream (tails.py).
 
-The gateway gives no errors of its own. An XREAD below a tail's floor, or in any other doubt, goes to its proxy with the
-ids and the time that it has left.
+The gateway never generates an error for this command. If a read starts before the cached entries, or the gateway cannot
+be sure of the answer for any other reason, the read is forwarded to the client's proxy session at the upstream node.
+The forwarded command carries the read's IDs and its remaining timeout.
 """
 
 from __future__ import annotations

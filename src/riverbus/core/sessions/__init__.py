@@ -1,1 +1,1 @@
-"""Keeps each client's commands and replies in order. Knows all connected clients, and the memory that they hold."""
+"""Client sessions: the ordering of each client's commands and replies, and the tracking of clients and their memory."""

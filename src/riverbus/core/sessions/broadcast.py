@@ -1,10 +1,16 @@
-"""Has every node, worker and edge do a job, and names those that it could not reach.
+"""Runs a job on every node, worker and edge, and lists the processes that could not be reached.
 
-A job is a report (core/delivery/reports.py): each node does its part, and passes it on with `ask_gateways`. A process
-that is named as unreached may have done its part, or may do it later. So a job must be safe to repeat.
+A job is implemented as a report (core/delivery/reports.py). Each node does its own part, and forwards the job to its
+gateways (its workers and edges) with `ask_gateways`.
 
-Unreached are the members that don't answer, the gateways that don't answer their home, and the edges that a home has
-lost: these may still have clients. So is a node of an earlier release, which refuses a report that it does not know.
+A process is listed as unreached if it is:
+
+- a cluster member that does not answer;
+- a gateway that does not answer its upstream node;
+- an edge whose link to its upstream node was lost, because the edge may still have clients;
+- a node running an older release, which rejects a report that it does not know.
+
+An unreached process may already have done its part, or may do it later. Every job must therefore be safe to repeat.
 """
 
 from __future__ import annotations

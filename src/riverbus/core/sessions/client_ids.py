@@ -1,7 +1,8 @@
-"""The ids of Redis clients, which name one client in the whole cluster.
+"""Generates Redis client IDs that identify one client across the whole cluster.
 
-A process takes clients without a majority, and an edge without a home, so nobody could hand out ranges of ids. Instead
-each run of a process counts up from a random point. Two clients then share an id with a chance of about 1 in 2**53.
+ID ranges cannot be allocated centrally, because a node accepts clients even without a quorum, and an edge accepts them
+even without an upstream node. Instead, each process counts up from a random number that is chosen at startup. The
+probability that two given clients share an ID is about 1 in 2**53.
 """
 
 from __future__ import annotations

@@ -1,16 +1,20 @@
-"""Limits the memory that all clients of a node use together.
+"""Limits the total memory that the clients of a node use.
 
-A client uses memory for commands that it sent and that are not carried out yet, and for replies that it has not read. A
-session is weighed after it sent or received something, so a command costs nothing here. Small clients are never held
-back.
+A client uses memory for commands that have not been executed yet and for replies that it has not read. A session is
+measured after it has sent or received data, so there is no cost per command. Clients that use little memory are never
+throttled.
 
-Above half of the budget, the node does not read clients that use more than an equal share of the rest. Those that have
-begun a large command may finish it, one after the other, while there is room for the largest possible command. A client
-that does not finish in time is disconnected if others wait. Above the whole budget, the largest client is disconnected
-at once, but never while a write of it is under way: it must learn how that write ends.
+When usage exceeds half of the limit, the node stops reading from clients that use more than an equal share of the
+remainder. Clients that are partway through sending a large command may finish it, one after another, as long as there
+is capacity for the largest possible command. A client that does not finish in time is disconnected if other clients are
+waiting.
 
-The exception is a client whose input is read ahead (runtime/clients/read_ahead.py). To hold it back would make it hang,
-so it may fill the budget. Its writes may not end before it reads, so they don't keep it from being disconnected.
+When usage exceeds the whole limit, the largest client is disconnected immediately. However, a client is not
+disconnected while it has a write in flight, because it must learn the outcome of that write.
+
+A client whose input is being read ahead (runtime/clients/read_ahead.py) is an exception to both rules. Throttling would
+make that client hang, so it may use memory up to the whole limit. Its writes may be unable to finish until it reads its
+replies, so writes in flight do not protect it from being disconnected.
 """
 
 from __future__ import annotations

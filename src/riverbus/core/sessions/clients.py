@@ -1,10 +1,12 @@
-"""Reports on a node's clients: who they are, how much they send and get, and how far behind slow ones are.
+"""Reports on a node's clients: their identities, their traffic, and how far slow subscribers are behind.
 
-Nothing is counted for this but sums that each connection has. Rates are measured from one question to the next, over a
-second or more. So you have to ask twice to get rates: in the first answer they are 0.
+The reports use only the running totals that every connection already maintains. Rates are computed from the difference
+between two requests, over at least one second. The first request therefore shows all rates as 0.
 
-A node's answers include the clients of its gateways, which it asks for the reports whose names end in `here`. A pinned
-client is reported by its proxy. Only the node has the history, so it works out how late a subscriber is.
+A node's reports include the clients of its gateways (workers and edges), which the node queries through the reports
+whose names end in `here`. If a gateway's client is pinned to a proxy session on the node, for example by an open
+transaction, the proxy reports that client. The node computes the lag of every subscriber, because only the node has the
+channel history.
 """
 
 from __future__ import annotations

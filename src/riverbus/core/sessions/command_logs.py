@@ -1,12 +1,16 @@
-"""Shows operators the commands of this node: each as it arrives (MONITOR), and the newest slow ones (SLOWLOG).
+"""Implements MONITOR and SLOWLOG for this node.
 
-A monitor sees the commands that the protocol hands over as `Traced`. Passwords are left out, and so are admin commands,
-as in Redis. A monitor that doesn't keep up is disconnected: there is no history to serve it from.
+MONITOR shows each command as it arrives, using the commands that the protocol layer wraps in `Traced`. As in Redis,
+passwords and admin commands are omitted. A monitor that cannot keep up is disconnected, because there is no history
+from which it could catch up.
 
-In SLOWLOG, a command's time is from the turn in which it came to the turn in which it was answered. For a write, that
-is the time of the disks of a majority. The clock is read once a turn, so what is answered in its own turn took no time.
-Commands that wait by their nature (XREAD BLOCK, WAIT, EXEC) are not here. Only keys and channels are kept of the
-arguments: no payloads, and no passwords. A gateway's entries come with its next report.
+SLOWLOG measures a command from the event loop iteration in which it arrived to the iteration in which it was answered.
+For a write, that duration includes persisting the write on a quorum. The clock is read once per iteration, so a command
+that is answered in the iteration of its arrival has a duration of zero.
+
+SLOWLOG omits commands that are expected to wait, such as XREAD BLOCK, WAIT and EXEC. An entry stores only the keys and
+channels among the arguments, never payloads or passwords. Entries from a worker or an edge arrive with that process's
+next statistics report.
 """
 
 from __future__ import annotations

@@ -1,11 +1,14 @@
-"""What a node knows of its gateways, and how it asks them for more. To its users a node with workers is one server.
+"""Collects statistics from a node's gateways (its workers and edges), and sends them queries.
 
-Once a second each gateway is asked what it has counted since (core/gateway/registry.py). The node adds that to its own
-counters, so totals never go back when a gateway ends, and a message costs the node nothing here. What edges count is
-kept apart: INFO shows it, and /metrics does not, because each edge has metrics of its own.
+To its users, a node with workers should look like one server. Once a second, the node asks each gateway what it has
+counted since the previous report (core/gateway/registry.py), and adds the result to its own counters. Totals therefore
+never decrease when a gateway exits, and the node does no work here per message.
 
-All else is asked for when somebody wants it: a task that `run` drives may use `ask_gateways`
-(core/delivery/reports.py).
+The counts of edges are kept separately. INFO includes them, but /metrics does not, because each edge exports its own
+metrics.
+
+All other information is requested on demand. A task that is driven by `Gateways.run` can query the gateways with
+`ask_gateways` (core/delivery/reports.py).
 """
 
 from __future__ import annotations

@@ -1,10 +1,13 @@
-"""Clients that have hung up: what they have sent is still carried out.
+"""Finishes executing the commands of clients that have already closed their connection.
 
-Programs often publish and exit without reading the reply. Some of their commands may still wait then, such as a write
-behind a read, or the later shards of a transaction. Redis has done all that before it sees that the connection ended.
+Programs often publish and then exit without reading the reply. Redis executes all of their commands before it notices
+the closed connection. In Riverbus, some commands may still be waiting at that point, such as a write queued behind a
+read, or the parts of a transaction for later shards. The session is therefore kept until those commands have run.
 
-But while a shard has no leader, the waiting commands are dropped: their client may be retrying at another node by now.
-They are also dropped, and counted, once they have made no progress for HUNG_UP_S.
+Waiting commands are dropped in two cases:
+
+- A shard has no leader. The client may already be retrying the commands at another node.
+- The commands have made no progress for HUNG_UP_S. This case is counted in the statistics.
 """
 
 from __future__ import annotations

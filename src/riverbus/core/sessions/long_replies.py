@@ -1,10 +1,11 @@
-"""Makes the replies that need more than one quantum, or the disk, or room in the socket.
+"""Produces the replies that need more than one CPU time slice, a disk read, or free space in the socket.
 
-`LongReplies` runs a connection's tasks for them one at a time, in the order of their slots. That keeps reads in
-order, and bounds memory: a reply waits while the socket is full, or while much is held behind an unanswered command.
-`StreamingEncoder` encodes one reply in chunks.
+`LongReplies` runs a connection's reply tasks one at a time, in the order of their slots in the reply queue. Running
+them serially keeps reads in order and bounds memory. A task waits while the socket is full, or while a large amount of
+output is held behind an unanswered command.
 
-Nothing predicts a reply's size. The protocol's encoder gives up at CHUNK_BYTES, and is then given fewer items.
+`StreamingEncoder` encodes one reply in chunks, without predicting its size. The protocol's encoder gives up when its
+output exceeds CHUNK_BYTES, and is then called again with fewer items.
 """
 
 from __future__ import annotations

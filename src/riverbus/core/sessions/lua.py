@@ -1,11 +1,14 @@
-"""Runs scripts in Lua, within the node's turns. native/src/lua.rs has the language and its libraries.
+"""Runs Lua scripts cooperatively within the node's event loop. native/src/lua.rs implements Lua and its libraries.
 
-A script is a task, which pauses only when its quantum is used up or a command has to wait. Its time is counted in
-steps, not read from a clock. It has a machine to itself until it ends, so a slow one holds up no other.
-Only memory is shared: a script that needs much of it waits for its permit, which one has at a time. The limits follow
-the node's memory (model/request_budget.py).
+A script runs as a task that pauses only when its time slice is used up or when a command that it calls must wait. Its
+running time is measured by counting interpreter steps, not by reading a clock.
 
-A machine keeps its compiled scripts and libraries. It is reused, unless it has become large or its script was aborted.
+Each script has exclusive use of one Lua virtual machine until it ends, so a slow script does not block other scripts.
+Memory is the only shared resource. A script that needs a large amount of memory waits for a permit that only one script
+can hold at a time. The memory limits scale with the node's memory (model/request_budget.py).
+
+A virtual machine caches its compiled scripts and libraries. It is reused for later scripts, unless it has grown large
+or its script was aborted.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Gives clients of Redis Sentinel one master, under any name, and announces when it changes.
+"""Presents one node to Redis Sentinel clients as the master, under any master name, and announces failovers.
 
-`names` are those of CONFIG SET sentinel-masters, and those that clients have asked for at this node. When the master
-stops or dies, `+switch-master` is published for each name, as a Sentinel does.
+When the master stops or crashes, `+switch-master` is published for each known master name, as a real Sentinel would do.
+The known `names` are those set with CONFIG SET sentinel-masters, plus those that clients have requested at this node.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the scripts of all connections of a node share. core/handlers/scripting/ runs them."""
+"""State that the scripts of all connections on a node share. core/handlers/scripting/ runs the scripts."""
 
 from __future__ import annotations
 

@@ -1,10 +1,15 @@
-"""Decides whether the next commands of a connection travel as a sequence. core/handlers/scripting/ takes it from there.
+"""Decides whether the next commands of a connection are sent to the leader as a sequence.
 
-A **sequence** is consecutive commands of one connection that the leader runs in order, for one entry. It costs more CPU
-than the commands' own ways, and puts replies into the log. So commands form one only if they would else wait for each
-other. That is a guess by their types and keys: a wrong one costs time, and changes no reply.
+A **sequence** is a group of consecutive commands from one connection that the leader runs in order, producing a single
+log entry. core/handlers/scripting/ implements sequences.
 
-A transaction that reads and writes keys is a sequence even alone, because to queue and plan it would cost more.
+A sequence costs more CPU than the commands' normal execution paths, and it writes their replies to the log. Commands
+therefore form a sequence only if they would otherwise wait for each other, as a GET must wait for an earlier SET of the
+same key. The decision is a heuristic based on the commands' types and keys. A wrong decision costs time, but never
+changes a reply.
+
+A transaction that both reads and writes keys always forms a sequence, even on its own, because queueing and planning
+the transaction would cost more.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""The settings of CONFIG SET. They hold for the whole cluster and are replicated in shard 0, so they survive restarts.
+"""The settings that CONFIG SET can change.
 
-Everything else is in the node's configuration file (runtime/config/config.py). The flags of keyspace events are kept as
-a set of letters and shown in Redis' order.
+These settings apply to the whole cluster. They are replicated through shard 0, so they survive restarts. All other
+settings are in each node's configuration file (runtime/config/config.py).
+
+The flags of `notify-keyspace-events` are stored as a set of letters, and are displayed in the same order as in Redis.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""CLIENT TRACKING: a client may cache what it reads, until it gets an invalidation.
+"""Implements CLIENT TRACKING, which lets a client cache the values that it reads until it receives an invalidation.
 
-Each key that it may have cached waits for a change in the same queues as blocked reads. The invalidation is sent once,
-behind all pending replies, because one of them may have the old value. A node that may be missing changes invalidates
-everything.
+Each key that the client may have cached is registered in the same wait queues that blocked reads use. When the key
+changes, one invalidation is sent. The invalidation is queued after all pending replies, because one of those replies
+may still contain the old value.
+
+If a node may have missed changes, it invalidates all keys.
 
 Source: https://redis.io/docs/latest/develop/reference/client-side-caching/
 """

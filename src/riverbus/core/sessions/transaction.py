@@ -1,14 +1,18 @@
-"""MULTI and EXEC: commands gathered, then carried out, and answered by one array when all are resolved.
+"""Queues the commands after MULTI, executes them at EXEC, and combines their replies into one array.
 
-With a command that changes keys, or with WATCH, EXEC is one operation of one shard's log (`atomic_plan`): all of it or
-nothing, with no other client's command in between, and WATCH by the keys' versions. It needs keys of one shard, and is
-refused before anything is done otherwise. A command that is not an operation of the log (PING, SUBSCRIBE, INFO, ...)
-is carried out after it, and its reply keeps its position in the array.
+If a transaction writes keys or uses WATCH, `atomic_plan` turns it into one Raft log operation per shard. An operation
+is all or nothing, and no other client's command runs in the middle of it. WATCH is checked by comparing key versions.
+With WATCH, all keys must be in one shard, or the transaction is rejected before anything runs. Commands that cannot be
+part of an operation, such as PING, SUBSCRIBE and INFO, run after the operations, but their replies keep their positions
+in the array.
 
-A transaction of publishes, subscriptions and reads alone goes over any shards: in EXEC the same orders hold as on a
-connection (`Order`): consecutive publishes are in flight together and keep their order; a read waits for the publishes
-before it. Nothing else of the connection is carried out meanwhile, and what is delivered to it comes behind the array.
-Only an EXEC of a few writes to one shard is like any write: see `names_of_exec`.
+A transaction that contains only publishes, subscriptions and reads may span any shards. Its commands follow the same
+ordering rules as commands outside a transaction (`Order`). For example, consecutive publishes are in flight together
+and keep their order, while a read waits for the publishes before it.
+
+While EXEC runs, no other command of the connection starts, and messages for the connection are delivered after EXEC's
+reply. The exception is an EXEC of a few writes to one shard, which is ordered like any single write (see
+`names_of_exec`).
 """
 
 from __future__ import annotations

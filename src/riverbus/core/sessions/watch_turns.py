@@ -1,17 +1,20 @@
-"""Lets the clients that WATCH a busy key take turns, so that their transactions get through.
+"""Lets clients take turns on a contended WATCH key, so that their transactions can succeed.
 
-WATCH, a read and EXEC take at least one commit. A key that is written more often than that would abort every try. So a
-key counts as contended once it has aborted two transactions in quick succession, at any node and on any connection: a
-pool may retry on another one. A WATCH of it then takes a turn before it notes the key's version:
+A cycle of WATCH, a read and EXEC takes at least as long as one commit. If a key is written more often than that, every
+attempt would abort. A key is therefore considered *contended* once it has aborted two transactions in quick succession.
+Aborts on all nodes and connections count, because a connection pool may retry on a different connection.
 
-1. It waits for the earlier turns of this node.
-2. It reserves the key through the log (consensus/reservations.py). From then on, all nodes park their writes to it.
-3. It passes the log again, behind earlier reservations, and behind the writes that were under way.
+A WATCH of a contended key acquires a *turn*, a temporary reservation of the key, before it records the key's version:
 
-The turn ends when the client stops watching, usually by EXEC. Otherwise it ends after WATCH_TURN_S, and the key is
-contended no longer, so that idle clients don't hold the writers up one after the other.
+1. The WATCH waits for earlier turns on this node to end.
+2. It reserves the key through the Raft log (consensus/reservations.py). From then on, all nodes hold back their writes
+   to the key.
+3. It sends empty writes through the log, to wait out earlier reservations and writes that were already in flight.
 
-Turns only make an abort unlikely. EXEC still compares versions in the order of the log.
+The turn ends when the client stops watching, usually at EXEC. Otherwise the turn times out after WATCH_TURN_S. The key
+is then no longer considered contended, so that a series of idle clients cannot each delay the writers.
+
+Turns make an abort unlikely, but correctness does not depend on them. EXEC still compares key versions in log order.
 """
 
 from __future__ import annotations

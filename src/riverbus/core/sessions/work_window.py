@@ -1,7 +1,8 @@
-"""Keeps a connection with heavy writes from filling the log ahead of other clients.
+"""Stops a connection with expensive writes from filling the Raft log ahead of other clients.
 
-Nobody knows the work of a write before it is applied. So each counts as much as the connection's last ones of its kind
-have done, and the connection has only so much of that in flight. Plain writes are always light, and don't count.
+The work that a write causes is unknown until the write is applied. `WorkWindow` therefore estimates each write from the
+connection's recent writes of the same kind, and limits the total estimated work that the connection has in flight
+(SESSION_INFLIGHT_WORK). Plain writes, such as PUBLISH, are always cheap and are not counted.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Streams over HTTP, without I/O: their writers, their readers, and the port through which those read."""
+"""Streams over HTTP, without any I/O: writers, readers, and the interface through which readers fetch pages."""

@@ -1,4 +1,4 @@
-"""A node's `StreamSource`: its own replicas, behind a read index."""
+"""Implements `StreamSource` on a node, by reading the local replicas after a read index."""
 
 from __future__ import annotations
 

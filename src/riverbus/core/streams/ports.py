@@ -1,7 +1,8 @@
-"""The borders of core/streams/: where readers get their pages, and where the pages go.
+"""The interfaces of core/streams/: the source from which readers fetch pages, and the client that receives them.
 
-A live reader waits in `Delivery.blocked` under its stream's key, from before its first `read` until it ends. So a
-source knows which keys are followed, and wakes their readers with `BlockedReads.on_run` or `on_events`.
+A live reader is registered in `Delivery.blocked` under its stream's key, from before its first `read` until the reader
+ends. A source can therefore tell which keys have live readers, and wakes those readers by calling `BlockedReads.on_run`
+or `on_events`.
 """
 
 from __future__ import annotations

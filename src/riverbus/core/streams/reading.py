@@ -1,11 +1,13 @@
-"""The readers of a stream: a plain read, a long poll, and an event stream.
+"""The three kinds of HTTP stream reader: a plain read, a long poll and a server-sent events (SSE) stream.
 
-Each holds one offset, and no messages. Its first page comes after a read index. A live reader then waits in
-`BlockedReads`, and reads on from its offset when it is woken, so it gets each message once and in order. The end is a
-fact of the page that has the last message. Readers that are woken together share their page and its bytes.
+A reader stores only its offset, and buffers no messages. Its first page is read after a read index. A live reader then
+waits in `BlockedReads` and continues from its offset each time it is woken, so it receives every message once and in
+order. The end of the stream is reported in the same page as the last message. Readers that are woken together share one
+page and its encoded bytes.
 
-An event stream is also a `WebSession`, which has its output, its share of the clients' memory, and which a drain
-ends. While its socket is full it reads nothing, and the stream itself is its buffer.
+An SSE reader also has a `WebSession`. The session holds the reader's output, counts toward the client memory limit, and
+is closed when the process drains. While the socket is full, the reader fetches nothing, so the stream itself acts as
+the buffer.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Finds the live readers of some streams, at a process and its gateways: the report `stream readers`.
+"""Implements the `stream readers` report, which finds the live readers of streams on a process and its gateways.
 
-It reads the queues in which they wait, so a reader costs nothing until somebody asks.
+The report inspects the queues in which the readers already wait, so it adds no cost to a reader until someone requests
+the report.
 """
 
 from __future__ import annotations

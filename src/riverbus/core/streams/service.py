@@ -1,7 +1,8 @@
-"""Streams over HTTP at a node or gateway: who may use them, and their readers and writers.
+"""The HTTP stream service of a node, worker or edge, which authorizes requests and starts reads and writes.
 
-The world that runs the process reads a request (wire/streams/), and calls `authorize`. Then it adds the write to a
-`Writes` of its own (writing.py), or calls a method here that reads. Apps and their quotas are the Pusher service's.
+The runtime or the simulator parses a request (wire/streams/) and calls `authorize`. For a write, the caller then adds
+the request to its own `Writes` batch (writing.py). For a read, it calls `read` or `follow`. Apps and their quotas are
+managed by the Pusher service.
 """
 
 from __future__ import annotations

@@ -1,10 +1,15 @@
-"""Refuses the writes of an app or a user that holds its share of the cluster's memory or disk (tenants.py).
+"""Rejects stream writes from a tenant (an app or a user) that has used up its quota of memory or disk.
 
-No stream stores its owner. So each process estimates what a tenant holds by sampling the writes that it admits, as a
-heap profiler samples allocations: a write's chance follows its size. A sample counts from its admission until its write
-is refused, or a read shows that the stream has let go of it. So nothing here follows trims, expiry or FLUSHALL.
+Streams do not record their owner, so a tenant's usage cannot be measured directly. Instead, each process estimates the
+usage by sampling the writes that it admits, much as a heap profiler samples allocations. The probability of sampling a
+write grows with its size. tenants.py identifies the tenants of a request.
 
-A gateway learns from its home how full the budgets are. Until it knows, it refuses nothing.
+A sample counts toward its tenants from the moment the write is admitted. It stops counting if the write is rejected, or
+if a later read shows that the stream no longer holds the data. This module therefore does not need to observe trimming,
+expiry or FLUSHALL.
+
+A gateway (a worker or an edge) learns from its upstream node how full the memory and disk are. Until it has that
+information, the gateway rejects nothing.
 """
 
 from __future__ import annotations

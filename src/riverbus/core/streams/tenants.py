@@ -1,6 +1,7 @@
-"""Says whose a request to a stream is, and whether that tenant may take more.
+"""Identifies the tenants (the app and user) of a stream request, and decides whether they may use more resources.
 
-A tenant may fill a budget up to a reserve for the others. The rule of core/model/shares.py divides only that reserve.
+A tenant may use a resource freely until only a reserve for other tenants is left. The quota rule in
+core/model/shares.py applies only to that reserve.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Submits the writes of streams. The requests that arrive together share one `Write` for each shard.
+"""Submits HTTP stream writes. Requests that arrive together share one `Write` per shard.
 
-A write waits through an election, because some clients give a whole run up at the first 503. One that was surely not
-accepted is submitted again, and so is one with an unknown outcome if a second effect is impossible.
+Some clients abandon all their remaining output at the first 503 response, so a write waits through a leader election
+instead of failing. A write that was definitely not accepted is submitted again. A write with an unknown outcome is
+submitted again only if it cannot take effect twice. For example, a DELETE is not repeated, because it could delete a
+newer stream with the same name.
 """
 
 from __future__ import annotations

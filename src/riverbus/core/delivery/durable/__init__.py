@@ -1,1 +1,1 @@
-"""Subscribers whose name outlives their connection (docs/use/durable-subscriptions.md)."""
+"""Durable subscriptions, whose position outlives the connection (docs/use/durable-subscriptions.md)."""

@@ -1,11 +1,14 @@
-"""Lets a subscriber with a durable name catch up. It stays the inbox for ever, so that it sees each delivery.
+"""Extends `CatchUp` for subscribers with a durable name.
 
-It adds two things to `CatchUp`. It reports each delivery, with its ids, to the `DurableConnection`. And it lets a
-pattern that resumes read what it missed: `PatternScan` searches a shard for matching channels with new messages, one
-part at a time, and no faster than they are read. Live messages of a part that is not scanned yet are left to the scan,
-which finds them in the history. So no message is missed or delivered twice between the two.
+Every delivery must be tracked, so a `DurableCatchUp` remains in the subscriber's delivery path even when the subscriber
+is not behind. It reports each delivery, with its message IDs, to the `DurableConnection`.
 
-If the name's cursor has lapsed, a gap comes before the first message.
+`DurableCatchUp` also lets a resumed pattern subscription read the messages that it missed. `PatternScan` searches a
+shard for matching channels that have new messages. It scans one part of the shard at a time, and no faster than the
+client reads. Live messages for a part that has not been scanned yet are not delivered directly, because the scan will
+find them in the history. No message is therefore lost or duplicated in the handover from the scan to live delivery.
+
+If the durable name's cursor has expired, the subscriber receives a gap notification before its first message.
 """
 
 from __future__ import annotations

@@ -1,14 +1,16 @@
-"""A connection with a durable name: what it has subscribed to, and how much of that its client has.
+"""Tracks the subscriptions of a connection with a durable name, and which messages its client has received.
 
-A message goes through these steps:
+A message passes through four stages:
 
-1. It is delivered: `on_delivered` notes it in the newest `Flight`.
-2. It is taken to be written: the flight ends at this byte of the connection's output.
-3. The client's kernel has acknowledged the byte (`Output.acknowledged_bytes`): `DurableProgress` moves on.
-4. `DurableNames` saves the progress in the log (core/delivery/durable/names.py).
+1. The message is delivered to the session. `on_delivered` records it in the newest `Flight`, a group of deliveries that
+   await acknowledgement.
+2. The output is taken for writing. The flight records the byte offset in the connection's output at which it ends.
+3. The client's kernel acknowledges that byte (`Output.acknowledged_bytes`), and `DurableProgress` advances.
+4. `DurableNames` saves the progress in the Raft log (core/delivery/durable/names.py).
 
-So an offset in the log is never ahead of what has arrived. That something was written proves nothing: what a closing
-connection drops comes again.
+A saved offset is therefore never ahead of what has reached the client. Writing to the socket is not enough to advance
+the offset, because a closing connection may discard written data. Discarded messages are delivered again when the
+client resumes.
 """
 
 from __future__ import annotations

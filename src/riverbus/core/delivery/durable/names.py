@@ -1,11 +1,15 @@
-"""Keeps a node's connections with a durable name, and saves their progress in the log.
+"""Manages a node's connections with durable names, and saves their progress in the Raft log.
 
-While something is on its way to a client, `poll` asks every `save_ms` what has arrived. What has moved is saved by one
-DurableSave a shard, for all names together. When a connection ends, all of its progress is saved at once. A cursor that
-does not move is saved again in time before it would expire. UNSUBSCRIBE gives one up, but only some seconds later.
+While messages are in transit to a client, `poll` checks every `save_ms` which of them have arrived. The progress of all
+names is saved together, in one `DurableSave` per shard. When a connection ends, all of its progress is saved
+immediately.
 
-If a node dies, the messages after its last save can come twice. If a connection breaks, the messages that the client's
-kernel had not acknowledged can come twice. Nothing can be skipped (docs/reference/durable-names.md has the promise).
+A cursor that does not advance is saved again before it would expire. UNSUBSCRIBE deletes a cursor, but only after a
+delay of several seconds.
+
+Messages are never skipped, but they can be delivered twice. If a node crashes, the messages after its last save may be
+repeated. If a connection breaks, the messages that the client's kernel had not acknowledged may be repeated.
+docs/reference/durable-names.md states the full guarantee.
 """
 
 from __future__ import annotations
