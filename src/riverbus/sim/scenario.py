@@ -135,7 +135,7 @@ class Story:
                 return self._act(words)
             case _:
                 raise ScenarioError(
-                    f"a scenario's command must be one of those in docs/develop/testing.md, got {text!r}"
+                    f"a scenario's command must be listed in docs/develop/simulator.md, got {text!r}"
                 )
         return []
 
@@ -278,7 +278,7 @@ class Story:
                 self.world.clock.run_for(0.3)
             case _:
                 raise ScenarioError(
-                    f"a scenario's command must be one of those in docs/develop/testing.md, got {' '.join(words)!r}"
+                    f"a scenario's command must be listed in docs/develop/simulator.md, got {' '.join(words)!r}"
                 )
         self.world.clock.run_for(0.01)
         return []
