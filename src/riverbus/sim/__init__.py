@@ -1,1 +1,5 @@
-"""The simulated world: the production core, wire and native crate under virtual time, from one seed."""
+"""The deterministic simulator, which runs the production core, codecs and Rust extension in virtual time.
+
+Each run is derived from a single seed. docs/develop/simulator.md describes the simulator and defines the rule numbers,
+such as C1, with which the checkers label violations.
+"""

@@ -1,8 +1,10 @@
-"""Judges streams that have writers (answer_workload.py), by what the writers have sent and by the committed entries.
+"""Checks streams that have writers (answer_workload.py) against what the writers sent and the committed log entries.
 
-W1: a reader that ends without an error has exactly the messages of one writer that ended as complete or stopped, after
-those that it was given to continue. W2: once the cluster is well, every stream of a dead writer ends within its lease
-and its time to retry. W3: no stream is abandoned whose writer could reach the leader all the time.
+- W1: A reader that reaches the end without an error has exactly the messages of one writer that ended as complete or
+  stopped, preceded by any earlier messages from which that writer continued.
+- W2: Once the cluster is healthy, every stream of a crashed writer ends within the lease duration plus the retry
+  period.
+- W3: A stream is never abandoned if its writer could reach the leader the whole time.
 """
 
 from __future__ import annotations

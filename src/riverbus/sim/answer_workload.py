@@ -1,10 +1,13 @@
-"""Simulated jobs that write answers, and their readers. answer_checker.py judges them.
+"""Simulated jobs that write AI answers to streams, and the readers of those streams. answer_checker.py checks them.
 
-Each job has a stream of its own. Its writers think, fail and are stopped, and their programs freeze and die. A job is
-repeated at any time, so an earlier run may still be alive. Every request goes to any node or gateway.
+Each job has its own stream. A job's writers pause to think, fail or are stopped, and the programs that host them freeze
+and crash. A job can be restarted at any time, even while an earlier run of it is still alive. Each request goes to a
+random node or gateway.
 
-In the end all programs die, and every reader must get an end. If a backup is restored, the writers and readers of its
-time go on in the new cluster, as if their last replies had never come.
+At the end of the simulation all programs crash, and every reader must then receive the end of its stream.
+
+If a backup is restored, the writers and readers that were active at the time of the backup continue in the new cluster,
+as if their last replies had never arrived.
 """
 
 from __future__ import annotations

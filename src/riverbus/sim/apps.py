@@ -1,11 +1,14 @@
-"""Operators who add, change and remove apps while everything else goes on, and the checker of what is served.
+"""Simulated operators that add, change and remove apps during a run, and a checker for the apps being served.
 
-An app's secret is its *generation*: 1 when it is added, and one more with each change. A removed app's is infinite.
+To make versions comparable, an app's secret is its *generation*. The generation is 1 when the app is added, and
+increases by one with each change. A removed app has an infinite generation.
 
-A1: after `catch_up`, a process serves every app at the generation that was acknowledged before, or at a later one.
-A2: a process never goes back to an earlier generation. So it drops no app that nobody has asked to remove.
-A3: of two changes that began with one generation, only one is acknowledged.
-A4: after the faults, all nodes and gateways serve the same apps, and every shard has the rule for their cache channels.
+- A1: After `catch_up`, a process serves every app at the last generation that had been acknowledged, or a later one.
+- A2: A process never returns to an earlier generation. It follows that a process never drops an app unless someone
+  asked to remove it.
+- A3: If two changes start from the same generation, only one of them is acknowledged.
+- A4: After the faults have ended, all nodes and gateways serve the same apps, and every shard has the channel rule for
+  the apps' cache channels.
 """
 
 from __future__ import annotations

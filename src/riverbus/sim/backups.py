@@ -1,7 +1,8 @@
-"""Backups of a simulated cluster, and what another cluster begins with that is made of one.
+"""Takes backups of a simulated cluster, and builds the initial state of a cluster that is restored from one.
 
-`save` does what runtime/disk/online_backup.py does, but reads all slices of a shard at once. `restore` fills a disk as
-runtime/disk/restore.py fills a directory. world.py runs the new cluster, and checks M9.
+`save` mirrors runtime/disk/online_backup.py, except that it reads all slices of a shard at once. `restore` fills a
+simulated disk in the same way that runtime/disk/restore.py fills a data directory. world.py runs the restored cluster
+and checks that it keeps all guarantees (rule M9).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Lowers limits in some worlds, so that their little traffic reaches them."""
+"""Lowers the limits in some simulated runs, so that the simulator's light traffic can reach them."""
 
 from __future__ import annotations
 

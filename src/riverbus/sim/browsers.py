@@ -1,9 +1,11 @@
-"""Simulated web clients, which reconnect as pusher-js 8 does, and those of them that are in a presence channel.
+"""Simulated browsers that reconnect like pusher-js 8, including the browsers that join a presence channel.
 
-A client reconnects at once after the close codes 4200 to 4299, never after 4000 to 4099, and otherwise after a second.
-Then it forgets the channel's members, asks its backend for a signature, and subscribes again. It pings a node that has
-been silent for 30 s, and gives up on it after 30 s more. presence_checkers.py judges what these clients see.
-listeners.py has the web clients that listen to events.
+A client reconnects immediately after close codes 4200 to 4299, never after codes 4000 to 4099, and after one second in
+all other cases. After reconnecting, it forgets the channel's members, requests a signature from its backend, and
+subscribes again. A client pings a node that has been silent for 30 s, and disconnects if the node stays silent for
+another 30 s.
+
+presence_checkers.py checks what these clients see. The browsers that listen for events are in listeners.py.
 """
 
 from __future__ import annotations

@@ -1,11 +1,14 @@
-"""A simulated client that caches more items than fit, beside keys that must stay. It judges the replies itself.
+"""A simulated client that caches more items than fit in memory, alongside keys that must never be evicted.
 
-C32: only the keys that the operator allows are evicted: none of another database or pattern, and no stream. Under a
-volatile policy, a key that has just lost its deadline stays too.
-C33: a cached key has its last value, or none.
+The client checks its own replies against two rules:
 
-The replicas' hashes show that all evict the same keys. The client also makes writes whose arguments don't show what
-they add, for eviction_checker.py.
+- C32: Only keys that the operator has made evictable are evicted. Streams, keys in other databases and keys that do not
+  match the configured pattern all survive. Under a volatile policy, a key whose TTL has just been removed also
+  survives.
+- C33: A cached key either has the last value written to it or does not exist.
+
+The replicas' state hashes verify that all replicas evict the same keys. For eviction_checker.py, the client also sends
+writes whose arguments do not reveal how much memory they add.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Runs many seeds, each in a world of its own, over several processes. Sums their figures and shrinks failures.
+"""Runs many seeds across several processes, sums their statistics, and shrinks the failures.
 
-A seed fails if a promise is broken or something raises. Delta debugging then removes as many of its faults as it can
-(Zeller, "Yesterday, my program worked. Today, it does not. Why?", 1999). Each fault draws from a generator of its own,
-so the others stay the same when some are left out.
+Each seed runs its own simulated cluster. A seed fails if an invariant is violated or an exception is raised.
+
+Delta debugging then removes as many faults from the failing run as possible (Zeller, "Yesterday, my program worked.
+Today, it does not. Why?", 1999). Each fault has its own random number generator, so omitting some faults does not
+change the others.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-"""Compares what the clients of a bus saw with what the bus promised.
+"""Checks the history of what clients observed against the guarantees of the bus.
 
-`check(events)` runs the rules C1 to C10 and C22 on one history and returns the violations.
-docs/develop/testing.md explains the numbers. Each rule is a function and has a test with a planted violation. The
-simulator and the tests with real processes use the same rules.
+`check(events)` applies rules C1 to C10 and C22 to one history and returns the violations. docs/develop/simulator.md
+defines the rule numbers. Each rule is a function, and has a test with a deliberately planted violation. The simulator
+and the tests that use real processes share these rules.
 
-A value is unique in its channel, so a message is known wherever it appears. An event without an id (a PUBLISH's reply,
-a plain Redis subscriber) gets the id under which another event saw the value. All events of a history share one clock.
+Every published value is unique within its channel, so a message can be recognized wherever it appears. Some events
+carry no message ID, such as the reply to PUBLISH or a delivery to a plain Redis subscriber. The checker assigns these
+events the ID under which another event saw the same value. All events in a history are timed by the same clock.
 """
 
 from __future__ import annotations

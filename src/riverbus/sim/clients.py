@@ -1,8 +1,10 @@
-"""Simulated connections of clients. Their RESP bytes go through wire/redis to a session of a simulated node.
+"""Simulated client connections, whose RESP bytes pass through wire/redis to a session on a simulated node.
 
-Bytes arrive in order after a delay, in both directions. When the node's process dies, the connection ends, and the
-client learns it. A client that stops reading fills its socket, and the session is notified, as in
-runtime/clients/server.py. If a client's machine vanishes, the node notices only when its kernel gives up.
+Bytes arrive in order and after a delay, in both directions. Connections fail in the same ways as real ones:
+
+- If the node's process dies, the connection ends and the client is notified.
+- If a client stops reading, its socket fills up and the session is notified, as in runtime/clients/server.py.
+- If a client's machine vanishes, the node notices only when its kernel times out the connection.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Virtual time: a heap of future events. Nothing else makes time pass.
+"""The simulator's virtual clock, a heap of future events. Time advances only by running the next event.
 
-Monotonic time starts at 0 and is the same for all nodes. Each node's wall clock differs from it by an offset and a
-drift. Events of the same instant happen in the order in which they were scheduled. The digest covers the times of all
-events, so two runs that differ anywhere soon have different digests.
+Monotonic time starts at 0 and is the same for all nodes. Each node's wall clock differs from monotonic time by an
+offset and a drift. Events that are due at the same instant run in the order in which they were scheduled.
+
+The clock's digest covers the times of all events, so two runs that diverge anywhere soon have different digests.
 """
 
 from __future__ import annotations

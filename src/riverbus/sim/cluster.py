@@ -1,6 +1,7 @@
-"""A simulated cluster, and the history of what its clients saw. world.py adds the clients and faults, and runs it.
+"""A simulated cluster, together with the history of what its clients observed.
 
-Nodes don't know the cluster, and the cluster knows no client, fault or operator.
+world.py adds the clients and faults, and runs the simulation. Dependencies point in one direction: nodes do not refer
+to the cluster, and the cluster does not refer to any client, fault or operator.
 """
 
 from __future__ import annotations

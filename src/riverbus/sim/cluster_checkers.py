@@ -1,12 +1,21 @@
-"""Judges what the nodes must agree on: the Raft groups of the shards, their time, and the counts of subscribers.
+"""Checks what the nodes must agree on: each shard's Raft group, each shard's time, and subscriber counts.
 
-M1: a shard's groups are one sequence on all replicas, and who gets a vote has kept up with the log. M2: an early
-acknowledgement counts voters, and nobody else. M4: no peer acts with two disks. M6: the number of voters goes from odd
-to odd, except where an even number is wanted.
+Raft groups:
 
-Messages are dropped and keys expire by a shard's time, so it must pass as the world's does. C19: nothing younger than
-its window's age is dropped. C20: nothing stays much beyond its expiry. Both are checked whenever a leader gives an
-entry its time, for a message with a TTL of TTL_S that was published at any earlier entry.
+- M1: All replicas of a shard see the same sequence of group configurations, and a node becomes a voter only if it has
+  kept up with the log.
+- M2: An early acknowledgement (durability `memory`) counts only voters.
+- M4: No peer acts with two different disks.
+- M6: The number of voters changes from one odd number to another, unless an even number was requested.
+
+Messages are dropped and keys expire according to the shard's time, so that time must advance at the rate of the
+simulator's clock:
+
+- C19: No message is dropped before it reaches the age limit of its retained history.
+- C20: Nothing remains for long after its expiry.
+
+Both time rules are checked whenever a leader assigns a timestamp to an entry. The check considers a hypothetical
+message with a TTL of TTL_S that was published at any earlier entry.
 """
 
 from __future__ import annotations

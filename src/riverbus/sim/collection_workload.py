@@ -1,13 +1,18 @@
-"""Simulated clients of hashes, sets, sorted sets and lists. Each element is added only once.
+"""Simulated clients of hashes, sets, sorted sets and lists, and the checks on their replies.
 
-Producers fill one large collection of each type, and three queues that blocked consumers keep nearly empty. They also
-make keys that expire, are renamed or are combined, which only count when the replicas are compared.
-Elements have uneven sizes. Some additions come in pipelines, and scripts have the endings of script_workload.py.
+Producers fill one large collection of each type, and three queues that blocked consumers keep nearly empty. Each
+element is added only once, and elements vary in size. Some additions are pipelined, and scripts end with the variations
+in script_workload.py. Producers also create keys that expire, are renamed or are combined. Those keys are checked only
+by comparing the replicas.
 
-C24: a read has every acknowledged element that nobody has taken, and none that was refused or taken before.
-C25: no element is taken twice, or moved twice.
-C26: lists and sorted sets keep the order of their additions, also within a pipeline, and pops take the oldest element.
-A pop without a known result may have taken any element, and may have put it back later. So each excuses one.
+- C24: A read returns every acknowledged element that has not been removed. It returns no element that was rejected or
+  had already been removed.
+- C25: No element is removed twice or moved twice.
+- C26: Lists and sorted sets preserve the order of additions, including additions within one pipeline, and a pop returns
+  the oldest element.
+
+A pop with an unknown outcome may have removed any element, and may have pushed it back later. The checks therefore
+tolerate one missing or misplaced element for each of these pops.
 """
 
 from __future__ import annotations

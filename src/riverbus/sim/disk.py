@@ -1,14 +1,19 @@
-"""The disk of a simulated node: its identity, its log (the native crate's log in memory), snapshots and trees.
+"""The disk of a simulated node, which holds the node's identity, Raft log, snapshots and LSM trees.
 
-It outlives a crash of the node. At a power loss, the log keeps what was synced. The rest survives only where torn
-sectors of 512 bytes leave it whole (native/src/log/torn.rs). A snapshot file becomes visible when it is committed, as
-with a rename. `rot` damages the log or a snapshot: it flips a durable bit or loses a sector. It may also put back an
-old log, as it was at the last power loss.
+The log is the real log of the Rust extension, kept in memory. The disk survives a crash of the node. After a power
+loss, the log retains everything that was synced. Unsynced data survives only if none of its 512-byte sectors was torn
+(native/src/log/torn.rs). A snapshot file becomes visible atomically when it is committed, as with a rename.
 
-The identity is a model of runtime/disk/identity.py. A directory draws its incarnation when it is made. It is fresh
-until it has recorded the incarnations of all members. The member with the lowest id founds the cluster when it has
-links to all others and all are fresh. A fresh node adopts a record that has its own incarnation. So a wiped node is
-refused for ever, because no record has its new incarnation.
+`rot` injects damage into the log or a snapshot, by flipping a persisted bit or losing a sector. It may also revert the
+log to its state at the last power loss.
+
+The identity is a model of runtime/disk/identity.py:
+
+- A data directory chooses a random *incarnation* number when it is created. The directory is *fresh* until it has
+  recorded the incarnations of all members.
+- The member with the lowest ID founds the cluster once it is linked to all other members and all of them are fresh.
+- A fresh node adopts a peer's record of incarnations only if the record contains its own incarnation. A wiped node is
+  therefore refused permanently, because no record contains its new incarnation.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""C29: a leader that installs its draft gets the same keys as a replica that executes the effects.
+"""Checks rule C29: a leader that installs its draft has the same keys as a replica that executes the logged effects.
 
-The running hash (C12) covers sizes and the elements of collections. This adds what it would show only later, or never:
-versions, times of expiry, the bytes of strings, and deletions.
+A leader runs scripts on a draft, a copy-on-write working copy of the keyspace, and then installs that copy instead of
+executing the entry. The running state hash (C12) covers only sizes and the elements of collections. This checker also
+compares the details that the hash would reveal late or never: versions, expiry times, the bytes of strings, and
+deletions.
 """
 
 from __future__ import annotations

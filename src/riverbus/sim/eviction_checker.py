@@ -1,8 +1,10 @@
-"""C34: after an eviction, memory is nearly full.
+"""Checks rule C34: eviction frees no more than necessary, so memory is still nearly full afterward.
 
-An eviction may leave an eighth of the memory free, and the size of one victim. Any more must be taken by the writes of
-the next entries: by the keys that grow in them, or by their own bytes, since a replica asks for room before it knows
-that a write adds nothing. The checker compares the keys' sizes between entries, so it covers every command.
+An eviction may leave one eighth of the memory free, plus the size of one evicted key. Any additional free memory must
+be accounted for by the writes in the next few entries. Both the growth of keys and the size of the entries themselves
+count, because a replica requests memory for a write before it knows whether the write adds anything.
+
+The checker compares the sizes of all keys between entries, so it covers every command.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""The faults of a simulated world. The seed draws one after another; each is logged and ends after a while.
+"""Injects faults into a simulated cluster.
 
-Some seeds disturb more than a minority of the nodes at a time, because safety must hold then, too. Faults that cannot
-be undone (a wiped directory, flipped bits) hit a minority in all. Each fault has a generator of its own. So a run can
-be repeated with some of its faults only (`Options.only_faults`), and those stay the same.
+The seed determines a series of faults. Each fault is logged, and ends after a while. Some seeds disturb more than a
+minority of the nodes at once, because safety must hold even without a quorum. Permanent faults, such as a wiped
+directory or flipped bits, affect at most a minority of the nodes over the whole run.
+
+Each fault has its own random number generator. A run can therefore be repeated with a subset of its faults
+(`Options.only_faults`), and the remaining faults behave as before.
 """
 
 from __future__ import annotations

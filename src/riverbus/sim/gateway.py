@@ -1,7 +1,7 @@
-"""One simulated gateway: the production `Gateway` in a process of its own (process.py), linked to a simulated node.
+"""A simulated worker or edge: the production `Gateway` in a simulated process (process.py), linked to a node.
 
-An edge tries the nodes in turn whenever it has no link. A worker belongs to one node: it ends with its link, and is
-started again. A gateway's clock drifts, and its wall clock may be wrong by days.
+Whenever an edge has no link, it tries the nodes one after another. A worker belongs to a single node, so it exits when
+its link ends and is then restarted. A gateway's clock drifts, and its wall clock may be wrong by days.
 """
 
 from __future__ import annotations

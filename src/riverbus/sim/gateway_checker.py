@@ -1,10 +1,15 @@
-"""Judges what is special about gateways. What their clients see is also judged by all the other checkers.
+"""Checks the rules that are specific to gateways (workers and edges).
 
-G1: a running gateway disconnects no non-durable subscriber, publisher or web client. Only after long trouble may it
-send web clients elsewhere, as a node does. G2: it refuses no publish if it has had calm (`HealthyPeriods`) for some
-time by then. G3: a subscriber gets a shard's channels in the order of its log, unless it had to read on from history.
-G4: a channel is sent to no gateway without subscribers of it. G5: a home holds a bounded amount for a gateway, and
-nothing for one that is gone. G6: see `Counter` in gateway_workload.py. G7 and G8: see gateway_streams.py.
+All other checkers also apply to what a gateway's clients observe.
+
+- G1: A running gateway never disconnects a non-durable subscriber, a publisher or a browser. Like a node, it may send
+  browsers elsewhere, but only after a prolonged outage.
+- G2: A gateway does not reject a publish if conditions have been healthy (`HealthyPeriods`) for IN_TIME_S.
+- G3: A subscriber receives the messages of a shard's channels in log order, unless it had to catch up from history.
+- G4: A channel's messages are not sent to a gateway that has no subscribers for that channel.
+- G5: A node buffers a bounded amount of data for each gateway, and nothing for a gateway that is gone.
+
+G6 is checked by `Counter` in gateway_workload.py. G7 and G8 are checked in gateway_streams.py.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The faults of gateways, of the routes to their homes, and of those homes.
+"""Injects faults into gateways, their upstream nodes (`home`), and the network routes between the two.
 
-They are drawn apart from the cluster's faults, and strike in addition to them. Their positions begin at `FIRST`.
+These faults are chosen independently of the cluster's faults (faults.py), and occur in addition to them. They are
+numbered from `FIRST`, so that their positions do not collide with those of the cluster's faults.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""A short stream that clients write and follow at gateways, as applications do with a model's tokens.
+"""Simulated clients that write and follow a short stream through gateways, as applications do with AI model tokens.
 
-G7: each XADD takes effect at most once, its reply has its id, and its connection outlives the home. G8: a reply to
-XREAD BLOCK has the entries that follow the reader's id, as far as MAXLEN has kept them, and among them all that were
-acknowledged before the read began.
+- G7: Each XADD takes effect at most once, its reply contains the entry's ID, and its connection survives the loss of
+  the gateway's upstream node.
+- G8: A reply to XREAD BLOCK contains the entries that follow the reader's ID, unless MAXLEN has trimmed them. This
+  includes every entry that was acknowledged before the read began.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""The clients that only worlds with gateways have. All other clients use gateways, too, as they use nodes.
+"""Simulated clients that exist only in runs with gateways. All other clients use gateways and nodes alike.
 
-Watchers are non-durable subscribers of several channels. A mixer's connection has publishes that its gateway runs
-and others that it forwards. A visitor wants a channel for a moment. In the end a counter asks everywhere how many
-subscribe.
+- A `Watcher` is a non-durable subscriber to several channels.
+- A `Mixer` sends, on one connection, some publishes that its gateway handles itself and some that the gateway forwards.
+- A `Visitor` subscribes to a channel briefly.
+- At the end of the run, a `Counter` asks every process how many subscribers there are (rule G6).
 """
 
 from __future__ import annotations

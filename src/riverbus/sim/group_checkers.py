@@ -1,11 +1,13 @@
-"""C11: compares what the members of a consumer group got and acknowledged with what the stream has.
+"""Checks rule C11, by comparing what consumer group members received and acknowledged with the stream's contents.
 
-`check_groups` takes the members' events and the history of the streams (checkers.py). A member is a consumer by name. A
-group gets an entry once as a new one. After that only the member that has it gets it again, or another one that claims
-it, and nobody gets it after its acknowledgement was answered.
+`check_groups` takes the members' events and the history of the streams (checkers.py). A member is identified by its
+consumer name. A group receives an entry as new only once. After that, the entry may be delivered again only to the
+member that owns it or to a member that claims it. Nobody may receive an entry after its acknowledgement has been
+confirmed.
 
-Idle times are measured by the time of the log's entries. An event has that time at its begin and at its end, and a
-claim is wrong only if it came too early by both. If a lost reply leaves open who has an entry, nothing is reported.
+Idle times are measured with the timestamps of log entries. Each event records the log time at its start and at its end,
+and a claim is a violation only if it was too early by both. If a lost reply makes the owner of an entry uncertain, no
+violation is reported.
 """
 
 from __future__ import annotations

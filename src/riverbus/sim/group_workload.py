@@ -1,10 +1,13 @@
-"""The members of a simulated consumer group. They read, acknowledge, die, return, and claim the entries of others.
+"""Simulated members of a consumer group, which read, acknowledge, crash, reconnect and claim each other's entries.
 
-A member is a consumer by name and asks one question at a time. After each connection it asks for its own pending
-entries first, and then for new ones, sometimes waiting for them. Now and then it claims entries that others have held
-for too long (XAUTOCLAIM, or XPENDING and XCLAIM). It acknowledges all or some of its entries after a while; one member
-does so by BUS.ACK, which takes old entries out of the stream. Sometimes it forgets them or dies with them. In the end,
-`Drainer` takes all that is left. group_checkers.py judges the events.
+A member is identified by its consumer name, and has one command in flight at a time. After each connect, it first reads
+its own pending entries and then reads new entries, sometimes with BLOCK. Occasionally it claims entries that other
+members have held for too long, with XAUTOCLAIM or with XPENDING and XCLAIM.
+
+A member acknowledges all or some of its entries after a delay, but it may also forget them or crash while it holds
+them. One member acknowledges with BUS.ACK, which also removes old entries from the stream.
+
+At the end of the run, `Drainer` consumes all remaining entries. group_checkers.py checks the recorded events.
 """
 
 from __future__ import annotations

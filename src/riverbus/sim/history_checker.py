@@ -1,10 +1,13 @@
-"""Checks the history on one node's disk, for one boot of the node.
+"""Checks the on-disk history of one node, during one boot of that node.
 
-D1: it has what the reference replica has. D2: the trees that its snapshots name exist, and in the end no others do.
-D3: once it has cleaned its disk, no tree has erased bytes. D4: it holds no more in memory than its cache allows.
-D5: plain appends and group reads don't wait for the disk on the event loop.
+- D1: The node's history equals that of the reference replica, which keeps everything in memory.
+- D2: Every LSM tree that a snapshot refers to exists, and at the end of the run no other tree exists.
+- D3: Once the node has cleaned its disk after an erasure, no tree contains the erased bytes.
+- D4: The node holds no more history in memory than its cache size allows.
+- D5: Plain appends and consumer group reads never block the event loop on the disk.
 
-Checkers read a state only within `inspected`. Otherwise they would warm the caches whose misses are to be tested.
+Checkers must read a node's state only inside `inspected`. Otherwise their reads would warm the caches, and hide the
+cache misses that the simulation is meant to test.
 """
 
 from __future__ import annotations

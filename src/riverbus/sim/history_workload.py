@@ -1,6 +1,7 @@
-"""A simulated client of history on disk. It uses many short streams and channels, most of which are cold.
+"""A simulated client that exercises on-disk history with many short streams and channels, most of them uncached.
 
-D1: a read's reply is one that the reference replica would have given at some moment while the read was under way.
+The client checks rule D1: each read must return a reply that the in-memory reference replica would have returned at
+some moment while the read was in flight.
 """
 
 from __future__ import annotations

@@ -1,12 +1,18 @@
-"""Simulated web clients of two apps that listen to events, backends that publish them, strangers, and their checker.
+"""Simulated browsers that listen for events in two apps, with publishing backends, unauthorized clients and a checker.
 
-A client is plain pusher-js, or resumes with resume.js, or by a name in its address.
+A browser is either plain pusher-js, or resumes with resume.js, or resumes by a name in its URL.
 
-E5: a client gets the events of its channel in order, from its subscription on. With resume.js this holds across all its
-connections, and each event comes once. With a name in its address it holds too, but a new connection may repeat events.
-Any other client begins anew with each connection. Missing events are announced as a gap, and a gap covers nothing that
-the channel still has. E6: an event never reaches the client whose socket it names, not even from history. E7: a client
-gets only what was sent to its app and channel, and only if it may subscribe to that.
+E5: A client receives the events of its channel in order, starting from its subscription. Missing events are announced
+as a gap, and a gap never covers an event that the channel still retains. Across reconnects, the guarantee depends on
+the client:
+
+- With resume.js, the order holds across all connections, and each event arrives exactly once.
+- With a name in the URL, the guarantee also spans connections, but a new connection may repeat events.
+- Plain pusher-js starts over with each connection.
+
+E6: An event that excludes a socket ID never reaches that client, not even from history.
+
+E7: A client receives only events that were sent to its app and channel, and only if it is authorized to subscribe.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""A simulated client whose scripts and transactions list keys and set deadlines. It judges their replies itself.
+"""A simulated client whose scripts and transactions list keys and set expiry times. It checks its own replies.
 
-C30: with one shard, listings are isolated. Rivals toggle a lock that only a listing finds, because each holder gives it
-another name. So no script may find two, and each must find its own change.
-C31: a script stores what it saw, even if a deadline that it has set passes before its commit.
+C30: In a cluster with one shard, key listings are isolated. Competing clients toggle a lock key. Each holder gives the
+lock a different name, so only a listing can find it. No script may ever find two locks, and each script must see its
+own change.
 
-The listed keys have databases of their own, so that DBSIZE counts nothing else.
+C31: A script stores what it saw, even if an expiry time that it set passes before the script commits.
+
+The listed keys are in dedicated databases, so that DBSIZE counts no other keys.
 """
 
 from __future__ import annotations

@@ -1,11 +1,14 @@
-"""The simulated network: TCP links between nodes, with cables, switches and nodes that misbehave.
+"""The simulated network between nodes: TCP connections over unreliable cables, switches and machines.
 
-Each pair of nodes has one connection. The messages of a turn arrive in order after a delay, whole or in small pieces.
-If a partition or a crash lasts longer than the keepalive, or the connection is reset, both ends learn that it is down.
-What was on its way is lost. A one-way cut stops one direction until the keepalive notices it.
+Each pair of nodes has one connection. The messages that a node sends in one event loop iteration arrive in order after
+a delay, either whole or in small pieces.
 
-Raft messages may also be lost, repeated and reordered, because Raft has to bear that. All bytes pass through
-wire/peers, as in the real world. Only directories that know each other get a link (disk.py).
+If a connection is reset, or a partition or crash outlasts the keepalive, both ends learn that the connection is down,
+and any data in transit is lost. A one-way cut blocks a single direction until the keepalive detects it.
+
+Raft must tolerate more than TCP allows, so Raft messages may also be lost, duplicated and reordered. All bytes pass
+through wire/peers, as in production. Two nodes are linked only if their data directories recognize each other's
+identity (disk.py).
 """
 
 from __future__ import annotations

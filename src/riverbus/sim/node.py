@@ -1,7 +1,7 @@
-"""One simulated machine: the production engine with a simulated disk, network and clock.
+"""A simulated machine that runs the production engine with a simulated disk, network and clock.
 
-Its process (process.py) can crash, pause, and start again from what its disk has. If it finds damage, it stops and
-stays down. The engine exists once the cluster is founded (disk.py).
+The node's process (process.py) can crash, pause, and restart from the contents of its disk. If the node finds damaged
+data, it stops and stays down. The engine is created only after the cluster has been founded (disk.py).
 """
 
 from __future__ import annotations

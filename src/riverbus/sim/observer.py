@@ -1,13 +1,19 @@
-"""Watches the inside of all nodes while a world runs: C12, C13 and C14, and the trace.
+"""Observes the internals of all nodes during a run, checks rules C12 to C14, and records the trace.
 
-C12: all replicas have the same running hash after an entry, at all times. C13: each term of a shard has one leader,
-whose log has everything that was applied; an applied entry has the same term everywhere; after a restart, term, vote
-and commit index are not lower than what was on disk. C14: a log that opens after a crash ends as one of its flushed
-batches left it, the last synced one or a later one. M8: see operator.py. An entry that is applied early (durability
-`memory`) counts as applied when it is committed; `without_lost` judges those that never are.
+- C12: All replicas have the same running state hash after any given entry.
+- C13: Each term of a shard has one leader, and that leader's log contains every entry that has been applied. An applied
+  entry has the same term on every node. After a restart, a node's term, vote and commit index are no lower than the
+  persisted values.
+- C14: After a crash, the log ends exactly where one of its flushed batches ended. That batch is the last synced batch
+  or a later one.
 
-The trace covers each event of the history, each applied entry with its state's hash, each change of a role, and each
-fault.
+The observer also reports violations of M8, which operator.py describes.
+
+With durability `memory`, a node may apply an entry before it is committed. These rules treat that entry as applied only
+once it commits, and `without_lost` checks the entries that never do.
+
+The trace is a digest of every event in the client history, every applied entry with its state hash, every change of a
+node's role, and every fault.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""The operators of the simulated cluster, who change its members and upgrade it while everything else goes on.
+"""Simulated operators that change the cluster's membership and upgrade it while clients and faults are active.
 
-New nodes come with empty disks and ask to join, as in runtime/membership.py and runtime/peers/joining.py. A node whose
-directory was wiped is replaced by a new incarnation. A removed node ends when no shard's group has it any more. All
-changes go through the production code: the membership, its log entry, and the steps of the shards' leaders.
+A new node starts with an empty disk and asks to join, as in runtime/membership.py and runtime/peers/joining.py. A node
+whose directory was wiped is replaced by a new incarnation. A removed node is stopped once it no longer belongs to any
+shard's Raft group.
+
+All changes use the production code, including the membership, its log entry, and the reconfiguration steps of each
+shard's leader.
 """
 
 from __future__ import annotations

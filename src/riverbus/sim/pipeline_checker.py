@@ -1,12 +1,14 @@
-"""Judges the replies to mixed pipelines, whose writes append unique marks to a string (pipeline_workload.py).
+"""Checks the replies to pipelines that mix reads and writes (pipeline_workload.py).
 
-The string shows the order of all its writes, and each reply shows how many came before its command.
+Each write appends a unique marker to a shared string. The string therefore shows the order of all writes, and each
+reply shows how many writes preceded its command.
 
-Q1: a command sees all that any reply had shown before it was sent, and all that earlier commands of its pipeline saw.
-    It sees no later write of its client. So reads are linearizable, and a connection's commands keep their order.
-Q2: a write takes effect at most once, at the position that its reply gives, and not if it was refused. The two writes
-    of a transaction are adjacent.
-Q3: a read never gets an error that only a write can cause.
+- Q1: A command sees every write that any reply had revealed before the command was sent, and every write that earlier
+  commands in its pipeline saw. It sees no later write from its own client. Together, these conditions mean that reads
+  are linearizable and that a connection's commands run in order.
+- Q2: A write takes effect at most once, at the position that its reply reports, and not at all if it was rejected. The
+  two writes of a transaction are adjacent.
+- Q3: A read never receives an error that only a write can cause.
 """
 
 from __future__ import annotations

@@ -1,8 +1,12 @@
-"""Simulated clients whose pipelines mix reads, writes, scripts and transactions. pipeline_checker.py judges them.
+"""Simulated clients whose pipelines mix reads, writes, scripts and transactions. pipeline_checker.py checks them.
 
-A pipeline arrives in one piece, so with one shard most of it travels as a sequence. Often a second one follows while
-the first is under way. All clients append to one string, and move to a new one every few seconds. As it grows, its
-reads are deferred. Where drafts are small, it outgrows the largest reply of a sequence, and they are sent back.
+A pipeline arrives in one piece, so in a cluster with one shard most of it runs at the leader as a sequence
+(core/handlers/scripting/). A second pipeline often follows while the first is still in flight.
+
+All clients append to the same string, and switch to a new string every few seconds. The string's growth exercises the
+handling of large replies. Once the string is large, the leader defers reads of it to the client's node. In runs with
+small draft limits, the string outgrows the largest reply that a sequence allows, and the leader sends the reads back
+unexecuted.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The ports of a simulated engine: the jobs of history and the snapshots on its disk, and its users.
+"""Simulated implementations of an engine's interfaces for history jobs, snapshots and users.
 
-Each lane runs one job at a time. A job waits for the disk, runs, and is reported a little later. So a power loss may
-leave trees that nothing names, and a full or failing disk may take a flush's first tree and refuse its second.
+Disk jobs are queued by `Lane`, and each lane runs one job at a time. A job waits for the disk, runs, and reports its
+result after a short delay. These delays allow realistic failures. A power loss may leave LSM trees that no snapshot
+refers to, and a full or failing disk may accept the first tree of a flush and reject the second.
 """
 
 from __future__ import annotations

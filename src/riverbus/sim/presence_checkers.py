@@ -1,18 +1,22 @@
-"""Judges what web clients learn about the members of their presence channel (browsers.py).
+"""Checks what simulated browsers (browsers.py) and webhooks learn about the members of a presence channel.
 
-E1: for each member, a client gets "added" and "removed" in turns. E2: in peace each client soon shows exactly the users
-who have a subscribed client. E3: a member who was away for less than the grace period is not removed, even if nodes
-die.
+- E1: For each member, a client receives "added" and "removed" events in strict alternation.
+- E2: Soon after the faults end, each client lists exactly the users that have a subscribed client.
+- E3: A member that was disconnected for less than the grace period is not removed, even if nodes crash.
+- E4: A webhook receives every member change in log order, and every client event that was delivered. A repeated webhook
+  event has the same sequence number.
 
-E4: a webhook gets each change, in the order of the log, and the client events that were delivered. A repeated hook has
-the same number.
+Some runs use a small presence table that overflows, and regains free capacity after the faults end. Two more rules
+apply to those runs:
 
-Some worlds have a small table, which has room again in peace. E8: then watchlists show exactly the users who are signed
-in, and webhooks have reported the occupied channels. E9: a client is refused only if the table has left its member out.
-A client asks again only after a refusal, so E2 finds one that was left out in silence.
+- E8: Once capacity is available again, watchlists show exactly the signed-in users, and webhooks have reported the
+  occupied channels.
+- E9: A subscription is rejected only if the table had no capacity for its member. A client retries only after a
+  rejection, so E2 detects a member that was dropped silently.
 
-A node that others can't reach for some seconds counts as dead, and so do its clients: E3 excuses their removal. The
-links of a restarted node do not count for its earlier boots. A gateway is reached through its home.
+A node that other nodes cannot reach for several seconds counts as dead, as do its clients, and E3 allows their members
+to be removed. The links of a restarted node do not make its earlier boots reachable. A gateway counts as reachable
+through its upstream node.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""What a simulated node and a simulated gateway have in common: a process with an event loop, and its clients.
+"""The base class of simulated nodes and gateways: a process with an event loop and client connections.
 
-It can pause, and end. A turn of the event loop is one event, and inputs that arrive within `turn_s` share it. Nothing
-that was meant for one boot of the process happens in the next.
+A process can pause or exit. Each event loop iteration (a turn) is one simulator event, and inputs that arrive within
+`turn_s` of each other share a turn. An event that was scheduled for one boot of the process never runs in a later boot.
 
-The monotonic clock says how long the machine has been up, in whole milliseconds, as uvloop does.
+The monotonic clock reports the machine's uptime in whole milliseconds, as uvloop does.
 """
 
 from __future__ import annotations

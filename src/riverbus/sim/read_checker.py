@@ -1,9 +1,10 @@
-"""Checks read indexes and leaders' leases from the inside, where clients would see a fault only by luck.
+"""Checks read indexes and leader leases from inside the nodes, because clients would expose a bug only by chance.
 
-L1: when a read index has passed, its node has every entry that any node had applied when it was asked for.
-L2: when a node is elected, no leader of an earlier term holds a lease, not even a frozen one.
+- L1: When a read index has passed, its node has every entry that any node had applied at the time of the request.
+- L2: When a node is elected, no leader from an earlier term still holds a lease, even if that leader is paused.
 
-A lease is short, and clients read too seldom to keep one. So `read_around` adds reads at the time of each fault.
+Leases are short, and the simulated clients read too rarely to keep a lease alive. `read_around` therefore adds reads
+around the time of each fault.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""What the simulated Redis clients have in common. The workloads say what they send, and how they record the replies.
+"""Base classes for simulated Redis clients. Each workload defines what its clients send and how they record replies.
 
-`Reconnecting` connects to some node, and to another one when that fails. `Asking` also matches replies with requests,
-and has them judged by wait_checker.py. `Subscribing` records what a subscriber gets.
+- `Reconnecting` connects to a node, and switches to another node when the connection fails.
+- `Asking` also matches replies to requests, and passes them to wait_checker.py.
+- `Subscribing` records the messages that a subscriber receives.
 """
 
 from __future__ import annotations

@@ -1,11 +1,14 @@
-"""Plays a story about a cluster. A story is a text: commands, `----`, and what they caused.
+"""Runs scenarios, which are scripted tests of a simulated cluster in a text format.
 
-`run` returns the text with what the commands cause now. tests/scenarios has the stories; after a change of behaviour,
-write them anew and read the diff. Blank lines separate blocks, and lines with # are comments. A command that only
-succeeds prints nothing. docs/develop/testing.md lists the commands.
+A scenario consists of blocks that are separated by blank lines. Each block contains commands, a `----` line, and the
+output that the commands produced. Lines that start with # are comments, and a command that succeeds without a result
+prints nothing. docs/develop/simulator.md lists the commands.
 
-Ids are shown as seconds since the world began. Time passes only while a command waits. Messages and syncs take
-a fixed time, so that one more of them does not change who wins a later election.
+`run` returns the scenario's text with the output that the commands produce now. The scenarios are in tests/scenarios.
+After you change the cluster's behavior, regenerate them and review the diff.
+
+Message IDs are shown as seconds since the start of the simulation. Time advances only while a command waits. Network
+messages and disk syncs take a fixed time, so that adding one does not change which node wins a later election.
 """
 
 from __future__ import annotations
@@ -134,9 +137,7 @@ class Story:
             case [_, _, *_]:
                 return self._act(words)
             case _:
-                raise ScenarioError(
-                    f"a scenario's command must be listed in docs/develop/simulator.md, got {text!r}"
-                )
+                raise ScenarioError(f"a scenario's command must be listed in docs/develop/simulator.md, got {text!r}")
         return []
 
     def end(self) -> None:

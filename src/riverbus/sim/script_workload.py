@@ -1,4 +1,4 @@
-"""What simulated clients put into their scripts, so that these take every way through a leader's draft."""
+"""Script fragments with which simulated clients exercise every path that a script can take at the leader."""
 
 from __future__ import annotations
 

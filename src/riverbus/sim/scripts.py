@@ -1,4 +1,8 @@
-"""Scripts in the simulator. They run in the real Lua, which takes no simulated time, so some are made to wait."""
+"""Script support for the simulator.
+
+Scripts run in the real Lua interpreter, which consumes no simulated time. To simulate slow scripts, this module wraps
+the interpreter and delays some of them.
+"""
 
 from __future__ import annotations
 

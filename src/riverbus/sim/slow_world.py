@@ -1,7 +1,7 @@
-"""Makes all disks or all links slow, and checks that the cluster goes on (P7).
+"""Slows down all disks or all network links, and checks that the cluster still makes progress (rule P7).
 
-The leaders must stay and commit. When one is killed, another must commit after few terms. The world stays slow for the
-faults that follow.
+The leaders must keep their leadership and continue to commit. When a leader is killed, a new leader must commit within
+a few terms. The disks or links remain slow during the faults that follow.
 """
 
 from __future__ import annotations

@@ -1,12 +1,16 @@
-"""Judges the readers and writers of streams over HTTP (stream_workload.py) by what the log has done to their streams.
+"""Checks the readers and writers of HTTP streams (stream_workload.py) against the committed log.
 
-An `Incarnation` is one stream of a name, from its creation to its deletion. It is built from the operations of
-committed entries, and not from what a read answers. So the checker knows of a message before it is acknowledged.
+A stream name can be deleted and created again, so an `Incarnation` models one stream from its creation to its deletion.
+The model is built from the operations in committed entries, not from the responses to reads. The checker therefore
+knows about a message before the message is acknowledged.
 
-S1: a reader gets one incarnation's messages, each once and in order, and is up to date only if it has all that were
-committed before its request. S2: the end comes with the last message of a closed stream, and not before. S3: a 404 or a
-410 has a cause. S4: no append is stored twice, an acknowledged one is stored, and a refused one is not. S5: while the
-cluster is well, no reader is kept waiting for a message, for the end, or for the news that its stream is gone.
+- S1: A reader receives the messages of one incarnation, each once and in order. It is told that it is up to date only
+  if it has every message that was committed before its request.
+- S2: The end of a closed stream is reported together with the last message, and never earlier.
+- S3: Every 404 or 410 response is justified by the stream's history.
+- S4: No append is stored twice. An acknowledged append is stored, and a rejected append is not.
+- S5: While the cluster is healthy, a reader is promptly told of a new message, the end of its stream, or the stream's
+  deletion.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""One simulated HTTP request about a stream. It stands for runtime/streams/, and calls core/streams/ as that does.
+"""Simulates one HTTP request to a stream. It replaces runtime/streams/, and calls core/streams/ in the same way.
 
-Requests and responses cross as objects. Their bodies and events go through wire/streams/, and are read as a client
-would read them. Every stream is JSON, and each message is a number.
+Requests and responses are passed as objects. Their bodies and events are encoded by wire/streams/, and are parsed as a
+real client would parse them. Every simulated stream contains JSON, and each message is a number.
 """
 
 from __future__ import annotations

@@ -1,10 +1,14 @@
-"""The simulated clients of streams over HTTP. stream_checker.py judges them.
+"""Simulated clients of HTTP streams. stream_checker.py checks them.
 
-Three streams are created, written, closed and deleted over and over. One of them is also trimmed, and one expires. Each
-has a producer, which repeats an append until it has an answer. A backend appends without one, and a Redis client uses
-XADD, XTRIM, PEXPIRE, BUS.CLOSE, DEL and RENAME. Every request goes to any node or gateway, so readers resume anywhere.
+Three streams are repeatedly created, written, closed and deleted. One of the streams is also trimmed, and one expires.
+Three kinds of client write to them:
 
-In the end the backend closes all streams, and every reader must get to the end of its own.
+- Each stream has an idempotent producer, which retries an append until it receives an answer.
+- A backend appends without a producer ID.
+- A Redis client uses XADD, XTRIM, PEXPIRE, BUS.CLOSE, DEL and RENAME.
+
+Each request goes to a random node or gateway, so readers must be able to resume on any process. At the end of the run
+the backend closes all streams, and every reader must reach the end of its stream.
 """
 
 from __future__ import annotations

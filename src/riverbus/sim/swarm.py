@@ -1,7 +1,8 @@
-"""The properties of a world that a seed draws before anything happens: sizes, rates, windows, weather, possible faults.
+"""The randomized configuration of a run: sizes, rates, retention limits, network conditions and possible faults.
 
-Each seed has only some of everything (swarm testing: Groce et al., 2012). A world with all faults at once would hide
-combinations that another world shows.
+The seed determines the configuration before the run starts, and enables only a subset of the features and faults. This
+technique is called swarm testing (Groce et al., 2012). If every run had all faults at once, some faults would mask the
+combinations that a run with fewer faults exposes.
 """
 
 from __future__ import annotations

@@ -1,12 +1,19 @@
-"""A simulated client of transactions, scripts and MSET, and the checker of what it finds.
+"""A simulated client that checks the atomicity of transactions, scripts and MSET (rule C23).
 
-Each operation makes three new keys of one shard, and then the client counts them. The first counts how often it took
-effect. The second is large, so where memory is short, that is where it runs out. The third is mostly a stream, to whose
-name a rival publishes meanwhile.
-Some transactions watch a missing name. Before their MULTI a key comes and goes: that one, or another of its partition.
-While they count, all clients also contend for one counter, by pipelines of scripts, plain writes and WATCH.
-Where transactions are applied in steps, an onlooker counts the keys again and again while they are made.
-Each client also drives two clients of mixed pipelines (pipeline_workload.py).
+Each operation creates three new keys in one shard, and the client then counts how many of them exist:
+
+- The first key is a counter that shows how many times the operation took effect.
+- The second key is large, so in runs with little memory the operation runs out of memory halfway through.
+- The third key is usually a stream, and a rival client concurrently publishes to the same name.
+
+Some transactions WATCH a key that does not exist. Before MULTI, the client creates and deletes either the watched key,
+which must abort the transaction, or another key in the same partition, which must not.
+
+While they count keys, all clients also contend for one shared counter, using pipelines of scripts, plain writes and
+WATCH. In runs where transactions are applied in several steps, another client repeatedly counts the keys while they are
+being created.
+
+Each client also drives two clients that send mixed pipelines (pipeline_workload.py).
 """
 
 from __future__ import annotations

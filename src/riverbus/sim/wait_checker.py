@@ -1,9 +1,12 @@
-"""Judges how long commands wait, and why they fail.
+"""Checks how long commands wait for a reply, and whether their failures are justified.
 
-P6: while a node reaches a majority, or a gateway such a node, no command gets CLUSTERDOWN or UNKNOWN before it has
-waited for `limits.failover_wait`. P4: every command is answered by then; much sooner if the cluster is well
-(`HealthyPeriods`), or if its node is cut off. Who reaches whom is taken from the simulated network, and not from what
-the nodes believe. Time spent on long entries does not count towards `limits.failover_wait`.
+- P6: While a node can reach a quorum, no command fails with CLUSTERDOWN or UNKNOWN until it has waited for
+  `limits.failover_wait`. The same applies to a gateway that can reach such a node.
+- P4: Every command is answered within `limits.failover_wait`. It must be answered much sooner if the cluster is healthy
+  (`HealthyPeriods`), or if its node is cut off.
+
+Reachability is taken from the simulated network, not from what the nodes believe. Time that is spent applying long
+entries does not count toward `limits.failover_wait`.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""A backend that removes users from a channel and then bans them, their stubborn web clients, and the checker.
+"""Simulates a backend that removes users from a channel and then bans them, and checks that their access ends.
 
-The backend stops signing before it calls. A client goes on trying what it has: its token at any process, and its
-signatures on their socket. It also asks for history. Half of the events are in no log.
+The backend stops signing subscriptions for a user before it withdraws the user's access. The user's browser keeps
+trying the credentials that it already has: its token on any process, and its signatures on the socket for which they
+were issued. It also requests history. Half of the published events bypass the Raft log.
 
-A5: an event that is published after a confirmed withdrawal does not reach its user. With one shard, that holds for the
-    events in the log even if some process has not confirmed. While nodes join and leave, it holds only for those.
-A6: a client loses only what the backend has asked to take from its user.
+- A5: An event that is published after a confirmed withdrawal does not reach the user. In a cluster with one shard, this
+  holds for logged events even if some process has not confirmed the withdrawal. In runs where nodes join and leave, the
+  rule is checked only for those logged events.
+- A6: A client loses only the access that the backend asked to withdraw from its user.
 """
 
 from __future__ import annotations

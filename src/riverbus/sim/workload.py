@@ -1,10 +1,14 @@
-"""The simulated clients. They write the history that checkers.py judges.
+"""The simulated publishers, readers and subscribers that produce the history for checkers.py.
 
-Publishers send unique values, several at once, and change to another node if theirs is down or slow. Some retry what
-was refused or not answered, and some hang up before the answer. Readers read a channel now and then, all of it or its
-newest part, each time at another node. Followers use BUS.SUBSCRIBE ... SINCE and continue at another node from their
-last id. Listeners use plain SUBSCRIBE, and durable subscribers do so under a durable name. Subscribers sometimes stop
-reading, or vanish. The seed decides all of it.
+- A `Publisher` sends unique values, several at a time, and switches to another node if its node is down or slow. Some
+  publishers retry rejected or unanswered publishes, and some disconnect before the reply arrives.
+- A `Reader` occasionally reads a whole channel or its newest part, each time at a different node.
+- A `Follower` uses BUS.SUBSCRIBE ... SINCE, and resumes at another node from its last message ID.
+- A `Listener` uses plain SUBSCRIBE.
+- A `DurableSubscriber` uses SUBSCRIBE with a durable name.
+
+Subscribers sometimes stop reading, or vanish without closing their connection. The seed determines all of these
+choices.
 """
 
 from __future__ import annotations

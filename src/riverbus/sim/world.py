@@ -1,10 +1,14 @@
-"""One run of the simulator. A seed draws a cluster, its weather, its clients and its faults.
+"""One run of the simulator, in which a seed determines the cluster, network conditions, clients and faults.
 
-A run has two phases. First, faults come and go while clients work, and the safety rules must hold whatever happens.
-Then a majority of the nodes recovers, or all. Within limited time there must be leaders, clients must get answers, and
-replicas must become equal. At the end every node is asked for every channel, and the checkers judge the history.
+A run has two phases:
 
-The trace of a seed is the same in every process.
+1. Faults start and end while clients work. The safety invariants must hold no matter what happens.
+2. A quorum of the nodes recovers, or all nodes do. Within a time limit, every shard must have a leader, clients must
+   receive answers, and the replicas must converge.
+
+At the end, every channel is read from every node, and the checkers verify the recorded history.
+
+Runs are deterministic: a seed produces the same trace in every process.
 """
 
 from __future__ import annotations

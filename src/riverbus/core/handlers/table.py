@@ -1,7 +1,9 @@
 """Maps each command type to its handler function.
 
-Handlers are discovered by their type annotations. A public function `f(session: Session, command: SomeCommand) ->
-Reply` in one of the `FAMILIES` modules is the handler for `SomeCommand`.
+Handlers are discovered by their type annotations. The handler for `SomeCommand` is the public function in one of the
+`FAMILIES` modules that has this signature:
+
+    def handler(session: Session, command: SomeCommand) -> Reply
 
 A command that only reads or writes the keys that it names needs no handler of its own. The generic handlers in keys.py
 serve all of these commands.
