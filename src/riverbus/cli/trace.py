@@ -46,15 +46,15 @@ _SIGN_S = 1.0  # nodes end a trace when nobody asks for it
 _TRIES = 5  # for a part of a node's records
 IDLE = "idle"
 _LEGS = (
-    "the oldest publish waits for its round",
-    "the leader proposes, and writes to the follower",
-    "on the way, until the follower reads it",
-    "the follower reads it, and gives it to its log",
-    "the follower's log writes and flushes",
-    "the follower writes its answer",
-    "on the way back, until the leader reads it",
-    "the leader commits",
-    "the leader applies, and writes to clients",
+    "the oldest publish waits for the group commit",
+    "the leader proposes the entry and sends it",
+    "the entry travels to the follower",
+    "the follower passes the entry to its log",
+    "the follower writes and fsyncs its log",
+    "the follower sends its acknowledgement",
+    "the acknowledgement travels to the leader",
+    "the leader commits the entry",
+    "the leader applies the entry and writes to clients",
 )
 
 
@@ -264,12 +264,13 @@ def lines(traces: Sequence[NodeTrace]) -> Iterator[str]:
     for trace in traces:
         if (found := legs(trace, traces)) is not None:
             yield (
-                f"{found.rounds} rounds led by node {trace.name}: {found.whole * 1000:.2f} ms, "
-                f"{found.own_disk:.0%} of them until its own disk had them; the others:"
+                f"{found.rounds} rounds led by node {trace.name}: median {found.whole * 1000:.2f} ms from proposal "
+                f"to commit. The leader's own fsync completed {found.own_disk:.0%}. Steps of the other rounds:"
             )
             yield from (f"  {seconds * 1000:7.2f} ms  {leg}" for leg, seconds in found.legs.items())
             worst = tail(trace, traces)
             yield (
-                f"the slowest {worst.rounds} took {worst.whole * 1000:.2f} ms from their oldest publish; meanwhile "
-                f"fsync took {worst.fsync * 1000:.2f} ms, and the leader's turns {worst.turns * 1000:.2f} ms"
+                f"The slowest {worst.rounds} took {worst.whole * 1000:.2f} ms from publish to commit. "
+                f"In that time, fsync took {worst.fsync * 1000:.2f} ms, "
+                f"and the leader's event loop was busy for {worst.turns * 1000:.2f} ms."
             )
