@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import sys
 
 import pytest
@@ -12,6 +13,7 @@ from tests.cli.test_options import COMMANDS
 from tests.cli.tour import Tour
 from tests.deploy import wheels
 from tests.deploy.test_packages import output
+from tests.docs.guides import ROOT, fenced
 from tests.kit import processes
 from tools.surface import stored
 
@@ -29,7 +31,9 @@ print(json.dumps({name: runner.invoke(app, [*name.split(), "--help"]).output for
 
 @pytest.fixture(scope="module")
 def python(tmp_path_factory):
-    return wheels.install(sys.executable, tmp_path_factory.mktemp("unlocked"), "server,fuzz")
+    """Has the extras that the fuzzer's guide installs, which must be enough for every command."""
+    [extras] = re.findall(r"pip install '\.\[(.+?)\]'", (ROOT / "docs/develop/fuzzing.md").read_text())
+    return wheels.install(sys.executable, tmp_path_factory.mktemp("unlocked"), extras)
 
 
 @pytest.fixture
@@ -56,6 +60,17 @@ def test_every_command_keeps_its_flags_variables_and_help_and_erase_reads_the_ur
         assert processes.riverbus("log", "chat", "--url", url).stdout == b"\xff\n"
         assert b"1 message erased" in processes.riverbus("erase", "chat", "--all").stdout
         assert b"leader" in processes.riverbus("status").stdout
+
+
+@pytest.mark.usefixtures("_installed")
+def test_the_fuzzers_guide_installs_all_that_its_commands_need(tmp_path, monkeypatch):
+    shutil.copy(ROOT / "examples/fuzz_interface.py", tmp_path / "stacks.py")
+    monkeypatch.chdir(tmp_path)
+    [commands] = [each for each in fenced(ROOT / "docs/develop/fuzzing.md") if each.text.startswith("riverbus fuzz")]
+    write, run = (line.split()[1:] for line in commands.text.splitlines())
+    processes.riverbus(*write)
+    assert "assert_equivalent" in (tmp_path / "test_stacks.py").read_text()
+    assert b"SlicingStack returned [0]" in processes.riverbus(*run, code=1).stdout
 
 
 @pytest.mark.variation
