@@ -1,4 +1,9 @@
-"""Publishing, subscribing, and questions about subscriptions."""
+"""The command objects for publishing, subscribing, and querying subscriptions.
+
+wire/redis/pubsub.py creates these objects, and core/handlers/pubsub.py executes them. The `@command` decorator declares
+the facts that other layers need, such as the command's name, its ordering within a pipeline, and its code in the Raft
+log (`log`).
+"""
 
 from __future__ import annotations
 
@@ -44,10 +49,11 @@ def _subscribed_to(it: Subscribe) -> Subjects:
     work=lambda it: 1 + len(it.payloads) // 16,
 )
 class Publish(NamedTuple):
-    """Pipelined publishes to one channel, in order: one or more payloads (`limits.PUBLISH_RUN_*` bound them).
+    """One or more consecutive publishes to the same channel, in order.
 
-    `style` is how each is answered: "receivers" (PUBLISH, SPUBLISH), "id" (XADD, BUS.PUBLISH). For `Kind.XADD` each
-    payload is the body that `encode_fields` made.
+    The parser merges pipelined publishes, up to PUBLISH_RUN_MESSAGES_MAX and PUBLISH_RUN_BYTES_MAX. `style` selects the
+    reply to each payload: "receivers" is the subscriber count (PUBLISH, SPUBLISH), and "id" is the message ID (XADD,
+    BUS.PUBLISH). For `Kind.XADD`, each payload is the entry's fields as encoded by `encode_fields`.
     """
 
     channel: Name
@@ -57,13 +63,13 @@ class Publish(NamedTuple):
 
 
 def count_of(command: Command) -> int:
-    """Returns how many replies the client expects: pipelined publishes are merged into one `Publish`."""
+    """Returns how many replies the client expects for a command. A merged `Publish` needs one reply per payload."""
     return len(command.payloads) if isinstance(command, Publish) else 1
 
 
 @command("bus.publish", Order.WRITE, subjects=_its_channel, log=40, is_plain=True)
 class PublishOnce(NamedTuple):
-    """BUS.PUBLISH channel message KEY idempotency_key. Reply: the id (of the first, if it is a duplicate)."""
+    """`BUS.PUBLISH channel message KEY idempotency_key`. Replies with the ID, for a duplicate that of the original."""
 
     channel: Name
     kind: int
@@ -73,14 +79,15 @@ class PublishOnce(NamedTuple):
 
 @command("bus.publishrun", Order.WRITE, subjects=_its_channel, log=42, is_plain=lambda it: len(it.payloads) < 64)
 class PublishRun(NamedTuple):
-    """BUS.PUBLISHRUN channel producer sequence message [message ...]: messages that their producer has numbered.
+    """`BUS.PUBLISHRUN channel producer sequence message [message ...]`: publishes messages numbered by their producer.
 
-    Reply: an array of ids. A number that is known is answered by its id of then; one that may be known, by an error.
+    The reply is an array of IDs. A sequence number that was already published is answered with its original ID. If the
+    shard can no longer tell whether a number was published, that number is answered with an error.
     """
 
     channel: Name
     producer: Value
-    sequence: Count  # the number of the first payload; the others follow
+    sequence: Count  # the sequence number of the first payload; the other payloads are numbered consecutively
     payloads: Annotated[tuple[Value, ...], NOT_EMPTY]
 
 
@@ -92,19 +99,19 @@ class PublishRun(NamedTuple):
     level=DATABASES_AND_SCRIPTS,
 )
 class PublishRuns(NamedTuple):
-    """Pipelined BUS.PUBLISHRUNs whose numbers follow each other, as levels 5 and 6 have logged them."""
+    """Pipelined BUS.PUBLISHRUN commands with consecutive sequence numbers, as format versions 5 and 6 logged them."""
 
     channels: tuple[Name, ...]
     producer: Value
     sequence: Count
-    runs: Annotated[tuple[Payloads, ...], NOT_EMPTY]  # the payloads for each of the channels
+    runs: Annotated[tuple[Payloads, ...], NOT_EMPTY]  # one list of payloads for each item of `channels`
 
 
 @command(
     lambda it: _PREFIXES[it.space] + "subscribe", Order.AFTER_WRITES, subjects=_subscribed_to, is_for_subscribers=True
 )
 class Subscribe(NamedTuple):
-    """SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE, whose `space` is "channel", "pattern" or "shard"."""
+    """SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE. `space` is "channel", "pattern" or "shard", respectively."""
 
     space: str
     names: tuple[bytes, ...]
@@ -113,12 +120,14 @@ class Subscribe(NamedTuple):
 @command(lambda it: _PREFIXES[it.space] + "unsubscribe", Order.AFTER_WRITES, is_for_subscribers=True)
 class Unsubscribe(NamedTuple):
     space: str
-    names: tuple[bytes, ...]  # empty: all of that space
+    names: tuple[bytes, ...]  # if empty, ends all subscriptions in `space`
 
 
 @command("bus.subscribe", Order.AFTER_WRITES, subjects=_its_channel, is_for_subscribers=True, cost_us=30)
 class BusSubscribe(NamedTuple):
-    """BUS.SUBSCRIBE channel [SINCE id]: messages with ids, from just after `since`, then live, without a gap."""
+    """`BUS.SUBSCRIBE channel [SINCE id]`: delivers the messages after `since` and then live ones, with IDs and
+    no gap.
+    """
 
     channel: bytes
     since: MessageId | None

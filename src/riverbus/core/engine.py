@@ -1,19 +1,27 @@
-"""One node without its sockets, its clock and its disk: everything between a command and its reply.
+"""The core of a node: everything that happens between a command and its reply, without sockets, clock or disk.
 
-`runtime/` runs it in the real world, and `sim/` in the simulator, in turns (turn/base.py). The engine makes the parts,
-and calls them in order. turn/peer_inbox.py passes on what other nodes send, and turn/host.py what the replicas apply.
-cluster/membership_keeper.py follows the membership, and observe/health.py judges the node's health.
+The engine does no I/O, so the same code runs in production (`runtime/`) and in the simulator (`sim/`). Both drive it in
+turns, or event loop iterations (turn/base.py). The engine creates the node's components and calls them in order.
 
-`do_work` ends a turn in five steps:
+A publish takes this path:
 
-1. Work that earlier turns have left goes on.
-2. Writes go to their shards' leaders, and the shards that this node leads propose what has come.
-3. The other nodes get their messages. That comes before the log, because a round waits for their disks too.
-4. The log is flushed once.
-5. Clients and gateways get what was applied.
+1. The session submits it as a `Write` (sessions/writing.py), which `submit` queues for the channel's shard.
+2. The shard's `Route` batches it and passes it to the leader (consensus/route.py, consensus/group_commit.py).
+3. The leader's `Replica` proposes an entry, and each replica applies it once committed (consensus/replica.py).
+4. The state machine appends the message to the channel (state/machine.py).
+5. turn/host.py answers the publisher and hands the message to local subscribers (delivery/fanout.py).
 
-Most turns have little to do, and a call costs more than a test. So a part is called only if it has work.
-consensus/replica.py has the order of durable steps: what has to wait for the disk.
+`do_work` ends each turn in five steps:
+
+1. Resume the work that earlier turns left unfinished.
+2. Forward writes to their shards' leaders, and propose entries in the shards that this node leads.
+3. Send messages to the peers. This precedes the flush, because a commit also has to wait for the peers' disks.
+4. Flush the log, once for all shards.
+5. Pass the applied results to clients and gateways.
+
+Most turns have little to do, and a Python call costs more than a condition, so the engine calls a component only if it
+has work. turn/peer_inbox.py dispatches messages from peers, cluster/membership_keeper.py tracks the membership, and
+observe/health.py evaluates the node's health. consensus/replica.py explains which steps must wait for the disk.
 """
 
 from __future__ import annotations
@@ -78,7 +86,7 @@ from riverbus.core.turn.peer_inbox import PeerInbox
 
 
 class Engine(CoreBase):
-    """The core of a node. It makes the parts, calls them in each turn, and is the sessions' `Backend`."""
+    """The core of a node. It creates the components, calls them in each turn, and is the `Backend` of the sessions."""
 
     pusher: PusherService
     _reservations: Reservations
@@ -98,7 +106,7 @@ class Engine(CoreBase):
         self.links = links
         self.log = log
         self._access = access
-        self.noticed: dict[str, str] = {}  # warnings by subject, which the world around the engine has found
+        self.noticed: dict[str, str] = {}  # warnings that the runtime has detected, by subject
         has_run_before = any(Raft.is_bootstrapped(log, number) for number in range(settings.shards))
         bootstrap(settings, log)
         self.batches = LogBatches(log, self)
@@ -107,7 +115,7 @@ class Engine(CoreBase):
         self.latencies = Latencies(self.members, links, self._contact)
         self.questions = Questions(links, self.timers)
         self.shard_of = ShardMap(settings.shards).shard_of
-        self.shards: list[Shard] = []  # opened below: they need the sessions, which need the shards' clocks
+        self.shards: list[Shard] = []  # filled later, because shards need the sessions, which need the shards' clocks
         self.clocks = Clocks(settings, self.shards, links, self.timers)
         self.time_ms = self.clocks.time_ms
         self._open_sessions()
@@ -120,7 +128,7 @@ class Engine(CoreBase):
                 shard.promise.on_restart()
 
     def _open_sessions(self) -> None:
-        """Makes the parts that serve the clients of each protocol."""
+        """Creates the components that serve clients, for each protocol."""
         settings = self.settings
         self.local = LocalState(settings.shards, self.shard_of, self.clocks.time_ms, self.clocks.next_time_us)
         self.history = self.local
@@ -148,7 +156,7 @@ class Engine(CoreBase):
         registry.reports.add(storage_shares.REPORT, lambda _: headroom.stream_budgets(self.machines))
 
     def _open_shards(self, snapshots: Snapshots) -> None:
-        """Restores the shards, and makes the parts that take writes to their logs."""
+        """Restores the shards from disk, and creates the components that carry writes to the shards' logs."""
         timers, touch = self.timers, self._touch
         self._reservations = Reservations(self.settings.origin, timers, partial(self.submit, may_park=False), touch)
         self.host = self._new_host(snapshots)
@@ -178,7 +186,7 @@ class Engine(CoreBase):
             touch,
         )
         self.intake = ForwardedWrites(self.shards, self.turns, self.disk)
-        # What `CoreBase` needs to submit writes.
+        # `CoreBase.submit` uses these attributes.
         self.routes = [shard.route for shard in self.shards]
         self._replicas = [shard.replica for shard in self.shards]
         self.mark = self.turns.mark
@@ -187,11 +195,11 @@ class Engine(CoreBase):
         self.deadline = self.turns.deadline
 
     def _new_host(self, snapshots: Snapshots) -> ReplicaHost:
-        """Makes the replicas' host. The simulator makes one that it can observe."""
+        """Creates the host of the replicas. The simulator overrides this method to observe the host."""
         return ReplicaHost(self, snapshots, self._reservations, self._touch)
 
     def _open_cluster(self) -> None:
-        """Makes the parts that deal with other nodes and gateways, and those that work in the background."""
+        """Creates the components that talk to other nodes and gateways, and those that do background work."""
         self.inbox = PeerInbox(self, self._touch)
         self.relayer = Relayer(self.links, self.members, self.registry)
         self.use_reports = UseReports(self.links, self.members, self.local, self.registry)
@@ -220,7 +228,7 @@ class Engine(CoreBase):
         )
 
     def _open_journal(self) -> None:
-        """Begins the records for `riverbus explain` at the ends of the logs."""
+        """Starts the journal for `riverbus explain` at the current end of each shard's log."""
         ends = {shard.number: self.log.last_index(shard.number) for shard in self.shards}
         self.registry.journal.open(self.settings.journal_bytes, ends)
         self.registry.reports.add("explain", Explain(self.registry, self.shards, self.clocks, self.log).report)
@@ -237,7 +245,7 @@ class Engine(CoreBase):
             self.clocks.on_gap()
 
     def on_tick(self) -> None:
-        """Does the periodic work of all parts. Call it every TICK_S, and only once after a stall."""
+        """Does the periodic work of all components. Call it every TICK_S, but only once after a stall."""
         now = self.timers.now
         flushed, completed = self.batches.flushed, self.batches.completed
         self.turns.on_tick(flushed, completed)
@@ -265,9 +273,9 @@ class Engine(CoreBase):
         self._touch()
 
     def on_log(self) -> None:
-        """Reports to Raft which batches have reached the disk. Raises LogError if the disk failed.
+        """Tells Raft which log batches are now on disk, and applies the entries that this commits.
 
-        Call it when the log's descriptor is readable.
+        Call it when the log's file descriptor is readable. Raises LogError if the disk has failed.
         """
         if not self.batches.poll():
             return
@@ -283,24 +291,24 @@ class Engine(CoreBase):
         self.membership.change(edit, changed)
 
     def configure(self, rules: Rules, stated: Mapping[str, str], capacity: Capacity | None = None) -> None:
-        """Takes a changed configuration. Other rules are in force once most nodes ask for them."""
+        """Applies a reloaded configuration. New channel rules take effect once a majority of nodes is configured so."""
         self.settings = replace(self.settings, rules=rules, stated=stated)
         self.maintenance.agreement.restate(self.settings, capacity)
         self.maintenance.on_agreement()
         self._follow_doubts()
 
     def set_lease_reads(self, is_on: bool) -> None:
-        """Takes the setting `node.lease_reads`. Promises that this node has made stay in force."""
+        """Applies the setting `node.lease_reads`. Lease promises that this node has already made remain in force."""
         for shard in self.shards:
             shard.read_indexes.uses_leases = is_on
 
     def set_eviction(self, eviction: Eviction) -> None:
-        """Takes the section `eviction` of the configuration."""
+        """Applies the `eviction` section of the configuration."""
         self.registry.settings.configured_eviction = eviction
         self._configure_evictors()
 
     def _follow_doubts(self) -> None:
-        """Suspends eviction while its settings are in doubt at any member, and resumes it afterwards."""
+        """Suspends eviction while any member suspects that its eviction settings are mistaken, and resumes it later."""
         is_in_doubt = self.maintenance.agreement.is_stated(EVICTION_IN_DOUBT)
         if is_in_doubt != self.registry.settings.is_eviction_in_doubt:
             self.registry.settings.is_eviction_in_doubt = is_in_doubt
@@ -310,10 +318,10 @@ class Engine(CoreBase):
         for evictor in self.evictors:
             evictor.configure(self.registry.settings.eviction)
 
-    # --- the turn's end ---------------------------------------------------------------------------------------------
+    # --- the end of a turn --------------------------------------------------------------------------------------------
 
     def do_work(self) -> None:
-        """Takes the five steps of this file's header, once for all inputs of the turn."""
+        """Runs the five steps listed in the module docstring, once for all inputs of the turn."""
         in_memory = self.host.in_memory
         self._resume_work()
         if self._dirty or self._reservations.is_active:
@@ -325,7 +333,7 @@ class Engine(CoreBase):
         self._deliver()
 
     def _resume_work(self) -> None:
-        """Advances what takes several turns: a drain, the cache's flushes, waiting entries, and the level's raise."""
+        """Advances work that spans turns: a drain, cache flushes, unapplied entries, and a format version upgrade."""
         membership = self.membership
         cache = self.maintenance.history.cache
         if membership.drain.has_begun:
@@ -338,25 +346,27 @@ class Engine(CoreBase):
             membership.level_gate.on_turn(self.timers.now)
 
     def _propose(self) -> None:
-        """Forwards or proposes the queued writes, with those whose keys are no longer reserved."""
+        """Forwards or proposes the queued writes, including those that were waiting for a script to release
+        their keys.
+        """
         if self._reservations.is_active:
             self._reservations.end_turn()
         if self._dirty:
             self.turns.end()
 
     def _send_to_peers(self) -> None:
-        """Writes the links, with the acknowledgements that need no disk."""
+        """Flushes the links to the peers, including the acknowledgements that need not wait for the disk."""
         if self.host.in_memory.active:
-            self.links.flush()  # followers deliver a new entry as soon as they have it
+            self.links.flush()  # send first, because followers deliver such an entry as soon as they receive it
             self.host.in_memory.acknowledge()
         if self.members.peers:
             self.links.flush()
 
     def _deliver(self) -> None:
-        """Gives sessions and gateways what was applied, and prepares the replicas for the next entries."""
+        """Passes the applied results to sessions and gateways, and prepares the replicas for the next entries."""
         host = self.host
         for replica in host.cold:
-            replica.prefetcher.look_ahead()  # the disk reads while the sessions work
+            replica.prefetcher.look_ahead()  # start disk reads now, so that they overlap with the sessions' work
         if self.relayer.unsent:
             self.relayer.flush()
         if full := self.view.full_shards:
@@ -370,9 +380,9 @@ class Engine(CoreBase):
             self.feeds.end_turn()
 
         if self.fanout.changed:
-            self.count_sender.flush()  # links are written before clients, so no confirmation leaves earlier
+            self.count_sender.flush()  # links are written before clients, so counts precede SUBSCRIBE confirmations
         if self.relayer.unsent:
-            self.relayer.flush()  # from commands that had to wait for something
+            self.relayer.flush()  # ephemeral publishes from commands that `end_turn` has just resumed
         if host.work or host.waiting:
             host.renew_room()
 
@@ -386,7 +396,10 @@ class Engine(CoreBase):
         self._touch()
 
     def await_read_index(self, numbers: Iterable[int], done: Done, is_strict: bool = False) -> None:
-        """Calls `done` once: with None when all these shards are current, or with the first error. See `Barriers`."""
+        """Waits for a read index in each of the given shards, and then calls `done` once (see `Barriers`).
+
+        `done` receives None when this node has caught up in all the shards, or else the first error.
+        """
         shards = set(numbers)
         one_done = done if len(shards) == 1 else last_of(len(shards), done)
         for number in shards:
@@ -395,7 +408,7 @@ class Engine(CoreBase):
             if number not in self._dirty:
                 self.mark(number)
             elif shard.read_indexes.uses_leases:
-                self._touch()  # the shard may wait for a group commit, and this read need not
+                self._touch()  # the shard may be waiting for a group commit, but a lease read need not wait
 
     def await_strict_read_index(self, numbers: Iterable[int], done: Done) -> None:
         self.await_read_index(numbers, done, is_strict=True)
@@ -407,7 +420,7 @@ class Engine(CoreBase):
         return self.members.peers
 
     def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None], enough: int | None = None) -> None:
-        """Sends a question to all peers, or only to the voters in reach if they are `enough`."""
+        """Sends a question to all peers, or only to the connected voters if there are at least `enough` of them."""
         peers = self.members.peers
         if enough is not None:
             voters = tuple(peer for peer in peers if peer in self.members.voters and self.links.is_up(peer))
@@ -431,7 +444,7 @@ class Engine(CoreBase):
         return [shard.replica.machine for shard in self.shards]
 
     def unready(self) -> list[str]:
-        """Returns why this node cannot serve writes now; empty when it can."""
+        """Returns the reasons why this node cannot accept writes now, or an empty list if it can."""
         return health.why_unready(self)
 
     def is_unfit(self) -> bool:

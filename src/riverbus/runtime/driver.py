@@ -1,7 +1,14 @@
-"""Runs an engine in an event loop. `Node` and `EmbeddedNode` inherit this, and add their data, peers and clients.
+"""Runs an `Engine` on an event loop, and connects it to the real log, snapshots and Redis clients.
 
-Every input of the engine belongs to a turn (process.py): what the log has written, messages of other nodes, clients'
-commands, a tick, and the engine's own timers. The end of the turn acts on all of them at once.
+The engine performs no I/O itself, so this module turns I/O events into calls on the engine. There are five kinds of
+input: commands from clients, messages from other nodes (`on_messages`), completed log writes (`_on_log`), ticks, and
+the engine's own timers. Each input belongs to a turn (process.py), and the engine acts on all inputs together when the
+turn ends.
+
+A publish therefore spans several turns. One turn proposes the entry. A later turn, which `_on_log` or `on_messages`
+begins when a quorum has persisted the entry, applies it and writes the reply and the deliveries.
+
+`Node` and `EmbeddedNode` inherit from `Driver`, and add their own data directory, peers and client ports.
 """
 
 from __future__ import annotations
@@ -42,21 +49,20 @@ from riverbus.wire.redis.encoders import ENCODERS, Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.table import SCRIPT_PARSERS, command_to_check
 
 _POLL_S = 1.0
-_SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
+_SUSPENDED_S_MIN = 1.0  # a smaller difference is only noise from reading the two clocks one after the other
 
 
 class Driver(TurnDriver):
-    """Runs an engine on an event loop, with its log, snapshots and Redis clients.
+    """Runs an engine on an event loop, together with its log, snapshots and Redis clients.
 
-    `engine` is None before the start, after the end, and after an exception in it.
-
-    Each opened part adds its closing function to `_opened`. `close` calls them in the opposite order.
+    `engine` is None before the start, after the shutdown, and after an exception in the engine. Each resource registers
+    its cleanup in `_opened`, and `close` runs the cleanups in reverse order.
     """
 
     def __init__(self, config: Config, data: Path | None) -> None:
-        """Makes a driver that has opened nothing yet.
+        """Creates a driver that has not opened anything yet.
 
-        `data` is the node's directory. Without one the node keeps everything in memory.
+        `data` is the node's data directory. If it is None, the node keeps everything in memory.
         """
         super().__init__(config)
         self.data = data
@@ -64,21 +70,21 @@ class Driver(TurnDriver):
         self.engine: Engine | None = None
         self.clients: ClientServer | None = None
         self.accounts = Accounts(config, self.turn.enter)
-        self.flushes, self.applies = Histogram(), Histogram()  # in seconds, for /metrics
-        self._timed_batch, self._timed_since = 0, 0.0  # one batch at a time, on its way to the disk
+        self.flushes, self.applies = Histogram(), Histogram()  # durations in seconds, for /metrics
+        self._timed_batch, self._timed_since = 0, 0.0  # the one log batch whose flush is being timed
         self._opened = AsyncExitStack()
-        self._suspended_s = system.suspended_s()  # the monotonic clock stands still while the machine is suspended
+        self._suspended_s = system.suspended_s()  # tracked because the monotonic clock stops during a machine suspend
         self._poll_at = 0.0
-        self._applied_entries = 0  # at the last poll
+        self._applied_entries = 0  # as of the last `_poll`
         self.storage = Storage()
         self._snapshot_store: SnapshotStore | None = None
 
-    # --- start and end ------------------------------------------------------------------------------------------------
+    # --- startup and shutdown -----------------------------------------------------------------------------------------
 
     def _open_directory(self, data: Path, members: tuple[int, ...]) -> tuple[Identity, Log, SnapshotStore]:
-        """Opens the data directory: its identity, log, snapshots and history.
+        """Opens the identity, log, snapshots and on-disk history in the data directory.
 
-        Raises ConfigError, IdentityError, LogError, OSError.
+        Raises ConfigError, IdentityError, LogError or OSError.
         """
         number = self.config.node.id
         identity = open_identity(data, number, self.config.node.shards, members)
@@ -106,9 +112,9 @@ class Driver(TurnDriver):
         snapshots: Snapshots,
         secret: bytes = b"",
         is_joining: bool = False,
-        facts: NodeFacts = NodeFacts(),  # noqa: B008 - it never changes
+        facts: NodeFacts = NodeFacts(),  # noqa: B008  # the default is never modified
     ) -> None:
-        """Makes the engine and its server for Redis clients, and starts the ticks. `secret` is the cluster's."""
+        """Creates the engine and its Redis server, and starts the ticks. `secret` is the cluster secret."""
         config, random = self.config, SystemRandom()
         settings = Settings(
             members=members,
@@ -147,7 +153,7 @@ class Driver(TurnDriver):
         registry.scripting.on_draft_error = DraftErrorLog(self.loop.time).report
         if self.data is not None:
             self.loop.add_reader(log.fileno(), self._on_log)
-        self._begin_turn()  # the engine has to know the time before its first input
+        self._begin_turn()  # the engine must know the time before its first input
         engine.configure(settings.rules, settings.stated, capacity_of(config))
         for peer in filter(links.is_up, engine.members.peers):
             engine.inbox.on_peer_up(peer)
@@ -180,7 +186,7 @@ class Driver(TurnDriver):
         return self.config.limits.sessions
 
     def campaign(self, term: int | None = None) -> None:
-        """Start an election now in the shards that this node should lead; with `term`, only in that term."""
+        """Starts an election in each shard whose preferred leader is this node. With `term`, only if in that term."""
         engine = self.engine
         assert engine is not None
         members = engine.members
@@ -188,11 +194,13 @@ class Driver(TurnDriver):
         for shard in engine.shards:
             is_due = term is None or shard.replica.raft.status()["term"] == term
             if is_due and members.preferred_leader(shard.number) == members.node:
-                shard.replica.advance()  # replay first: to campaign, raft-rs reads all unapplied entries at once
+                shard.replica.advance()  # replay first, since raft-rs reads all unapplied entries at once to campaign
                 shard.campaign()
 
     async def close(self) -> None:
-        """Idempotent. Acknowledged messages are on the disk afterwards, if the node has one."""
+        """Shuts the node down. Afterwards, all acknowledged messages are on disk, if the node has a disk.
+        Idempotent.
+        """
         self.accounts.close()
         await self._opened.aclose()
 
@@ -200,25 +208,25 @@ class Driver(TurnDriver):
         if self.engine is not None:
             await clients.close()
         else:
-            await asyncio.sleep(0)  # `abort` was called, and the connections end now
+            await asyncio.sleep(0)  # `abort` was called, so only let the loop finish closing the connections
 
     def _close_engine(self, log: Log) -> None:
         if self.engine is not None:
-            with suppress(LogError):  # a disk that has failed takes nothing more
-                log.flush()  # entries of durability `memory` may wait for that
+            with suppress(LogError):  # a failed disk accepts no more writes
+                log.flush()  # entries with durability `memory` may not have been flushed yet
         self.engine = self._running = None
         self._cancel_timers()
         if self.data is not None:
             self.loop.remove_reader(log.fileno())
 
     def abort(self) -> None:
-        """Stop like a killed process. From now on the node applies, answers and proposes nothing."""
+        """Stops as if the process had been killed. From now on, the node applies, answers and proposes nothing."""
         self.engine = self._running = None
         if self.clients is not None:
             self.clients.abort()
 
     def fail(self, error: BaseException) -> None:
-        """Stops the node at once after an internal error."""
+        """Stops the node immediately after an internal error."""
         self.abort()
 
     # --- turns --------------------------------------------------------------------------------------------------------
@@ -229,12 +237,15 @@ class Driver(TurnDriver):
         if engine.batches.flushed > engine.batches.completed and not self._timed_batch:
             self._timed_batch, self._timed_since = engine.batches.flushed, time.perf_counter()
         while self.data is None and engine.batches.flushed > engine.batches.completed:
-            engine.log.sync()  # in memory there is no disk to wait for
+            engine.log.sync()  # an in-memory log has no disk to wait for, so commit within this turn
             engine.on_log()
             engine.do_work()
 
     def _take_commits(self, engine: Engine, act: Callable[..., None], *arguments: object) -> float:
-        """Like `take`, for an input that may commit entries. Counts the time if it does, and returns when it began."""
+        """Calls `take` for an input that may commit entries, and returns the time at which the call began.
+
+        If the input caused entries to be applied, its duration is recorded in `applies`.
+        """
         started, applied = time.perf_counter(), engine.host.applied_entries
         self.take(act, *arguments)
         if engine.host.applied_entries != applied:
@@ -271,7 +282,9 @@ class Driver(TurnDriver):
             self._poll(engine)
 
     def _poll(self, engine: Engine) -> None:
-        """Once a second: count the channels' traffic anew, set the pace of snapshots, and see if the disk is full."""
+        """Runs once a second: updates the channels' traffic rates, sets the snapshot write rate, and checks
+        disk space.
+        """
         self._poll_at = self.loop.time() + _POLL_S
         engine.fanout.traffic.poll(self.loop.time())
         engine.registry.gateways.ask_for_reports()
@@ -287,7 +300,8 @@ class Driver(TurnDriver):
         disk = os.statvfs(self.data)
         unwritten_bytes = engine.log.statistics()["unwritten_bytes"]
         room = room_of(self.data, disk, self.config.limits.disk_reserve, unwritten_bytes)
-        engine.disk.on_poll(shortage_of(disk, room.reserve_bytes - room.temporary_bytes))  # snapshots may borrow it
+        # Snapshots may use the reserve.
+        engine.disk.on_poll(shortage_of(disk, room.reserve_bytes - room.temporary_bytes))
         engine.disk.on_room(
             room, [machine.store.memory_bytes for machine in engine.machines], engine.maintenance.history.room()
         )
@@ -309,19 +323,20 @@ class Driver(TurnDriver):
             self.engine.turns.on_large_frame(peer)
 
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None:
-        """Gives a peer's messages to the engine.
+        """Passes a peer's messages to the engine.
 
-        Without an engine the messages are lost, which Raft tolerates. Publishes then have an unknown outcome.
+        If there is no engine, the messages are dropped. Raft tolerates the loss, and forwarded publishes end with an
+        unknown outcome.
         """
         if self.engine is not None:
             self._take_commits(self.engine, self.engine.inbox.on_messages, peer, messages)
 
 
 def shortage_of(room: os.statvfs_result, reserve_bytes: int) -> str:
-    """Says what a disk lacks to take publishes. Empty if it has enough."""
+    """Returns why the disk is too full to accept publishes, or an empty string if it has enough space and inodes."""
     if room.f_bavail * room.f_frsize < reserve_bytes:
         return "the log's disk is full (less than limits.disk_reserve is free)"
-    # A file system without a limit says that it has 0 of 0.
+    # A file system without an inode limit reports 0 free inodes out of 0.
     if room.f_files and room.f_favail < limits.DISK_RESERVE_FILES:
         return "the log's disk has no inodes left for new files"
     return ""

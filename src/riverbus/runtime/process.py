@@ -1,10 +1,16 @@
-"""Runs a core, which is an engine or a gateway, on an event loop: its turns, ticks and timers, and how it stops.
+"""Runs a core on an event loop: drives its turns, ticks and timers, and stops it after a failure.
 
-Every input of the core belongs to a turn (turn.py), whose end acts on all of them at once. An exception in the core
-stops the process, because its state may be wrong from then on.
+A core is either an `Engine` (a node that stores data) or a `Gateway` (a worker or an edge, which only serves clients).
+A core has no clock or event loop of its own, so that the simulator can run it too. This module supplies both. Every
+input to the core belongs to a turn (turn.py), and the core acts on all inputs together when the turn ends.
 
-Each class adds to the one before. An embedded node is only a `TurnDriver`, a worker is a `Process`, and a node or an
-edge is a `Service`, which an operator runs.
+An exception in the core stops the process, because the core's state may be inconsistent from then on.
+
+Each class extends the previous one:
+
+- `TurnDriver` drives the core. An embedded node needs nothing more.
+- `Process` also owns the event loop and reports why it stopped. A worker is a `Process`.
+- `Service` adds what an operator needs, such as readiness and systemd notifications. Nodes and edges are services.
 """
 
 from __future__ import annotations
@@ -37,7 +43,7 @@ BEAT_S = 1.0
 class TurnDriver(ABC):
     """Drives the turns, ticks and timers of an engine or a gateway on an event loop.
 
-    A subclass sets `_running` to its core and its Redis clients. No turn does anything while that is None.
+    A subclass sets `_running` to the core and its Redis server. While `_running` is None, turns do nothing.
     """
 
     def __init__(self, config: Config) -> None:
@@ -49,10 +55,10 @@ class TurnDriver(ABC):
         self._tick_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: float | None = None
-        self._woken_at = 0.0  # what the last timer was set for
+        self._woken_at = 0.0  # the time for which the most recently fired timer was set
 
-    def _after_work(self) -> None:  # noqa: B027 - an edge has nothing to do then
-        """Called when a turn's work is done, before its output goes to the clients."""
+    def _after_work(self) -> None:  # noqa: B027  # optional, since an edge has nothing to do here
+        """Called after the core has done a turn's work, and before the output is written to clients."""
 
     @abstractmethod
     def _on_tick(self) -> None: ...
@@ -62,7 +68,7 @@ class TurnDriver(ABC):
         """Stops the core after an internal error."""
 
     def take(self, act: Callable[..., None], *arguments: object) -> None:
-        """Give the core an input, within a turn."""
+        """Passes an input to the core by calling `act` within a turn. An exception stops the core and is re-raised."""
         self.turn.enter()
         try:
             act(*arguments)
@@ -96,11 +102,10 @@ class TurnDriver(ABC):
             self._timer = None if next_at is None else self.loop.call_at(next_at, self._on_timer, next_at)
 
     def _on_timer(self, at: float) -> None:
-        """Begins a turn for the timer that was set for `at`.
+        """Begins a turn for the timer that was set for the time `at`.
 
-        uvloop's clock moves in milliseconds, and may show a little less than `at`.
-
-        For the core it is `at` now. Otherwise nothing would be due, and the process would spin until the clock moves.
+        uvloop's clock has millisecond resolution, so it may still show slightly less than `at`. The core is told that
+        the time is at least `at`. Otherwise no timer would be due, and the process would spin until the clock advanced.
         """
         self._timer = self._timer_at = None
         self._woken_at = max(self._woken_at, at)
@@ -109,7 +114,7 @@ class TurnDriver(ABC):
     def _set_tick(self) -> None:
         """Schedules the next tick.
 
-        After a stall comes one tick, not all those that were missed: a stall must not become an election.
+        Ticks that were missed during a stall are skipped, because a burst of ticks would trigger a Raft election.
         """
         now = self.loop.time()
         last_at = now if self._tick is None else self._tick_at
@@ -123,12 +128,12 @@ class TurnDriver(ABC):
 
 
 class Process(TurnDriver):
-    """A core with an event loop of its own. It runs until `stopped` is done: by `stop`, or with a failure."""
+    """A core with its own event loop. It runs until the future `stopped` completes, through `stop` or a failure."""
 
-    failures: tuple[type[Exception], ...]  # their text is for the operator; any other error becomes the first
+    failures: tuple[type[Exception], ...]  # errors worded for operators; any other error is converted to the first type
 
     def __init__(self, config: Config) -> None:
-        import_module("jwt")  # or the first token would hold the loop for it
+        import_module("jwt")  # import now, or the import would block the event loop when the first token arrives
         super().__init__(config)
         self.stopped: asyncio.Future[None] = self.loop.create_future()
         self.certificates = NodeCertificates(config)
@@ -138,14 +143,16 @@ class Process(TurnDriver):
             self.stopped.set_result(None)
 
     def _stop_with(self, error: BaseException) -> None:
-        """Ends the process with a failure. If the error has notes, those are the reason."""
+        """Ends the process with a failure. If the error carries notes, the notes are reported as the reason."""
         if not self.stopped.done():
             is_worded = isinstance(error, self.failures)
             reason = "; ".join(getattr(error, "__notes__", ())) or f"{type(error).__name__}: {error}"
             self.stopped.set_exception(error if is_worded else self.failures[0](reason))
 
     def on_loop_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
-        """No callback has handled an exception, so it is an internal error: log its traceback, and stop."""
+        """Treats an exception that no callback handled as an internal error: logs the traceback and stops the
+        process.
+        """
         error, message = context.get("exception"), str(context.get("message", "an error that nobody handled"))
         cause = error if isinstance(error, BaseException) else None
         self._log_failure(message, error=repr(error), exc_info=cause)
@@ -156,7 +163,7 @@ class Process(TurnDriver):
 
 
 class Service(Process):
-    """A node or an edge, as health checks, monitoring and the service manager see it."""
+    """A node or an edge, with the interface that health checks, monitoring and the service manager use."""
 
     def __init__(self, config: Config) -> None:
         super().__init__(config)
@@ -170,15 +177,17 @@ class Service(Process):
 
     @abstractmethod
     def unready(self) -> list[str]:
-        """Returns the reasons why this process can't take writes now, or an empty list."""
+        """Returns the reasons why this process cannot accept writes now, or an empty list if it can."""
 
     def is_last_resort(self) -> bool:
-        """True if this process is unready only for a full disk, and clients have no better node."""
+        """True if this process is unready only because its disk is full, and no other node would serve clients
+        better.
+        """
         return False
 
     @abstractmethod
     def warnings(self) -> dict[str, str]:
-        """Problems about which an operator should know, though it can take writes, by subject."""
+        """Returns, by subject, the problems that an operator should know about although writes are still accepted."""
 
     def _on_listening(self) -> None:
         self._takes_clients = True
@@ -192,7 +201,7 @@ class Service(Process):
         log.info("the configuration was read again", taken=taken, needs_restart=needs_restart)
 
     def _begin_closing(self, *tasks: asyncio.Task[None] | None) -> None:
-        """Cancels the drain and these tasks, and ends the reports."""
+        """Cancels the drain and the given tasks, and stops the stall watch and the reports to the service manager."""
         for task in filter(None, (self._draining, *tasks)):
             task.cancel()
         self.stop()
@@ -201,17 +210,18 @@ class Service(Process):
 
 
 class ServiceManager:
-    """Reports to a service manager, such as systemd, by sd_notify(3). Without NOTIFY_SOCKET it does nothing.
+    """Reports to a service manager such as systemd, using sd_notify(3). Does nothing unless NOTIFY_SOCKET is set.
 
-    Once a second the node says that it is ready and alive, and why it can't take writes, if so. Each message has all of
-    that, so a lost one does no harm. A manager with a watchdog kills a node that falls silent.
+    Once a second, the node reports that it is ready and alive, along with any reason why it cannot accept writes. Every
+    message carries the full state, so a lost message does no harm. A manager with a watchdog kills a node that stops
+    reporting.
 
-    READY does not wait for a majority of the nodes. Otherwise the manager would not finish the start of a cluster's
-    first node, and perhaps never begin that of the others.
+    READY does not wait for a quorum. Otherwise the manager would never finish starting the first node of a cluster, and
+    might never start the other nodes.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, reasons: Callable[[], list[str]]) -> None:
-        """Finds the service manager's socket. `reasons` returns why the node can't take writes, or an empty list."""
+        """Finds the service manager's socket. `reasons` returns why the node cannot accept writes, or an empty list."""
         self._loop = loop
         self._reasons = reasons
         self._address = system.socket_address(os.environ.get("NOTIFY_SOCKET", ""))
@@ -220,9 +230,10 @@ class ServiceManager:
         self._is_heard = True
 
     def start(self) -> None:
-        """Begins the reports to the service manager.
+        """Starts reporting to the service manager. Idempotent.
 
-        Idempotent. Call it when the node waits for others, or has read its data: while it reads, it could not report.
+        Call it while the node waits for other nodes, or after it has loaded its data. The node cannot report while it
+        is loading, so a watchdog would kill it.
         """
         if self._address and self._socket is None:
             self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -230,7 +241,7 @@ class ServiceManager:
             self._beat()
 
     def stop(self) -> None:
-        """Reports that the process is stopping, and ends the reports. Idempotent."""
+        """Reports that the process is stopping, and sends no further reports. Idempotent."""
         if self._timer is not None and self._socket is not None:
             self._timer.cancel()
             self._timer = None
@@ -243,12 +254,12 @@ class ServiceManager:
         self._send(self._socket, "READY=1\nWATCHDOG=1", "; ".join(self._reasons()) or "takes writes")
 
     def _send(self, to_manager: socket.socket, state: str, status: str) -> None:
-        status = " ".join(status.split())  # after a line break the manager would read another assignment
+        status = " ".join(status.split())  # the manager would parse the text after a line break as another assignment
         try:
             to_manager.sendto(f"{state}\nSTATUS={status}".encode(), self._address)
             self._is_heard = True
         except BlockingIOError:
-            pass  # the manager is busy, and the next beat says the same
+            pass  # the manager is busy, and the next report repeats the same state
         except OSError as error:
             if self._is_heard:
                 log.warning("the service manager does not hear this node", reason=error.strerror or str(error))

@@ -1,9 +1,12 @@
-"""A turn is one pass of the event loop. The node reads all ready sockets first, and acts on their commands at its end.
+"""Groups a node's inputs into turns. A turn is one iteration of the event loop.
 
-So a turn needs one log entry, one flush and one write to each subscriber, however many commands it has. This makes the
-bus fast.
+A log entry, a disk flush and a socket write each have a high fixed cost. The node therefore reads all ready sockets
+first, and does the expensive work once, at the end of the turn. For example, 100 small publishes that arrive in one
+turn share one log entry, one flush and one write to each subscriber. Most of the bus's throughput comes from this
+batching.
 
-Each input calls `enter` first. asyncio runs `_run`, scheduled with call_soon, after it has read every ready socket.
+Every input must call `Turn.enter` first. The first call schedules `Turn._run` with `call_soon`, and the event loop runs
+that callback after it has read every ready socket.
 """
 
 from __future__ import annotations
@@ -24,7 +27,11 @@ if TYPE_CHECKING:
 
 
 class Histogram:
-    """Counts values by their upper bound, for /metrics. The last count has no bound. The reader adds the counts up."""
+    """A histogram for /metrics.
+
+    Each value is counted in the first bucket whose upper bound it does not exceed, and the last bucket is unbounded.
+    The counts are not cumulative, so the reader must add them up.
+    """
 
     __slots__ = ("bounds", "counts", "total")
 
@@ -39,7 +46,7 @@ class Histogram:
 
 
 class Turn:
-    """Calls `begin` before a turn's first input and `end` after its last. `durations` counts the seconds in `end`."""
+    """Calls `begin` before the first input of a turn and `end` after the last. `durations` times `end` in seconds."""
 
     __slots__ = ("_begin", "_end", "_is_scheduled", "_loop", "durations", "has_begun")
 
@@ -52,29 +59,32 @@ class Turn:
         self.durations = Histogram()
 
     def enter(self) -> None:
-        """Call this before each input. The first one begins the turn."""
+        """Begins a turn unless one has begun already. Call it before handling any input."""
         if not self.has_begun:
             self.has_begun = True
             self._begin()
-            if not self._is_scheduled:  # as `touch`, which would cost each turn a call
+            if not self._is_scheduled:  # `touch`, inlined to save one call per turn
                 self._is_scheduled = True
                 self._loop.call_soon(self._run)
 
     async def call(self, act: Callable[..., None], *arguments: object) -> Any:
-        """Calls `act(*arguments, done)` in a turn, and returns what it passes to `done`. An exception is raised."""
+        """Calls `act(*arguments, done)` within a turn, and returns the value that `act` passes to `done`.
+
+        If that value is an exception, it is raised instead.
+        """
         outcome = await self._outcome(act, arguments)
         if not isinstance(outcome, Exception):
             return outcome
         try:
             raise outcome
         finally:
-            del outcome  # its traceback has this frame: a cycle, which nobody may ever collect (collector.py)
+            del outcome  # the traceback refers to this frame, a cycle that may never be collected (collector.py)
 
     async def _outcome(self, act: Callable[..., None], arguments: Sequence[object]) -> object:
         future: asyncio.Future[object] = self._loop.create_future()
 
         def done(outcome: object) -> None:
-            if not future.done():  # else the caller has gone
+            if not future.done():  # the caller may have been canceled
                 future.set_result(outcome)
 
         self.enter()
@@ -82,7 +92,7 @@ class Turn:
         return await future
 
     def touch(self) -> None:
-        """Ask for the end of a turn soon, though there is no input."""
+        """Schedules the end of a turn even if no input arrives, so that pending work gets done."""
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._run)
@@ -98,7 +108,7 @@ class Turn:
 
 
 class Core(Backend, Protocol):
-    """What the clients' ports need of an engine or a gateway."""
+    """The interface that the client ports need from an engine or a gateway."""
 
     @property
     def registry(self) -> Registry: ...

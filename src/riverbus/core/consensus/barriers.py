@@ -1,11 +1,15 @@
-"""Read barriers of one shard: a read on any node sees all writes that were acknowledged before it began.
+"""Read barriers for one shard, which make reads on any node linearizable.
 
-Source: Raft thesis, section 6.4 (ReadIndex). All reads that arrive in one turn share one barrier and one request. Raft
-drops a request silently while there is no leader, or when a message is lost, so it is repeated until the reads
-run out of time (`Deadline`). An answer holds for every read that began before its request was made.
+A replica may lag, so a local read could miss a write that another node has already acknowledged. A barrier delays the
+read until the replica has applied the log up to a read index obtained from the leader (ReadIndex, Raft thesis, section
+6.4). A read index is valid for every read that began before the index was requested, so all reads that arrive in one
+turn share one barrier and one request.
 
-Barriers pass in the order in which they were asked for. A *strict* read may not rely on a leader's lease, so all
-requests are strict while one waits for its answer.
+Raft silently drops a request if there is no leader or a message is lost. The request is therefore repeated until the
+reads time out (`Deadline`).
+
+Barriers complete in the order in which they were requested. A *strict* read must not rely on a leader's lease, so every
+request is made strict while a strict read is waiting for its answer.
 """
 
 from __future__ import annotations

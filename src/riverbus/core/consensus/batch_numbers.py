@@ -1,7 +1,10 @@
-"""What a batch carries to its leader: a batch number, under which the leader answers, and an index for `RightsCheck`.
+"""The metadata that accompanies a forwarded batch: its batch number, and the index at which permissions were checked.
 
-A batch number has the low bits of the batch's sequence number, and the number of the gateway's feed at the forwarding
-node, or 0 for that node's own batch.
+The leader quotes the batch number in its answer, so the number must identify both the batch and its sender. The low 32
+bits are the low bits of the batch's sequence number. The next 28 bits identify the gateway's feed (its connection to
+the forwarding node), and are 0 for a node's own batch. Two higher bits are flags.
+
+The index lets the leader detect a sender whose view of user permissions is out of date. See `RightsCheck`.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from riverbus.core.ports.interfaces import Backend
 from riverbus.messages import BusError, NotAccepted
 
 IS_BATCH_NUMBER = 1 << 62
-IS_FIRST = 1 << 61  # the sender waits for no earlier batch
+IS_FIRST = 1 << 61  # the sender is not waiting for any earlier batch
 FEED_NUMBERS, SEQ_MASK = 1 << 28, (1 << 32) - 1
 UNCHECKED = 0
 
@@ -25,25 +28,28 @@ def batch_number_of(feed: int, seq: int, is_first: bool) -> int:
 
 
 def feed_of(batch_number: int) -> int:
-    """Returns the number of the gateway's feed in a batch number, or 0 for a node's own batch."""
+    """Extracts the gateway's feed number from a batch number. Returns 0 for a node's own batch."""
     return (batch_number >> 32) % FEED_NUMBERS if batch_number & IS_BATCH_NUMBER else 0
 
 
 class StaleRights(NotAccepted):
-    """A leader's refusal of a batch whose sender has missed a change of users. No client sees it."""
+    """A leader's rejection of a batch whose sender has missed a change to the users. Clients never see this error."""
 
     code = "STALE"
 
 
 class RightsCheck:
-    """Keeps a node or a gateway that lags from writing with rights that a user has lost.
+    """Prevents a lagging node or gateway from writing with permissions that a user has already lost.
 
-    A batch carries the sender's index in the log of the users' shard. A leader that has applied a later change of users
-    answers STALE, and takes neither that batch nor those behind it. The sender takes them back, waits for a read index,
-    and judges their writes again. It then knows every change that was acknowledged before these writes came. So they go
-    without an index, and a steady stream of changes can't keep them out.
+    Each batch carries the sender's applied index in the shard that stores the users. A leader that has applied a later
+    change to the users answers STALE, and accepts neither that batch nor the batches after it. The sender then
+    withdraws those batches, waits for a read index, and checks the permissions of their writes again.
 
-    This is the sender's side, for one route. `applied_index` is of the users' shard. `wake` has the route flushed.
+    After the read index, the sender knows every change that was acknowledged before those writes arrived. The writes
+    are therefore resent as UNCHECKED, so that a steady stream of user changes cannot starve them.
+
+    This class is the sender's side, for one route. `applied_index` returns the applied index of the users' shard, and
+    `wake` schedules the route to send.
     """
 
     def __init__(self, backend: Backend, applied_index: Callable[[], int], wake: Callable[[], object]) -> None:
@@ -51,14 +57,16 @@ class RightsCheck:
         self._applied_index = applied_index
         self._wake = wake
         self.is_catching_up = False
-        self.checked_before = -inf  # writes that were submitted before this time need no index
+        self.checked_before = -inf  # writes submitted before this time are sent as UNCHECKED
 
     def index_for(self, submitted_at: float) -> int:
-        """Returns the index of the users' shard to send with a write of this time, or UNCHECKED if it needs none."""
+        """Returns the users' shard index to send with a write submitted at this time, or UNCHECKED if none is
+        needed.
+        """
         return UNCHECKED if submitted_at < self.checked_before else self._applied_index()
 
     def catch_up(self) -> None:
-        """Requests a read index of the users' shard, and wakes the route when that is applied or has failed."""
+        """Requests a read index for the users' shard, and wakes the route when the request completes or fails."""
         self.is_catching_up = True
         self._backend.await_strict_read_index((USERS_SHARD,), partial(self._on_read_index, self._backend.time()))
 

@@ -1,14 +1,15 @@
-"""What time it is in each shard. No single machine's clock can change it.
+"""Maintains the time of each shard, in a way that no single machine's faulty clock can disturb.
 
-Ids, ages and expiries are measured by the time that a leader writes into its entries. It comes from three sources:
+Message IDs, retention ages and key expiry all use the timestamp that the leader writes into each entry. If that were
+the leader's wall clock, one wrong clock could expire data too early. A shard's time therefore combines three sources:
 
-- Monotonic clocks let it pass as fast as real time, whoever leads. It never jumps.
-- The nodes' wall clocks correct it. The middle one counts, and changes the speed of the time by at most a tenth (DRAW).
-- A node that has just started takes the time from nodes that know it. Only after a start of the whole cluster does a
-  leader begin with the wall clocks' time, once it has heard a majority of them.
+- Monotonic clocks advance the time at the rate of real time, whichever node leads. The time never jumps.
+- The median of the nodes' wall clocks corrects the time gradually, by changing its rate by at most a tenth (DRAW).
+- A node that has just started learns the time from the nodes that already know it. Only after the whole cluster has
+  started does a leader begin from the wall clocks, once it has heard from a majority of them.
 
-Nodes ask each other every second, by an `Ask` with the number CLOCK_ASK. A node whose answer is unreadable
-counts as heard, and has no clock.
+Nodes exchange their times every second, using an `Ask` message with the number CLOCK_ASK. A node whose answer cannot be
+decoded counts as having answered, but contributes no clock.
 """
 
 from __future__ import annotations

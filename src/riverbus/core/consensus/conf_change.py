@@ -1,12 +1,17 @@
-"""Moves a shard's Raft group towards the target roles of its members, one step at a time.
+"""Plans Raft configuration changes, which move a shard's group toward the target membership one step at a time.
 
-The shard's leader asks `next_step` once a second, and carries out what it says. The answer follows from the present
-group alone. So a new leader goes on where the last one stopped, and a change may be reversed halfway.
+Once a second, the shard's leader calls `next_step` and carries out the result. The step depends only on the group's
+current state, not on a stored plan. A new leader therefore continues where the previous leader stopped, and a change
+can be reversed halfway through.
 
-- A newcomer is a learner first. It gets a vote when it is ripe: then it has kept up with the leader for some seconds.
-- Votes are given and taken in one change. Voters that are to go stay until others are ripe, so that three stay three.
-- The number of voters goes from odd to odd: 1, 3, 5. An even number survives no more failures than the odd one below.
-- A leader that is to go hands over first.
+The steps follow these rules:
+
+- A new member joins as a learner. It is promoted to voter once it has kept up with the leader for several seconds.
+- Promotions and demotions happen in a single change. A departing voter stays until its replacement has caught up, so
+  that a group of three voters never drops to two.
+- The number of voters moves between odd numbers: 1, 3, 5. Four voters, for example, tolerate no more failures than
+  three.
+- A leader that is due to leave transfers its leadership first.
 """
 
 from __future__ import annotations

@@ -1,12 +1,15 @@
-"""The nodes exchange their configurations. If these differ, this file decides which channel rules hold.
+"""Compares the nodes' configurations, and decides which channel rules are in force when they differ.
 
-Each node sends the others a statement of its configuration, and gets theirs. The rules that more than half of
-the voters ask for are in force. While there are none, the earlier ones stay. So one file that differs changes nothing,
-and a change that is rolled out node by node takes effect once, for all nodes, when it has reached the majority.
-A restored cluster grows from one node, so it goes back to the default rules only when no voter has others.
+Each node has its own configuration file, but all replicas must apply the same channel rules. The nodes therefore
+exchange *statements* of their configuration. The rules that more than half of the voters request take effect, and if no
+rules have such a majority, the previous rules remain. One differing file thus changes nothing, and a change that is
+rolled out node by node takes effect once, on all nodes, when it reaches a majority.
 
-A statement travels as a question between nodes (`Ask`). A node that can't read it answers with nothing, and isn't
-counted. The leaders propose the rules (cluster/maintenance.py).
+A cluster that is restored from a backup grows from a single node. It therefore returns to the default rules only when
+no voter is configured with other rules.
+
+A statement is sent as an `Ask` message. A node that cannot decode the statement sends an empty answer, and is not
+counted. The shards' leaders propose the agreed rules to their logs (cluster/maintenance.py).
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""Keeps out of a lone node's log what the node could not apply, because a file of its history is damaged.
+"""Stops a single-voter node from logging a write that it could not apply because a history file is damaged.
 
-In a cluster the other replicas can apply such a write, and this one is repaired (storage/history/repair.py). A lone
-node has no such help. So it fetches what its batches will read before it proposes them, and not during their fsync. If
-that fails, it finds the operations that need the damaged part, and logs an `Unreadable` in the place of each. Like a
-prefetch, this is a guess: what it misses is left to core/state/quarantine.py.
+In a cluster, the other replicas can apply such a write, and the damaged replica is repaired from them
+(storage/history/repair.py). A lone node has no such fallback. It therefore prefetches the data that its batches will
+read before proposing them, instead of during their fsync. If the prefetch fails, the node finds the operations that
+need the damaged data, and logs an `Unreadable` operation in place of each.
+
+Like any prefetch, this check only predicts what an operation will read. Damage that the check misses is handled by
+core/state/quarantine.py.
 """
 
 from __future__ import annotations

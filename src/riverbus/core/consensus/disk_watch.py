@@ -1,14 +1,18 @@
-"""Notices that this node's disk is full, or hangs: a flush has taken DISK_HANGS_S, and far longer than a majority's.
+"""Detects that this node's disk is hanging or full, and decides how the node's writes are restricted.
 
-The other nodes' disks still make a majority, so publishes go on. But a leader may not run far ahead of its own disk.
-So a node whose disk hangs hands over the shards that it leads. If all disks are slow, no other leader would do better.
+A disk is *hanging* if a flush has taken DISK_HANGS_S, and far longer than flushes take on a quorum. Publishes can still
+commit on the other nodes' disks, but a leader may not run far ahead of its own disk. The node therefore transfers the
+leadership of its shards. If all disks are slow, it does not, because no other leader would do better.
 
-A leader whose disk is full accepts only writes that free space. There are two signs of a full disk. The log waits for
-room: quotas, for one, can't be seen in another way. Or the file system has no *spare* space: none beyond the reserve,
-or beyond what the next snapshots, flushes and compactions need. Without those no space could ever come back.
+A disk is *full* in either of two cases, and a leader then accepts only writes that free space:
 
-While little is spare, a leader slows its writes down, so that storage/log_space.py keeps up. A follower can't refuse
-writes. It drops entries that would take the snapshots' space while it makes room, and Raft sends them again.
+- The log is waiting for free space. This is the only way to notice some limits, such as file system quotas.
+- The file system has no *spare* space, meaning space beyond the reserve and beyond what the next snapshots, flushes and
+  compactions need. Without those operations, no space could ever be reclaimed.
+
+While little spare space is left, a leader slows its writes down so that storage/log_space.py can keep up. A follower
+cannot reject writes. Instead, while it reclaims space, it drops incoming entries that would use the space needed for
+snapshots, and Raft resends them later.
 """
 
 from __future__ import annotations

@@ -1,12 +1,18 @@
-"""Has a leader run the scripts among its batches, and the commands that travel with them, just before it proposes.
+"""Runs scripts on the leader just before it proposes them, so that the log contains their effects.
 
-1. The shard proposes nothing until its whole log is applied. Then its state is the one that the next entry will find.
-2. The scripts of the batches that fit into that entry run on a draft, over several turns if need be.
-3. The entry gets their effects first. Then come the batches, in which answers replace the scripts.
+A script runs on a *draft*, which is a copy-on-write working copy of the keyspace. The commands that travel in the same
+sequence as a script run there too. The leader proceeds in three steps:
 
-So the effects overtake the entry's other writes. That order is valid: none of those is answered yet, and a connection
-has no other command under way beside its sequence. A deposed leader drops its draft, of which nobody has seen anything.
-The routes then send their batches to the next leader, as with any write.
+1. The shard proposes nothing until its whole log is applied. The state is then exactly what the next entry will see.
+2. The scripts of the batches that fit into that entry run on a draft, over several turns if necessary.
+3. The leader proposes an entry that starts with the scripts' effects. The batches follow, with each script replaced by
+   its reply.
+
+The effects thus overtake the other writes in the same entry. That order is valid, because none of those writes has been
+answered yet, and a connection has no other command in flight alongside its sequence.
+
+A deposed leader discards its draft, which no client has seen. The routes then send their batches to the next leader, as
+they do for any write.
 """
 
 from __future__ import annotations

@@ -1,14 +1,15 @@
-"""Decides when a replica campaigns, and which ticks count for its Raft timeouts.
+"""Decides when a replica starts an election, and which ticks count toward its Raft timeouts.
 
-A vote needs the candidate's flush, a round trip and the voter's flush. A new candidacy before that would void it, again
-and again. So the timeouts stand still while an answer may be on its way (latencies.py):
+Winning a vote takes a flush on the candidate, a round trip, and a flush on the voter. With slow disks or links, that
+can exceed the election timeout, so each new candidacy would cancel the previous one and no leader would emerge. The
+timeouts are therefore paused while an answer may still be on its way (latencies.py):
 
-- A replica without a leader waits for its own slow flush. In a new term it then waits for the votes, and longer after
-  each term that has committed nothing.
-- A leader does not step down while a majority is in reach and flushes slowly. It also waits for the first answers of
-  its term, and for those to a handover.
+- A replica without a leader waits for its own slow flush. In a new term it then waits for the votes, and it waits
+  longer after each term that committed nothing.
+- A leader does not step down while a quorum is reachable but flushing slowly. It also waits for the first responses in
+  its term, and for the responses to a leadership transfer.
 
-A follower never waits longer for its leader, because heartbeats wait for no disk.
+A follower never extends the wait for its leader's heartbeats, because heartbeats do not wait for any disk.
 """
 
 from __future__ import annotations

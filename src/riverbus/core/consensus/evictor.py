@@ -1,15 +1,19 @@
-"""Has a leader evict keys ahead of the writes that need their memory.
+"""Makes the leader evict keys ahead of the writes that need their memory.
 
-A replica refuses a write that does not fit, and can't choose victims: replicas differ in what they know of reads. So
-the leader proposes an `Evict` in front of its next batches, and both share one flush. It evicts for two reasons:
+A replica rejects a write that does not fit in memory. It cannot choose keys to evict by itself, because replicas know
+about different reads and would choose differently. The leader therefore chooses the keys and proposes an `Evict` just
+before its next batches, so that the eviction and the writes share one flush.
 
-1. To keep a margin free. Batches go on at once if their bounds (state/growth.py) fit. A bound may be far too high, so
-   all of them together make the leader evict at most one more margin.
-2. For the measured need of a batch whose bound is above both the room and the margin. That batch waits until the log
-   is applied, and then runs on a draft (state/memory_needs.py).
+The leader evicts for two reasons:
 
-So after an eviction and its writes, memory is nearly full. Batches that don't fit wait while victims are found, or
-until earlier entries are applied. If nothing can be evicted they go on, and the replicas decide as without eviction.
+1. To keep a margin of memory free. Batches proceed immediately if upper bounds on their growth (state/growth.py) fit. A
+   bound may be far too high, so all bounds together cause at most one additional margin to be evicted.
+2. To meet the measured need of a batch whose bound exceeds both the free memory and the margin. That batch waits until
+   the log is applied, and is then measured on a draft, a working copy of the keyspace (state/memory_needs.py).
+
+As a result, memory is nearly full after an eviction and its writes. Batches that do not fit wait until keys to evict
+are found, or until earlier entries are applied. If nothing can be evicted, the batches proceed, and the replicas accept
+or reject them as they would without eviction.
 """
 
 from __future__ import annotations

@@ -1,8 +1,12 @@
-"""Takes the batches of other nodes and of gateways into the log of a shard that this node leads.
+"""The leader's side of write forwarding: admits batches from other nodes and gateways to a shard's log.
 
-A sender numbers its batches for each shard, and sends them again when a link may have lost some. The leader takes
-each number once in its term, and none before its predecessor. That needs no replicated state: a sender moves a
-batch to another term only when the log shows that it was lost (route.py).
+A sender numbers its batches per shard, and resends them whenever a link may have lost some, so the leader can see
+duplicates and gaps. Within its term, the leader accepts each number once, and only after the preceding number. For
+example, after batch 5 it ignores both a second copy of 5 and an early 7. The exception is a batch flagged IS_FIRST,
+whose sender is no longer waiting for any earlier batch.
+
+This deduplication needs no replicated state, because a sender retries a batch in a new term only after the log has
+shown that the batch was lost (route.py).
 """
 
 from __future__ import annotations
@@ -34,18 +38,20 @@ class ForwardedWrites:
         self._shards = shards
         self._turns = turns
         self._disk = disk
-        self._taken = OrderedDict[tuple[int, int], tuple[int, int]]()  # by shard and origin: the last term and number
-        self.paused: list[tuple[int | None, CheckedForward, int]] = []  # the arguments of `_submit`, in order
-        self.users_changed = shards[USERS_SHARD].replica.applied_index  # no later entry has changed a user
+        # The last accepted (term, seq), by (shard, origin).
+        self._taken = OrderedDict[tuple[int, int], tuple[int, int]]()
+        # Arguments of postponed `_submit` calls, in order.
+        self.paused: list[tuple[int | None, CheckedForward, int]] = []
+        self.users_changed = shards[USERS_SHARD].replica.applied_index  # no entry after this index has changed a user
 
     def take(self, peer: int | None, forward: CheckedForward) -> BusError | None:
-        """Submits a forwarded batch to its shard, or returns a refusal, after which the batch is in no log.
+        """Submits a forwarded batch to its shard, or returns a rejection, which guarantees that the batch is in no log.
 
-        A batch that is a duplicate, out of order or for another term is ignored. Raises DamagedEntry.
+        A batch that is a duplicate, out of order or addressed to another term is ignored. Raises DamagedEntry.
         """
         replica = self._shards[forward.shard].replica
         if not replica.is_leader or replica.term != forward.term:
-            return None  # no refusal: another copy may be in the log
+            return None  # do not reject, because another copy may be in the log
         origin, seq = header_of(forward.batch)
         key = forward.shard, origin
         number = forward.term, seq & ~IN_MEMORY
@@ -53,7 +59,7 @@ class ForwardedWrites:
             return None
         users_index = forward.users_index
         if users_index != UNCHECKED and users_index < self.users_changed:
-            return StaleRights("users have changed")  # its number stays free, so the next batches are not taken
+            return StaleRights("users have changed")  # its number stays unused, so later batches are ignored too
         self._taken[key] = number
         self._taken.move_to_end(key)
         if len(self._taken) > limits.SENDERS_MAX:
@@ -64,9 +70,10 @@ class ForwardedWrites:
         return self._submit(peer, forward, count)
 
     def resume(self) -> None:
-        """Submits or refuses the batches that have waited for a handover in vain. Call it at each tick.
+        """Retries the batches that were paused for a leadership transfer because the disk is full. Call it every tick.
 
-        After a handover it drops them: their senders learn from the next term's log that they are lost.
+        If the transfer has happened, the batches are dropped, and their senders learn of the loss from the next term's
+        log.
         """
         paused, self.paused = self.paused, []
         for peer, forward, count in paused:
@@ -76,7 +83,7 @@ class ForwardedWrites:
                 replica.reject([(peer, forward.seq, forward.batch)], refusal.code, refusal.reason)
 
     def _submit(self, peer: int | None, forward: CheckedForward, count: int) -> BusError | None:
-        """Submits a batch of `count` writes, unless the disk makes it wait, or is a reason to refuse it."""
+        """Submits a batch of `count` writes, unless a full disk requires pausing or rejecting the batch."""
         shard = self._shards[forward.shard]
         if self.paused or (self._disk.is_full and self._turns.pauses_writes(shard)):
             self.paused.append((peer, forward, count))
@@ -93,7 +100,9 @@ class ForwardedWrites:
         return None
 
     def _is_next(self, key: tuple[int, int], number: tuple[int, int], is_first: bool) -> bool:
-        """True if a batch follows its sender's last one in this term, or is newer and waits for no earlier one."""
+        """True if a batch directly follows its sender's last batch in this term, or is newer and is flagged as
+        first.
+        """
         term, seq = number
         last_term, last = self._taken.get(key, (0, 0))
         last = last if last_term == term else 0
@@ -108,7 +117,7 @@ def header_of(batch: bytes) -> tuple[int, int]:
 
 
 def writes_in(batch: bytes) -> int | BusError:
-    """Returns how many messages and commands a peer's batch has, or why this version can't propose it.
+    """Returns the number of messages and commands in a peer's batch, or an error if this release cannot decode it.
 
     Raises DamagedEntry.
     """

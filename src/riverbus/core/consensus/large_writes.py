@@ -1,11 +1,13 @@
-"""Keeps large writes from failing other writes, and from starting elections.
+"""Prevents large writes from making other writes time out, and from triggering elections.
 
-Each node copies a large write several times, and heartbeats wait behind it in the link and at the disk. So:
+Each node copies a large write several times, and heartbeats queue behind the write on the link and at the disk. A
+healthy cluster could then appear to have failed. Four measures prevent that:
 
-- A leader replicates few of them at a time (`count_to_propose`). The others wait.
-- Between two of them, a route lets the small writes of other clients go first (`let_small_pass`).
-- While they are under way, a node waits longer for its peers (`RaftClock`). A lost link still counts at once.
-- While they are being applied, no command's time runs out (`BusyTime` in reachability.py).
+- A leader replicates only a few large writes at a time (`count_to_propose`), and the others wait.
+- Between two large writes, a route lets the small writes of other clients go first (`let_small_pass`).
+- While large writes are in flight, a node waits longer for its peers (`RaftClock`). A lost link is still acted on
+  immediately.
+- While large writes are being applied, commands do not time out (`BusyTime` in reachability.py).
 """
 
 from __future__ import annotations

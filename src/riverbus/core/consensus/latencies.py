@@ -1,7 +1,10 @@
-"""Measures how long a majority of the voters takes to answer: its disks' flushes, and its links' round trips.
+"""Measures how long a quorum of voters takes to respond, from their disk flush times and network round trips.
 
-Timeouts follow the majority, so one slow node changes none of them. A follower answers Raft only after its flush, and
-a disk can turn slow at any moment. So a node reports a slow flush at each tick, without waiting for its end.
+Timeouts adapt to these measurements, so that a slow cluster is not mistaken for a failed one. They follow the quorum
+rather than the slowest node, so a single slow node changes no timeout.
+
+A follower responds to Raft only after its flush, and a disk can become slow at any moment. A node therefore reports a
+slow flush at every tick while the flush is still running, instead of waiting for it to finish.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The present members of the cluster, as far as this node knows them, and the voters of a shard.
+"""This node's view of the cluster's members (`Members`), and of the voters in one shard's Raft group (`Electorate`).
 
-The two differ while a shard's Raft group is on its way to the membership (core/model/membership.py). All parts of a
-node share one `Members`, because a copy would become stale.
+The two differ while a shard's group is still being reconfigured to match the membership (core/model/membership.py). All
+components of a node share one `Members` object, because a copy would become stale.
 """
 
 from __future__ import annotations

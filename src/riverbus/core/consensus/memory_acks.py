@@ -1,14 +1,20 @@
-"""Counts which entries of a shard a majority has in memory. Publishes of durability `memory` are answered by that.
+"""Implements durability `memory`, under which a publish is answered once a quorum holds its entry in memory.
 
-Before its flush, each follower reports how far its log in memory agrees with the leader's (`Received`).
-The leader counts itself and them, and notifies the followers (`Held`): they answer their clients, and apply early
-(`EarlyApplier`). A follower that is a majority together with the leader counts for itself, once a `Held` has shown that
-the leader may be counted. Without a rule of durability `memory`, a shard sends and counts nothing.
+Raft acknowledges entries only after the fsync, so this mode adds acknowledgements of its own. Before its flush, each
+follower reports how far its in-memory log matches the leader's (`Received`). The leader counts itself and these
+reports, and tells the followers what a quorum holds (`Held`). The followers then answer their clients, and apply the
+entries before the commit (`EarlyApplier`).
 
-An entry that is counted survives, as long as no majority of the nodes loses its memory at once: any new leader needs
-the vote of a node that has the entry, and nodes vote for nobody whose log is behind theirs. A restart would break this,
-so a node that has lost entries does not vote (`Recovery`). Before a node may be counted, its disk must therefore have
-two things: the present term, and a mark that it may have been counted (MARK_KEY).
+A follower that forms a quorum together with the leader, as in a three-node cluster, need not wait for each `Held`. It
+counts for itself, once one `Held` has shown that the leader may be counted. A shard without a rule of durability
+`memory` sends and counts nothing.
+
+A counted entry survives unless a majority of the nodes lose their memory at once. Any new leader needs the vote of a
+node that has the entry, and no node votes for a candidate whose log is behind its own.
+
+A restart would break that argument, because the restarted node may have lost entries that were counted. Such a node
+therefore does not vote until it has recovered (`Recovery`). For this to work, a node is counted only after two things
+are on its disk: the current term, and a marker saying that it may have been counted (MARK_KEY).
 """
 
 from __future__ import annotations

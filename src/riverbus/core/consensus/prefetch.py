@@ -1,12 +1,11 @@
-"""Fetches what a replica's entries will read from the archive, so that the event loop does not wait for the disk.
+"""Loads the on-disk history that upcoming entries will read, so that applying them does not block the event loop.
 
-It looks ahead in the log, and fetches for many entries in one job, usually during their fsync. Right before an entry is
-applied it probes again. If something is missing then, the entry waits (`FetchAttempts`). One job runs at a time.
+The prefetcher looks ahead in the log and loads the data for many entries in one background job, usually during their
+fsync. Only one job runs at a time. Just before an entry is applied, the prefetcher checks again, and the entry waits if
+anything is still missing (`FetchAttempts`). A long transaction waits in the same way before each of its parts.
 
-A long transaction waits in the same way before each of its parts.
-
-An entry that needs a damaged file halts the replica until it has a peer's state (storage/history/repair.py). A lone
-replica goes on without that part (state/quarantine.py).
+If an entry needs a damaged file, the replica halts until it has copied a peer's state (storage/history/repair.py). A
+replica without peers continues without the damaged data instead (state/quarantine.py).
 """
 
 from __future__ import annotations

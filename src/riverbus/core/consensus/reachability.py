@@ -1,4 +1,4 @@
-"""Which other nodes this one can talk to, whether they are enough to go on, and how long commands wait for that."""
+"""Tracks which peers this node can reach and whether they form a quorum, and derives how long commands may wait."""
 
 from __future__ import annotations
 

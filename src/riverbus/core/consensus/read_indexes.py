@@ -1,8 +1,10 @@
-"""Gets the read indexes for a shard's barriers: from the leader's lease, or else by a round of Raft.
+"""Obtains read indexes for a shard's read barriers (barriers.py), from the leader's lease or from a Raft round.
 
-A follower with `node.lease_reads` sends `AskReadIndex`, since the crate would begin a round for Raft's own request. A
-leader without a lease begins that round for it, so the follower never has to ask twice. A strict request always goes to
-Raft, and assumes nothing of clocks.
+A follower with `node.lease_reads` enabled sends the leader an `AskReadIndex` message instead of Raft's own request,
+because the Rust extension would start a round of messages for Raft's request. If the leader has no lease, it starts
+that round on the follower's behalf, so the follower never has to ask twice.
+
+A strict request always goes through Raft, and therefore makes no assumptions about clocks.
 """
 
 from __future__ import annotations

@@ -1,15 +1,17 @@
-"""A leader's lease: the time in which no other leader can be elected, so that a read index needs no round of messages.
+"""A leader's read lease: a period in which no other leader can be elected, so that a read index needs no round trip.
 
-Source: Raft thesis, section 6.4.1. Decision 56 has the argument. The rules:
+The mechanism follows the Raft thesis, section 6.4.1, and decision 56 gives the safety argument. It rests on these
+rules:
 
-1. The lease lasts for READ_LEASE_S after a request was *sent* that a majority has answered (vote_promise.py).
-2. The majority is of the voters at the time of the read, and its promises are of the present term.
-3. The clock is read anew for each read index, after its reads have arrived. The time of the turn would be too old if
-   the process was frozen since.
-4. The index covers the entries that followers may have committed by themselves (decision 29).
-5. A handover gives the lease up before it releases the voters.
+1. The leader asks the voters to promise not to elect anyone (vote_promise.py). Once a quorum has answered, the lease
+   lasts for READ_LEASE_S from the time the request was *sent*.
+2. The quorum is taken from the voters at the time of the read, and its promises must belong to the current term.
+3. The clock is read afresh for each read index, after the reads have arrived. The turn's cached time would be too old
+   if the process had been frozen since the turn began.
+4. The read index covers the entries that followers may have committed by themselves (decision 29).
+5. In a leadership transfer, the leader gives up the lease before it releases the voters from their promises.
 
-Only reads renew the lease, so an idle shard sends nothing for it.
+Only reads renew the lease, so an idle shard sends no lease messages.
 """
 
 from __future__ import annotations

@@ -1,19 +1,25 @@
-"""A node's replicas. `Replicas` drives their Raft groups together; each `Replica` applies what its group commits.
+"""Drives a node's Raft groups, one per shard, and applies the entries that they commit.
 
-This is the order of durable steps:
+Raft itself is raft-rs, inside the Rust extension. `Replicas` drives all groups together, so that they share log flushes
+and peer writes. Each `Replica` proposes entries for one shard and applies them to that shard's state machine.
 
-1. After each input (a tick, a message, a proposal, a read barrier, a batch on disk), `advance` takes what Raft has
-   ready. It queues entries and hard state for the log, sends what a leader may say before its own disk has the entries
-   (Raft thesis, section 10.2.1), and applies committed entries. A turn applies what it has room for.
-2. At the end of the turn the engine flushes the log, once for all shards. That gives all that is queued one
-   number, and hands it to the log's thread, which makes batches durable in order.
-3. When the log has a batch on disk, `Groups.persisted` lets go what had to wait for it: all messages of a follower. It
-   also counts a replica's own vote for its entries. So a committed entry is on the disks of a majority. Only entries of
-   durability `memory` are applied before that (memory_acks.py).
+A leader receives batches of writes through `submit`, and `propose` packs the batches of one turn into as few entries as
+their size allows. Durability then depends on the following order of steps:
 
-A leader is given batches of writes by `submit`. Those of one turn become as few entries as their size allows. An entry
-with much work pauses, and each turn applies one step of it (state/work.py). After such an entry the replica rests, so
-that all who have waited at its gate run before the next entry can close it again.
+1. After each input (a tick, a message, a proposal, a read barrier or a completed flush), `advance` processes what Raft
+   has ready. It queues entries and hard state for the log, and applies committed entries within the turn's budget. It
+   also sends the leader's messages, which need not wait for the leader's own disk (Raft thesis, section 10.2.1).
+2. At the end of the turn, the engine flushes the log once for all shards. The queued data becomes one numbered *log
+   batch* (not to be confused with a batch of writes), and the log's thread makes log batches durable in order.
+3. When a log batch is on disk, `Groups.persisted` releases the messages that had to wait for it, which on a follower is
+   every message. Only then does a replica count itself toward the quorum for its entries.
+
+A committed entry is therefore persisted on a quorum. Only entries with durability `memory` are applied before their
+commit, which the code calls "early" (memory_acks.py).
+
+An entry with a lot of work pauses, and each turn applies one step of it (state/work.py). Reads of the shard are blocked
+at the store's *gate* meanwhile. After such an entry the replica *rests*: it applies nothing until the blocked reads
+have run, because the next entry could block them again.
 """
 
 from __future__ import annotations
@@ -40,13 +46,13 @@ from riverbus.core.state.pausing import BEHIND_GATE, MAY_BE_HEAVY, ON_TABLES, RO
 from riverbus.messages import NotAccepted, Overloaded
 from riverbus.messages.peer import Proposed, Rejected
 
-_ENTRY_FRAMING_BYTES = 32  # what an entry costs in the log besides its data, about
-_new = tuple.__new__  # makes a named tuple in half the time
-_ABSENT_KEY = b"unused"  # a meta key of the log that never has a value
+_ENTRY_FRAMING_BYTES = 32  # the approximate overhead of one entry in the log
+_new = tuple.__new__  # creates a named tuple in half the time of its constructor
+_ABSENT_KEY = b"unused"  # a log metadata key that never has a value
 
 
 class SpeculativeEntry(NamedTuple):
-    """An entry that is applied and not committed yet: see `EarlyApplier`."""
+    """An entry that has been applied but not yet committed. See `EarlyApplier`."""
 
     term: int
     applied: AppliedEntry
@@ -54,44 +60,47 @@ class SpeculativeEntry(NamedTuple):
 
 
 class LogBatches:
-    """Hands the log's batches to its thread, and knows which of them are on disk. All shards share them."""
+    """Hands log batches to the log's writer thread, and tracks which are on disk. All shards share one instance."""
 
     def __init__(self, log: Log, clock: Clock) -> None:
-        """Writes what the log has gathered so far, and blocks until that is on disk."""
+        """Flushes what the log has buffered so far, and blocks until that is on disk."""
         self._log = log
         self._clock = clock
-        self.flushed = log.flush()  # the number of the last batch that the log's thread has got
+        self.flushed = log.flush()  # the number of the last batch handed to the writer thread
         log.sync()
-        self.completed = log.completed()  # the number of the last batch on disk
+        self.completed = log.completed()  # the number of the last batch that is on disk
 
     def flush(self) -> None:
-        """Hands what was written since the last flush to the log's thread, as one batch."""
+        """Hands everything written since the last flush to the log's thread, as one batch."""
         self.flushed = self._log.flush()
 
     def poll(self) -> bool:
-        """Updates `completed`. True if more batches have reached the disk. Raises LogError if the disk failed."""
+        """Updates `completed`, and returns True if more batches are on disk. Raises LogError if the disk has failed."""
         before = self.completed
         self.completed = self._log.completed()
         return self.completed != before
 
     def persist_commit_indexes(self, done: Callable[[bool], None]) -> None:
-        """Writes the shards' commit indexes to the disk, so that a restart replays all that is committed now.
+        """Persists the shards' commit indexes, so that a restart replays everything that is committed now.
 
-        `done` gets False if that takes more than LOG_SYNC_WAIT_S.
+        `done` receives True on success, or False if the write takes longer than LOG_SYNC_WAIT_S.
         """
         self._await_batch(self._force_batch(), self._clock.time() + limits.LOG_SYNC_WAIT_S, done)
 
     def _force_batch(self) -> int:
-        """Makes the next flush write a batch, and returns its number.
+        """Forces the next flush to write a batch, and returns that batch's number.
 
-        Raft can learn a commit index again, so the log spends no sync on one: it waits for a batch with something else.
-        Deleting a key that never exists is such a write, and changes nothing.
+        Raft can relearn a commit index, so the log never syncs for a commit index alone and waits for other data
+        instead. Deleting a key that never exists supplies such data without changing anything.
         """
         self._log.put_meta(0, _ABSENT_KEY, None)
         return self.flushed + 1
 
     def _await_batch(self, batch: int, deadline: float, done: Callable[[bool], None]) -> None:
-        """Calls `done` with whether the batch is on disk in time. It polls, so that no other batch pays for waiters."""
+        """Calls `done` with whether the batch reached the disk before the deadline.
+
+        It polls, so that ordinary flushes need not check a list of waiters.
+        """
         now = self._clock.time()
         is_on_disk = self.completed >= batch
         if is_on_disk or now >= deadline:
@@ -101,7 +110,7 @@ class LogBatches:
 
 
 class Host(Protocol):
-    """What a replica needs of the node that holds it. turn/host.py implements it."""
+    """The callbacks through which a replica uses its node. turn/host.py implements them."""
 
     replicas: Replicas
     batches: LogBatches
@@ -109,21 +118,22 @@ class Host(Protocol):
     wants_events: Callable[[], bool]  # see `AppliedEntries.wants_events`
 
     def mark(self, shard: int) -> None:
-        """Notes that the shard has work for the end of the turn."""
+        """Records that the shard has work for the end of the turn."""
 
     def may_apply(self, shard: int) -> bool:
-        """True if this turn has room to apply an entry. If not, `apply_rest` is called in the next one."""
+        """True if this turn has budget for another entry. If not, the host calls `apply_rest` in the next turn."""
 
     def apply_later(self, shard: int) -> None:
-        """Schedules the shard's waiting committed entries to be applied at the end of a turn (`apply_rest`)."""
+        """Schedules `apply_rest` for the end of a turn, to apply the shard's waiting committed entries."""
 
     def on_long_entry(self) -> None:
-        """Notes that an entry takes several turns. What reads the state before it writes has to wait for it."""
+        """Reports that an entry spans several turns. Commands that read the state before writing must wait for it."""
 
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
-        """Takes the results of an entry that was just applied, to answer and deliver them.
+        """Receives the results of an entry that was just applied, in order to send replies and deliver messages.
 
-        Above `replica.applied_index` the entry is early: `on_committed` or `on_rewound` follows.
+        If `index` is above `replica.applied_index`, the entry was applied before its commit, and either `on_committed`
+        or `on_rewound` follows.
         """
 
     def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None: ...
@@ -139,13 +149,13 @@ class Host(Protocol):
     def on_leader(self, replica: Replica) -> None: ...
 
     def on_handover(self, shard: int) -> None:
-        """Notes that a transfer of leadership has begun. None of its messages is sent yet."""
+        """Reports that a leadership transfer has begun, before any of the transfer's messages is sent."""
 
     def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None: ...
 
 
 class Replicas:
-    """Drives the Raft groups of all replicas of a node. Inputs go to `groups`, and `advance` follows them."""
+    """Drives the Raft groups of all replicas on a node. Pass inputs to `groups`, and then call `advance`."""
 
     def __init__(self, replicas: Sequence[Replica], links: Links) -> None:
         self.groups = Groups([replica.raft for replica in replicas])
@@ -155,10 +165,11 @@ class Replicas:
         self.resting: list[Replica] = []
 
     def end_rests(self) -> None:
-        """Lets replicas that paused after a long entry apply entries again, unless a task still waits to read.
+        """Lets the replicas that are resting after a long entry apply entries again. Call it after the turn's tasks.
 
-        Call it when the turn's tasks have run.
-        Some tasks need all gates open at once. And snapshots, flushes and sweeps begin only at a tick.
+        No rest ends while a task is still waiting at any gate, because some tasks need all gates open at once. A
+        replica whose gate was closed for GATED_TICKS_MAX consecutive ticks rests until the next tick, because
+        snapshots, flushes and sweeps can begin only at a tick.
         """
         if any(replica.machine.store.gate.is_awaited for replica in self._replicas):
             return
@@ -167,15 +178,17 @@ class Replicas:
             replica.wake()
 
     def send_persisted(self) -> None:
-        """Sends the messages that waited for the disk. Call it before anything is applied: peers wait for them."""
+        """Sends the messages that were waiting for the disk. Call it before applying entries, since peers are
+        waiting.
+        """
         for peer, message in self.groups.outgoing():
             self._links.send(peer, message)
         self._links.flush()
 
     def advance(self) -> None:
-        """Sends the messages that Raft has ready, and has each replica act on its news, until there are none."""
+        """Sends the messages that Raft has ready, and lets each replica act on its `Ready`, until no work is left."""
         if self._is_acting:
-            return  # older news come first; the loop below goes on behind them
+            return  # a reentrant call: the outer loop finishes the older work first, and then picks up the new work
         links, replicas = self._links, self._replicas
         while (work := self.groups.take()) is not None:
             outgoing, news = work
@@ -184,7 +197,7 @@ class Replicas:
             if not news:
                 return
             if outgoing and len(replicas) == 1 and news[0][1].committed and replicas[0].is_leader:
-                links.flush()  # followers apply at the same time. Several shards share a later write instead
+                links.flush()  # so that followers apply in parallel; several shards share a later write instead
             self._is_acting = True
             for shard, ready in news:
                 replicas[shard].act_on(ready)
@@ -193,7 +206,7 @@ class Replicas:
 
 @dataclass(eq=False)
 class Replica:
-    """One shard's Raft node and state machine on this node. It proposes batches, and applies committed entries."""
+    """One shard's Raft node and state machine on this node. It proposes batches and applies committed entries."""
 
     shard: int
     node: int
@@ -202,7 +215,7 @@ class Replica:
     _links: Links
     _host: Host
     _take_restored: Callable[[int], StateMachine]
-    state_at: Callable[[int], StateMachine]  # builds the state after a committed entry from the disk
+    state_at: Callable[[int], StateMachine]  # rebuilds the state as of a committed entry from disk
     _new_prefetcher: Callable[[StateMachine], Prefetcher]
 
     def __post_init__(self) -> None:
@@ -210,62 +223,64 @@ class Replica:
         self.role = 0
         self.is_leader = False
         self.term = 0
-        self.leader = 0  # node id, 0 while unknown
-        self.applied_index = self.machine.applied_index  # of a committed entry; the state may also have `early` ones
+        self.leader = 0  # the leader's node ID, or 0 while it is unknown
+        self.applied_index = self.machine.applied_index  # the last applied committed entry; `early` may hold later ones
         self.early: deque[SpeculativeEntry] = deque()
         self.is_stalled = self._is_paused = False
-        self.is_early_paused = False  # a snapshot waits for a state with nothing early
-        self.hashes: deque[tuple[int, bytes]] = deque(maxlen=limits.HASHES_MAX)  # after entries with a round index
-        self.applied_term = 0  # of the entry that was applied last
-        self.logged_bytes = 0  # of entries applied since the start: decides when a snapshot is due
+        self.is_early_paused = False  # a snapshot is waiting for a state without uncommitted entries
+        # (index, running hash) for every HASH_EVERY-th entry.
+        self.hashes: deque[tuple[int, bytes]] = deque(maxlen=limits.HASHES_MAX)
+        self.applied_term = 0  # the term of the entry at `applied_index`
+        self.logged_bytes = 0  # bytes of entries applied since startup, which determine when a snapshot is due
         self.has_committed_in_term = False
-        self.proposed_index = 0  # the last entry that this replica proposed
-        self.proposed_for: dict[int, int] = {}  # by peer, as leader: the last entry with a batch that it forwarded
+        self.proposed_index = 0  # the index of the last entry that this replica proposed
+        # On the leader: for each peer, the last entry with a batch from that peer.
+        self.proposed_for: dict[int, int] = {}
         self.electorate = self._read_electorate()
-        self._former: set[int] = set()  # its peers before the last change of members
-        self._changed_in = 0  # the log's batch that has this change
-        self._committed: deque[tuple[int, int, int, bytes]] = deque()  # entries that are not applied yet
+        self._former: set[int] = set()  # the peers before the last membership change
+        self._changed_in = 0  # the log batch that contains that change
+        self._committed: deque[tuple[int, int, int, bytes]] = deque()  # committed entries that are not applied yet
         self._committed_bytes = 0
-        self._may_step = False  # a paused entry goes on only at the end of a turn
-        self.gated_ticks = 0  # consecutive ticks that have met a paused entry
+        self._may_step = False  # a paused entry continues only at the end of a turn
+        self.gated_ticks = 0  # the number of consecutive ticks at which an entry was paused
         self.submitted: list[tuple[int | None, int, bytes]] = []
-        self.has_scripts = False  # among `submitted`: see drafting.py
-        self.may_have_large = False  # among `submitted`: see large_writes.py
-        self.large_index = 0  # the last large entry that this replica proposed in this term
+        self.has_scripts = False  # `submitted` contains scripts; see drafting.py
+        self.may_have_large = False  # `submitted` may contain a large batch; see large_writes.py
+        self.large_index = 0  # the index of the last large entry that this replica proposed in this term
         self._wants_clock_entry = False
-        self.is_transferring = False  # another node is taking over: until then Raft takes no proposals
+        self.is_transferring = False  # leadership is being transferred, and Raft accepts no proposals meanwhile
 
     @property
     def awaits_batch(self) -> int:
-        """Returns the log's last batch with anything of this replica."""
+        """The number of the last log batch that contains data from this replica."""
         return self._host.replicas.groups.awaited_batch(self.shard)
 
     @property
     def relied_on(self) -> set[int]:
-        """Returns peers whose votes may count: also those from before a change that is not on this node's disk yet."""
+        """The peers whose votes may count. This includes former peers until the membership change is on this disk."""
         is_on_disk = self._host.batches.completed >= self._changed_in
         return self.electorate.peers if is_on_disk else self.electorate.peers | self._former
 
     @property
     def is_alone(self) -> bool:
-        """True if this replica is the only voter, so that no other node is sure to have the shard."""
+        """True if this replica is the only voter, so that no other node is guaranteed to have the shard's data."""
         return self.electorate.halves == ((self.node,),)
 
     @property
     def running_hash(self) -> bytes:
-        """Returns the running hash of the state at `applied_index`, without early entries."""
+        """The running hash of the state at `applied_index`, excluding entries that were applied before their commit."""
         return self.early[0].hash_before if self.early else self.machine.running_hash
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 
     def submit(self, peer: int | None, seq: int, batch: bytes) -> None:
-        """Queues a batch to be proposed at the end of the turn. `peer` forwarded it; None if no other node did."""
+        """Queues a batch to be proposed at the end of the turn. `peer` is the node that forwarded it, or else None."""
         self.submitted.append((peer, seq, batch))
         self.has_scripts |= batch.startswith(SCRIPTS_OP, BATCH.size)
         self.may_have_large |= len(batch) >= limits.LARGE_WRITE_BYTES
 
     def want_clock_entry(self) -> None:
-        """Asks for an empty entry if there is nothing else to propose: its time lets messages and keys expire."""
+        """Requests an empty entry if there is nothing else to propose, since only an entry's timestamp expires data."""
         self._wants_clock_entry = True
 
     @property
@@ -274,9 +289,9 @@ class Replica:
         return not self.is_transferring and (bool(self.submitted) or self._wants_clock_entry)
 
     def propose(self, time_ms: int, count: int, is_one_entry: bool = False) -> None:
-        """Makes entries of about ENTRY_BYTES_TARGET from the first `count` submitted batches, in order of arrival.
+        """Proposes the first `count` submitted batches, in order of arrival, as entries of about ENTRY_BYTES_TARGET.
 
-        Without any, it makes one empty entry. `Replicas.advance` has to follow.
+        If there are no batches, it proposes one empty entry. The caller must call `Replicas.advance` afterwards.
         """
         self._host.replicas.groups.touch(self.shard)
         submitted, self.submitted = self.submitted[:count], self.submitted[count:]
@@ -293,12 +308,14 @@ class Replica:
             self.may_have_large = False
 
     def propose_ahead(self, time_ms: int, batch: bytes) -> None:
-        """Makes an entry of a batch of the leader's own, in front of all that are submitted."""
+        """Proposes one of the leader's own batches as an entry, ahead of all submitted batches."""
         self._host.replicas.groups.touch(self.shard)
         self._propose_entry(time_ms, [(None, 0, batch)])
 
     def _propose_entry(self, time_ms: int, submitted: list[tuple[int | None, int, bytes]]) -> None:
-        """Proposes batches as one entry, and notifies their senders of its index, or of a refusal."""
+        """Proposes batches as one entry, and tells their senders the entry's index, or that the batches were
+        rejected.
+        """
         try:
             index, _ = self.raft.propose(encode_entry(time_ms, [batch for _, _, batch in submitted]))
         except NotLeader:
@@ -312,14 +329,14 @@ class Replica:
             if self.may_have_large and len(batch) >= limits.LARGE_WRITE_BYTES:
                 self.large_index = index
             if peer is None:
-                if not seq & IS_BATCH_NUMBER:  # else it is a gateway's
+                if not seq & IS_BATCH_NUMBER:  # otherwise the batch belongs to a gateway
                     self._host.on_proposed(self.shard, seq, index)
             else:
                 self.proposed_for[peer] = index
                 self._links.send(peer, Proposed(self.shard, seq, index, self.term))
 
     def transfer(self, peer: int) -> None:
-        """Hands leadership to a peer, as soon as it has the whole log. Batches wait meanwhile."""
+        """Transfers leadership to a peer as soon as that peer has the whole log. Submitted batches wait meanwhile."""
         self.raft.transfer(peer)
         self.is_transferring = True
         self._host.on_handover(self.shard)
@@ -327,33 +344,33 @@ class Replica:
         self.advance()
 
     def on_peer_down(self, peer: int) -> None:
-        """Reports a lost link to Raft. If the peer leads, the replica forgets that."""
+        """Reports a lost link to Raft. If the peer was the leader, the replica then has no known leader."""
         self.raft.report(peer, "unreachable")
-        # A leader waits for a report of the snapshot that it has sent. The report may be lost with the link.
+        # A leader waits for a status report on any snapshot that it sent, and the report may be lost with the link.
         self.raft.report(peer, "snapshot_failed")
         self._abort_transfer_to(peer)
         self.advance()
 
     def _abort_transfer_to(self, peer: int) -> None:
-        """Ends a transfer of leadership to this peer, so that writes need not wait for Raft's timeout."""
+        """Aborts a leadership transfer to this peer, so that writes need not wait for Raft's timeout."""
         is_successor = self.is_transferring and self.raft.status()["transferee"] == peer
         may_lead_on = self.node in self.electorate.halves[0]
         if is_successor and may_lead_on:
-            self.raft.transfer(self.node)  # Raft takes a transfer to the leader itself as an abort
+            self.raft.transfer(self.node)  # Raft treats a transfer to the current leader as an abort
 
     @property
     def needs_ticks(self) -> bool:
         return self.is_transferring or self.gated_ticks > 0
 
     def after_tick(self) -> None:
-        """Counts the ticks that a paused entry has taken, and notices an abandoned transfer of leadership."""
+        """Counts the ticks that a paused entry has lasted, and detects an abandoned leadership transfer."""
         self.gated_ticks = self.gated_ticks + 1 if self.machine.store.is_midway else 0
-        # Raft gives up a transfer after an election timeout, and doesn't say so. Then this replica leads on.
+        # Raft silently abandons a transfer after an election timeout, and this replica then remains the leader.
         if self.is_transferring and self.raft.status()["transferee"] is None:
             self.is_transferring = False
 
     def reject(self, submitted: list[tuple[int | None, int, bytes]], code: str, reason: str) -> None:
-        """Notifies the senders of these batches that they were not proposed."""
+        """Tells the senders of these batches that the batches were not proposed."""
         for peer, seq, _ in submitted:
             if peer is None:
                 self._host.on_rejected(self.shard, seq, code, reason)
@@ -361,12 +378,12 @@ class Replica:
                 self._links.send(peer, Rejected(self.shard, seq, code, reason))
 
     def advance(self) -> None:
-        """Processes what this replica's Raft node has ready. Call it after an input that went to `raft` itself."""
+        """Processes what this replica's Raft node has ready. Call it after passing an input directly to `raft`."""
         self._host.replicas.groups.touch(self.shard)
         self._host.replicas.advance()
 
     def stall(self) -> None:
-        """Applies nothing until `resume`. Entries are still logged and acknowledged, and wait on the disk."""
+        """Stops applying entries until `resume`. New entries are still logged and acknowledged, and wait on disk."""
         self.is_stalled = True
         self._pause_or_go_on()
 
@@ -375,7 +392,9 @@ class Replica:
         self.apply_rest()
 
     def _pause_or_go_on(self) -> None:
-        """Stops Raft from handing out committed entries while the replica is stalled or far behind, or resumes that."""
+        """Pauses Raft's delivery of committed entries while the replica is stalled or far behind, or else
+        resumes it.
+        """
         self._is_paused = self.is_stalled or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX
         self.raft.pause_apply(self._is_paused)
 
@@ -384,12 +403,12 @@ class Replica:
         return self in self._host.replicas.resting
 
     def wake(self) -> None:
-        """Schedules applying the entries that were committed during the pause after a long entry."""
+        """Schedules the entries that were committed while the replica was resting after a long entry."""
         if self._committed:
             self._host.apply_later(self.shard)
 
     def apply_rest(self) -> None:
-        """Goes on applying the committed entries that had to wait, including the next step of a paused one."""
+        """Continues applying the committed entries that had to wait, including the next step of a paused entry."""
         self._may_step = True
         self._apply([])
         self._may_step = False
@@ -399,7 +418,9 @@ class Replica:
     # --- what Raft has ready ------------------------------------------------------------------------------------------
 
     def act_on(self, ready: Ready) -> None:
-        """Carries out what Raft has ready: a snapshot, a new role, committed entries, and read indexes."""
+        """Processes one `Ready` from Raft: a snapshot, a role change, committed entries and read indexes, in that
+        order.
+        """
         if (snapshot := ready.snapshot) is not None:
             self._install(snapshot[0])
         if ready.leader != self.leader or ready.role != self.role or ready.term != self.term:
@@ -410,24 +431,25 @@ class Replica:
             self._host.on_read_ready(self.shard, context, index)
 
     def _become(self, role: int, term: int, leader: int) -> None:
-        """Adopts a new role, term or leader, and rejects the submitted batches that it can no longer propose."""
+        """Adopts a new role, term or leader, and rejects the submitted batches that can no longer be proposed."""
         is_new = term != self.term
         if is_new:
             self.has_committed_in_term = False
             self.proposed_for.clear()
             self.large_index = 0
-            self.machine.keyspace.install_draft = None  # another leader's effects may get its index
+            # Another leader's entry may take the index that the draft was made for.
+            self.machine.keyspace.install_draft = None
         self.role, self.term, self.leader = role, term, leader
         self._check_term()
         self.is_leader = role == LEADER
         self.is_transferring = False
-        if self.submitted and (is_new or not self.is_leader):  # a batch is for one term: see route.py
+        if self.submitted and (is_new or not self.is_leader):  # a batch is valid for one term; see route.py
             submitted, self.submitted = self.submitted, []
             self.reject(submitted, NotAccepted.code, "this node no longer leads the shard")
         self._host.on_leader(self)
 
     def _apply(self, newly_committed: list[tuple[int, int, int, bytes]]) -> None:
-        """Queues committed entries, and applies as many from the queue as this turn has room for."""
+        """Queues newly committed entries, and applies as many queued entries as this turn's budget allows."""
         committed = self._committed
         host = self._host
         meter = host.meter
@@ -437,16 +459,16 @@ class Replica:
         for _, _, _, data in newly_committed:
             self._committed_bytes += len(data)
         while committed:
-            # A replica that is far behind applies all at once. So its acknowledgements are late, and the leader slows.
+            # A replica that is far behind ignores the budget. That delays its acknowledgements and slows the leader.
             is_far_behind = self._committed_bytes > limits.UNAPPLIED_BYTES_MAX
             has_room = host.may_apply(self.shard) or is_far_behind
             if not has_room or self.is_stalled or self in host.replicas.resting:
                 break
 
-            # An ordinary entry stays in the queue until its last step.
+            # An ordinary entry stays in the queue until its last step has been applied.
             index, term, kind, data = committed[0]
             was_paused = self.machine.paused is not None
-            is_conf_change = kind == ENTRY_CONF_CHANGE  # not by its data: the end of a joint configuration has none
+            is_conf_change = kind == ENTRY_CONF_CHANGE  # check the kind: leaving a joint configuration has no data
             applied = None
             if not self.early and not is_conf_change:
                 may_need_disk = self.prefetcher.catalog.has_cold and not was_paused
@@ -466,11 +488,11 @@ class Replica:
             if is_conf_change:
                 self._change_members(index, kind, data)
                 self.electorate = self._read_electorate()
-                data = b""  # the state machine takes it as an empty entry
+                data = b""  # the state machine sees an empty entry
 
             if applied is not None:
                 host.on_applied(self, index, applied)
-            elif self.early and self.early[0].term == term:  # the state has this very entry already
+            elif self.early and self.early[0].term == term:  # this same entry was already applied early
                 self.machine.early_count -= 1
                 host.on_committed(self, index, self.early.popleft().applied)
             elif not self._apply_at_once(index, term, kind, data):
@@ -486,9 +508,10 @@ class Replica:
             self._pause_or_go_on()
 
     def _apply_at_once(self, index: int, term: int, kind: int, data: bytes) -> bool:
-        """Applies a change of members, or an entry that has displaced the early ones, to the state in one step.
+        """Applies a membership change, or an entry that displaced the entries applied early, in a single step.
 
-        Returns False if it has met damage. Then the state is rebuilt, and the entry is back in the queue.
+        Returns False if the entry ran into damaged data. The state has then been rebuilt, and the entry is back in the
+        queue.
         """
         if self.early:
             self._rewind(index - 1)
@@ -507,19 +530,21 @@ class Replica:
         return True
 
     def _change_members(self, index: int, kind: int, data: bytes) -> None:
-        """Gives Raft a committed change of members, and remembers the former ones until it is on disk."""
+        """Passes a committed membership change to Raft, and remembers the former peers until the change is on disk."""
         self._former = self.relied_on
         self._changed_in = self._host.batches.flushed + 1
         self.raft.apply_conf(index, kind, data)
 
     def _begin_rest(self) -> None:
-        """Unblocks reads of the state after a long entry, and holds back the next entry until they have run."""
+        """Unblocks reads after a long entry, and holds back the next entry until those reads have run."""
         self._host.replicas.resting.append(self)
         self.machine.store.gate.open()
         self._host.mark(self.shard)
 
     def _step(self, index: int, term: int, data: bytes) -> AppliedEntry | None:
-        """Applies the first or the next step of an entry. Returns the result after its last step, and else None."""
+        """Applies the first or the next step of an entry. Returns the result after the last step, and None
+        before that.
+        """
         machine, prefetcher, host = self.machine, self.prefetcher, self._host
         has_paused = machine.paused is not None
         if has_paused and not self._may_step:
@@ -539,12 +564,12 @@ class Replica:
         if applied is None:
             self._may_step = False
             host.on_long_entry()
-            if prefetcher.is_advancing:  # otherwise its job asks for the turn
+            if prefetcher.is_advancing:  # otherwise the prefetch job requests a turn when it finishes
                 host.apply_later(self.shard)
         return applied
 
     def _name_failure(self, error: BaseException, term: int) -> None:
-        """Adds a note for the operator to an exception that a bug has raised within an entry."""
+        """Adds a note for the operator to an exception that a bug raised while an entry was being applied."""
         if (failure := self.machine.failure) is not None:
             entry = failure.describe(self.shard, term)
             error.add_note(f"an entry can't be applied: {entry}. If that happens again, see {PROCEDURE}")
@@ -553,7 +578,8 @@ class Replica:
     def may_apply_early(self) -> bool:
         """True if the next entry may be applied now, before its commit.
 
-        Rules that have waited may come into force with any entry. The node follows them at its commit.
+        Any entry can put pending channel rules into force, but the node acts on new rules only at the commit. Nothing
+        more is applied early after such an entry.
         """
         if self._committed or self.is_stalled or (self.early and self.early[-1].applied.has_new_rules):
             return False
@@ -562,7 +588,7 @@ class Replica:
     def apply_early(self, index: int, data: bytes) -> bool:
         """Applies an entry before its commit.
 
-        False if the entry has broken off: then the state has no early entries any more.
+        Returns False if the entry failed partway. The state has then been rebuilt without any uncommitted entries.
         """
         meter = self._host.meter
         started = meter.clock()
@@ -582,17 +608,18 @@ class Replica:
         return True
 
     def replace_machine(self, machine: StateMachine) -> StateMachine:
-        """Makes `machine` the replica's state, and returns the old one."""
+        """Makes `machine` the replica's state machine, and returns the previous one."""
         old = self.machine
         self.machine = machine
         self.prefetcher = self._new_prefetcher(machine)
-        old.keyspace.install_draft = None  # it is a reference cycle
+        old.keyspace.install_draft = None  # break a reference cycle
         return old
 
     def _rewind(self, index: int) -> None:
-        """Rebuilds the state at `index` from the disk, which takes as long as a start.
+        """Rebuilds the state as of `index` from disk, which takes as long as a restart.
 
-        That is needed when an entry has broken off, or the early ones are lost with a majority's memory.
+        This is needed when an entry failed partway, or when entries that were applied early were lost because a
+        majority of the nodes lost their memory.
         """
         old = self.replace_machine(self.state_at(index))
         if self.early and self.machine.catalog.quarantine is None:
@@ -603,18 +630,18 @@ class Replica:
         self._host.on_rewound(self, old)
 
     def take_copy(self, machine: StateMachine, changes: list[tuple[int, int, bytes]]) -> None:
-        """Takes a peer's state at a committed entry, and the changes of members up to there that are not applied."""
+        """Adopts a peer's state as of a committed entry. `changes` are the unapplied membership changes up to there."""
         for change in changes:
             self._change_members(*change)
         self._install(machine.applied_index, machine)
         self.apply_rest()
 
     def _install(self, index: int, machine: StateMachine | None = None) -> None:
-        """Replaces the state by `machine`, or else by the restored snapshot that Raft has accepted at `index`."""
+        """Replaces the state with `machine`, or else with the restored snapshot that Raft has accepted at `index`."""
         old = self.replace_machine(machine or self._take_restored(index))
-        self.hashes.clear()  # they are of the old state
+        self.hashes.clear()  # these hashes describe the old state
         self.early.clear()
-        while self._committed and self._committed[0][0] <= index:  # the snapshot has these entries
+        while self._committed and self._committed[0][0] <= index:  # the snapshot already includes these entries
             self._committed_bytes -= len(self._committed.popleft()[3])
         self._pause_or_go_on()
         self.raft.applied(index)
@@ -625,9 +652,10 @@ class Replica:
         self._host.on_snapshot_installed(self, old)
 
     def _check_term(self) -> None:
-        """Sets `has_committed_in_term` if Raft has committed in this term, and all of that is applied.
+        """Sets `has_committed_in_term` if Raft has committed in this term and all committed entries are applied.
 
-        The state may come from a snapshot with the term's first entry, and no other entry may follow for long.
+        `_apply` alone would not suffice: the term's first entry may have arrived inside a snapshot, and the next entry
+        may not come for a long time.
         """
         status = self.raft.status()
         if status["has_committed_in_term"] and status["commit"] == self.applied_index:
@@ -647,7 +675,10 @@ class Replica:
 
 
 def count_for_entry(submitted: Sequence[tuple[int | None, int, bytes]]) -> int:
-    """Returns how many of the first batches go into one entry. It must be able to pause where it may be heavy."""
+    """Returns how many of the leading batches go into one entry.
+
+    Besides respecting the size limit, the entry must be able to pause wherever it may do heavy work (state/pausing.py).
+    """
     size = rows = 0
     may_pause = True
     for at, (_, _, batch) in enumerate(submitted):
@@ -656,7 +687,7 @@ def count_for_entry(submitted: Sequence[tuple[int | None, int, bytes]]) -> int:
             return at or 1
         operations = operations_in(batch)
         kinds = set(map(type, operations))
-        if kinds & ON_TABLES:  # they can't pause, and each gateway may have sent some
+        if kinds & ON_TABLES:  # these operations cannot pause, and every gateway may have sent some
             rows += sum([ROWS_OF[type(op)](op) for op in operations if type(op) in ROWS_OF])
             if rows > limits.MEMBER_CHANGES_MAX:
                 return at or 1

@@ -1,18 +1,23 @@
-"""Keeps busy keys quiet until a script has committed, so that optimistic execution cannot starve.
+"""Holds back writes to contended keys until a script has committed, so that optimistic execution cannot starve.
 
-A script's transaction that conflicts reserves its keys for the node that sent it. Every node sees that in the log, and
-parks its own writes to these keys, and its gateways' batches. The script runs again until the writes that were under
-way have drained. The owner's next transaction on a key that does not conflict releases it. A write waits only for the
-reservations that it found when it arrived, so it cannot starve either.
+A script that runs optimistically must be retried if its keys change before it commits, and on a busy key that could
+happen forever. A conflicting script transaction therefore reserves its keys for the node that sent it. Every node sees
+the reservation in the log, and *parks* its own writes and its gateways' batches for those keys.
 
-A script that has listed keys reserves its pattern, by a listing name (state/drafts/listing_stamps.py). That holds back
-the writes to all matching keys, also new ones. It holds back no message to a channel, because that makes no key.
+The script is retried until the writes that were already in flight have drained. The owner's next transaction on a key
+that does not conflict releases that key. A parked write waits only for the reservations that existed when it arrived,
+so the write cannot starve either.
 
-A client that watches a contended key reserves it too (sessions/watch_turns.py). Its node counts as another owner for
-that, so that the end of its turn does not release the keys of a script.
+A script that has listed keys by pattern reserves the pattern, under a listing name (state/drafts/listing_stamps.py).
+That holds back writes to all matching keys, including new keys. Publishes are not held back, because they create no
+key.
 
-Reservations are advisory, and no part of the replicated state: stamps alone make scripts atomic. So a node that misses
-one does no harm, and one whose owner has died just expires. Each further conflict renews it.
+A client that watches a contended key also reserves it (sessions/watch_turns.py). For these reservations the client's
+node counts as a separate owner, so that the end of the client's attempt does not release a script's keys.
+
+Reservations are advisory, and are not part of the replicated state. Scripts are atomic because of their version checks
+(stamps) alone. A node that misses a reservation therefore does no harm, and a reservation whose owner has crashed
+expires. Each further conflict renews a reservation.
 """
 
 from __future__ import annotations

@@ -1,12 +1,23 @@
-"""Takes the writes of one node or gateway to a shard's leader exactly once, and hands out their results.
+"""Carries the writes of one node or gateway to a shard's leader without duplicating them, and returns their results.
 
-They wait in a queue until the shard has a leader. Those of one turn then travel as one batch, with the number (origin,
-seq). The sender learns the outcome from the entry that has this batch.
+Any node accepts writes, but only the leader can propose them, and the link or the leader may fail along the way. A
+route hides such failures from clients. Writes wait in the route's queue until the shard has a leader. The writes of one
+turn then travel as one batch, identified by (origin, seq): the sending process and a sequence number. The sender learns
+the outcome when the log entry that contains the batch is applied.
 
-If a link may have lost batches, they are sent again under their numbers: a leader takes each once, and in order
-(`ForwardedWrites`). It takes only batches of its own term. So once an entry of a later term is applied, what has not
-appeared in the log is lost for certain, and goes to the new leader. Until then the new leader is sent nothing: later
-writes would overtake earlier ones. Clients notice only a pause. If it is too long (`Deadline`), the outcome is unknown.
+Two rules make retries safe and keep writes in order:
+
+1. If a link may have lost batches, the route resends them under their original numbers. The leader accepts each number
+   only once, and only in order (`ForwardedWrites`).
+2. A leader accepts only batches that are addressed to its own term. Once an entry of a later term is applied, a batch
+   that has not appeared in the log never will, so its writes can be sent to the new leader. Until then, the route sends
+   the new leader nothing, because later writes could overtake earlier ones.
+
+For example, suppose batch 7 is in flight when the leader of term 3 crashes. If the node applies the first entry of term
+4 without having seen batch 7, it queues those writes again, and the clients notice only a pause. If the pause exceeds
+the `Deadline`, the writes in flight fail with an unknown outcome.
+
+In this module, a batch that has been sent and has no outcome yet is "flying", and "lands" when it leaves that set.
 """
 
 from __future__ import annotations
@@ -64,37 +75,37 @@ from riverbus.messages import (
 
 TOO_FAR_BEHIND = "the node was too far behind to see the outcome"
 _OVERTAKEN = "the command was lost on its way to the leader, and retry is safe"
-_ERRORS = {error.code: error for error in (NotAccepted, DiskFull, Overloaded)}  # of a leader
-_REFUSALS = {error.code: error for error in (BusError, OutOfMemory, WrongType)}  # of the state
+_ERRORS = {error.code: error for error in (NotAccepted, DiskFull, Overloaded)}  # rejections by a leader
+_REFUSALS = {error.code: error for error in (BusError, OutOfMemory, WrongType)}  # rejections by the state machine
 
 
-Target = tuple[int, int]  # a leader: node and term
+Target = tuple[int, int]  # identifies a leader as (node, term)
 
 
 class ReceiverCounter(Protocol):
-    """Counts the subscribers that a message goes to."""
+    """Counts the subscribers of a message, for the reply to PUBLISH."""
 
     has_receivers: bool
 
     @property
     def receivers(self) -> Callable[[bytes, int], int]:
-        """Returns a function that counts the subscribers for a channel and a kind of message."""
+        """A function that returns the number of subscribers for a channel and a kind of message."""
 
 
 class _Batch(msgspec.Struct, eq=False):
-    """Writes that left the queue together."""
+    """Writes that left the queue together, and are sent and logged as one unit."""
 
     seq: int
     sent: SentBatch
     data: bytes = b""
-    submitted_at: float = 0.0  # of its first write
+    submitted_at: float = 0.0  # when the batch's first write was submitted
     users_index: int | None = None
-    is_refused: bool = False  # by a leader that led no more: the next one gets it
-    is_hidden: bool = False  # it may be in the part of the log that a snapshot has replaced
-    is_held: bool = False  # a majority has it in memory
+    is_refused: bool = False  # rejected by a deposed leader, so it waits for the next leader
+    is_hidden: bool = False  # it may be in a part of the log that this node skipped by installing a snapshot
+    is_held: bool = False  # a quorum holds it in memory
     charge_bytes: int = 0
     writes: list[Write] = []
-    commands: list[Command] = []  # of all these
+    commands: list[Command] = []  # the commands of all `writes`, concatenated
 
     def unanswered(self) -> list[Write]:
         return [write for write in self.writes if not write.is_final]
@@ -102,51 +113,51 @@ class _Batch(msgspec.Struct, eq=False):
 
 @dataclass(eq=False)
 class BaseRoute(ABC):
-    """Queues the writes for one shard, makes batches of them, and tracks each until its outcome is known.
+    """Queues the writes for one shard, groups them into batches, and tracks each batch until its outcome is known.
 
-    Subclasses learn the outcomes: from a replica, or from a feed.
-
-    Where a method takes a batch's `seq`, only its low bits count, so a batch number will do (batch_numbers.py).
+    Subclasses supply the outcomes: a node learns them from its replica, and a gateway from its feed. Methods that take
+    a `seq` use only its low bits, so they also accept a batch number (batch_numbers.py).
     """
 
     _origin: int
-    _shards: int  # each has an equal part of what a process may have pending, and under way
+    _shards: int  # the shards divide the process's limits on pending and in-flight bytes equally
     _counters: Counters
     _journal: Journal
     _rights: RightsCheck
-    request_budget: RequestBudget  # of its process
+    request_budget: RequestBudget  # shared by the whole process
 
-    _last_seq = 0  # of the batch that was made last, without IN_MEMORY. Numbers have no holes
+    _last_seq = 0  # the seq of the newest batch, without the IN_MEMORY flag; numbers are consecutive
 
     def __post_init__(self) -> None:
-        self.why = FOR_ROUND  # what the queued writes wait for; see `WAITS`
+        self.why = FOR_ROUND  # what the queued writes are waiting for, for the journal; see `WAITS`
         self._pending_bytes_max = limits.NODE_INFLIGHT_BYTES_MAX // self._shards
         self._queue: deque[Write] = deque()
-        self._target: Target = (0, 0)  # all that is flying was sent to this one
-        self._flying: dict[int, _Batch] = {}  # by the low bits of seq, in order
-        self._again: deque[int] = deque()  # those of them that are to be sent again
-        self._at_index: dict[int, list[int]] = {}  # by index of the log: the batches that the leader put there
-        self._applied_seq = 0  # of the batch that was applied last, without IN_MEMORY
-        self._blind_until = 0  # a snapshot has replaced the log up to here
+        self._target: Target = (0, 0)  # the leader to which all batches in flight were sent
+        self._flying: dict[int, _Batch] = {}  # the batches in flight, in order, by the low bits of seq
+        self._again: deque[int] = deque()  # the batches in flight that must be resent
+        self._at_index: dict[int, list[int]] = {}  # for each log index, the batches that the leader proposed there
+        self._applied_seq = 0  # the seq of the most recently applied batch, without the IN_MEMORY flag
+        self._blind_until = 0  # a snapshot replaced the log up to this index, so those outcomes are unknown
         self.flying_bytes = 0
-        self._has_hole = False  # batches were taken back. The leader takes a later one only as the first in flight
+        # Withdrawn batches left a gap in the numbers, so the next batch must be the first in flight.
+        self._has_hole = False
         self._pace = InFlightLimit(limits.UNDER_WAY_BYTES_MIN // self._shards)
         self.pending_bytes = 0
-        self.room_bytes: float = self._pending_bytes_max  # for what is pending; see `is_full`
+        self.room_bytes: float = self._pending_bytes_max  # the backpressure threshold; see `is_full`
         self.unknown_outcomes = 0
-        self.is_disk_tight = False  # this node's, and so probably the leader's
-        self._is_leader_full = False  # it has said so, and has accepted nothing since that takes space
+        self.is_disk_tight = False  # this node's disk is nearly full, so the leader's probably is too
+        self._is_leader_full = False  # the leader reported a full disk, and has accepted nothing since that needs space
 
-    # --- towards the leader ---------------------------------------------------------------------------------------
+    # --- sending to the leader ----------------------------------------------------------------------------------------
 
     def submit(self, write: Write, now: float) -> bool:
-        """Queues a write for the leader. If there is no room, fails it and returns False."""
+        """Queues a write for the leader. If too many bytes are already pending, fails the write and returns False."""
         if self.pending_bytes >= self._pending_bytes_max:
             self._fail_write(write, Overloaded("too many writes of this node wait to be committed"))
             return False
         self._charged(write, now)
         exceeds_entry = write.charge_bytes > limits.ENTRY_BYTES_TARGET
-        has_blocking_writes = not write.plain_count and write.tickets is not None  # of several clients
+        has_blocking_writes = not write.plain_count and write.tickets is not None  # they may belong to several clients
         if exceeds_entry and has_blocking_writes and len(write.commands) > 1:
             for part in self._uncharged_parts(write):
                 self.submit(part, now)
@@ -155,7 +166,7 @@ class BaseRoute(ABC):
         return True
 
     def _charged(self, write: Write, submitted_at: float) -> Write:
-        """Measures a write, stamps it with its time, and adds it to the pending bytes. Returns the same write."""
+        """Measures a write, records its submission time, and adds it to `pending_bytes`. Returns the same write."""
         first = write.commands[0]
         work = write.plain_count
         if type(first) is Transaction and len(first.commands) + len(first.stamps) > limits.STEPPED_FROM_WORK:
@@ -167,13 +178,13 @@ class BaseRoute(ABC):
                 self._make_long(write)
         write.submitted_at = submitted_at
         write.charge_bytes = write.size + limits.WRITE_BYTES * work
-        if write.long is not None:  # its client is charged for its memory. Here it leaves room for those behind it
+        if write.long is not None:  # its client is charged for the memory; a small charge here lets later writes in
             write.charge_bytes = limits.ENTRY_BYTES_TARGET
         self.pending_bytes += write.charge_bytes
         return write
 
-    def _make_long(self, write: Write) -> None:  # noqa: B027 - a gateway submits no long ones
-        """Has the write's transaction applied in steps."""
+    def _make_long(self, write: Write) -> None:  # noqa: B027  # gateways submit no long transactions
+        """Arranges for the write's transaction to be applied in steps."""
 
     @property
     @abstractmethod
@@ -181,27 +192,27 @@ class BaseRoute(ABC):
 
     @property
     def is_full(self) -> bool:
-        """True if so much is pending that more writes should wait with their clients, where no time runs out."""
+        """True if so much is pending that new writes should wait in their connections, where they cannot time out."""
         return self.pending_bytes >= self.room_bytes
 
     @property
     def is_waiting(self) -> bool:
-        """True if there are writes to send, or batches to send again."""
+        """True if there are writes to send or batches to resend."""
         return bool(self._queue or self._again)
 
     @property
     def is_cutting(self) -> bool:
-        """True if the first queued write is a long transaction with parts left. Each `next_batch` encodes one."""
+        """True if the queue starts with a long transaction that is not fully encoded. `next_batch` encodes one part."""
         return bool(self._queue) and self.why == FOR_ROUND and split_transactions.has_parts_left(self._queue[0])
 
     def send_again(self) -> None:
-        """Queues all batches in flight to be sent once more, because a link may have lost them."""
+        """Queues all batches in flight for resending, because a link may have lost them."""
         self._again = deque(self._flying)
 
     def users_index(self, seq: int) -> int:
-        """Returns the index of the users' log by which a batch's rights were checked (`RightsCheck`).
+        """Returns the log index of the users' shard at which a batch's permissions were checked (`RightsCheck`).
 
-        Every copy of a batch has the index with which it was first sent.
+        A resent batch carries the same index as its first copy.
         """
         batch = self._flying[seq & SEQ_MASK]
         if batch.users_index is None:
@@ -209,15 +220,14 @@ class BaseRoute(ABC):
         return batch.users_index
 
     def is_first(self, seq: int) -> bool:
-        """True if this is the oldest batch in flight, so that the leader need not wait for an earlier one."""
+        """True if this is the oldest batch in flight, so that the leader need not wait for an earlier batch."""
         return seq & SEQ_MASK == next(iter(self._flying))
 
     def next_batch(self, target: Target) -> tuple[int, bytes] | None:
-        """Returns the number and the bytes of the next batch to send, or None if nothing may go now.
+        """Returns the seq and the encoded bytes of the next batch for the leader `target`, or None if none may be sent.
 
-        That is a batch to send again, or else as much from the queue as fits into one entry.
-
-        `target` is the leader that it is sent to now.
+        Batches that must be resent come first. Otherwise a new batch is made from as many queued writes as fit into one
+        log entry.
         """
         if self._flying and target != self._target:
             self._again.clear()
@@ -257,27 +267,27 @@ class BaseRoute(ABC):
         return None
 
     def _fill(self, batch: _Batch) -> None:
-        """Moves writes from the head of the queue into an empty batch, until the next one may not share it.
+        """Moves writes from the head of the queue into an empty batch, until the next write cannot share the batch.
 
-        It runs for every write, so only the rare cases are calls.
+        The loop runs for every write, so only the rare cases call other methods.
         """
         queue = self._queue
         taken = batch.writes
-        # A leader with a full disk refuses a batch unless all of it frees space, so such writes get their own.
+        # A leader with a full disk accepts a batch only if all of it frees space, so batch such writes separately.
         separates_removals = self.is_disk_tight or self._is_leader_full
         checked_before = self._rights.checked_before
-        may_pause = True  # an entry can pause after all that is taken so far
+        may_pause = True  # the entry could still pause after all the writes taken so far
         table_rows = 0
         while queue:
             write = queue[0]
-            is_long = write.long is not None  # then it travels alone, once all its parts are encoded
+            is_long = write.long is not None  # a long transaction travels alone, once all its parts are encoded
             if is_long and (taken or not self._encode_next_part(write)):
                 break
 
-            # While the write waited, its client may have left, or lost a right.
+            # While the write was queued, its client may have disconnected or lost a permission.
             client = write.client
             if write.is_held:
-                needs_review = False  # it is acknowledged already
+                needs_review = False  # it has already been acknowledged
             elif client is not None:
                 needs_review = client.is_closed or write.submitted_at <= client.rights_changed_at
             else:
@@ -288,7 +298,7 @@ class BaseRoute(ABC):
             command = write.commands[0]
             if taken:
                 needs_other_users_index = taken[0].submitted_at < checked_before <= write.submitted_at
-                # The leader rewrites a batch of scripts, and leaves all others encoded.
+                # The leader rewrites batches of scripts but leaves other batches encoded, so do not mix the two.
                 would_mix_scripts = (type(command) is ScriptCalls) != (type(batch.commands[0]) is ScriptCalls)
                 if needs_other_users_index or would_mix_scripts:
                     break
@@ -301,14 +311,14 @@ class BaseRoute(ABC):
                 if would_mix_removals or would_be_too_large:
                     break
 
-            # Applying the entry must not hold up a turn for long (state/pausing.py).
+            # Keep heavy work out of an entry that cannot pause, since it would block the loop (state/pausing.py).
             if not write.plain_count:
                 kinds = map(type, write.commands)
                 if may_pause:
                     may_pause = BEHIND_GATE.issuperset(kinds)
                 elif not MAY_BE_HEAVY.isdisjoint(kinds):
                     break
-                if type(command) in ROWS_OF:  # such a write has one command
+                if type(command) in ROWS_OF:  # such a write has only one command
                     table_rows += ROWS_OF[type(command)](command)
                     if taken and table_rows > limits.MEMBER_CHANGES_MAX:
                         break
@@ -320,15 +330,16 @@ class BaseRoute(ABC):
                 break
 
     def _encode_next_part(self, write: Write) -> bool:
-        """Encodes the next part of the first write in the queue, a long transaction. True if all were encoded."""
+        """Encodes the next part of the long transaction at the head of the queue. Returns True once all are encoded."""
         if (error := split_transactions.encode_next_part(write)) is not None:
             self._fail_write(self._queue.popleft(), error)
         return not split_transactions.has_parts_left(write)
 
     def _review_head(self) -> bool:
-        """Checks that the first queued write still has its client and its rights. True if it may go as it is.
+        """Checks that the client of the first queued write is still connected and still has the needed permissions.
 
-        Otherwise it has failed, or is split so that each command is checked alone.
+        Returns True if the write may be sent unchanged. Otherwise the write has been failed, or split so that each
+        command is checked separately.
         """
         write = self._queue[0]
         client = write.client
@@ -346,15 +357,15 @@ class BaseRoute(ABC):
         return refusal is None
 
     def _split_head(self) -> None:
-        """Replaces the first queued write by one write for each of its commands."""
+        """Replaces the first queued write with one write for each of its commands."""
         singles = self._singles(self._queue.popleft())
         self._queue.extendleft(reversed(singles))
 
     def _encode(self, seq: int, commands: Sequence[Command], long: object = None) -> bytes | BusError:
-        """Returns the commands as an encoded batch, or an error if they are invalid or need a higher level.
+        """Encodes commands as a batch, or returns an error if they are invalid or need a newer format version.
 
-        The log must have nothing that a replica can't read, not even one of the release before. If `long` is a
-        `LongTransaction`, the log gets it instead of the commands.
+        The log must never contain anything that a replica cannot read, including a replica that runs the previous
+        release. If `long` is a `LongTransaction`, it is logged instead of the commands.
         """
         level = self._level
         if level < LEVEL and (refusal := refusal_at(level, *commands)) is not None:
@@ -366,7 +377,7 @@ class BaseRoute(ABC):
             return BusError(f"the command cannot be replicated: {error}")
 
     def _refuse_invalid(self, writes: list[Write]) -> None:
-        """Fails the commands that can't be encoded, and puts the others back."""
+        """Fails the commands that cannot be encoded, and returns the other commands to the head of the queue."""
         valid = []
         singles = [single for each in writes for single in self._singles(each)]
         for write in singles:
@@ -378,18 +389,20 @@ class BaseRoute(ABC):
         self._queue.extendleft(reversed(valid))
 
     def _singles(self, write: Write) -> list[Write]:
-        """Returns one write for each command of `write`, and charges those instead of it."""
+        """Splits `write` into one write per command, and charges those to `pending_bytes` in its place."""
         return [self._charged(part, write.submitted_at) for part in self._uncharged_parts(write)]
 
     def _uncharged_parts(self, write: Write) -> Iterable[Write]:
-        """Takes a write out of the pending bytes, and returns one write for each of its commands."""
+        """Subtracts a write from `pending_bytes`, and returns one write for each of its commands."""
         self.pending_bytes -= write.charge_bytes
         return split(write, range(len(write.commands))).values()
 
     # --- outcomes -------------------------------------------------------------------------------------------------
 
     def on_proposed(self, seq: int, index: int) -> None:
-        """Notes that the leader put a batch at `index`. Fails the batch if a snapshot has replaced that entry."""
+        """Records that the leader proposed a batch at `index`. Fails the batch if a snapshot already covers
+        that index.
+        """
         seq &= SEQ_MASK
         batch = self._flying.get(seq)
         if batch is None:
@@ -401,10 +414,10 @@ class BaseRoute(ABC):
         self._at_index.setdefault(index, []).append(seq)
 
     def on_rejected(self, seq: int, code: str, reason: str) -> None:
-        """Handles a leader's refusal of a batch: its writes are sent again or fail, depending on `code`."""
+        """Handles a leader's rejection of a batch. Depending on `code`, the writes are retried or fail."""
         batch = self._flying.get(seq & SEQ_MASK)
         if batch is None:
-            if code == StaleRights.code:  # it has run out of time, and the leader ignores those behind it
+            if code == StaleRights.code:  # the batch has timed out here, and the leader ignores the batches after it
                 self.send_again()
             return
         if code == NotAccepted.code:
@@ -417,7 +430,7 @@ class BaseRoute(ABC):
             return
         if code == DiskFull.code:
             self._is_leader_full = True
-            # Only the last batch can be sent again in parts: any other would be overtaken.
+            # Only the newest batch can be split and resent, because later batches would overtake any other.
             if self._is_last(batch) and _is_mixed(batch.commands):
                 self._land(seq)
                 self._queue.extendleft(reversed(batch.unanswered()))
@@ -428,14 +441,16 @@ class BaseRoute(ABC):
         return batch.seq & ~IN_MEMORY == self._last_seq
 
     def _finish(self, batch: _Batch, results: Sequence[Reply], messages: list[int]) -> None:
-        """Gives the writes of an applied batch their results, and frees their room. Call `_land` first."""
+        """Passes the results of an applied batch to its writes, and releases their pending bytes. Call `_land`
+        first.
+        """
         self._applied_seq = batch.seq & ~IN_MEMORY
         while self._flying:
             oldest = next(iter(self._flying.values()))
             was_skipped = oldest.is_hidden and oldest.seq & ~IN_MEMORY <= self._applied_seq
             if not was_skipped:
                 break
-            self._fail(oldest.seq, OutcomeUnknown(TOO_FAR_BEHIND))  # no outcome will come for it
+            self._fail(oldest.seq, OutcomeUnknown(TOO_FAR_BEHIND))  # its outcome will never arrive
         self.pending_bytes -= batch.charge_bytes
         self._pace.done_bytes += batch.charge_bytes
         if batch.charge_bytes >= limits.LARGE_WRITE_BYTES:
@@ -450,15 +465,16 @@ class BaseRoute(ABC):
                 self._note_refusals(write)
 
     def _land(self, seq: int) -> _Batch | None:
-        """Removes a batch from those in flight, and returns it. None if it is not in flight."""
+        """Removes a batch from the batches in flight and returns it, or returns None if it is not in flight."""
         if (batch := self._flying.pop(seq & SEQ_MASK, None)) is not None:
             self.flying_bytes -= batch.charge_bytes
         return batch
 
     def on_entry(self, index: int, term: int) -> bool:
-        """Notes that an entry is applied, and returns True if writes wait to be sent.
+        """Records that an entry was applied. Returns True if writes are waiting to be sent.
 
-        An entry of a later term shows that the batches still in flight are lost, so they are queued again.
+        An entry of a later term proves that the batches still in flight are lost, so their writes are queued again. A
+        batch that a snapshot may have hidden fails instead, because it may have been applied.
         """
         if self._at_index:
             self._at_index.pop(index, None)
@@ -472,11 +488,11 @@ class BaseRoute(ABC):
         return bool(self._queue)
 
     def _take_back(self, first_seq: int = 0) -> None:
-        """Puts the writes of lost batches, from `first_seq` on, back at the head of the queue.
+        """Returns the writes of lost batches, from `first_seq` on, to the head of the queue.
 
-        These batches must be in no log, now or later.
-
-        A later batch may have overtaken one whose refusal was lost. That one fails, or it would be out of order.
+        The caller must know that these batches are in no log and never will be. If a batch's rejection was lost, a
+        later batch may already have been applied. The overtaken batch then fails, because a retry would reorder the
+        writes.
         """
         overtaken = [seq for seq, it in self._flying.items() if first_seq <= it.seq & ~IN_MEMORY < self._applied_seq]
         for seq in overtaken:
@@ -488,7 +504,11 @@ class BaseRoute(ABC):
         self._queue.extendleft(reversed(writes))
 
     def on_snapshot(self, index: int) -> None:
-        """Fails or marks the batches whose outcome may be hidden by a snapshot that replaced the log up to `index`."""
+        """Handles a snapshot that replaced the log up to `index`, and may therefore hide the outcomes of batches.
+
+        Batches known to be in the replaced entries fail with an unknown outcome. Batches whose index is not known are
+        marked `is_hidden`.
+        """
         self._blind_until = index
         named = {seq for seqs in self._at_index.values() for seq in seqs}
         for seq, batch in self._flying.items():
@@ -498,9 +518,10 @@ class BaseRoute(ABC):
                 self._fail(seq, OutcomeUnknown(TOO_FAR_BEHIND))
 
     def on_tick(self, now: float, too_old: float, fault: BusError | None) -> None:
-        """Fails the writes that were submitted at or before `too_old`.
+        """Adjusts the flow control limit, and fails the writes that were submitted at or before `too_old`.
 
-        `fault`: why nothing can be sent now. Then more writes may wait: up to half of what there is memory for.
+        `fault` is the reason why nothing can be sent now, if there is one. During a fault more writes may queue up, to
+        half of the memory limit for pending writes.
         """
         oldest = next(iter(self._flying.values()), None)
         is_late = oldest is not None and now - oldest.submitted_at > 2 * limits.UNDER_WAY_S
@@ -519,17 +540,19 @@ class BaseRoute(ABC):
 
     @property
     def _needs_later_batch(self) -> bool:
-        """True if the last batch in flight may be in a part of the log that this process has skipped.
+        """True if the newest batch in flight may be in a part of the log that this process has skipped.
 
-        Only the outcome of a later batch shows that none will come for it. So one follows, even if it has nothing to
-        write or the window is full. Otherwise these clients, and all behind them, would wait until their deadline.
+        Only the outcome of a later batch can show that no outcome will arrive for the hidden batch. The route therefore
+        sends another batch, even an empty one, and even if flow control would forbid it. Otherwise the batch's clients,
+        and all clients behind them, would wait until their deadline.
         """
         return bool(self._flying) and next(reversed(self._flying.values())).is_hidden
 
     def _time_out(self, batch: _Batch, now: float, too_old: float, error: BusError) -> None:
-        """Fails those writes of a batch whose time has run out.
+        """Fails the writes of a batch that have timed out.
 
-        The batch stays in flight while a write has time left. Placeholders take the results of the others.
+        The batch stays in flight while any write has time left. The failed writes are replaced with placeholders, so
+        that the results still line up with the writes.
         """
         late = [write for write in batch.unanswered() if write.submitted_at <= min(too_old, now - write.grace_s)]
         if late and not batch.is_refused:
@@ -548,7 +571,7 @@ class BaseRoute(ABC):
             self._fail_write(write, error)
 
     def _fail(self, seq: int, error: BusError) -> None:
-        """Removes a batch from those in flight, and fails its unanswered writes."""
+        """Removes a batch from the batches in flight, and fails its unanswered writes."""
         if (batch := self._land(seq)) is not None:
             for write in batch.unanswered():
                 self._fail_write(write, error)
@@ -559,7 +582,7 @@ class BaseRoute(ABC):
         self._note_refusals(write)
 
     def _note_refusals(self, write: Write) -> None:
-        """Records a write's refused publishes in the journal."""
+        """Records a write's rejected publishes in the journal."""
         for by, command, result in zip(write.senders(), write.commands, write.results, strict=True):
             if not isinstance(result, BusError):
                 continue
@@ -576,12 +599,12 @@ class BaseRoute(ABC):
 
 @dataclass(eq=False)
 class Route(BaseRoute):
-    """Takes a node's writes to a shard's leader, and learns their outcomes from the node's own replica."""
+    """The route of a node, which learns the outcomes of its batches from the node's own replica."""
 
     _replica: Replica
     _audience: ReceiverCounter
 
-    _resent_seq = 0  # the batches up to this one were sent again, because an earlier one was late
+    _resent_seq = 0  # batches up to this seq have already been resent because of a timeout
 
     @property
     def _level(self) -> int:
@@ -591,25 +614,27 @@ class Route(BaseRoute):
         split_transactions.make_long(write)
 
     def send_again(self) -> None:
-        """Queues the batches in flight to be sent once more, unless this node is their leader.
+        """Queues the batches in flight for resending, unless they were sent to this node itself.
 
-        A leader's own batches cross no link, and do not pass `ForwardedWrites`: a second copy would be applied too.
+        A leader's own batches cross no link and skip the duplicate check in `ForwardedWrites`, so a second copy would
+        be applied twice.
         """
         if self._target[0] != self._replica.node:
             super().send_again()
 
     def _time_out(self, batch: _Batch, now: float, too_old: float, error: BusError) -> None:
-        """Fails a batch's late writes, and sends what is still in flight once more.
+        """Fails a batch's timed-out writes, and resends the batches that are still in flight.
 
-        Another node that leads may never have got the batch. Then it has ignored all that came behind it.
+        A remote leader may never have received the batch, in which case it has ignored all later batches as out of
+        order.
         """
         super()._time_out(batch, now, too_old, error)
         if batch.seq & ~IN_MEMORY > self._resent_seq:
-            self._resent_seq = self._last_seq  # so a leader that is only slow gets each batch at most twice
+            self._resent_seq = self._last_seq  # a leader that is merely slow receives each batch at most twice
             self.send_again()
 
     def on_held(self, term: int, index: int) -> None:
-        """Answers the writes of durability `memory` up to `index`, which a majority has in memory in this `term`."""
+        """Answers the writes with durability `memory` up to `index`, which a quorum holds in memory in this `term`."""
         held = [seq for logged_at, seqs in self._at_index.items() if logged_at <= index for seq in seqs]
         for seq in held:
             batch = self._flying.get(seq)
@@ -617,7 +642,7 @@ class Route(BaseRoute):
                 self._answer_early(batch)
 
     def on_applied_early(self, applied: BatchResult) -> None:
-        """Answers a batch that is applied and not committed yet. `on_applied` follows at its commit."""
+        """Answers a batch that was applied before its commit. `on_applied` is called when the batch commits."""
         if (batch := self._flying.get(applied.seq & SEQ_MASK)) is not None:
             self._answer_early(batch)
             if self._journal.is_on:
@@ -625,7 +650,7 @@ class Route(BaseRoute):
                 self._journal.add_sent(batch.seq, batch.sent, batch.writes, messages)
 
     def _answer_early(self, batch: _Batch) -> None:
-        """Gives a batch's publishes of durability `memory` their replies, before the commit."""
+        """Replies to a batch's publishes with durability `memory`, before the commit."""
         batch.is_held = True
         receivers = self._audience.receivers
         for write in batch.writes:
@@ -633,7 +658,7 @@ class Route(BaseRoute):
                 write.hold([Repeated(receivers(name, kind), len(some)) for name, kind, some, _ in write.commands])
 
     def on_applied(self, applied: BatchResult) -> None:
-        """Gives the writes of a committed and applied batch their results."""
+        """Passes the results of a committed and applied batch to its writes, which sends the replies to the clients."""
         if (batch := self._land(applied.seq)) is not None:
             marks = applied.work_marks
             if marks and marks[-1] - marks[0] > limits.MEASURED_WORK_MIN:
@@ -645,7 +670,7 @@ class Route(BaseRoute):
 def results_of(
     batch: BatchResult, commands: Sequence[Command], audience: ReceiverCounter
 ) -> tuple[list[Reply], list[int]]:
-    """Returns for each command its reply or a BusError, and how many messages it has appended."""
+    """Returns two lists with one item per command: the reply or BusError, and the number of messages appended."""
     receivers = audience.receivers if audience.has_receivers else None
     replies, messages = CODEC.results(commands, batch.outcomes, batch.appended, receivers, refusal_of)
     if Deferred in map(type, batch.outcomes):
@@ -660,13 +685,13 @@ def results_of(
 
 
 def refusal_of(error: ErrorReply) -> BusError:
-    """Converts an error reply of the state machine into the `BusError` of its code."""
+    """Converts an error reply from the state machine into the `BusError` subclass for its code."""
     code, _, reason = error.text.partition(" ")
     return _REFUSALS[code](reason)
 
 
 def _note_work(writes: Sequence[Write], marks: Sequence[int]) -> None:
-    """Gives each write of a batch the work that it has done. Publishes have no marks."""
+    """Sets each write's `work` from the batch's work marks (`BatchResult.work_marks`). Publishes have no marks."""
     start = 0
     for write in writes:
         end = start + len(write.commands) - countOf(map(type, write.commands), Publish)
@@ -675,5 +700,5 @@ def _note_work(writes: Sequence[Write], marks: Sequence[int]) -> None:
 
 
 def _is_mixed(commands: Sequence[Command]) -> bool:
-    """True if some of the commands free space, and others don't."""
+    """True if some of the commands free disk space and others do not."""
     return len(set(map(frees_space, commands))) > 1

@@ -1,8 +1,12 @@
-"""One shard on one node: its replica, and the parts that work for it.
+"""One shard on one node: its Raft replica, together with the components that support the replica.
 
-`open_shard` brings them up from the data on disk: the newest snapshot, then the log behind it. Raft replays that log as
-it learns what is committed. A damaged log or snapshot raises an error that says what is damaged. Damaged history does
-not keep a shard from opening.
+Channels and keys are divided among shards, and each shard is an independent Raft group. `Shard` bundles the components
+of one group. A publish uses two of them: `route` carries the write to the leader, and `replica` proposes and applies
+the entry. The other components handle reads, elections, snapshots and durability `memory`.
+
+`open_shard` restores the state from the newest snapshot. Raft then replays the log after that snapshot as it learns
+which entries are committed. A damaged log or snapshot raises an error that names the damaged part, whereas damaged
+on-disk history does not prevent a shard from opening.
 """
 
 from __future__ import annotations
@@ -46,30 +50,30 @@ from riverbus.core.state.quarantine import Failures, note_failure, replay
 from riverbus.core.state.restore import DamagedSnapshot, fed_with
 from riverbus.messages import BusError
 
-_MSG_SNAPSHOT = 7  # eraftpb.MessageType
+_MSG_SNAPSHOT = 7  # from eraftpb.MessageType
 BOOTSTRAP_TERM = 5
-BOOTSTRAP_INDEX = 5  # the pretended snapshot that all first replicas start from, so that no newcomer looks like one
+BOOTSTRAP_INDEX = 5  # founding replicas start from a fictitious snapshot here, which distinguishes them from joiners
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What an engine has to know about its cluster and its limits."""
+    """The engine's settings: the cluster's layout and the node's limits."""
 
     members: Members
     shards: int
     rules: Rules
-    origin: int  # 64 random bits, drawn anew at each start: the boot id, which marks its batches in the log
-    seed: int  # for the random election timeouts
-    snapshot_log_bytes: int = limits.LOG_TRAILING_BYTES  # of each shard
+    origin: int  # the boot ID: 64 random bits, chosen at each start, that identify this process's batches in the log
+    seed: int  # seeds the randomized election timeouts
+    snapshot_log_bytes: int = limits.LOG_TRAILING_BYTES  # per shard
     snapshot_log_s: float = limits.LOG_TRAILING_S
-    is_joining: bool = False  # some shards' states have to come from their leaders first
+    is_joining: bool = False  # some shards must first receive their state from their leaders
     stated: Mapping[str, str] = field(default_factory=dict)  # see Statement.settings in config_agreement.py
-    facts: NodeFacts = field(default_factory=NodeFacts)  # this node's own facts
+    facts: NodeFacts = field(default_factory=NodeFacts)  # describes this node
     started_ms: int = 0
     journal_bytes: int = limits.JOURNAL_BYTES_DEFAULT
     storage: Storage = field(default_factory=Storage)
-    # Reads the seconds anew, and counts those in which the process or the machine sleeps. None: the time of the turn,
-    # which is enough only if all nodes share it.
+    # The clock for read leases. It must return a fresh reading in seconds, and include time during which the process or
+    # the machine was suspended. None selects the turn's time, which is safe only if all nodes share that clock.
     lease_clock: Callable[[], float] | None = None
 
     @property
@@ -94,9 +98,9 @@ class Shard:
     recovery: Recovery
     screen: DamageCheck
     origin: int
-    mark: Callable[[], None]  # the end of the turn has something to do here
+    mark: Callable[[], None]  # records that this shard has work for the end of the turn
     busy_time: BusyTime = field(default_factory=BusyTime)
-    large_ticks: int = 0  # for so many more, it counts as busy with large entries
+    large_ticks: int = 0  # the shard counts as busy with large entries for this many more ticks
 
     @property
     def store(self) -> Store:
@@ -104,24 +108,26 @@ class Shard:
 
     @property
     def is_current(self) -> bool:
-        """True if the shard's state on this node has all entries of earlier terms."""
+        """True if this node's replica has applied all entries of earlier terms."""
         return self.replica.has_committed_in_term and not self.install.is_behind
 
     @property
     def is_in_charge(self) -> bool:
-        """True if this node leads the shard and has committed in its term, so that it may decide by its state."""
+        """True if this node leads the shard and has committed in its term, so that its state is safe to act on."""
         return self.replica.is_leader and self.replica.has_committed_in_term
 
     def propose(self, command: AnyCommand) -> None:
-        """Submits a command of the leader's own bookkeeping to the log.
+        """Submits one of the leader's own bookkeeping commands to the log.
 
-        Nobody waits for the outcome: no batch of clients has the number 0.
+        The batch has the sequence number 0, which no route uses, so nothing waits for its outcome.
         """
         self.replica.submit(None, 0, encode_batch(self.origin, 0, [command]))
         self.mark()
 
     def on_rare_raft(self, peer: int, data: bytes) -> bool:
-        """Handles a Raft message about a snapshot or an election. True if the end of the turn has work for it."""
+        """Handles a Raft message about a snapshot or an election. Returns True if it left work for the end of
+        the turn.
+        """
         kind = Raft.peek(data)[0]
         if kind == _MSG_SNAPSHOT:
             self.install.on_raft_snapshot(peer, data)
@@ -130,12 +136,16 @@ class Shard:
         return kind == _MSG_SNAPSHOT
 
     def campaign(self) -> None:
-        """Starts an election without waiting for its timeout, as soon as no promise forbids it."""
+        """Starts an election without waiting for the timeout, as soon as no lease promise (vote_promise.py)
+        forbids it.
+        """
         self.promise.when_free(self.replica.node, self.replica.raft.campaign)
         self.replica.advance()
 
     def on_peer_down(self, peer: int) -> None:
-        """Handles a lost link. If it led to the leader, the countdown to a candidacy begins when the promise ends."""
+        """Handles a lost link. If the peer was the leader, the election countdown starts when the lease promise
+        ends.
+        """
         has_lost_leader = peer == self.replica.leader
         if has_lost_leader:
             self.election.on_leader_lost()
@@ -145,9 +155,10 @@ class Shard:
             self.promise.when_free(self.replica.node, self.election.count_down)
 
     def before_tick(self) -> bool:
-        """Advances a recovery of lost entries, or else the countdown to a candidacy. True if Raft must skip the tick.
+        """Advances the recovery of lost entries, or else the election countdown. Returns True if Raft must skip the
+        tick.
 
-        A node that recovers begins no election.
+        A node that is recovering never starts an election.
         """
         if self.recovery.is_under_way:
             self.recovery.on_tick(self.election.vote_ticks)
@@ -162,7 +173,7 @@ class Shard:
     def on_tick(
         self, now: float, too_old: float, fault: BusError | None, flushed: int, completed: int, may_begin: bool
     ) -> None:
-        """Times out the shard's late writes and reads, and advances its snapshots.
+        """Fails the shard's timed-out writes and reads, and advances its snapshots.
 
         See `Route.on_tick` for `too_old` and `fault`, and `SnapshotKeeper.on_tick` for the other arguments.
         """
@@ -199,9 +210,9 @@ class Shard:
         )
 
     def end_turn_in_memory(self) -> bool:
-        """Acknowledges entries of durability `memory`, and applies those that a majority has, before the log's flush.
+        """Acknowledges entries with durability `memory`, and applies those that a quorum holds, before the log flush.
 
-        A recovering node only checks whether it has caught up. True if the next turn has work, too.
+        A recovering node only checks whether it has caught up. Returns True if the next turn also has work.
         """
         if self.recovery.is_under_way:
             self.recovery.on_turn()
@@ -211,33 +222,35 @@ class Shard:
 
     @property
     def section(self) -> Section:
-        """Returns the section that describes the newest snapshot in a backup."""
+        """The section header that describes the shard's newest snapshot in a backup."""
         last = self.keeper.last
         assert last is not None, "a snapshot must have been taken"
         return Section(self.number, last.index, last.term, self.replica.machine.level)
 
     def invariants(self) -> None:
-        """Cheap enough for every turn. `replica.machine.invariants` checks the whole state."""
+        """Runs the checks that are cheap enough for every turn. `replica.machine.invariants` checks the whole state."""
         self.replica.invariants()
         self.route.invariants()
 
 
 def bootstrap(settings: Settings, log: Log) -> None:
-    """Founds the shards of a new log. The caller flushes it."""
+    """Bootstraps the Raft group of each shard in a new log, unless the node is joining. The caller must flush
+    the log.
+    """
     for number in range(settings.shards):
         if not settings.is_joining and not Raft.is_bootstrapped(log, number):
             Raft.bootstrap(log, number, list(settings.members.voters))
 
 
 def begin_group(log: Log, section: Section, node: int) -> None:
-    """Begins a shard of a new cluster, whose only node this is, behind a state that its disk has as a snapshot."""
+    """Bootstraps a shard of a new single-node cluster from a snapshot that is already on the node's disk."""
     term = section.term or BOOTSTRAP_TERM
     conf_state = Raft.bootstrap(log, section.shard, [node], index=section.index, term=term)
     write_descriptor(log, section.shard, Descriptor(section.index, term, conf_state))
 
 
 def _restored(shard: int, log: Log, snapshots: Snapshots, volume: Volume) -> StateMachine:
-    """Returns the state at the newest snapshot's index, or the empty state that a founder or a newcomer begins with."""
+    """Returns the state in the newest snapshot, or the empty state with which a founding or joining node begins."""
     descriptor = read_descriptor(log, shard)
     if descriptor is None:
         return StateMachine(Rules(), BOOTSTRAP_INDEX if Raft.is_bootstrapped(log, shard) else 0, volume)
@@ -253,9 +266,10 @@ def _restored(shard: int, log: Log, snapshots: Snapshots, volume: Volume) -> Sta
 def _state_at(
     shard: int, log: Log, snapshots: Snapshots, volume: Volume, failures: Failures, index: int
 ) -> StateMachine:
-    """Rebuilds the state after the committed entry `index`, from the newest snapshot and the log.
+    """Rebuilds the state as of the committed entry `index`, from the newest snapshot and the log.
 
-    The entry must not be older than that snapshot. The state may have a quarantine.
+    The entry must not be older than that snapshot. If replay meets damaged history, the returned state may have the
+    damaged part quarantined (state/quarantine.py).
     """
     machine = _restored(shard, log, snapshots, volume)
     while (each := machine.applied_index + 1) <= index:
@@ -302,7 +316,7 @@ def open_shard(
     request_budget: RequestBudget,
     latencies: Latencies,
 ) -> Shard:
-    """Restores a shard from its newest snapshot, and builds its replica and the parts that work for it."""
+    """Restores a shard from its newest snapshot, and builds its replica and the supporting components."""
 
     def mark() -> None:
         host.mark(number)

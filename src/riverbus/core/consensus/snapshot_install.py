@@ -1,14 +1,15 @@
-"""How a replica that is too far behind gets the shard's state from its leader.
+"""Installs a leader's snapshot on a replica that is too far behind to catch up from the log.
 
-Raft's snapshot message only describes the snapshot. Its data is fetched over a connection of its own. A new state is
-built from it as it arrives, one slice a turn, while the old one still serves. When the state is whole, and the file and
-its trees are on disk, Raft is given the message, and `Replica` takes the new state. Raft's own records are written in
-the same batch of the log.
+Raft's snapshot message only describes the snapshot, and the data is fetched over a separate connection. The replica
+builds a new state from the data as it arrives, one slice per turn, while the old state continues to serve. When the new
+state is complete, and the snapshot file and its LSM trees are on disk, the message is passed to Raft and `Replica`
+switches to the new state. Raft's own records are written in the same log batch.
 
-The leader sends this replica nothing else until it hears the outcome, so each failure is reported to it.
+The leader sends this replica nothing else until it learns the outcome, so every failure must be reported to the leader.
 
-A damaged replica gets a *copy* in the same way, from any peer (storage/history/repair.py). Raft takes no part in that.
-The new state follows this node's own log until it has reached the old one, and then replaces it.
+A damaged replica obtains a *copy* of the state in the same way, but from any peer and without involving Raft
+(storage/history/repair.py). The new state then replays this node's own log until it has caught up with the old state,
+and replaces it.
 """
 
 from __future__ import annotations

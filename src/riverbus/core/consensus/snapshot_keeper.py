@@ -1,12 +1,14 @@
-"""Takes snapshots of a shard's state, and cuts its log.
+"""Takes snapshots of a shard's state and truncates the shard's log, so that the log does not grow without limit.
 
-A snapshot shows the state at one moment. It is written slice by slice, one a turn, while traffic goes on. When its file
-is durable, the snapshot is recorded in the log's meta data and offered to Raft. Then the older part of the log is cut,
-but for a tail from which a restarted node can catch up without a snapshot. A snapshot is due after so many bytes of
-log, or after so much time if anything was logged. On a small disk, storage/log_space.py takes it sooner.
+A snapshot is due after a configured number of log bytes, or after a configured time if anything was logged. On a small
+disk, storage/log_space.py requests snapshots sooner.
 
-The log's record must always name a snapshot whose file is durable. So the file of the snapshot before it is deleted
-only when the new record is durable, too. The trees that a snapshot names are held for as long as its file.
+A snapshot captures the state at one moment, but is written one slice per turn while traffic continues. Once the file is
+durable, the snapshot is recorded in the log's metadata and offered to Raft. The older part of the log is then removed,
+except for a tail from which a restarted node can catch up without a snapshot.
+
+The log's metadata must always name a snapshot whose file is durable. The previous snapshot's file is therefore deleted
+only after the new record is durable too. The LSM trees that a snapshot refers to are kept as long as its file exists.
 """
 
 from __future__ import annotations

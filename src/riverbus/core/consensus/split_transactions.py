@@ -1,7 +1,8 @@
-"""Cuts a transaction with too many commands or arguments into parts, while its write waits in the route's queue.
+"""Splits a transaction with too many commands or arguments into parts, so that it does not block the event loop.
 
-`Write.long` is first the task that encodes one part in each step, and then the `LongTransaction` that the log gets.
-state/long_transactions.py says what the parts hold, and applies them.
+The splitting happens while the write waits in the route's queue. `Write.long` first holds the task that encodes one
+part per step, and then the finished `LongTransaction` that is logged. state/long_transactions.py describes the contents
+of the parts, and applies them.
 """
 
 from __future__ import annotations

@@ -1,10 +1,14 @@
-"""A voter's promise to elect nobody for PROMISE_S. A leader's read lease rests on such promises (read_lease.py).
+"""A voter's promise not to elect any leader for PROMISE_S. A leader's read lease relies on these promises
+(read_lease.py).
 
-A bound voter neither votes nor campaigns. Only time or the leader's `ReleasePromise` frees it: a closed link and a
-change of members do not. Promises are not on disk, so a node that restarts is bound as if it had just made one.
-A node promises whatever its own `node.lease_reads` says, so the nodes' settings may differ.
+While a promise is running, the voter neither votes nor campaigns. Only the passing of time or the leader's
+`ReleasePromise` ends the promise. A closed link or a membership change does not.
 
-The steps of an election are delayed, and not dropped: a candidate would need several ticks to try again.
+Promises are not stored on disk, so a node that restarts behaves as if it had just made a promise. A node makes promises
+regardless of its own `node.lease_reads`, so that setting may differ between nodes.
+
+Election steps that arrive during a promise are delayed rather than dropped, because a candidate would need several
+ticks to try again.
 """
 
 from __future__ import annotations

@@ -1,16 +1,24 @@
-"""A slow subscriber holds no copies: for each channel in which it lags, it holds the id after which it reads on.
+"""Lets a slow subscriber catch up from the channels' retained history, so that the node need not buffer messages for
+it.
 
-A session lags while its socket is full, and until all its cursors have caught up. Fan-out then gives the messages
-that arrive for it (*hits*) to `on_hit`:
-- if the channel has a cursor, nothing is done: the message will be read from the history;
-- if the socket is full, a cursor is made just before the message;
-- otherwise the message is delivered, as to any other subscriber.
+For each channel in which a subscriber lags, `CatchUp` stores only a cursor: the ID after which reading continues. A
+subscriber lags from the moment its socket is full until all its cursors have caught up. During that time, the fan-out
+passes each new message for the subscriber (a *hit*) to `on_hit`, which does one of three things:
 
-`serve` runs at the end of a turn, when all that is applied was fanned out: so a cursor that reaches the window's end is
-exactly where live delivery goes on. Order and completeness hold for each channel, not between channels.
-BUS.SUBSCRIBE ... SINCE is a cursor, too. One that is ahead of its channel sleeps until a message arrives.
-If it is also ahead of the clock, and a read index shows that this node does not lag, its id is of an earlier cluster.
-It then gets a gap that leads back to the channel's end, or else it would skip all messages until that time.
+- If the channel already has a cursor, it does nothing, because the message will be read from history.
+- If the socket is full, it creates a cursor just before the message.
+- Otherwise it delivers the message normally.
+
+`serve` runs at the end of a turn, when every applied message has been fanned out. A cursor that reaches the end of the
+history is therefore exactly where live delivery resumes, with no gap and no duplicate. Order and completeness are
+guaranteed within each channel, but not across channels. If retention has dropped unread messages, a gap is reported.
+
+`BUS.SUBSCRIBE ... SINCE` also creates a cursor. A cursor that is ahead of its channel, for example because the client
+came from a node that was further ahead, *sleeps* until a message arrives.
+
+If such a cursor is also ahead of the clock, and a read index confirms that this node is not lagging, the ID must come
+from an earlier cluster. The subscriber then receives a gap that leads back to the channel's end. Otherwise it would
+skip every message until the clock reached that ID.
 """
 
 from __future__ import annotations
@@ -37,31 +45,32 @@ KINDS = {
     "pattern": 1 << Kind.PUBLISH,
     "shard": 1 << Kind.SPUBLISH,
     "bus": 1 << Kind.PUBLISH | 1 << Kind.SPUBLISH,
-}  # which kinds of messages each space receives, as the mask that `History.read_after` takes
-_CHECK_AGAIN_S = 1.0  # after a read index has failed
+}  # the kinds of message that each space receives, as a mask for `History.read_after`
+_CHECK_AGAIN_S = 1.0  # the delay before retrying a failed read index
 
 
 @dataclass
 class _FutureCursor:
-    """A cursor that is ahead of its channel and of the clock."""
+    """A cursor whose ID is ahead of both its channel and the clock."""
 
     after: MessageId
     has_read_index: bool = False
 
 
 class CatchUp:
-    """The cursors of one session. The object is made when it is first needed."""
+    """The catch-up cursors of one subscriber. Created when the subscriber first needs a cursor."""
 
     __slots__ = ("_cursors", "_in_future", "_noted", "_pattern_cursors", "_session", "_sleeping", "_task")
 
     def __init__(self, session: Subscriber) -> None:
         self._session = session
         self._cursors: dict[Key, MessageId] = {}
-        self._sleeping: dict[Key, MessageId] = {}  # cursors ahead of their channel's last id
+        self._sleeping: dict[Key, MessageId] = {}  # cursors that are ahead of their channel's last ID
         self._in_future: dict[Key, _FutureCursor] = {}
-        self._noted: dict[Key, CaughtUp] = {}  # the latest note of each cursor that has more to read
-        self._task: Task[None] | None = None  # a pass of `serve` that has waited for the disk
-        self._pattern_cursors = 0  # counts those in both dicts; only a pattern can have more than one cursor
+        self._noted: dict[Key, CaughtUp] = {}  # the latest journal record of each cursor that has more to read
+        self._task: Task[None] | None = None  # an unfinished pass of `serve`, such as one waiting for the disk
+        # The weighted number of pattern cursors, sleeping or not; only a pattern can have several.
+        self._pattern_cursors = 0
 
     @property
     def is_empty(self) -> bool:
@@ -73,23 +82,20 @@ class CatchUp:
 
     @property
     def channel_count(self) -> int:
-        """The number of channels in which the session lags."""
+        """The number of channels in which the subscriber lags."""
         return len(self._cursors)
 
     def oldest(self) -> tuple[Key, MessageId] | None:
-        """Returns the cursor that is furthest behind, among those that are served next."""
+        """Returns the cursor that is furthest behind, among the cursors that will be served next."""
         return min(islice(self._cursors.items(), limits.BEHIND_VISITS_MAX), key=lambda each: each[1], default=None)
 
     @property
     def is_overfull(self) -> bool:
-        """True if the session's patterns lag in more channels than they may."""
+        """True if the subscriber's patterns lag in more channels than BEHIND_CURSORS_MAX allows."""
         return self._pattern_cursors > limits.BEHIND_CURSORS_MAX
 
     def on_hit(self, key: Key, first: MessageId, last: MessageId, data: bytes) -> bool:
-        """Delivers the live messages from `first` to `last`, or leaves them to a cursor.
-
-        True if they were delivered.
-        """
+        """Delivers the live messages from `first` to `last`, or leaves them for a cursor. Returns True if delivered."""
         session = self._session
         if session.is_closed or key in self._cursors:
             return False
@@ -102,38 +108,40 @@ class CatchUp:
         return self.offer(data)
 
     def offer(self, data: bytes) -> bool:
-        """Delivers the bytes, unless the socket is full."""
+        """Delivers the bytes and returns True, unless the socket is full."""
         if self._session.is_blocked:
             return False
         self._session.deliver(data)
         return True
 
     def fall_behind(self, key: Key, after: MessageId) -> None:
-        """Adds a cursor that reads the channel's history from just after `after`, unless it has one already."""
-        if key in self._sleeping:  # the state was replaced by a newer one: the cursor may not be ahead of it any more
+        """Adds a cursor that reads the channel's history from just after `after`, unless the channel already
+        has one.
+        """
+        if key in self._sleeping:  # the state may have been replaced by a newer one, so check the cursor again
             self._cursors[key] = self._sleeping.pop(key)
         elif key not in self._cursors:
             self._cursors[key] = after
             if key[0] == "pattern":
                 self._pattern_cursors += weight_of(key[1])
                 if self.is_overfull:
-                    self._session.want_resume()  # `resume` disconnects it; here it may have half of a delivery
+                    self._session.want_resume()  # `resume` disconnects it, because a delivery may be half done here
 
     def restart(self, key: Key, after: MessageId) -> None:
-        """Sets the channel's cursor to `after`, even if it has one (a second BUS.SUBSCRIBE to the channel)."""
+        """Sets the channel's cursor to `after`, replacing any existing cursor, as a repeated BUS.SUBSCRIBE requires."""
         assert key[2] is None, "a pattern must have no offset to start from"
         self._sleeping.pop(key, None)
         self._cursors[key] = after
 
     def forget(self, space: str, names: set[bytes]) -> None:
-        """Drops the cursors of subscriptions that have ended, and gives up what they had not read."""
+        """Drops the cursors of subscriptions that have ended. Their unread messages are never delivered."""
         gone: list[Key]
         for cursors in (self._cursors, self._sleeping):
             if space == "pattern":
                 gone = [key for key in cursors if key[0] == space and key[2] in names]
                 self._pattern_cursors -= sum(weight_of(key[1]) for key in gone)
             else:
-                # Look up by name: a session may have as many cursors as subscriptions, and end them one by one.
+                # Look up rather than scan, since a session may have a cursor per subscription and end them one by one.
                 gone = [(space, name, None) for name in names if (space, name, None) in cursors]
             for key in gone:
                 self._in_future.pop(key, None)
@@ -142,7 +150,7 @@ class CatchUp:
                 self._note_given_up(given_up)
                 self._session.counters.dropped[UNSUBSCRIBED_BEHIND] += len(gone)
         if self.is_empty:
-            self._session.want_resume()  # `resume` ends the lag
+            self._session.want_resume()  # `resume` clears `is_lagging`
 
     def clear(self) -> None:
         self._note_given_up(self._cursors)
@@ -154,13 +162,13 @@ class CatchUp:
         self._pattern_cursors = 0
 
     def pause(self) -> None:
-        """Drops the reads under way when the socket is full: their messages may be stale by the time there is room."""
+        """Abandons the reads in progress when the socket is full, since their results may be stale once it drains."""
         self._task = None
 
     def serve(self) -> bool:
-        """Sends a lagging subscriber the next part of the history that it has missed, for some of its channels.
+        """Sends a lagging subscriber the next part of the history that it missed, for some of its channels.
 
-        Returns False if it waits for the disk. It resumes the session when that read ends.
+        Returns False if it is waiting for the disk. The subscriber is resumed when that read completes.
         """
         queue = self._session.registry.queue
         task, self._task = self._task or self._round(), None
@@ -169,9 +177,9 @@ class CatchUp:
         return not queue.park(self._session.want_turn)
 
     def _round(self) -> Task[None]:
-        """Reads and delivers history for the next cursors, up to BEHIND_READ_BYTES.
+        """Reads and delivers history for the next cursors, up to BEHIND_READ_BYTES in total.
 
-        A cursor stays until its read succeeds, so live messages can't pass it.
+        A cursor stays in place until its read succeeds, so that live messages cannot overtake it.
         """
         budget, volume = limits.BEHIND_READ_BYTES, self._session.registry.reads.volume
         for key in list(islice(self._cursors, limits.BEHIND_VISITS_MAX)):
@@ -182,15 +190,15 @@ class CatchUp:
                 break
 
     def _read(self, key: Key, bytes_max: int) -> ReadResult | None:
-        """Reads the history after a cursor. Returns None if the cursor is gone."""
-        if (after := self._cursors.get(key)) is None:  # it has unsubscribed meanwhile
+        """Reads the history after a cursor. Returns None if the cursor no longer exists."""
+        if (after := self._cursors.get(key)) is None:  # the client has unsubscribed in the meantime
             return None
         return self._session.backend.history.read_after(key[1], after, bytes_max, KINDS[key[0]])
 
     def _serve_one(self, key: Key, result: ReadResult) -> int:
-        """Delivers what was read for a cursor, and returns its size in bytes.
+        """Delivers the messages that were read for a cursor, and returns their size in bytes.
 
-        A cursor with more to read is served again after the others.
+        A cursor that has more to read moves behind the other cursors, so that channels are served round-robin.
         """
         session = self._session
         space, channel, pattern = key
@@ -217,7 +225,9 @@ class CatchUp:
         return size
 
     def _on_ahead(self, key: Key, after: MessageId, in_future: _FutureCursor | None) -> None:
-        """Puts a cursor that is ahead of its channel to sleep, or ends it with a gap if its id was never given."""
+        """Puts a cursor that is ahead of its channel to sleep, or ends it with a gap if this cluster never issued its
+        ID.
+        """
         space, channel, _ = key
         backend = self._session.backend
         if in_future is None or in_future.after != after:
@@ -248,7 +258,7 @@ class CatchUp:
         backend.await_read_index([backend.shard_of(key[1])], on_read_index)
 
     def _note_read(self, key: Key, after: MessageId, result: ReadResult) -> None:
-        """Records a read of history in the journal. Reads that follow each other share one note."""
+        """Records a read of history in the journal. Consecutive reads share one record."""
         journal = self._session.registry.journal
         if not journal.is_on or result.cursor <= after:
             return
@@ -270,11 +280,11 @@ class CatchUp:
         return [*self._cursors.items(), *self._sleeping.items()]
 
     def offset_in(self, key: Key) -> MessageId | None:
-        """Returns the id after which the session still has to read. None: new messages are delivered at once."""
+        """Returns the ID after which the subscriber still has to read, or None if it receives new messages live."""
         return self._cursors.get(key)
 
     def _note_gap(self, channel: bytes, after: MessageId) -> None:
-        """Records for the operator how long the history should be. A read from the very beginning does not count."""
+        """Records how much history would have avoided this gap, for operators. Reads from ID 0 are not recorded."""
         session = self._session
         if after.ms:
             backend = session.backend
@@ -285,11 +295,11 @@ class CatchUp:
         self._session.deliver(self._session.encoder.gap(*key, after, until))
 
     def report_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
-        """Reports a gap for a pattern: channels that the shard has forgotten may have lost messages."""
+        """Reports a gap for a pattern, because channels that the shard has forgotten may have had unread messages."""
         self._write_gap(("pattern", pattern, pattern), after, until)
 
     def _on_served(self, key: Key, after: MessageId, result: ReadResult) -> None:
-        """Lets a subclass note that everything up to `result.cursor` was written, or reported as a gap."""
+        """Lets a subclass record that everything up to `result.cursor` has been written or reported as a gap."""
 
     def invariants(self) -> None:
         assert not self._cursors.keys() & self._sleeping.keys()

@@ -1,12 +1,20 @@
-"""Fan-out: knows which subscriber of this node receives which channel, and hands out messages.
+"""Fan-out: tracks which subscribers on this node receive which channels, and delivers applied messages to them.
 
-The crate finds the subscribers of each run, and appends its bytes to their output (native/src/connections/fanout.rs).
-It holds the last run back until another channel's arrives, a subscription changes, or the turn ends (`spill`). This
-file changes its tables, and decides about subscribers that lag.
+`on_runs` receives the *runs* that an entry appended, each a group of consecutive messages to one channel. The Rust
+extension finds each run's subscribers and appends the encoded messages to their output
+(native/src/connections/fanout.rs). This module maintains the subscription tables, and handles subscribers that lag
+(catch_up.py).
 
-XADD's entries are for readers of history: no subscriber receives them. BUS.SUBSCRIBE receives what PUBLISH and SPUBLISH
-appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB. Both also count the subscribers at this node's
-gateways, which get the messages by their feeds. The reply counts those of other nodes too.
+The Rust extension buffers the latest run, so that following messages to the same channel can be delivered with it.
+`spill` delivers the buffered run. That happens when a run for another channel arrives, when a subscription changes, and
+at the end of the turn.
+
+A subscription belongs to one of four *spaces*: "channel", "pattern", "shard" or "bus". BUS.SUBSCRIBE ("bus") receives
+messages from both PUBLISH and SPUBLISH. No subscription receives XADD's entries, which are only read from history.
+
+Subscribers, including those of BUS.SUBSCRIBE, are counted in the reply to PUBLISH and in PUBSUB NUMSUB. Both counts
+include the subscribers at this node's gateways, which receive messages through their feeds. The reply to PUBLISH also
+includes the subscribers on other nodes.
 """
 
 from __future__ import annotations
@@ -29,15 +37,15 @@ from riverbus.messages import PUBLISH, SPUBLISH, MessageId
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
 
-DELIVERED = 1 << PUBLISH | 1 << SPUBLISH  # a mask of kinds
+DELIVERED = 1 << PUBLISH | 1 << SPUBLISH  # the mask of message kinds that subscribers receive
 _BY_NAME = "channel", "shard", "bus"
-SUBSCRIPTION_COST = 500  # the bytes that a name's only subscription takes, without the name
-ASKED_PER_PUBLISH = 256  # a new channel is tried against so many patterns in the time of a publish, some 10 us
-MATCHED_PER_PUBLISH = 4  # so many deliveries by a pattern take the time of a publish
+SUBSCRIPTION_COST = 500  # approximate bytes for a name's only subscription, excluding the name itself
+ASKED_PER_PUBLISH = 256  # testing a new channel against this many patterns takes as long as a publish (about 10 us)
+MATCHED_PER_PUBLISH = 4  # this many deliveries through patterns take as long as a publish
 
 
 class Tap(Protocol):
-    """Sees all that the node could deliver, in order (core/feeds/feeds.py)."""
+    """Observes, in order, every message that the node could deliver, on behalf of gateways (core/feeds/feeds.py)."""
 
     def on_runs(self, runs: Runs) -> None: ...
 
@@ -49,23 +57,24 @@ class Fanout(FanoutBase):
         self.counters = counters
         self._blocked = blocked
         self.traffic = Traffic()
-        self.held_bytes = 0  # about how much memory the subscriptions take
+        self.held_bytes = 0  # the approximate memory used by subscriptions
         self.remote = RemoteCounts()
         self.tap: Tap | None = None
-        self._fed = 0  # subscriptions at gateways
-        self.changed: dict[tuple[str, bytes], None] | None = None  # counts to send to other nodes; None if none watches
-        self.has_receivers = False  # at any node
+        self._fed = 0  # the number of subscriptions at this node's gateways
+        # Names whose counts must be sent to other nodes; None if no node is watching.
+        self.changed: dict[tuple[str, bytes], None] | None = None
+        self.has_receivers = False  # there may be a subscriber somewhere in the cluster
         self._channels, self._shards, self._bus, self._patterns = self.tables
         self._tables = {"channel": self._channels, "pattern": self._patterns, "shard": self._shards, "bus": self._bus}
         self.pattern_room = PATTERN_BYTES_PER_TURN
-        self._globs = GlobIndex[Subscribers](cached_max=PATTERN_CACHE_CHANNELS_MAX)  # the index of `_patterns`
+        self._globs = GlobIndex[Subscribers](cached_max=PATTERN_CACHE_CHANNELS_MAX)  # an index over `_patterns`
         self.matching = self._globs.matching
         self.pattern_receivers = lru_cache(RECEIVERS_CACHE_CHANNELS_MAX)(self._count_by_patterns)
 
     # --- subscriptions ----------------------------------------------------------------------------------------------
 
     def subscribe(self, space: str, name: bytes, session: Subscriber) -> None:
-        """Subscribes a session to a channel's or pattern's later messages. It must not be subscribed yet."""
+        """Subscribes a session to future messages for a channel or pattern. The session must not be subscribed yet."""
         self.spill()
         subscribers = self._subscribers(space, name)
         subscribers.add(session)
@@ -80,7 +89,7 @@ class Fanout(FanoutBase):
         self._note_change(space, name, subscribers)
 
     def count_fed(self, space: str, name: bytes, more: int) -> None:
-        """Adds `more`, which may be negative, to the number of a name's subscribers at this node's gateways."""
+        """Adds `more`, which may be negative, to the number of subscribers that a name has at this node's gateways."""
         subscribers = self._subscribers(space, name)
         subscribers.fed += more
         self._fed += more
@@ -95,7 +104,7 @@ class Fanout(FanoutBase):
         return subscribers
 
     def _note_change(self, space: str, name: bytes, subscribers: Subscribers) -> None:
-        """Drops a name that has no subscribers left, and marks its count to be sent to other nodes."""
+        """Removes a name that has no subscribers left, and marks the name's count to be sent to other nodes."""
         if not subscribers.count and not subscribers.fed:
             del self._tables[space][name]
             if space == "pattern":
@@ -105,9 +114,10 @@ class Fanout(FanoutBase):
         self._on_receivers_changed()
 
     def on_counts_changed(self) -> None:
-        """Updates what a publish counts as its receivers. Call it after a change of `remote`.
+        """Updates the receiver counts that PUBLISH reports. Call it after `remote` has changed.
 
-        While some subscribers are unknown, a publish has at least 1 receiver: publishers take 0 as a reason to repeat.
+        While some nodes' subscribers are unknown, PUBLISH reports at least 1, because publishers may retry when they
+        see 0.
         """
         remote = self.remote
         self.receivers_min = int(bool(remote.partial))
@@ -124,13 +134,13 @@ class Fanout(FanoutBase):
     # --- delivery ---------------------------------------------------------------------------------------------------
 
     def take_pattern_work(self) -> int:
-        """Returns the time that patterns took since the last call. The unit is a publish that matches no pattern."""
+        """Returns the work spent on patterns since the last call, in units of one publish that matches no pattern."""
         asked = self._globs.take_tried() + self.remote.patterns.index.take_tried()
         matched, self.matched = self.matched, 0
         return asked // ASKED_PER_PUBLISH + matched // MATCHED_PER_PUBLISH
 
     def _count_by_patterns(self, channel: bytes) -> int:
-        """Returns how many subscriptions to patterns match, here and at the watched nodes."""
+        """Returns the number of pattern subscriptions that match a channel, on this node and on the watched nodes."""
         remote = self.remote
         count = sum([each.count + each.fed for each in self.matching(channel)]) if self._patterns else 0
         for pattern in remote.patterns.matching(channel) if remote.patterns.holders else ():
@@ -140,7 +150,7 @@ class Fanout(FanoutBase):
         return count
 
     def on_runs(self, runs: Runs) -> None:
-        """Hands the messages that a batch has appended to gateways, blocked readers and subscribers."""
+        """Passes the messages that a batch appended to gateways, blocked readers and subscribers."""
         self.traffic.tally.add_runs(runs)
         if self.tap is not None:
             self.tap.on_runs(runs)
@@ -150,9 +160,10 @@ class Fanout(FanoutBase):
             self.deliver_runs(runs)
 
     def deliver_now(self, channel: bytes, kind: int, payloads: Sequence[bytes], unread: str = EPHEMERAL_UNREAD) -> None:
-        """Delivers ephemeral messages, whose id is 0-0. The counter `unread` counts those that full sockets lose.
+        """Delivers ephemeral messages, which are not logged and have the ID 0-0.
 
-        BUS.SUBSCRIBE receives what was published, and no events.
+        A subscriber whose socket is full loses the messages, and `unread` names the counter for that loss. Any counter
+        other than the default marks keyspace events, which BUS.SUBSCRIBE does not receive.
         """
         self.spill()
         is_event = unread is not EPHEMERAL_UNREAD
@@ -161,9 +172,9 @@ class Fanout(FanoutBase):
         self.deliver_ephemeral(channel, kind, payloads, unread, is_event)
 
     def skip(self, subscribers: Subscribers, key: Key, first: MessageId, count: int, unread: str | None) -> None:
-        """Has the subscribers read these messages from history, because the turn has no room for another copy.
+        """Makes subscribers read these messages from history, because the turn has no budget left for another copy.
 
-        Ephemeral messages are counted as dropped.
+        Ephemeral messages have no history, so they are counted as dropped instead.
         """
         if unread is not None:
             self.counters.dropped[unread] += subscribers.count * count
@@ -182,9 +193,10 @@ class Fanout(FanoutBase):
         count: int,
         unread: str | None,
     ) -> None:
-        """Offers `count` messages to sessions that lag, and corrects the counters for those that don't take them.
+        """Offers `count` messages to lagging sessions, and corrects the counters for the sessions that do not take
+        them.
 
-        Each session comes with the bytes that it would have got.
+        Each item of `lagging` pairs a session with the encoded messages that it would have received.
         """
         for session, data in lagging:
             catch_up = session.catch_up
@@ -194,13 +206,14 @@ class Fanout(FanoutBase):
                 if unread is not None:
                     self.counters.dropped[unread] += count
 
-    # --- questions --------------------------------------------------------------------------------------------------
+    # --- queries ------------------------------------------------------------------------------------------------------
 
     def names(self, shard: bool) -> Iterator[bytes]:
-        """Yields the channels of PUBSUB CHANNELS or SHARDCHANNELS. Those that come or go meanwhile may be missing."""
+        """Yields the channels for PUBSUB CHANNELS or SHARDCHANNELS. Channels that change meanwhile may be missing."""
         if shard:
             return iter(self._shards)
-        smaller, larger = sorted((self._bus, self._channels), key=len)  # a home may have a million names in one
+        # Copy the smaller; an upstream node may have a million names in one table.
+        smaller, larger = sorted((self._bus, self._channels), key=len)
         copied = dict.fromkeys(smaller)
         return chain(filterfalse(copied.__contains__, larger), copied)
 
@@ -208,7 +221,7 @@ class Fanout(FanoutBase):
         return list(self._patterns)
 
     def subscribed(self) -> Iterator[tuple[str, bytes]]:
-        """Yields the space and name of all that has a subscriber here. What comes or goes meanwhile may be missing."""
+        """Yields (space, name) for every name with a subscriber here. Names that change meanwhile may be missing."""
         return chain.from_iterable([zip(repeat(space), table) for space, table in self._tables.items()])
 
     def count_in(self, space: str, name: bytes) -> int:
@@ -220,19 +233,19 @@ class Fanout(FanoutBase):
         return sum(table[channel].count + table[channel].fed for table in tables if channel in table)
 
     def receiving(self, channels: Iterable[bytes]) -> Iterator[tuple[Key, list[Subscriber]]]:
-        """Yields all subscriptions to these channels: the key of each, as a cursor has it, and its sessions."""
+        """Yields each subscription that receives one of these channels, as its catch-up cursor key and its sessions."""
         for channel in channels:
             named = [self._tables[space][channel] for space in _BY_NAME if channel in self._tables[space]]
             for subscribers in (*named, *(self.matching(channel) if self._patterns else ())):
                 yield (subscribers.space, channel, subscribers.pattern), subscribers.members()
 
     def receiving_patterns(self) -> Iterator[tuple[bytes, list[Subscriber]]]:
-        """Yields all patterns that have subscribers, each with its sessions."""
+        """Yields each pattern that has subscribers, together with its sessions."""
         for pattern, subscribers in self._patterns.items():
             yield pattern, subscribers.members()
 
     def sizes(self) -> dict[str, int]:
-        """Returns the number of names with a subscriber, by space."""
+        """Returns the number of names that have a subscriber, for each space."""
         return {space: len(table) for space, table in self._tables.items()}
 
     def invariants(self) -> None:
@@ -252,5 +265,5 @@ class Fanout(FanoutBase):
 
 
 def _cost(space: str, name: bytes) -> int:
-    """Returns about how many bytes a subscription takes."""
+    """Returns the approximate memory of one subscription, in bytes."""
     return SUBSCRIPTION_COST + len(name) + (specials_cost(name) if space == "pattern" else 0)

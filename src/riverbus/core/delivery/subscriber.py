@@ -1,9 +1,12 @@
-"""A subscriber of any protocol, and the state that all subscribers of a node share.
+"""The receiving side of a client connection in any protocol, and the state that all subscribers on a node share.
 
-`Session` (core/sessions/session.py) is a subscriber that also sends commands. A subscriber keeps up as long as its
-socket does. Else it reads what it missed from the channels' windows, by cursors (catch_up.py).
+A `Subscriber` is the last stop of a published message before the socket. As long as the socket keeps up, fanout.py
+appends each message directly to the subscriber's output. When the socket is full, the subscriber stops buffering
+messages, and later reads what it missed from the channels' retained history (catch_up.py). A slow client therefore
+costs the node a cursor per channel instead of an ever-growing buffer.
 
-Its base is the crate's `Connection`, which has its output and its commands in flight (_native_types/connections.pyi).
+The base class is `Connection` from the Rust extension, which holds the output and tracks the commands in flight
+(_native_types/connections.pyi). `Session` (core/sessions/session.py) is a subscriber that can also send commands.
 """
 
 from __future__ import annotations
@@ -29,25 +32,25 @@ from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder, Runnin
 from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.messages import ErrorReply
 
-LAST_WORDS_S = 1.0  # a dropped client has so long to read its error; then its unread output is freed
-SUBSCRIPTION_US = {"channel": 10, "pattern": 30, "shard": 10, "bus": 10}  # the cost to begin or end one
+LAST_WORDS_S = 1.0  # a disconnected client has this long to read its error before the unread output is freed
+SUBSCRIPTION_US = {"channel": 10, "pattern": 30, "shard": 10, "bus": 10}  # CPU cost to subscribe or unsubscribe
 SPACES = ("channel", "pattern", "shard", "bus")
 
 
 class Watcher(Protocol):
-    """Sees what is published while somebody watches an app (core/pusher/debug_log.py). It is no subscriber."""
+    """Observes publishes while someone watches a Pusher app (core/pusher/debug_log.py). It is not a subscriber."""
 
     def on_batch(self, batch: BatchResult) -> None: ...
 
     def on_entry(self, entry: AppliedEntry) -> None:
-        """Records what an applied entry has done. It is called after `on_batch` for each of its batches."""
+        """Records the effects of an applied entry. Called after `on_batch` has been called for each of its batches."""
 
     def on_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes]) -> None:
-        """Records messages of durability none, from this node or its gateways."""
+        """Records messages with durability `none` that were published on this node or its gateways."""
 
 
 class Delivery:
-    """The state that a node's subscribers share. It knows which of them have work or output at the end of the turn."""
+    """The state that a node's subscribers share. It tracks which of them have work or output at the end of the turn."""
 
     def __init__(self, backend: Backend, reads: ColdReads | None = None) -> None:
         self.backend = backend
@@ -64,20 +67,20 @@ class Delivery:
         self._is_turn_asked = False
 
     def stop_scripts(self, functions: bool = False) -> bool:
-        """Aborts the scripts, or the functions, that run here. False if there are none."""
+        """Aborts the scripts or, with `functions`, the functions running here. Returns False if there are none."""
         return False
 
     def running_function(self) -> RunningFunction | None:
-        """Returns the function that has run longest here, if any runs."""
+        """Returns the function that has been running longest here, or None if no function is running."""
         return None
 
     def spawn(self, task: Task[None]) -> None:
-        """Adds a task to the run queue, and makes sure that a turn follows."""
+        """Adds a task to the run queue, and ensures that a turn follows to run it."""
         self.queue.add(task)
         self.ask_for_turn()
 
     def ask_for_turn(self) -> None:
-        """Asks for another turn, because this one can't do all the work."""
+        """Requests another turn, because the current turn cannot finish all the work."""
         if not self._is_turn_asked:
             self._is_turn_asked = True
             self.backend.schedule(self.backend.time(), self._on_turn)
@@ -87,7 +90,7 @@ class Delivery:
 
 
 class DurableName(Protocol):
-    """The durable name of a subscriber, which outlives its connection (core/delivery/durable/connection.py)."""
+    """A subscriber's durable name, whose cursors outlive the connection (core/delivery/durable/connection.py)."""
 
     is_ended: bool
 
@@ -103,7 +106,7 @@ class DurableName(Protocol):
 
 
 class Subscriber(Connection):
-    """The delivering half of a connection. `registry` is what it shares with the others."""
+    """The half of a connection that receives messages. `registry` is the state shared with the other subscribers."""
 
     __slots__ = (
         "_has_task",
@@ -121,7 +124,7 @@ class Subscriber(Connection):
         "unread_bytes",
         "user",
     )
-    has_backpressure = False  # its commands wait while its replies are unread, so it need not be dropped for those
+    has_backpressure = False  # if true, unread replies pause the client's commands instead of disconnecting it
 
     def __init__(self, registry: Delivery, id_: int, output: Output, encoder: ReplyEncoder, address: str) -> None:
         self.registry = registry
@@ -132,20 +135,23 @@ class Subscriber(Connection):
         self.address = address
         self.name = b""
         self.user = "default"
-        # By space and name: the moment when each subscription began.
+        # For each space and name, the journal's moment at which the subscription began.
         self.subscribed: dict[str, dict[bytes, int]] = {space: {} for space in SPACES}
         self.catch_up: CatchUp | None = None
         self.durable: DurableName | None = None
-        self.is_resumable = False  # something has happened that its work waited for
+        self.is_resumable = False  # an event that the subscriber's work was waiting for has occurred
         self._has_task = False
-        self.unread_bytes = 0  # the output since its socket became full
-        self.has_waiting_input = False  # the socket's owner has input that it read ahead, or that outlives the socket
+        self.unread_bytes = 0  # bytes of output produced since the socket became full
+        self.has_waiting_input = False  # the socket's owner holds input that was read ahead or outlived the socket
         self._party: Party | None = None
 
     # --- called by the socket's owner ---------------------------------------------------------------------------------
 
     def take_output(self) -> bytes:
-        """Returns the bytes to write now, perhaps none. For most connections, `Registry.flush` needs only `take`."""
+        """Removes and returns the bytes to write now, which may be empty.
+
+        For most connections, `Registry.flush` skips this method and needs only `take`.
+        """
         data = self.take()
         if self.durable is not None:
             self.durable.on_taken()
@@ -160,27 +166,27 @@ class Subscriber(Connection):
 
     @property
     def close_after_flush(self) -> bool:
-        """True if the socket must be closed once the taken output is written (QUIT, a protocol error)."""
+        """True if the socket must be closed after the taken output is written, as after QUIT or a protocol error."""
         return self.is_closing and self.is_settled
 
     def on_blocked(self) -> None:
-        """Stops live delivery when the socket's buffer is above OUTBOX_HIGH_BYTES. Cursors keep the positions."""
+        """Stops live delivery, because the socket's buffer exceeds OUTBOX_HIGH_BYTES. Cursors track what is missed."""
         self.is_blocked = True
         self.need_catch_up()
 
     def on_writable(self) -> None:
-        """Resumes delivery when the socket's buffer is below OUTBOX_LOW_BYTES.
+        """Resumes delivery, because the socket's buffer has fallen below OUTBOX_LOW_BYTES.
 
-        Its turn must be followed by `Registry.end_turn`.
+        The caller must ensure that `Registry.end_turn` runs afterwards.
         """
         self.is_blocked = False
         self.unread_bytes = 0
         self.want_turn()
 
     def on_closed(self) -> None:
-        """Ends the subscriber when its connection is gone: drops its output, and delivers nothing more.
+        """Ends the subscriber after its connection has closed: drops the output and stops all deliveries.
 
-        It leaves its channels at once, too, unless they are so many that this takes several turns.
+        Subscriptions are removed immediately, unless there are so many that removing them takes several turns.
         """
         if self.durable is not None:
             self.durable.on_closed()
@@ -197,7 +203,7 @@ class Subscriber(Connection):
         self.registry.spawn(self._dispose())
 
     def _note_end(self) -> None:
-        # Without a subscription, the subscriber may end later than its socket. Then nothing is known about the socket.
+        # Without a subscription, this object may outlive its socket, and then nothing is known about what was received.
         is_known = self.is_subscriber or (self._party is not None and self.output.acknowledged_bytes() > 0)
         party = self.party
         if is_known:
@@ -224,7 +230,7 @@ class Subscriber(Connection):
             journal.note(WasSubscribed(party, space, name, since, until))
 
     def write_with(self, encoder: ReplyEncoder) -> None:
-        """Switches the subscriber and all its subscriptions to another encoder."""
+        """Switches the subscriber and all of its subscriptions to another encoder."""
         fanout = self.registry.fanout
         fanout.spill()
         if self.is_closed:
@@ -237,12 +243,13 @@ class Subscriber(Connection):
             fanout.subscribe(space, name, self)
 
     def unsubscribe_all(self) -> bool:
-        """Ends subscriptions without confirmations. Returns False if there are more.
+        """Ends subscriptions without confirming them. Returns False if some remain, because the work per call is
+        limited.
 
-        The cursors of a durable name stay, as if the client had gone.
+        The cursors of a durable name are kept, as if the client had disconnected.
         """
         self.registry.fanout.spill()
-        if self.is_closed:  # it lagged too much
+        if self.is_closed:  # `spill` may have disconnected it for lagging too far
             return True
         if self.durable is not None:
             self.durable.on_closed()
@@ -268,13 +275,13 @@ class Subscriber(Connection):
         self.release()
 
     def release(self) -> None:
-        """Breaks the reference cycles of a closed subscriber, which nobody collects (runtime/collector.py)."""
+        """Breaks a closed subscriber's reference cycles, which are never garbage collected (runtime/collector.py)."""
         if self.durable is not None:
             self.durable.release()
         self.catch_up = self.durable = None
 
     def disconnect(self, reason: str | None) -> None:
-        """Drops the client now. `reason` names a counter; it is None if somebody asked for this (CLIENT KILL)."""
+        """Disconnects the client immediately. `reason` names a counter, or is None if requested, as by CLIENT KILL."""
         if not self.is_closed:
             if reason is not None:
                 self.count_drop(reason)
@@ -282,7 +289,10 @@ class Subscriber(Connection):
             self.output.abort()
 
     def refuse(self, reason: str, last_words: ErrorReply) -> None:
-        """Disconnects the client, and sends it the reason if it still reads, or will read once it has sent all."""
+        """Disconnects the client, first sending the error `last_words` if the client is likely to read it.
+
+        That is the case if the client is still reading, or will read once it has finished sending.
+        """
         if self.is_blocked and not self.has_waiting_input:
             self.disconnect(reason)
             return
@@ -293,22 +303,22 @@ class Subscriber(Connection):
         self.backend.schedule(self.backend.time() + LAST_WORDS_S, self.output.abort)
 
     def on_unreadable(self, error: ErrorReply) -> None:
-        """Disconnects the client with this error, because history that it needs can't be read.
+        """Disconnects the client with this error, because history that the client needs cannot be read.
 
-        To go on would leave a silent gap. The client can resume at another node.
+        Continuing would leave a silent gap in the messages. The client can resume on another node.
         """
         if not self.is_closed:
             self.refuse(HISTORY_UNREADABLE, error)
 
     def refusal_of(self, command: Command) -> ErrorReply | None:
-        """Returns the error if the client has lost its right to the command.
+        """Returns an error if the client has lost the permission for the command.
 
-        That is None here: only a session has rights that can change.
+        This base version always returns None, because only a `Session` has permissions that can change.
         """
         return None
 
     def count_drop(self, reason: str) -> None:
-        """Counts that the client is dropped for this reason."""
+        """Records that the client is being disconnected for this reason."""
         self.counters.drop(reason, self.label)
         self.party.why = reason
 
@@ -322,9 +332,9 @@ class Subscriber(Connection):
             self.registry.queue.add(self._run())
 
     def _run(self) -> Task[None]:
-        """Calls `resume` for as long as the subscriber has work that can go on.
+        """Calls `resume` for as long as the subscriber has work that can proceed.
 
-        A connection has one task at most, however much it has to do.
+        A connection has at most one task, however much work it has, so that it cannot crowd out other connections.
         """
         while self.is_resumable and not self.is_closed:
             self.is_resumable = False
@@ -333,17 +343,17 @@ class Subscriber(Connection):
             except OSError as error:
                 self.on_unreadable(self.registry.reads.report(error))
             if self.is_resumable:
-                yield max(0, self.registry.queue.left)  # its output is written before it goes on
+                yield max(0, self.registry.queue.left)  # use up the turn, so that the output is written first
         self._has_task = False
 
     def want_turn(self) -> None:
-        """Asks the run queue to call `resume`, and makes sure that a turn follows."""
+        """Asks the run queue to call `resume`, and ensures that a turn follows."""
         if not self.is_closed:
             self.want_resume()
             self.registry.ask_for_turn()
 
     def resume(self) -> None:
-        """Continues the client's postponed requests, and sends it missed history unless its socket is full.
+        """Continues the client's postponed requests, and sends missed history unless the socket is full.
 
         A client that lags in too many channels is disconnected.
         """
@@ -357,7 +367,7 @@ class Subscriber(Connection):
                 self.catch_up.pause() if self.is_blocked else self._serve(self.catch_up)
 
     def _serve(self, catch_up: CatchUp) -> None:
-        """Sends the client a bounded part of the history that it has missed, and ends its lag if none is left."""
+        """Sends the client a bounded part of the history that it missed, and clears `is_lagging` if nothing is left."""
         if catch_up.has_work and not self.is_holding and not self.is_closing:
             self.registry.fanout.spill()
             may_go_on = catch_up.serve()
@@ -368,7 +378,7 @@ class Subscriber(Connection):
             self.is_lagging = False
 
     def need_catch_up(self) -> CatchUp:
-        """Marks the subscriber as lagging, and returns its `CatchUp`, which gets its deliveries from now on."""
+        """Marks the subscriber as lagging, and returns its `CatchUp`, through which deliveries pass from now on."""
         if self.catch_up is None:
             self.catch_up = CatchUp(self)
         self.is_lagging = True
@@ -378,9 +388,9 @@ class Subscriber(Connection):
 
     @property
     def subscription_count(self) -> int:
-        """The number of subscriptions that confirmations report: channels, patterns and BUS.SUBSCRIBE's.
+        """The subscription count that confirmations report: channels, patterns and BUS.SUBSCRIBE subscriptions.
 
-        Shard channels are counted apart.
+        Shard channels are counted separately.
         """
         return len(self.subscribed["channel"]) + len(self.subscribed["pattern"]) + len(self.subscribed["bus"])
 
@@ -390,13 +400,13 @@ class Subscriber(Connection):
 
     @property
     def label(self) -> str:
-        """Names the client in the node's log."""
+        """The client's name and address, for log messages."""
         name = f"{self.name.decode(errors='replace')} at " if self.name else ""
         return f"{name}{self.address}"
 
     @property
     def party(self) -> Party:
-        """The subscriber's record in the journal."""
+        """The subscriber's record in the journal for `riverbus explain`."""
         if self._party is None:
             self._party = Party(self.id, False, self.address)
         self._party.name, self._party.user = self.name.decode(errors="backslashreplace"), self.user
@@ -404,48 +414,50 @@ class Subscriber(Connection):
 
     @property
     def unconfirmed_bytes(self) -> int:
-        """The bytes of output, sent or not, that are not known to have arrived at the client's machine."""
+        """The bytes of output, sent or not, that the client's machine is not known to have received."""
         under_way = max(0, self.taken_bytes - self.output.acknowledged_bytes())
         return under_way + self.output_bytes
 
     @property
     def manner(self) -> tuple[str, float]:
-        """The client's library, and for how many seconds the client has been silent."""
+        """The name of the client's library, and the client's idle time in seconds."""
         return "", 0.0
 
     @property
     def held_bytes(self) -> int:
-        """About how much memory it makes the node hold, but for its subscriptions."""
+        """The approximate memory that the node holds for this client, excluding subscriptions."""
         return self.reply_bytes + self.output.held_bytes()
 
     @property
     def is_writing(self) -> bool:
-        """True while a write is under way: nobody knows yet how it ends."""
+        """True while a write is in flight, so that its outcome is not known yet."""
         return False
 
     @property
     def is_done(self) -> bool:
-        """True if all that the client has sent is carried out."""
+        """True if everything that the client has sent has been executed."""
         return True
 
     @property
     def is_unfinished(self) -> bool:
-        """True if the subscriber can free memory only by going on with its work."""
+        """True if the subscriber can free memory only by continuing its work."""
         return False
 
-    # --- what a protocol adds -----------------------------------------------------------------------------------------
+    # --- hooks for protocol subclasses --------------------------------------------------------------------------------
 
     def go_on(self) -> None:
-        """Lets a subclass continue the client's postponed requests during `resume`. Does nothing here."""
+        """Lets a subclass continue the client's postponed requests during `resume`."""
 
     def on_taken(self) -> None:
-        """Lets a subclass that `wants_room` produce more output, after the last was taken for the socket."""
+        """Lets a subclass that set `wants_room` produce more output, after the previous output was taken for the
+        socket.
+        """
 
     def finish(self) -> None:
-        """Closes the connection once the client has its answers.
+        """Closes the connection once the client has received its replies.
 
-        Call it when the client sends nothing more, and `is_done`.
+        Call it when the client has stopped sending and `is_done` is true.
         """
 
     def on_end(self) -> None:
-        """Frees what the protocol holds for a subscriber whose connection is gone."""
+        """Frees the protocol's state for a subscriber whose connection has closed."""

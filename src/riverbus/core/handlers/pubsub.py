@@ -1,7 +1,11 @@
-"""PUBLISH, the SUBSCRIBE family, BUS.SUBSCRIBE and PUBSUB.
+"""The handlers for PUBLISH, the SUBSCRIBE family, BUS.SUBSCRIBE and PUBSUB.
 
-PUBSUB counts the whole cluster: this node's part is taken when the command is carried out, the other nodes' parts are
-asked for (core/delivery/cluster_query.py). PUBSUB NUMPAT is the number of distinct patterns in the cluster.
+Most publishes never reach `publish` below, because sessions/writing.py submits them in batches. The handler covers the
+remaining cases, such as a publish that a channel rule rejects. A handler returns the reply, or NOTHING if the reply
+will be produced later.
+
+PUBSUB reports on the whole cluster. This node's subscriptions are counted when the command runs, and the other nodes
+are asked for theirs (core/delivery/cluster_query.py). PUBSUB NUMPAT is the number of distinct patterns in the cluster.
 """
 
 from __future__ import annotations
@@ -30,7 +34,11 @@ _UNSUBSCRIBED = {"channel": b"unsubscribe", "pattern": b"punsubscribe", "shard":
 
 
 def publish(session: Session, command: commands.Publish) -> Reply:
-    """Submits one or more pipelined publishes. If a rule refuses some of them, each is judged by itself."""
+    """Submits one or more merged publishes.
+
+    If the channel's rule rejects the merged command, the payloads are retried one by one. For example, one oversized
+    message then fails without affecting its neighbors.
+    """
     reply = write_to(session, None, command)
     if reply is NOTHING or len(command.payloads) == 1:
         return reply
@@ -66,9 +74,10 @@ def subscribe(session: Session, command: commands.Subscribe) -> Reply:
 
 
 def _subscribe_durably(session: Session, durable: DurableConnection, space: str, names: tuple[bytes, ...]) -> Reply:
-    """Subscribes a connection that has a durable name, from that name's cursors.
+    """Subscribes a connection that has a durable name, starting at the cursors saved under that name.
 
-    It is confirmed once the log says how far the name has come. What it missed follows the confirmation.
+    The subscription is confirmed once the saved cursors have come back through the log. The missed messages follow the
+    confirmation.
     """
     targets = [DurableTarget(space, name) for name in dict.fromkeys(names) if name not in session.subscribed[space]]
     if durable.target_count + len(targets) > DURABLE_TARGETS_MAX or len(names) > DURABLE_TARGETS_MAX:
@@ -88,16 +97,13 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
     if not targets:
         return opened({})
     pending = expect(session, is_alone=True)
-    pending.is_muted = False  # confirmations are pushes: CLIENT REPLY OFF does not hold them back
+    pending.is_muted = False  # confirmations are pushes, which CLIENT REPLY OFF does not suppress
     session.registry.durable.subscribe(durable, targets, pending, opened)
     return NOTHING
 
 
 def _first_part(session: Session, command: commands.Subscribe | commands.Unsubscribe) -> tuple[bytes, ...]:
-    """Returns the command's names, or as many as one turn may take.
-
-    The command goes on with the others in later turns.
-    """
+    """Returns as many of the command's names as one scheduling quantum allows, and queues the rest for later turns."""
     names = command.names
     cost = SUBSCRIPTION_US[command.space] + (max(map(len, names), default=0) if command.space == "pattern" else 0)
     if len(names) > (most := max(1, QUANTUM_US // cost)):
@@ -109,7 +115,9 @@ def _first_part(session: Session, command: commands.Subscribe | commands.Unsubsc
 
 
 def _is_ready(session: Session) -> bool:
-    """Delivers pending messages before a subscription changes. False if that closed this session, for its lag."""
+    """Delivers buffered messages before a subscription changes. Returns False if that closed this session for
+    lagging.
+    """
     session.registry.fanout.spill()
     return not session.is_closed
 
@@ -121,7 +129,7 @@ def unsubscribe(session: Session, command: commands.Unsubscribe) -> Reply:
         return NOTHING
     names = _first_part(session, command if names else commands.Unsubscribe(space, tuple(held)))
     if session.durable is not None:
-        session.durable.poll()  # the client may go on elsewhere, and needs nothing twice
+        session.durable.poll()  # record the progress now, so that the client sees no duplicates if it resumes elsewhere
     pushes = []
     for name in names:
         session.unsubscribe(space, name)
@@ -137,7 +145,7 @@ def _count(session: Session, space: str) -> int:
 
 
 def bus_subscribe(session: Session, command: commands.BusSubscribe) -> Reply:
-    """Subscribes from just after `since`, or from this replica's newest message. The confirmation has that id."""
+    """Subscribes from just after `since`, or else from this replica's newest message, and confirms with that ID."""
     channel, since = command
     held = session.subscribed["bus"]
     if not _is_ready(session):
@@ -157,7 +165,7 @@ def bus_subscribe(session: Session, command: commands.BusSubscribe) -> Reply:
 def _begin_bus_subscription(session: Session, channel: bytes, start: MessageId | None) -> Reply:
     """Subscribes to the channel's messages after `start`, and returns the confirmation.
 
-    `start` is None for a channel of durability none. It has no history, and its messages have no ids.
+    `start` is None for a channel with durability `none`, which has neither history nor message IDs.
     """
     if start is not None and not _is_ready(session):
         return NOTHING
@@ -170,9 +178,10 @@ def _begin_bus_subscription(session: Session, channel: bytes, start: MessageId |
 
 
 def _confirmed_ids(start: MessageId | None) -> tuple[bytes | None, ...]:
-    """Returns the ids of a confirmation. A client resumes from the last of them.
+    """Returns the IDs to put in a confirmation. A client resumes from the last of these IDs.
 
-    For a channel without messages the first is 0-0, because clients up to 0.6 take any other for a message's id.
+    For a channel without messages, the first ID is 0-0, because clients up to 0.6 treat any other value as the ID of a
+    real message.
     """
     if start is None:
         return (None,)
@@ -189,7 +198,7 @@ def bus_unsubscribe(session: Session, command: commands.BusUnsubscribe) -> Reply
     return Several((Push((b"bus.unsubscribe", command.channel, session.subscription_count)),))
 
 
-# --- the whole cluster's subscriptions --------------------------------------------------------------------------------
+# --- cluster-wide subscription queries --------------------------------------------------------------------------------
 
 
 def pubsub_channels(session: Session, command: commands.PubsubChannels) -> Reply:
@@ -223,7 +232,8 @@ def pubsub_numsub(session: Session, command: commands.PubsubNumsub) -> Reply:
 
     topology = session.backend.topology()
     if "r" in session.flags and topology.node not in topology.leaders:
-        # Clients of a cluster, such as Socket.IO's adapters, add up what all nodes say, and the master says all.
+        # Redis Cluster clients, such as Socket.IO's adapters, sum the counts of all nodes. The master already reports
+        # the total, so a replica must report 0.
         return [item for channel in channels for item in (channel, 0)]
     if not channels:
         return []
@@ -236,9 +246,10 @@ def _ask(
     kind: type[cluster_query.AnswerT],
     reply: Callable[[list[cluster_query.AnswerT]], Steps],
 ) -> Reply:
-    """Puts a question to all nodes, and answers the client with what `reply` makes of their answers.
+    """Asks all nodes a question, and answers the client with the result of `reply` applied to their answers.
 
-    This node's part shows the moment when the command is carried out, unless it takes more than a quantum.
+    This node's answer reflects the moment at which the command runs, unless computing it takes more than one scheduling
+    quantum.
     """
     respond = answer_later(session)
     own: list[cluster_query.AnswerT] = []

@@ -1,1 +1,1 @@
-"""What sessions need of a node or a gateway, and what those need of the world."""
+"""The interfaces and data types at the core's boundaries: between sessions and their node, and between core and I/O."""

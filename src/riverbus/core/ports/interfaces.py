@@ -1,6 +1,11 @@
-"""What a world (`runtime/` or `sim/`) and the parts of the core give each other: small protocols, no code.
+"""The protocols that separate the core from its environment, and the sessions from the engine.
 
-Each has two users, the real world and the simulated one, or is the seam between a session and the engine.
+The core must run both in production (`runtime/`) and in the deterministic simulator (`sim/`), so it reaches sockets,
+peers and snapshot files only through protocols such as `Output`, `Links` and `Snapshots`. Each environment implements
+them.
+
+The other protocols are boundaries inside the core. The most important one is `Backend`, which is all that a session
+sees of its node or gateway. This module holds only protocols and small value types.
 """
 
 from __future__ import annotations
@@ -25,60 +30,58 @@ from riverbus.messages.peer import PeerMessage
 
 
 class ReplyEncoder(Protocol):
-    """One protocol version's way to write replies and deliveries (wire/redis/protocol.py has RESP2 and RESP3)."""
+    """Encodes replies and delivered messages for one protocol. wire/redis/encoders.py provides RESP2 and RESP3."""
 
     @property
     def key(self) -> str:
-        """Names the protocol: sessions of equal key share the bytes of a delivery."""
+        """Identifies the protocol. Sessions with the same key share one encoded copy of each delivery."""
 
     def encode(self, reply: Reply) -> bytes: ...
 
     def deliver(
         self, space: str, channel: bytes, pattern: bytes | None, first: MessageId, payloads: Sequence[bytes]
     ) -> bytes:
-        """Returns the bytes of consecutive messages (ids first, first+1, ...) for a subscription of `space`.
+        """Encodes consecutive messages, with IDs counting up from `first`, for a subscription of the type `space`.
 
-        "channel", "pattern" and "shard" are Redis' message, pmessage and smessage; "bus" is BUS.SUBSCRIBE's, with ids.
+        The spaces "channel", "pattern" and "shard" produce Redis' message, pmessage and smessage. The space "bus"
+        produces the format of BUS.SUBSCRIBE, which includes the IDs.
         """
 
     def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
-        """Returns the notice to a subscriber that some messages in (after, until] are gone for ever."""
+        """Encodes the notice that some messages with IDs in (after, until] are permanently lost to a subscriber."""
 
 
 class Output(Protocol):
-    """Where a session's bytes go: a socket of the runtime, or the simulator's."""
+    """The destination of a session's bytes: a real socket, or a simulated one."""
 
     def write(self, data: bytes) -> None: ...
 
     def close(self) -> None:
-        """Flushes what was written, and then closes the connection."""
+        """Sends the buffered output, and then closes the connection."""
 
     def abort(self) -> None: ...
 
     def held_bytes(self) -> int:
-        """Returns the size of the buffers.
-
-        They hold input that is not a command yet, and output that the network has not taken.
-        """
+        """Returns the size of the connection's buffers: unparsed input, plus output that has not been sent yet."""
 
     def unsent_bytes(self) -> int:
-        """Returns the number of bytes that were written here and that the client has not read."""
+        """Returns the number of written bytes that are still buffered because the client has not read them."""
 
     def acknowledged_bytes(self) -> int:
-        """Returns how many of all bytes written here the client's machine has confirmed, at least.
+        """Returns a lower bound on the number of written bytes that the client's machine has acknowledged.
 
-        What was written and never sent is not among them, however the connection ended.
+        Bytes that were written but never sent are not included, no matter how the connection ended.
         """
 
 
-# The same as `write` of each `Output`: a world may have a quicker way to do it for many of its own.
+# Equivalent to calling `write` on each `Output`. An environment can supply a faster bulk version for its own outputs.
 WriteEach = Callable[[Sequence[Any], Sequence[bytes]], None]
 
 
 class Links(Protocol):
-    """Ordered, authenticated channels to the peers. What is sent to a peer without a link is dropped.
+    """Ordered, authenticated connections to the peers. Messages to a peer without a link are dropped.
 
-    Messages to one peer are gathered and written at `flush`, or at the end of the turn.
+    Messages are buffered per peer, and written at `flush` or at the end of the turn.
     """
 
     def send(self, peer: int, message: PeerMessage) -> None: ...
@@ -86,49 +89,49 @@ class Links(Protocol):
     def is_up(self, peer: int) -> bool: ...
 
     def flush(self) -> None:
-        """Writes the gathered messages now, so that the peers need not wait for the rest of this turn."""
+        """Writes the buffered messages now, so that the peers need not wait for the rest of this turn."""
 
     def backlog_bytes(self, peer: int) -> int:
-        """Returns how many sent bytes the network has not taken yet. 0 if there is no link."""
+        """Returns how many bytes for the peer are still buffered, or 0 if there is no link."""
 
 
 class FeedLink(Protocol):
-    """An ordered, authenticated connection between a gateway and its home, which keeps frames apart."""
+    """An ordered, authenticated connection between a gateway and its upstream node that preserves frame boundaries."""
 
     def send(self, frame: bytes) -> None: ...
 
     def backlog_bytes(self) -> int:
-        """Returns how many sent bytes the network has not taken yet."""
+        """Returns how many sent bytes are still buffered."""
 
     def close(self, reason: str) -> None:
-        """Closes the link, which the core has given up for this reason."""
+        """Closes the link. `reason` says why the core has abandoned it."""
 
 
 class SnapshotFile(Protocol):
-    """A snapshot being written. Writes are queued to a thread; what is not committed does not exist."""
+    """A snapshot that is being written by a background thread. The snapshot does not exist until it is committed."""
 
     @property
     def backlog_bytes(self) -> int:
-        """The bytes that are queued and not yet written: the writer of slices waits while this is large."""
+        """The bytes that are queued but not yet written. The producer of slices pauses while this number is large."""
 
     def write(self, framed_slice: bytes) -> None: ...
 
     def commit(self, done: Callable[[str | None], None]) -> None:
-        """Makes the file durable under its final name.
+        """Makes the file durable under its final name, and then calls `done` on the event loop.
 
-        Then calls `done` on the loop, with None or with why it failed.
+        `done` receives None on success, or else the reason for the failure.
         """
 
     def abort(self) -> None: ...
 
 
 class Snapshots(Protocol):
-    """The node's snapshot files, one a (shard, index), as sequences of framed slices."""
+    """The node's snapshot files. There is one file per shard and log index, holding a sequence of framed slices."""
 
     def create(self, shard: int, index: int) -> SnapshotFile: ...
 
     def indexes(self, shard: int) -> list[int]:
-        """Returns the indexes of the shard's committed snapshots, in rising order."""
+        """Returns the log indexes of the shard's committed snapshots, in ascending order."""
 
     def read(self, shard: int, index: int) -> Iterator[bytes]:
         """Returns the framed slices of a committed snapshot, in order. Raises OSError."""
@@ -136,10 +139,10 @@ class Snapshots(Protocol):
     def delete(self, shard: int, index: int) -> None: ...
 
     def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> Iterator[bytes] | None:
-        """Copies a peer's snapshot with the trees that it names, and then calls `done` on the loop.
+        """Downloads a peer's snapshot and the LSM trees that it refers to, and then calls `done` on the event loop.
 
-        It resumes where an earlier attempt ended. It may return the slices as they arrive: b"" while the next one is
-        not there. They end only after `done`.
+        The download resumes where an earlier attempt stopped. The method may return an iterator over the slices as they
+        arrive. That iterator yields b"" while the next slice is missing, and ends only after `done` was called.
         """
 
 
@@ -147,83 +150,83 @@ Done = Callable[[BusError | None], None]
 
 
 class NodeAddress(NamedTuple):
-    """Where clients reach a node."""
+    """The address at which clients reach a node."""
 
-    node: int  # its peer number
+    node: int  # the node's peer number
     host: str
     port: int
 
     @classmethod
     def of(cls, node: int, address: str) -> NodeAddress:
-        """Reads `host:port` or `[host]:port`. The port is 0 if there is none."""
+        """Parses `host:port` or `[host]:port`. The port is 0 if it is missing."""
         host, _, port = address.rpartition(":")
         return cls(node, host.strip("[]"), int(port) if port.isdecimal() else 0)
 
 
 class Topology(NamedTuple):
-    """The cluster as its clients need to know it.
+    """The cluster's layout, as reported to clients.
 
-    `nodes` are those that serve now: at least one. All nodes have them in the same order, Sentinel's master first.
-    A learner is only in its own list, at the end.
+    `nodes` lists the nodes that are currently serving, and is never empty. Every node lists them in the same order,
+    starting with the node that Sentinel reports as master. A learner appears only in its own list, at the end.
     """
 
-    node: int  # the peer number of this one
+    node: int  # this node's peer number
     nodes: list[NodeAddress]
-    leaders: list[int]  # by shard: the node that leads it, as far as this one knows, or 0
-    is_majority: bool  # `nodes` has a majority of the voters
-    sentinels: Sequence[NodeAddress] = ()  # the Sentinel ports of those `nodes` that have one
+    leaders: list[int]  # the leader of each shard as far as this node knows, or 0 if unknown
+    is_majority: bool  # `nodes` includes a quorum of the voters
+    sentinels: Sequence[NodeAddress] = ()  # the Sentinel ports of the `nodes` that have such a port
 
     @property
     def is_led(self) -> bool:
-        """True if each shard has a leader in reach."""
+        """True if every shard has a reachable leader."""
         return {self.node, *(each.node for each in self.nodes)}.issuperset(self.leaders)
 
 
 class Cancellable(Protocol):
-    """A scheduled callback; `cancel` is idempotent."""
+    """A scheduled callback. `cancel` is idempotent."""
 
     def cancel(self) -> None: ...
 
 
 class Clock(Protocol):
     def time(self) -> float:
-        """Returns the time in monotonic seconds, the same for the whole turn."""
+        """Returns the monotonic time in seconds. The value is constant during a turn."""
 
     def wall_ms(self) -> int:
-        """Returns this machine's clock, which may be wrong.
-
-        Use it for display, or for values that must differ, and no more.
-        """
+        """Returns this machine's wall clock, which may be wrong. Use it only for display or to make values distinct."""
 
     @property
     def time_ms(self) -> Callable[[int], int]:
-        """A function that returns the time by which the shard's ages and expiries are measured."""
+        """A function that returns a shard's current time, against which message ages and key expiry are measured."""
 
     def schedule(self, at: float, callback: Callable[[], None]) -> Cancellable:
-        """Runs `callback` in the first turn at or after `at`; when that is now, in the next turn."""
+        """Runs `callback` in the first turn at or after the time `at`. If `at` is now, it runs in the next turn."""
 
 
 class Backend(Clock, Protocol):
-    """All that sessions, delivery and web clients see of their node. No state machine passes through it.
+    """The only interface through which sessions, delivery and Pusher clients use their node.
 
-    A callback may be called before the method returns.
+    It never exposes a state machine. Any callback may be called before the method that received it returns.
     """
 
     def submit(self, write: Write) -> None:
-        """Submits a write to the log, or straight to the subscribers if its channel has durability none.
+        """Submits a write to the log or, if its channel has durability `none`, directly to the subscribers.
 
-        There is no other way to either.
+        This method is the only entry point for either kind of write.
         """
 
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
-        """Waits for a read index: after `done(None)`, reads see all that any node acknowledged before this call."""
+        """Waits for a read index in the given shards, which makes the following reads linearizable.
+
+        After `done(None)`, local reads see every write that any node acknowledged before this call.
+        """
 
     def await_strict_read_index(self, numbers: Iterable[int], done: Done) -> None:
-        """Waits for a read index that a majority confirms. It never relies on a leader's lease, and so on no clock."""
+        """Waits for a read index that a quorum confirms. It never uses a leader lease, so it depends on no clock."""
 
     @property
     def wait_s(self) -> float:
-        """How long a write or a read index may take before it fails."""
+        """The timeout in seconds for a write or a read index."""
 
     @overload
     def query(self, shard: int, query: Query[Answer]) -> Answer: ...
@@ -244,9 +247,9 @@ class Backend(Clock, Protocol):
     def topology(self) -> Topology: ...
 
     def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None], enough: int | None = None) -> None:
-        """Gets the answers of the other nodes that are in reach, in any order.
+        """Asks the reachable peers a question, and passes their answers to `done` in any order.
 
-        If `enough` of them are voters, the learners may be left out, since they may be far away.
+        If at least `enough` of those peers are voters, the learners may be skipped, because learners may be far away.
         """
 
     def status(self) -> Status: ...
@@ -255,9 +258,10 @@ class Backend(Clock, Protocol):
 
 
 class ReadResult(NamedTuple):
-    """The messages that one read of a channel's history has found.
+    """The messages returned by one read of a channel's history.
 
-    Messages after the asked id up to `gap_until` were dropped. If there are `more`, read on after `cursor`.
+    If `gap_until` is set, the messages between the requested ID and `gap_until` have been dropped. If `more` is true,
+    continue by reading after `cursor`.
     """
 
     gap_until: MessageId | None
@@ -267,94 +271,99 @@ class ReadResult(NamedTuple):
 
     @property
     def is_at_restore(self) -> bool:
-        """True if this read has stopped at a gap in the history that a restore from a backup has left.
+        """True if this read stopped at a gap in the history that was left by restoring a backup.
 
-        Only there does a read stop at the end of a gap, though more follows.
+        This is the only case in which a read stops at the end of a gap although more messages follow.
         """
         return self.more and self.cursor == self.gap_until
 
 
 class History(Protocol):
-    """How delivery and the Pusher protocol read the retained messages of channels, wherever those are stored.
+    """Reads the retained messages of channels, in memory or on disk, for delivery and for the Pusher protocol.
 
-    Any read may need the disk, so call it through loop/cold_reads.py.
+    Any read may need the disk, so call these methods through loop/cold_reads.py.
     """
 
     def read_after(self, channel: bytes, after: MessageId, bytes_max: int, kinds: int) -> ReadResult:
-        """Reads about `bytes_max` of the messages after an id: at least one, if there is one.
+        """Reads about `bytes_max` bytes of the messages after an ID, and at least one message if any exists.
 
-        `kinds` is a mask of 1 << kind.
+        `kinds` selects the kinds of message, as a bit mask of `1 << kind`.
         """
 
     def newest(self, channel: bytes, count: int) -> list[Message]:
         """Returns the last `count` messages, newest first."""
 
     def page(self, channel: bytes, query: HistoryQuery) -> Task[HistoryPage]:
-        """Reads a page of events for a backend."""
+        """Reads one page of a channel's events for an application backend."""
 
     def last_id(self, channel: bytes) -> MessageId: ...
 
     def end(self, channel: bytes) -> MessageId:
-        """Returns the id after which a reader gets all messages from now on, and no gap."""
+        """Returns the ID from which a new reader receives all future messages without being told of a gap."""
 
     def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
-        """True if the channel is a key too. With `of_xadd`, one that only has consumer groups does not count."""
+        """True if the channel is also a stream key. With `of_xadd`, a key that only has consumer groups does
+        not count.
+        """
 
 
 class Script(msgspec.Struct, gc=False):
     text: bytes
     digest: bytes
-    call: Eval | ScriptCall | None  # None: it is only compiled
-    protocol: int = 2  # the client's
+    call: Eval | ScriptCall | None  # if None, the script is only compiled
+    protocol: int = 2  # the client's RESP version
     is_read_only: bool = False
-    is_urgent: bool = False  # a shard's writes wait for it. So it waits for no other script, and must be short
-    permit: Permit | None = None  # to use much memory. Without one, the script is aborted if it needs that
+    is_urgent: bool = False  # a shard's writes wait for this script, so it skips the script queue and must be short
+    permit: Permit | None = None  # permission to use a lot of memory; without it, a script that needs more is aborted
     allows_oom: bool = False
-    is_library: bool = False  # without a call, the result is then what it registers (model/declarations.py)
-    function: LoadedFunction | None = None  # the one of the library that is called. `digest` is its stamp
+    is_library: bool = False  # if `call` is None, the result is what the library registers (model/declarations.py)
+    function: LoadedFunction | None = None  # the library function to call; `digest` then identifies its version
 
 
 class RunningFunction(NamedTuple):
-    duration_ms: int  # estimated from counted steps
+    duration_ms: int  # estimated from the number of executed steps
     name: bytes
-    words: tuple[bytes, ...]  # of its FCALL
+    words: tuple[bytes, ...]  # the arguments of the FCALL command
 
 
 class ScriptAborted(Exception):
-    """Ends a script that must have no effect. The script can't catch it."""
+    """Ends a script and discards all its effects. The script cannot catch this exception."""
 
     def __init__(self, error: ErrorReply) -> None:
         self.error = error
 
 
 class Meter(Protocol):
-    work: int  # in small writes
+    work: int  # in units of one small write
 
 
 class Caller(Protocol):
-    """Executes the commands that a script calls."""
+    """Executes the Redis commands that a script calls."""
 
     @property
     def draft(self) -> Meter: ...
 
     def call(self, command: Command) -> Reply | Steps:
-        """Executes a script's command, and returns the reply or a task that does.
+        """Executes one command for a script, and returns the reply or a task that produces the reply.
 
-        An exception ends the script, and passes through its task.
+        An exception ends the script and propagates out of the script's task.
         """
 
     def is_allowed(self, command: Command) -> bool:
-        """True if the script's user may run this command. It is not run."""
+        """True if the script's user has permission to run this command. The command is not run."""
 
 
 class Interpreter(Protocol):
-    """What the engine needs to run Lua. core/sessions/lua.py implements it."""
+    """The interface through which the engine runs Lua. core/sessions/lua.py implements it."""
 
     def run(self, script: Script, caller: Caller) -> Task[Encoded | ErrorReply]:
-        """Runs a script, and returns its reply or its own error. Raises ScriptAborted. Closing the task aborts it."""
+        """Returns a task that runs a script, and results in the script's reply or error.
+
+        The task raises ScriptAborted if the script is aborted. Closing the task also aborts the script.
+        """
 
     def stop(self, functions: bool = False) -> bool:
-        """Aborts the running scripts, or the running functions. False if there are none."""
+        """Aborts the running scripts or, with `functions`, the running functions. Returns False if there are none."""
 
     def running_function(self) -> RunningFunction | None:
-        """Returns the function that has run longest, if any runs."""
+        """Returns the function that has been running longest, or None if no function is running."""

@@ -1,7 +1,9 @@
-"""What sessions ask about a shard with `Backend.query`, besides commands that read. core/local/state.py answers.
+"""The internal queries that sessions pass to `Backend.query` to inspect a shard, in addition to read commands.
 
-Queries and answers are plain data. An answer is read-only, and valid until the shard applies its next entry.
-A query that names a key or channel may need the disk: see loop/cold_reads.py.
+Sessions have no direct access to a state machine, so queries and answers are plain data. core/local/state.py answers
+the queries. An answer is read-only, and is valid only until the shard applies its next entry.
+
+A query that names a key or a channel may need the disk. See loop/cold_reads.py for how to run such a query.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""What an applied log entry means for the rest of the node: outcomes, appended messages, and changed keys."""
+"""The types in which the state machine reports what an applied log entry did.
+
+The state machine (state/machine.py) knows nothing about clients. It returns an `AppliedEntry` with the outcome of each
+operation, the appended messages and the changed keys. turn/host.py turns that report into replies and deliveries.
+"""
 
 from __future__ import annotations
 
@@ -8,33 +12,37 @@ import msgspec
 
 from riverbus._native import Runs
 
-Event = tuple[str, str, bytes]  # (class, event, key), as `notify-keyspace-events` has them
-LEASE_NEWS = b"__riverbus__:lease:"  # with a lease's id, the name of a change that wakes its client
-CREATED = "created"  # only among `changes`: a collection has appeared under this name, for which pops may wait
-ERASED = "erased"  # likewise: BUS.ERASE has named this channel or stream
+Event = tuple[str, str, bytes]  # (class, event, key), as in `notify-keyspace-events`
+LEASE_NEWS = b"__riverbus__:lease:"  # followed by a lease's ID, names the change that wakes the lease's client
+CREATED = "created"  # only in `changes`: a collection was created under this name, and pops may be waiting for it
+ERASED = "erased"  # only in `changes`: BUS.ERASE was applied to this channel or stream
 
 
 class BatchResult(msgspec.Struct):
-    """What applying one batch has done. Each operation has an outcome. That of a run is None, or its refusal."""
+    """The result of applying one batch.
+
+    `outcomes` has one item per operation. For a run (consecutive messages to one channel), the outcome is None on
+    success, or else the error. The appended messages are in `appended`.
+    """
 
     origin: int
     seq: int
     ops: list[Any]
     outcomes: list[Any]
     appended: Runs
-    events: dict[int, list[Event]]  # by the index of the operation
-    work_marks: list[int] = []  # the meter of work at its start, and after each operation that is no run
+    events: dict[int, list[Event]]  # keyed by the operation's index in `ops`
+    work_marks: list[int] = []  # the work counter at the start of the batch, and after each operation other than a run
 
 
 class AppliedEntry(msgspec.Struct):
     time_ms: int
     results: list[BatchResult]
-    events: list[Event] = []  # of the keys that expired after the last batch
-    changes: list[Event] = []  # all events but those of XADD; if events are not wanted, those for blocked readers
+    events: list[Event] = []  # events for the keys that expired after the last batch
+    changes: list[Event] = []  # all events except XADD's; if events are off, only those that blocked readers need
     expired_keys: int = 0
-    work: int = 0  # operations, and the commands and keys inside them
+    work: int = 0  # counts the operations, and the commands and keys inside them
     has_flushed: bool = False
-    has_new_rules: bool = False  # other channel rules hold from now on
-    has_new_view: bool = False  # rules, level or settings have changed
-    size_bytes: int = 0  # of the entry
+    has_new_rules: bool = False  # different channel rules are in force from now on
+    has_new_view: bool = False  # the rules, the format version or the settings have changed
+    size_bytes: int = 0  # the size of the encoded entry
     evicted_keys: int = 0

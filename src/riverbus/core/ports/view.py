@@ -1,4 +1,8 @@
-"""The sessions' copy of the replicated configuration. The replicas push each change, so reading it needs no query."""
+"""The sessions' copy of the replicated configuration, such as the channel rules and the users.
+
+Sessions consult this data for almost every command. The replicas push each change into the copy, so that reading it
+needs no query.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,11 @@
-"""The unit of the write path: a batch of commands, from `Backend.submit` until its results are handed out.
+"""Defines `Write`, the batch of commands that travels from `Backend.submit` through the log and back with its results.
 
-A lone command is a batch of one. Pipelines, transactions, scripts, HTTP events and the node's own bookkeeping all
-submit a `Write`. It is not atomic: that takes a `Transaction`, which is one command.
+All writers use this one type: pipelines, transactions, scripts, HTTP events and the node's own bookkeeping. A single
+command is a batch of one. The submitter supplies a `done` callback, which `hand_out` calls once the entry has been
+applied.
+
+A `Write` is not atomic. For example, its commands may belong to different shards, and `split_by_shard` then divides it
+into parts that commit independently. Atomicity requires a `Transaction`, which is a single command.
 """
 
 from __future__ import annotations
@@ -33,14 +37,17 @@ from riverbus.limits import MESSAGE_BYTES_MAX
 from riverbus.messages import XADD, BusError, ErrorReply, Reply
 
 NO_KEYS = ErrorReply("NOKEYS this channel has durability none: it remembers no keys. Publish without one")
-APPENDING = frozenset((Publish, PublishOnce, PublishRun, StreamWrite, XAdd))  # the commands that have `payloads_of`
+# The commands for which `payloads_of` returns messages.
+APPENDING = frozenset((Publish, PublishOnce, PublishRun, StreamWrite, XAdd))
 
 Label = TypeVar("Label")
 Result: TypeAlias = Reply | BusError
 
 
 class Client(Protocol):
-    """The connection that waits for a write. Once it is closed, what is neither proposed nor answered is dropped."""
+    """The connection that waits for a write. If it closes, writes that are neither proposed nor answered are
+    dropped.
+    """
 
     id: int
     published: int
@@ -51,48 +58,52 @@ class Client(Protocol):
     def is_closed(self) -> bool: ...
 
     def refusal_of(self, command: Command) -> ErrorReply | None:
-        """Returns the error if the user has lost the right to a command since it was submitted, or else None."""
+        """Returns an error if the user has lost the permission for a command since it was submitted, or else None."""
 
 
 class Write(msgspec.Struct, eq=False):
-    """A batch of commands on its way through the log, and then their results.
+    """A batch of commands on its way through the log, and afterwards their results.
 
-    Commands of one shard keep their order. `done` is called when each has its result, perhaps within `submit`. With the
-    `ack` MEMORY, `done` may be called once before that, while `is_final` is false: a majority holds it then.
+    Commands for the same shard keep their order. `done` is called when every command has a result, which may happen
+    before `submit` returns.
+
+    If `ack` is MEMORY, `done` may be called twice. The first call comes when a quorum holds the write in memory, and
+    has `is_held` set but not `is_final`. The second call comes with the final outcome.
     """
 
     commands: Sequence[Command]
     done: Callable[[Write], None]
     client: Client | None = None
-    slot: Any = None  # where the submitter wants the results
-    ack: str = QUORUM  # NONE and MEMORY are only for `Publish`
-    plain_count: int = 0  # if all commands are known to be plain: their `count_of`; and `size` is their `size_of`
+    slot: Any = None  # the submitter's own context, which tells `done` where the results belong
+    ack: str = QUORUM  # the durability to wait for; NONE and MEMORY are valid only for `Publish`
+    # If all commands are known to be plain, the sum of their `count_of`; `size` then sums their `size_of`.
+    plain_count: int = 0
     size: int = 0
-    shards: Sequence[int] | None = None  # of each command. None: that of its first key
-    grace_s: float = 0.0  # a sent write waits for its outcome until this age, even if the node is cut off
+    shards: Sequence[int] | None = None  # the shard of each command; if None, each command's first key decides
+    grace_s: float = 0.0  # once sent, wait for the outcome until this age, even if the node is cut off
     tickets: Tickets | None = (
-        None  # for plain or blocking writes of connections. `client` is None if they are of several
+        None  # reply slots of plain or blocking writes; `client` is None if they belong to several connections
     )
 
     results: Sequence[Result] = ()
-    work: int = 0  # as measured by the replica, if it was more than a little
+    work: int = 0  # the work that the replica measured, if it was significant
     may_have_errors: bool = False
     is_held: bool = False
     is_final: bool = False
 
-    # The route's bookkeeping.
+    # These fields belong to the route (consensus/route.py).
     submitted_at: float = 0.0
     charge_bytes: int = 0
-    long: Task[LongTransaction] | LongTransaction | None = None  # what the log gets in place of its one transaction
+    long: Task[LongTransaction] | LongTransaction | None = None  # logged in place of the write's only transaction
 
     def senders(self) -> list[int]:
-        """Returns the id of each command's client, or 0."""
+        """Returns, for each command, the ID of the client that sent it, or 0 if there is no client."""
         if self.tickets is not None:
             return self.tickets.ids()
         return [0 if self.client is None else self.client.id] * len(self.commands)
 
     def hold(self, results: Sequence[Result]) -> None:
-        """Reports early results, once a majority holds the write in memory."""
+        """Reports early results, once a quorum holds the write in memory."""
         self.results, self.is_held = results, True
         self.done(self)
 
@@ -102,13 +113,13 @@ class Write(msgspec.Struct, eq=False):
 
 
 def hand_out(writes: Iterable[Write], results: Sequence[Result], messages: Sequence[int], counters: Counters) -> None:
-    """Gives each write of a batch its final results, counts its published messages, and calls its `done`.
+    """Distributes the results of an applied batch to its writes, counts published messages, and calls each `done`.
 
-    `results` and `messages` have an item for each command: its result, and how many messages it has published.
+    `results` and `messages` have one item per command: the command's result, and the number of messages it published.
     """
     has_errors = any(map(issubclass, set(map(type, results)), repeat((BusError, ErrorReply))))
     totals = [0, *accumulate(messages)]
-    is_mixed = 0 in messages  # some commands have published nothing, and their bytes do not count
+    is_mixed = 0 in messages  # some commands published nothing, so their bytes must not be counted
     counters.published_messages += totals[-1]
     end = 0
     for write in writes:
@@ -141,7 +152,7 @@ def submit_one(
     client: Client | None = None,
     ack: str = QUORUM,
 ) -> None:
-    """Submits a batch of one, for NONE or QUORUM. Without a `shard` it goes to that of its key."""
+    """Submits a single command, with `ack` NONE or QUORUM. If `shard` is None, the command's key selects the shard."""
     backend.submit(Write((command,), _pass_result, client, done, ack, shards=None if shard is None else (shard,)))
 
 
@@ -150,9 +161,9 @@ def _pass_result(write: Write) -> None:
 
 
 def first_error(results: Sequence[Result]) -> BusError | ErrorReply | None:
-    """Returns the error that stands for these results, or None.
+    """Returns the error that best represents these results, or None if all commands succeeded.
 
-    An error of the bus comes before that of a command, as it may mean that the outcome is unknown.
+    A `BusError` takes precedence over a command's own error, because it may mean that the outcome is unknown.
     """
     errors = [result for result in results if isinstance(result, BusError | ErrorReply)]
     return min(errors, key=lambda error: isinstance(error, ErrorReply), default=None)
@@ -162,7 +173,7 @@ def first_error(results: Sequence[Result]) -> BusError | ErrorReply | None:
 
 
 def payloads_of(command: Command) -> Sequence[bytes]:
-    """Returns the messages that a command appends to the name in its first field."""
+    """Returns the messages that a command appends to the channel or stream named in its first field."""
     if isinstance(command, (Publish, PublishRun)):
         return command.payloads
     if isinstance(command, XAdd):
@@ -177,16 +188,17 @@ def messages_in(commands: Iterable[Command]) -> int:
 
 
 def ack_of(command: Command, rule_of: Callable[[bytes], ChannelRule]) -> str | ErrorReply:
-    """Returns what a write waits for under the rule of its channel, or why that rule refuses it.
+    """Returns the durability that a command must wait for under its channel's rule, or the rule's rejection.
 
-    An id is returned only after the commit, and a stream is always logged.
+    Two cases wait for QUORUM although the rule asks for less. XADD is always logged. Under durability `memory`, a
+    command that replies with a message ID also waits, because an ID is returned only after the commit.
     """
     if not (payloads := payloads_of(command)):
         return QUORUM
     rule = rule_of(command[0])
     if rule.durability == NONE and isinstance(command, (PublishOnce, PublishRun)):
         return NO_KEYS
-    # The highest setting is no limit of the rule's own: a stream's entry may be larger than a message.
+    # A rule at the maximum setting imposes no limit of its own, because a stream entry may be larger than a message.
     if (size := max(map(len, payloads))) > rule.payload and rule.payload < MESSAGE_BYTES_MAX:
         return ErrorReply(f"ERR message of {size} bytes, the limit of this channel's rule is {rule.payload}")
     if type(command) is not Publish or command.kind == XADD or (rule.durability == MEMORY and command.style == "id"):
@@ -194,22 +206,24 @@ def ack_of(command: Command, rule_of: Callable[[bytes], ChannelRule]) -> str | E
     return rule.durability
 
 
-# --- a write in parts -------------------------------------------------------------------------------------------------
+# --- splitting a write ------------------------------------------------------------------------------------------------
 
 
 def split_by_shard(write: Write, shard_of: ShardOf) -> dict[int, Write]:
     if write.shards:
         return split(write, write.shards)
-    if write.tickets is not None and write.plain_count:  # a plain write has its one name first, and DEL in a tuple
+    # A plain write's first field is its only key; DEL wraps it in a tuple.
+    if write.tickets is not None and write.plain_count:
         names = [name if type(name) is bytes else name[0] for name in map(itemgetter(0), write.commands)]
         return split(write, list(map(shard_of, names)))
     return split(write, [shard_of(FACTS[type(each)].keys_of(each)[0]) for each in write.commands])
 
 
 def split(write: Write, labels: Sequence[Label]) -> dict[Label, Write]:
-    """Splits a write into a write for each label, with the commands that have it.
+    """Splits a write into one write per distinct label. `labels` has one item for each command.
 
-    `write` is done when all of them are. But parts with tickets are answered each on its own.
+    The original write is done when all parts are done. The exception is a write with `tickets` (reply slots), whose
+    parts are answered independently.
     """
     if labels.count(labels[0]) == len(labels):
         return {labels[0]: write}
@@ -228,11 +242,11 @@ def split(write: Write, labels: Sequence[Label]) -> dict[Label, Write]:
 
 
 def _picked(write: Write, positions: list[int], tickets: Tickets) -> Write:
-    """Returns a write of only the commands at these positions, which is answered on its own."""
+    """Returns an independently answered write that contains only the commands at `positions`."""
     commands, client = list(map(write.commands.__getitem__, positions)), tickets.only_connection
     part = Write(commands, write.done, client, write.slot, write.ack, write.plain_count and tickets.count, tickets.size)
     part.tickets, part.is_held, part.grace_s = tickets, write.is_held, write.grace_s
-    if write.shards:  # scripts or transactions, whose tickets don't have their size or their count
+    if write.shards:  # scripts or transactions, whose tickets do not record a size or a count
         part.shards = [write.shards[at] for at in positions]
         part.plain_count = 0
     return part
@@ -245,13 +259,13 @@ class _Parts(msgspec.Struct):
     unfinished: int
 
     def on_part(self, part: Write) -> None:
-        """Copies a part's results into the whole write, and answers that once all parts have results."""
+        """Copies a part's results into the whole write, and completes the whole write once every part has results."""
         whole = self.whole
         for at, result in zip(part.slot, part.results, strict=True):
             self.results[at] = result
         whole.work += part.work
         whole.may_have_errors |= part.may_have_errors
-        was_answered = part.is_held and part.is_final  # this is its second call
+        was_answered = part.is_held and part.is_final  # this part already reported early results
         if not was_answered:
             self.unanswered -= 1
         if part.is_final:

@@ -1,8 +1,13 @@
-"""Passes on what an applied entry did: delivers its messages and keyspace events, and wakes blocked readers.
+"""Passes the effects of an applied log entry to local clients: messages, keyspace events and wake-ups of blocked reads.
 
-Events (notify-keyspace-events) are messages to local subscribers of `__keyspace@<database>__:<key>` and
-`__keyevent@<database>__:<event>`. They are in no log, as in Redis: a client that does not listen, or whose socket is
-full, misses them, and that is counted.
+Every node applies every entry, so each node serves its own subscribers from its own replica. turn/host.py calls
+`on_batch` for each batch, which hands the appended messages to the fan-out (core/delivery/fanout.py). Effects are
+passed on in log order. For example, if a batch changes a user between two publishes, only the second publish is
+delivered under the new permissions.
+
+Keyspace events (notify-keyspace-events) are messages to the local subscribers of `__keyspace@<database>__:<key>` and
+`__keyevent@<database>__:<event>`. As in Redis, they are not stored, so a client misses them while it is not subscribed.
+A client whose socket is full also misses them, and that loss is counted.
 """
 
 from __future__ import annotations
@@ -35,7 +40,7 @@ _FOLLOWED = frozenset(kind for kind, facts in FACTS.items() if facts.is_followed
 
 
 class WriteTap(Protocol):
-    """Passes on to gateways what concerns their clients (core/feeds/feeds.py)."""
+    """Forwards to gateways the applied commands that concern their clients (core/feeds/feeds.py)."""
 
     def on_write(self, command: Command, outcome: object) -> None: ...
 
@@ -43,7 +48,7 @@ class WriteTap(Protocol):
 
 
 class WebClients(Protocol):
-    """Follows the commands of `commands/pusher.py` for this node's web clients (core/pusher/service.py)."""
+    """Applies the commands of `commands/pusher.py` to this node's Pusher clients (core/pusher/service.py)."""
 
     by_id: dict[str, App]
 
@@ -58,7 +63,7 @@ class WebClients(Protocol):
 
 @dataclass(eq=False)
 class AppliedEntries:
-    """Passes the results of applied entries on to subscribers, blocked readers and gateways."""
+    """Passes the results of applied entries to subscribers, blocked readers and gateways."""
 
     _delivery: Delivery
     _durable: DurableNames
@@ -72,13 +77,13 @@ class AppliedEntries:
         self._fanout, self._blocked = self._delivery.fanout, self._delivery.blocked
 
     def wants_events(self) -> bool:
-        """True if the state has to record every keyspace event, for notifications or for CLIENT TRACKING."""
+        """True if the state machine must record every keyspace event, for notifications or for CLIENT TRACKING."""
         return bool(self._settings.event_flags or self._blocked.tracked)
 
     def on_batch(self, batch: BatchResult) -> None:
-        """Delivers an applied batch's messages, events, presence and changes of rights, in the batch's order.
+        """Delivers the messages, events, presence changes and permission changes of an applied batch, in order.
 
-        Its replies are sent already.
+        The replies to the batch's commands have already been queued.
         """
         runs, events = batch.appended, batch.events
         if self._delivery.watcher is not None:
@@ -96,9 +101,9 @@ class AppliedEntries:
             self._fanout.on_runs(runs)
 
     def on_entry(self, applied: AppliedEntry) -> None:
-        """Wakes the readers of the keys that an entry has changed, and announces expired keys.
+        """Wakes the readers of the keys that an entry changed, and publishes events for expired keys.
 
-        Call it after `on_batch` of each batch.
+        Call it after `on_batch` has been called for each of the entry's batches.
         """
         if self._delivery.watcher is not None:
             self._delivery.watcher.on_entry(applied)
@@ -112,11 +117,11 @@ class AppliedEntries:
         self._delivery.counters.evicted_keys += applied.evicted_keys
 
     def on_missed(self, names: Sequence[bytes]) -> None:
-        """Announces that clients have read keys which do not exist."""
+        """Publishes a `keymiss` event for each missing key that a client tried to read."""
         self._notify([("m", "keymiss", name) for name in names])
 
     def _follow(self, command: Command, outcome: object) -> None:
-        """Updates the durable cursors, users, settings or web clients that an applied command concerns."""
+        """Updates the durable cursors, users, settings or Pusher clients that an applied command affects."""
         if type(command) is DurableSave:
             self._durable.on_saves_applied(command)
         elif isinstance(command, AclSetUser | AclDelUser):
@@ -136,7 +141,7 @@ class AppliedEntries:
                     self.tap.on_user_changed(name, user)
 
     def _notify(self, events: Sequence[Event]) -> None:
-        """Publishes keyspace events to local subscribers, as far as notify-keyspace-events asks for them."""
+        """Publishes the keyspace events that notify-keyspace-events enables to the local subscribers."""
         flags = self._settings.event_flags
         for kind, event, stored in events:
             if kind not in flags:

@@ -1,12 +1,15 @@
-"""Holds commands in their connections' backlogs: writes while their shard is full, and all during CLIENT PAUSE.
+"""Delays commands in their connections' backlogs: writes while their shard is full, and commands during CLIENT PAUSE.
 
-`Backpressure` lets in as many pipelined writes as can be committed in time. A shard is full when it has as much of this
-node's writes under way as it gets done in a part of that time (core/consensus/flow_control.py). A write for a full
-shard waits where no clock runs: in its session's backlog and, as the session is not read meanwhile, in the client's
-socket. A command's time begins when it is let in.
+A client can pipeline writes much faster than a shard can commit them. If the node accepted them all, they would time
+out in the queue. `Backpressure` therefore admits only as many writes as can be committed in time. A shard counts as
+full when this node's pending writes for it reach the amount that it commits in a fraction of the timeout
+(core/consensus/flow_control.py).
 
-A connection with nothing under way is always let in, so a client that sends one command after the other never waits
-behind clients that send thousands. The others go on in turns, when their shard has room again.
+A write for a full shard waits in its session's backlog. The node stops reading that session, so further writes wait in
+the client's socket. Neither place has a timeout, because a command's timeout starts only when it is admitted.
+
+A connection with no commands in flight is always admitted, so a client that sends one command at a time never waits
+behind clients that pipeline thousands. The delayed connections resume in order when their shard has capacity again.
 """
 
 from __future__ import annotations
@@ -19,9 +22,9 @@ from riverbus.core.ports.interfaces import Backend, Cancellable
 
 
 class Backpressure:
-    """Holds pipelined writes back while their shard is full.
+    """Delays pipelined writes while their shard is full.
 
-    `waiting`: the sessions that are held back, in order, each with the shard that it waits for.
+    `waiting` maps each delayed session to the shard that it is waiting for, in order of arrival.
     """
 
     def __init__(self, backend: Backend) -> None:
@@ -29,9 +32,9 @@ class Backpressure:
         self.waiting: dict[Subscriber, int] = {}
 
     def holds_back(self, session: Subscriber, names: tuple[bytes, ...]) -> bool:
-        """True if a write of these names has to wait for a full shard, and then queues the session.
+        """Returns True, and queues the session, if a write to these keys or channels must wait for a full shard.
 
-        Ask only for a session with commands under way.
+        Call it only for a session that has commands in flight.
         """
         backend = self._backend
         for key in names:
@@ -41,7 +44,7 @@ class Backpressure:
         return False
 
     def wake(self) -> None:
-        """Puts the sessions whose shard has room into the run queue."""
+        """Schedules the waiting sessions whose shard has capacity again."""
         for session, shard in list(self.waiting.items()):
             if session.is_closed:
                 del self.waiting[session]
@@ -49,15 +52,15 @@ class Backpressure:
                 session.want_resume()
 
     def let_in(self, session: Subscriber) -> None:
-        """Stops holding back a session's writes, unless earlier sessions have filled its shard again."""
+        """Stops delaying a session's writes, unless the sessions ahead of it have filled the shard again."""
         if session in self.waiting and self.waiting[session] not in self._backend.view.full_shards:
             del self.waiting[session]
 
 
 class Pause:
-    """The state of CLIENT PAUSE. While it `is_on`, pipelines ask `holds` before each command.
+    """The state of CLIENT PAUSE. While `is_on` is true, pipelines call `holds` before each command.
 
-    While only writes are paused, reads go on, unless they are behind a write of the same connection.
+    If only writes are paused, reads continue unless they follow a paused write on the same connection.
     """
 
     def __init__(self, backend: Backend, on_change: Callable[[], None]) -> None:
@@ -69,9 +72,9 @@ class Pause:
         self.is_on = False
 
     def begin(self, seconds: float, writes_only: bool) -> None:
-        """Pauses all commands, or only writes, for so many seconds.
+        """Pauses all commands, or only writes, for `seconds`.
 
-        A longer or stricter pause that is on stays as it is, as in Redis.
+        As in Redis, a new pause never shortens or weakens a pause that is already active.
         """
         backend = self._backend
         self.until = max(self.until if self.is_on else 0.0, backend.time() + seconds)
@@ -90,5 +93,5 @@ class Pause:
             self._on_change()
 
     def holds(self, order: Order, is_writing_exec: bool) -> bool:
-        """True if the pause, which is on, makes a command of this order wait."""
+        """True if the active pause delays a command with this order."""
         return not self.writes_only or order is Order.WRITE or is_writing_exec

@@ -1,31 +1,32 @@
-"""Decides when each command of a connection starts. core/handlers/ carries it out.
+"""Decides when each command of a connection may start. core/handlers/ executes the command.
 
-**The start rule.** A command starts as soon as no row makes it wait. The rows are asked in this order.
+Pipelined commands must appear to run in order, but waiting for each commit would be slow. Writes therefore overlap, and
+a command starts as soon as no row of this table, the **start rule**, applies. The rows are checked in order.
 
-| row      | who waits                   | while                                                                       |
-|----------|-----------------------------|-----------------------------------------------------------------------------|
-| backlog  | any command                 | an earlier command of its connection has not started                        |
-| proxy    | any command at a gateway    | its proxy is busy; one for the proxy, while the gateway owes a reply        |
-| feed     | some commands at a gateway  | the feed is behind: SUBSCRIBE, and a subscriber's PING or UNSUBSCRIBE       |
-| alone    | any command                 | an EXEC, a sequence, a script or a blocking command runs                    |
-| output   | any command                 | more than OUTBOX_HIGH_BYTES of replies are unwritten                        |
-| unread   | all but plain writes        | the client has more than OUTBOX_UNREAD_BYTES to read                        |
-| fetch    | any command                 | data for its checks is fetched from the disk, or from a gateway's home      |
-| pause    | any command, or only writes | CLIENT PAUSE is on                                                          |
-| socket   | a read                      | the socket is full                                                          |
-| work     | a write that is not plain   | the connection has much work in flight (work_window.py)                     |
-| order    | as its `Order` says         | earlier commands are in flight; a read and a write of other keys don't wait |
-| shard    | a write behind others       | its shard is full (backpressure.py)                                         |
-| pops     | a read or a script          | a blocked client's pop of one of its keys is under way                      |
-| turn     | any command                 | the turn's budget is used up                                                |
+| row     | which commands wait       | condition                                                                    |
+|---------|---------------------------|------------------------------------------------------------------------------|
+| backlog | all                       | an earlier command of the same connection has not started                    |
+| proxy   | all, at a gateway         | the proxy is busy; for a proxied command, the gateway still owes a reply     |
+| feed    | some, at a gateway        | the feed lags (applies to SUBSCRIBE, and a subscriber's PING or UNSUBSCRIBE) |
+| alone   | all                       | an EXEC, a sequence, a script or a blocking command is running               |
+| output  | all                       | more than OUTBOX_HIGH_BYTES of replies have not been written                 |
+| unread  | all except plain writes   | the client has more than OUTBOX_UNREAD_BYTES left to read                    |
+| fetch   | all                       | data for the command's checks is loading from disk or from the upstream node |
+| pause   | all, or only writes       | CLIENT PAUSE is active                                                       |
+| socket  | reads                     | the socket's buffer is full                                                  |
+| work    | writes that are not plain | the connection has too much work in flight (work_window.py)                  |
+| order   | depends on the `Order`    | earlier commands are in flight (reads and writes of different keys overlap)  |
+| shard   | writes behind others      | the write's shard is full (backpressure.py)                                  |
+| pops    | reads and scripts         | a blocked client's pop from one of the same keys is in flight                |
+| turn    | all                       | the turn's CPU budget is exhausted                                           |
 
-A command that the connection's state refuses, or that MULTI queues, is answered after the row `pause`. A command that
-waits goes to the backlog, which resumes at the end of a turn, never while an entry is being applied. Writes don't wait
-for each other. Commands that would, by `work` or `order`, start as one sequence, whose order is ALONE (sequencing.py).
+A waiting command joins the backlog, which resumes at the end of a turn, never while an entry is being applied. Commands
+that `work` or `order` would delay start as one sequence with the order ALONE (sequencing.py). A command that MULTI
+queues, or that the connection's state rejects, is answered after the row `pause`. `GatewaySession` checks `proxy` and
+`feed`, `Pipeline._try_start` the later rows, and `Execution` checks `order`, `shard` and `turn` inside EXEC.
 
-`GatewaySession` applies `proxy` and `feed`, and `Pipeline._try_start` the rows below. Inside EXEC, `Execution` applies
-`order`, `shard` and `turn`. A connection is *ordinary* if its state refuses, queues and mutes nothing, and *direct* if
-it also has no backlog. `Registry.receive` starts its commands in batches, and in any doubt leaves them to the pipeline.
+A connection is *ordinary* if its state rejects, queues and mutes nothing, and *direct* if it also has no backlog.
+`Registry.receive` starts a direct connection's commands in batches, and falls back to the pipeline if a check fails.
 """
 
 from __future__ import annotations
@@ -79,14 +80,14 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 
-Handler: TypeAlias = Callable[["Session", Any], Reply]  # NOTHING: it has reserved a reply slot, or has no reply
+Handler: TypeAlias = Callable[["Session", Any], Reply]  # returns NOTHING if it reserved a reply slot or has no reply
 
-_WRITE, _READ, _ALONE = Order.WRITE, Order.READ, Order.ALONE  # an enum lookup takes as long as a call
-_UNBOUNDED = frozenset((bytes, list, dict, Couples, Members, Pairs, GeneratorType))  # such replies may be long
+_WRITE, _READ, _ALONE = Order.WRITE, Order.READ, Order.ALONE  # cached, because an enum lookup is as slow as a call
+_UNBOUNDED = frozenset((bytes, list, dict, Couples, Members, Pairs, GeneratorType))  # reply types that may be large
 
 
 class Pipeline:
-    """Starts a session's commands in order. It is the `Owner` of their reply slots, except for those inside EXEC."""
+    """Starts a session's commands in order. It is the `Owner` of their reply slots, except for commands inside EXEC."""
 
     __slots__ = (
         "_asked",
@@ -125,30 +126,32 @@ class Pipeline:
         self._handlers = session.registry.handlers
         self._claims = session.registry.blocked.claims.newest
         self._deferred: DeferredRead | None = None
-        self._warming: Task[None] | None = None  # fetches from the disk what the next command needs
+        self._warming: Task[None] | None = None  # the task that prefetches the next command's data from disk
         self.backlog: deque[Command] = deque()
         self._backlog_bytes = 0
         self._queue = session.registry.queue
         self._long = LongReplies(session, self, session.registry)
-        self._exclusive: PendingReply | None = None  # all commands behind it wait: EXEC, XREAD BLOCK
-        self._waiting: Command | None = None  # the command of `_exclusive`
+        self._exclusive: PendingReply | None = None  # a command that all later commands wait for, such as EXEC
+        self._waiting: Command | None = None  # the command that `_exclusive` belongs to
         self._is_ordinary = False
-        self._rights: Rights | None = None  # the session's
-        self._asked: Command | None = None  # the present command
-        self.command_name = ""  # ... and its name
-        self.is_muted = False  # the present command is not answered
-        self.owner: Owner = self  # gets the reply of the present command: this pipeline, or an EXEC
+        self._rights: Rights | None = None  # a copy of `session.rights`
+        self._asked: Command | None = None  # the command that is being executed
+        self.command_name = ""  # the name of that command
+        self.is_muted = False  # CLIENT REPLY suppresses the reply to that command
+        self.owner: Owner = self  # receives the reply to that command: this pipeline, or an EXEC
         self.execution: Execution | None = None
-        self.sequence: Any = None  # under way (core/handlers/scripting/sequence.py)
-        self.sequencing: Sequencing | None = None  # if the last one was cut short
-        self._own_ways = 0  # so many of the commands that are being started open no sequence
+        self.sequence: Any = None  # the sequence in flight (core/handlers/scripting/sequence.py)
+        self.sequencing: Sequencing | None = None  # set if the last sequence was cut short
+        self._own_ways = 0  # this many upcoming commands are known not to open a sequence
         self.window = WorkWindow()
-        self._pending: dict[PendingReply, tuple[type, int] | None] = {}  # each with its share of the window
-        self.is_awaited = False  # the session has commands of its own that wait for its replies
-        self.reply_mode = "on"  # on | off | skip (the next reply)
+        self._pending: dict[PendingReply, tuple[type, int] | None] = {}  # the value is the reply's part of `window`
+        self.is_awaited = False  # the session holds further commands that wait for this pipeline's replies
+        self.reply_mode = "on"  # CLIENT REPLY: "on", "off", or "skip" for the next reply only
 
     def has_room(self) -> bool:
-        """True if the connection may send more commands: few enough are under way, and no full shard holds it back."""
+        """True if the connection may send more commands: it is within its in-flight limits, and no full shard blocks
+        it.
+        """
         return (
             self._session.commands_in_flight + len(self.backlog) < limits.SESSION_INFLIGHT_COMMANDS_MAX
             and self._session.bytes_in_flight + self._backlog_bytes < limits.SESSION_INFLIGHT_BYTES_MAX
@@ -157,31 +160,31 @@ class Pipeline:
 
     @property
     def is_idle(self) -> bool:
-        """True if no command waits to be carried out, and none keeps the others waiting."""
+        """True if no command is waiting to start, and no running command blocks later commands."""
         return not self.backlog and not self._session.is_alone
 
     @property
     def has_backlog(self) -> bool:
-        """True if commands wait to be carried out."""
+        """True if commands are waiting to start."""
         return bool(self.backlog)
 
     @property
     def is_in_blocking_read(self) -> bool:
-        """True while an XREAD BLOCK keeps all later commands waiting."""
+        """True while an XREAD BLOCK makes all later commands wait."""
         return type(self._waiting) is XRead and self._exclusive is not None
 
     @property
     def held_bytes(self) -> int:
-        """The memory of the commands that are under way or wait."""
+        """The memory held by the commands that are in flight or waiting."""
         executed = 0 if self.execution is None else self.execution.held_bytes
         if self.sequence is not None:
             executed += command_bytes(self.sequence.command)
         return self._session.bytes_in_flight + self._backlog_bytes + executed + self._long.memory_bytes
 
     def update_ordinary(self) -> None:
-        """Recomputes whether the connection's commands may skip the checks of its state, and bypass this pipeline.
+        """Recomputes whether the connection is ordinary and direct (see the module docstring).
 
-        Call it after any change that decides whether a command is carried out, queued or answered.
+        Call it after any change that affects whether commands are executed, queued or answered.
         """
         session = self._session
         self._rights = session.rights
@@ -196,15 +199,17 @@ class Pipeline:
         self.update_direct()
 
     def update_direct(self) -> None:
-        """Works out again whether the connection's commands may start without this pipeline."""
+        """Recomputes whether the connection's commands may bypass this pipeline."""
         session = self._session
         has_plain_reads = session.tracking is None and NO_TOUCH not in session.flags
         session.is_direct = self._is_ordinary and not self.backlog and has_plain_reads and session.may_be_direct
 
-    # --- commands in ------------------------------------------------------------------------------------------------
+    # --- incoming commands --------------------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
-        """Starts commands in order. The first that has to wait goes to the backlog, with all behind it."""
+        """Starts commands in order. The first command that must wait joins the backlog, along with all later
+        commands.
+        """
         session = self._session
         at = 0
         end = len(commands)
@@ -223,16 +228,16 @@ class Pipeline:
             session.mark_dirty()
 
     def _try_start(self, asked: Command, behind: Sequence[Command], at: int) -> int:
-        """Starts a command unless it has to wait, perhaps in one batch with those from `behind[at]` on.
+        """Starts a command unless it must wait, possibly in one batch with the commands from `behind[at]` on.
 
-        Returns how many commands it took: 0 if this one has to wait. Cheap tests spare most commands the full checks of
-        the module's start rule.
+        Returns the number of commands consumed, or 0 if this command must wait. Cheap preliminary tests let most
+        commands skip the full checks of the start rule.
         """
         session = self._session
         registry = session.registry
         facts = FACTS[type(asked)]
         if session.is_closing:
-            return 1  # it is dropped
+            return 1  # the command is dropped
 
         is_occupied = session.is_alone or session.reply_bytes or session.unread_bytes
         if is_occupied and self._waits_for_connection(asked):
@@ -279,7 +284,7 @@ class Pipeline:
     # --- why a command waits ----------------------------------------------------------------------------------------
 
     def _waits_for_connection(self, command: Command) -> bool:
-        """True if a command has to wait behind one that runs alone, or for the client to read its replies."""
+        """True if a command must wait for a command that runs alone, or for the client to read its replies."""
         session = self._session
         if session.is_alone:
             return True
@@ -289,16 +294,16 @@ class Pipeline:
         return session.unread_bytes > limits.OUTBOX_UNREAD_BYTES and not is_plain(command)  # until `on_writable`
 
     def _waits_for_fetch(self, warming: Task[None]) -> bool:
-        """Advances the fetch of the next command's data. True if it is not done yet. Raises DiskStuck."""
+        """Advances the prefetch of the next command's data. Returns True while it is unfinished. Raises DiskStuck."""
         if next(warming, None) is not None:
             return True
         self._warming = None
         return False
 
     def _waits_for_earlier(self, facts: Facts, command: Command) -> bool:
-        """True if a command has to wait for its connection's earlier commands, a full socket, or a full shard.
+        """True if a command must wait for the connection's earlier commands, a full socket or a full shard.
 
-        These are the rows from `socket` to `shard` of the start rule.
+        These are the rows `socket` to `shard` of the start rule.
         """
         session = self._session
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
@@ -313,7 +318,7 @@ class Pipeline:
         return self.waits_by_order(order, names)
 
     def waits_by_order(self, order: Order, names: tuple[bytes, ...]) -> bool:
-        """True if a command with this order and these keys has to wait for earlier ones, or for a full shard."""
+        """True if a command with this order and these keys must wait for earlier commands or for a full shard."""
         session = self._session
         if not session.may_start(order, names):
             return True
@@ -323,7 +328,7 @@ class Pipeline:
         return False
 
     def _waits_for_pops(self, facts: Facts, asked: Command, command: Command) -> bool:
-        """True for a read or a script that has to wait for the pops of blocked clients, which it would overtake."""
+        """True if a read or a script must wait so that it does not overtake the pops of blocked clients."""
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
         if order is not _READ and type(command) is not Eval:
             return False
@@ -335,15 +340,16 @@ class Pipeline:
         return self._deferred.must_wait()
 
     def is_held_back(self, names: tuple[bytes, ...]) -> bool:
-        """True if a write of these names has to wait behind others of the connection, because its shard is full."""
+        """True if a write to these keys must wait behind the connection's other commands because its shard is full."""
         return bool(self._backend.view.full_shards) and self._backpressure.holds_back(self._session, names)
 
     # --- starting ---------------------------------------------------------------------------------------------------
 
     def _start(self, asked: Command, command: Command, behind: Sequence[Command], at: int) -> int:
-        """Carries out a command that need not wait, and those that join its batch. Returns how many in all.
+        """Executes a command that need not wait, and any commands that join its batch. Returns their total number.
 
-        `asked` is the command as the client sent it, and `command` has the stored names of its database.
+        `asked` is the command as the client sent it. `command` is the same command with its keys translated to the
+        names under which the selected database stores them.
         """
         session = self._session
         facts = FACTS[type(asked)]
@@ -365,24 +371,28 @@ class Pipeline:
             self.run(facts, command)
         else:
             _run_muted(self, facts, command)
-        if names_read and tracking is not None and tracking is session.tracking:  # an EXEC may have turned it off
+        if names_read and tracking is not None and tracking is session.tracking:  # an EXEC may have disabled tracking
             tracking.cache(names_read)
         return 1
 
     def may_mix(self) -> bool:
-        """True if the connection's sequences may have other commands than scripts."""
+        """True if the connection's sequences may contain commands other than scripts."""
         session = self._session
         has_one_leader = len(self._backend.view.shards) == 1
         is_watching = bool(session.watched) or session.is_watch_refused
-        touches_keys = NO_TOUCH not in session.flags  # as all reads of a sequence do
+        touches_keys = NO_TOUCH not in session.flags  # a sequence's reads always update the keys' access times
         return has_one_leader and touches_keys and not is_watching and bool(session.registry.scripting.encoders)
 
     def opens_sequence(self, asked: Command, behind: Sequence[Command], at: int) -> bool:
-        """True if a command is to travel with those from `behind[at]` on. A script's handler sees to that itself."""
+        """True if a command should form a sequence with the commands from `behind[at]` on.
+
+        Always False for a script, because the script handler makes this decision itself.
+        """
         if not self._is_ordinary or type(asked) not in MAY_OPEN or type(asked) is Eval:
             return False
         is_pair = len(behind) == at + 1 and type(behind[at]) is not Eval
-        if is_pair or not self.may_mix():  # a sequence would double the CPU of a pair, to save at most a read index
+        # For two commands, a sequence doubles the CPU time and saves at most a read index.
+        if is_pair or not self.may_mix():
             self._own_ways = len(behind)
             return False
         view = self._backend.view
@@ -394,7 +404,7 @@ class Pipeline:
         return not self._own_ways
 
     def _try_sequence(self, asked: Command, followers: int) -> int:
-        """Opens a sequence with a command, and returns 1. Returns 0 if it has to wait."""
+        """Opens a sequence with a command and returns 1, or returns 0 if the command must wait."""
         session = self._session
         if not session.may_start(_ALONE, ()) or session.unread_bytes > limits.OUTBOX_UNREAD_BYTES:
             return 0
@@ -403,14 +413,15 @@ class Pipeline:
         if self._queue.left <= 0:
             session.want_turn()
             return 0
-        self._queue.left -= limits.WORK_US * min(followers, limits.SEQUENCE_COMMANDS_MAX)  # for gathering them
+        # The cost of collecting the commands.
+        self._queue.left -= limits.WORK_US * min(followers, limits.SEQUENCE_COMMANDS_MAX)
         session.registry.open_sequence(session, asked)
         return 1
 
     def _try_short_transaction(self, behind: Sequence[Command], at: int) -> int | None:
-        """Submits the short transactions that begin with the MULTI before `behind[at]`.
+        """Submits the short transactions that begin with the MULTI just before `behind[at]`.
 
-        Returns the number of their commands: 0 if the first has to wait, None if it is not short.
+        Returns the number of commands consumed, 0 if the first transaction must wait, or None if it is not short.
         """
         session = self._session
         begin_batch = session.registry.short_transactions
@@ -423,13 +434,13 @@ class Pipeline:
         return taken
 
     def _refuse_as_stuck(self, command: Command) -> None:
-        """Refuses a command whose data the disk does not deliver."""
+        """Rejects a command because the disk read for its data is stuck."""
         self._warming = None
         self.command_name = ""
         _answer_by_mode(self, refuse(self._session, command, STUCK_REPLY))
 
     def run(self, facts: Facts, command: Command) -> None:
-        """Counts a command and calls its handler. An immediate reply goes to the client, or to its EXEC or script."""
+        """Counts a command and calls its handler. An immediate reply goes to the client, or to the enclosing EXEC."""
         self._queue.left -= facts.cost_us
         self._asked = command
         name = self.command_name = facts.name if isinstance(facts.name, str) else facts.name(command)
@@ -438,7 +449,7 @@ class Pipeline:
             self._session.last_command = name
         try:
             reply = self._handlers[type(command)](self._session, command)
-        except OSError as error:  # a write reads the state before it reserves a reply slot
+        except OSError as error:  # safe to answer here, because a write reads the state before it reserves a reply slot
             if facts.order is not _WRITE and type(command) is not Exec:
                 raise
             reply = self._session.registry.reads.report(error)
@@ -447,16 +458,16 @@ class Pipeline:
                 self._session.note_error(command, reply)
             self.answer(reply)
             logs_every_command = self._session.registry.settings.slow_usec == 0
-            if logs_every_command:  # even this one, which took no time
+            if logs_every_command:  # with a threshold of 0, even a command that took no time is logged
                 self._session.registry.slowlog.add(command, 0, self._session)
         elif self._exclusive is not None:
             self._waiting = command
-        self._asked = None  # it may be large
+        self._asked = None  # release the command, which may be large
 
     # --- waiting ----------------------------------------------------------------------------------------------------
 
     def go_on_with(self, parts: list[Command]) -> None:
-        """Queues the remaining parts of the present command before all commands that wait."""
+        """Queues the remaining parts of the current command ahead of all waiting commands."""
         if self.execution is not None and self.owner is self.execution:
             self.execution.go_on_with(parts)
             return
@@ -466,7 +477,7 @@ class Pipeline:
         self._session.want_turn()
 
     def resume(self) -> None:
-        """Runs a quantum of the connection's task: continues long replies, then EXEC, then the backlog."""
+        """Runs one scheduling quantum for the connection: continues long replies, then EXEC, then the backlog."""
         backlog = self.backlog
         if self._long.tasks:
             self._long.advance()
@@ -496,7 +507,9 @@ class Pipeline:
         self.update_direct()
 
     def drop_from_backlog(self, count: int) -> None:
-        """Removes so many commands from the head of the backlog, which is empty if the connection is closing."""
+        """Removes `count` commands from the head of the backlog. The backlog is already empty if the connection
+        closes.
+        """
         backlog = self.backlog
         if count >= len(backlog):
             backlog.clear()
@@ -506,7 +519,9 @@ class Pipeline:
             self._backlog_bytes -= command_bytes(backlog.popleft())
 
     def on_taken(self) -> None:
-        """Resumes what waited for the output to be written, unless too much is still held behind some reply."""
+        """Resumes work that was waiting for output to be written, unless too much is still queued behind a
+        reply slot.
+        """
         has_room = self._session.reply_bytes <= limits.OUTBOX_HIGH_BYTES
         may_go_on = self._long.may_advance() if self._long.tasks else has_room
         if may_go_on:
@@ -515,17 +530,16 @@ class Pipeline:
 
     @property
     def room_bytes(self) -> int:
-        """The bytes that a reply may take."""
+        """The maximum size of the current reply."""
         if self.execution is not None:
             return self.execution.room_bytes
         return self._session.registry.request_budget.reply_bytes
 
     def answer_with(self, pending: PendingReply, produce: Callable[[], Reply], error: BusError | None = None) -> None:
-        """Answers `pending` with `error`, or else with the result of `produce`, once there is time and room.
+        """Answers `pending` with `error`, or else with the result of `produce` once CPU time and buffer space allow.
 
-        That result is the reply, or a task.
-
-        `produce` is a read (loop/cold_reads.py), and is repeated if it needs the disk. A task does its own fetching.
+        `produce` returns the reply or a task. It counts as a read (loop/cold_reads.py), so it is called again if it
+        needs data from the disk. A task must fetch its own data.
         """
         session = self._session
         if session.is_closed:
@@ -538,14 +552,14 @@ class Pipeline:
             self._long.add(pending, produce, pending.asked)
             return
         volume = self._queue.reads.volume
-        volume.may_block = False  # `without_blocking`, inlined to save every read a call
+        volume.may_block = False  # `without_blocking`, inlined to save one call per read
         try:
             reply = produce()
         except NotYet:
             reply = NOTHING
         finally:
             volume.may_block = True
-        if reply is NOTHING:  # it needs the disk
+        if reply is NOTHING:  # the read needs the disk
             self._long.start(pending, produce)
         elif type(reply) is GeneratorType:
             self._long.start(pending, lambda: reply)
@@ -553,14 +567,14 @@ class Pipeline:
             pending.resolve(reply)
 
     def close(self) -> None:
-        """Marks the connection as closing, and drops all commands behind the present one."""
+        """Marks the connection as closing, and drops all commands after the current command."""
         self._session.is_closing = True
         self.backlog.clear()
         self._backlog_bytes = 0
         self.update_ordinary()
 
     def clear(self) -> None:
-        """Drops all waiting commands and unfinished replies of a connection that is gone."""
+        """Drops all waiting commands and unfinished replies after the connection has closed."""
         self.close()
         self._pending.clear()
         self._long.clear()
@@ -570,15 +584,15 @@ class Pipeline:
             execution.on_closed()
 
     def release(self) -> None:
-        """Breaks its reference cycles: an unanswered command refers to its owner."""
+        """Breaks the pipeline's reference cycles, such as that from an unanswered command back to its owner."""
         del self.owner, self._exclusive, self._deferred, self._warming, self._long
 
     # --- replies ----------------------------------------------------------------------------------------------------
 
     def expect(self, pending: PendingReply, is_alone: bool = False) -> None:
-        """Reserves a slot for a reply that is not known yet.
+        """Reserves a slot in the reply queue for a reply that is not known yet, so that replies stay in request order.
 
-        With `is_alone`, nothing behind it is carried out before it is resolved. In EXEC that is so anyway.
+        With `is_alone`, no later command starts until the reply is resolved. Inside EXEC, that is always the case.
         """
         session = self._session
         asked = self._asked
@@ -607,9 +621,9 @@ class Pipeline:
         self._pending[pending] = self.window.enter(type(asked)) if may_be_heavy else None
 
     def adopt(self, batched: ReadBase) -> PendingReply:
-        """Returns the `PendingReply` by which this pipeline answers a command that was started in a batch, outside it.
+        """Takes over a command that was started in a batch outside this pipeline, and returns its `PendingReply`.
 
-        The first call creates it, in the command's reply slot. The connection must not be closed.
+        The first call creates the `PendingReply` in the command's existing reply slot. The connection must be open.
         """
         if (pending := batched.pending) is None:
             pending = batched.pending = PendingReply(self, batched.order, 1, 0, batched.name, slot=batched.slot)
@@ -625,7 +639,7 @@ class Pipeline:
         return pending
 
     def answer(self, reply: Reply) -> None:
-        """Gives the present command's reply to the client, or to its EXEC. An error is counted."""
+        """Sends the current command's reply to the client, or to the enclosing EXEC. An error reply is also counted."""
         session = self._session
         if session.is_closed:
             return
@@ -638,12 +652,12 @@ class Pipeline:
             session.add_reply(session.encoder.encode(reply))
 
     def on_resolved(self, pending: PendingReply, reply: Reply) -> None:
-        """Encodes a reply that was waited for into its slot, and resumes the commands that waited for it."""
+        """Encodes a deferred reply into its slot, and resumes the commands that were waiting for it."""
         session = self._session
         if session.is_closed:
             return
         if (share := self._pending[pending]) is not None:
-            self._pending[pending] = None  # a long reply comes here again
+            self._pending[pending] = None  # a long reply passes through this method again
             self.window.leave(*share)
         if type(reply) is ErrorReply:
             reply = session.registry.request_budget.explained(reply, pending.name)
@@ -656,8 +670,8 @@ class Pipeline:
             most = CHUNK_BYTES if self._queue.left > 0 else limits.SHORT_REPLY_BYTES
             encoded = None if type(reply) is GeneratorType else encoder.encode_within(reply, most)
         if encoded is None:
-            self._queue.spend(limits.QUANTUM_US)  # to make the reply has taken time, too
-            pending.owner = self  # its slot is kept until all of it is bytes
+            self._queue.spend(limits.QUANTUM_US)  # building the reply has also taken time
+            pending.owner = self  # the slot stays reserved until the whole reply is encoded
             self._long.add(pending, lambda: reply)
             return
         self._queue.left -= len(encoded) // limits.BYTES_PER_US
@@ -672,9 +686,10 @@ class Pipeline:
             self.on_answered()
 
     def on_answered(self) -> None:
-        """Schedules the session to resume after a command was answered, if commands or messages wait behind that.
+        """Schedules the session to resume after a reply, if commands or messages were waiting for that reply.
 
-        A backlog that a full shard holds back resumes when the shard has room, or when all is answered.
+        A backlog that is blocked by a full shard resumes only when the shard has capacity, or when all commands in
+        flight have been answered.
         """
         session = self._session
         waits_for_shard = session.commands_in_flight and session in self._backpressure.waiting
@@ -683,9 +698,9 @@ class Pipeline:
             session.want_resume()
 
     def unanswered(self) -> list[tuple[PendingReply, Command, bool]]:
-        """Returns the commands under way that are not refused.
+        """Returns the commands in flight that have not been rejected, as (pending reply, command, flag).
 
-        The flag says that all behind the command wait for it.
+        The flag is True if all later commands are waiting for this command.
         """
         found = []
         in_exec = () if self.execution is None else self.execution.slots
@@ -698,13 +713,15 @@ class Pipeline:
     # --- EXEC -------------------------------------------------------------------------------------------------------
 
     def begin_execution(self, execution: Execution, whole: PendingReply) -> None:
-        """Begins an EXEC, and reserves `whole` for its reply. Nothing else is carried out or delivered before that."""
+        """Begins an EXEC and reserves `whole` for its reply. Until that reply, nothing else is executed or
+        delivered.
+        """
         self.expect(whole, is_alone=True)
         self.execution = execution
         self._session.hold_behind(whole.slot)
 
     def run_for(self, execution: Execution, command: Command) -> None:
-        """Carries out a command of a transaction. Its reply goes to `execution`."""
+        """Executes one command of a transaction, and passes the reply to `execution`."""
         self.owner = execution
         self.run(FACTS[type(command)], command)
         self.owner = self
@@ -727,17 +744,17 @@ class Pipeline:
 
 
 def _is_push(reply: Reply) -> bool:
-    """True if a reply consists of pushes, as that of SUBSCRIBE does. CLIENT REPLY does not turn those off."""
+    """True if a reply consists of pushes, like the reply to SUBSCRIBE. CLIENT REPLY does not suppress pushes."""
     return type(reply) is Push or (type(reply) is Several and type(reply.replies[0]) is Push)
 
 
-# --- a connection that is not ordinary: its state refuses commands, queues them for EXEC, or mutes their replies ------
+# --- connections that are not ordinary: they reject commands, queue them for EXEC, or mute their replies --------------
 
 
 def _answer_by_state(session: Session, command: Command, behind: Sequence[Command], at: int) -> int:
-    """Answers a command that is refused, or queued by MULTI, perhaps with the writes from `behind[at]` on.
+    """Answers a command that is rejected or that MULTI queues. Writes from `behind[at]` on may be queued with it.
 
-    Returns how many commands it has answered: 0 if this one is to be carried out.
+    Returns the number of commands answered, or 0 if this command should be executed.
     """
     facts = FACTS[type(command)]
     pipeline = session.pipeline
@@ -750,7 +767,7 @@ def _answer_by_state(session: Session, command: Command, behind: Sequence[Comman
         reply = transaction.queue(command, command_bytes(command))
     else:
         return 0
-    pipeline.command_name = ""  # it has not run, so an error is no failed call
+    pipeline.command_name = ""  # the command has not run, so an error must not count as a failed call
     _answer_by_mode(pipeline, reply)
     if transaction is None:
         return 1
@@ -758,9 +775,9 @@ def _answer_by_state(session: Session, command: Command, behind: Sequence[Comman
 
 
 def _refusal(session: Session, command: Command, facts: Facts) -> ErrorReply | None:
-    """Returns why the session may not run the command now. The checks are in Redis' order."""
+    """Returns the error if the session may not run the command now. The checks run in the same order as in Redis."""
     if type(command) is Answered and not command.command:
-        return None  # not a valid command: the parser's error comes before any check of state
+        return None  # an invalid command: the parser's error takes precedence over the checks below
     if not session.is_authenticated and not (facts.needs_no_auth or _is_bad_log_in(command)):
         return NO_AUTH
     denial = None if session.rights is None else session.rights.denial(command)
@@ -774,12 +791,12 @@ def _refusal(session: Session, command: Command, facts: Facts) -> ErrorReply | N
 
 
 def _is_bad_log_in(command: Command) -> bool:
-    """True for a HELLO or AUTH that the parser has refused already."""
+    """True for a HELLO or AUTH that the parser has already rejected."""
     return type(command) is Answered and command.command in ("hello", "auth")
 
 
 def _answer_by_mode(pipeline: Pipeline, reply: Reply) -> None:
-    """Answers a command that is refused or queued by MULTI, as far as CLIENT REPLY allows."""
+    """Answers a command that is rejected or that MULTI queues, unless CLIENT REPLY suppresses the reply."""
     if pipeline.reply_mode == "on":
         pipeline.answer(reply)
     elif pipeline.reply_mode == "skip":
@@ -790,9 +807,9 @@ def _answer_by_mode(pipeline: Pipeline, reply: Reply) -> None:
 
 
 def _run_muted(pipeline: Pipeline, facts: Facts, command: Command) -> None:
-    """Carries a command out under CLIENT REPLY OFF, or under SKIP, which mutes one reply."""
+    """Executes a command under CLIENT REPLY OFF, or under CLIENT REPLY SKIP, which suppresses only one reply."""
     if isinstance(command, ClientReply | Reset):
-        pipeline.run(facts, command)  # both turn replies on again before they answer
+        pipeline.run(facts, command)  # both commands re-enable replies before they answer
         return
     is_skip = pipeline.reply_mode == "skip"
     rest: Publish | None = None

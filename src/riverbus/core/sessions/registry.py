@@ -1,10 +1,21 @@
-"""All sessions of a node: who is connected, who has something to write, and what is done at the end of a turn.
+"""Tracks all sessions of a node, starts their commands in batches, and writes their output at the end of a turn.
 
-The world that runs the node calls `open` for a connection, `receive` with the commands of all, a session's methods for
-what else happens to it, and at the end of every turn `end_turn`, then `flush`. `end_turn` comes after all that was
-applied was handed to `fanout.on_runs`: only then may the run queue resume commands and read cursors.
+Handling each connection separately would cost several Python calls per command. `receive` therefore takes the commands
+of many connections at once, and starts the simple ones together. For example, publishes from 50 clients become one
+`Write` (writing.py). Any command that does not qualify falls back to its connection's pipeline (pipeline.py).
 
-PUBSUB's questions from other nodes come to `answer`; a state that was replaced by a snapshot, to `on_state_replaced`.
+The runtime or the simulator drives the registry as follows:
+
+1. `open` creates the session for a new connection.
+2. `receive` starts the parsed commands. Other socket events go to the session's own methods.
+3. `end_turn` finishes deliveries and resumes waiting commands.
+4. `flush` writes replies and messages to the sockets.
+
+`end_turn` must be called after all applied messages have been passed to `fanout.on_runs`. Only then is it safe for the
+run queue to resume commands, or to read history for lagging subscribers.
+
+The registry also answers questions from other nodes, such as those for PUBSUB (`answer`), and updates the sessions
+after a snapshot has replaced a shard's state (`on_state_replaced`).
 """
 
 from __future__ import annotations
@@ -66,36 +77,37 @@ if TYPE_CHECKING:
 
 
 _Inputs = dict[Session, list[Command]]
-_READ = Order.READ  # an enum lookup takes as long as a call
+_READ = Order.READ  # cached, because an enum lookup is as slow as a call
 
 
 class Batched(ReadBase):
-    """A command that starts together with those of its kind from all connections. A subclass is such a kind.
+    """A command that is started in one batch with similar commands from all connections. Each subclass is one kind.
 
-    It has its slot from its creation on. Until it is answered, it is in `Registry.batched`, or its session's
-    `blocked_read`, or adopted by the pipeline: so a change of rights finds it.
+    The command reserves its reply slot when it is created. Until it is answered, the command is in `Registry.batched`,
+    is its session's `blocked_read`, or has been adopted by the pipeline, so that a change of permissions can find it.
     """
 
     __slots__ = ()
     session: Session
     order = Order.READ
     is_alone = False
-    takes: ClassVar[Callable[..., bool] | None] = None  # of a session and a command of its types. None: it takes all
+    # Tests whether a session's command may join a batch; None accepts all.
+    takes: ClassVar[Callable[..., bool] | None] = None
 
     @classmethod
     @abstractmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
         """Starts a batch of commands of this kind.
 
-        They are of different connections, or else reads in the order in which they came.
+        The commands belong to different connections, except that one connection may contribute several reads in order.
         """
 
 
 class Registry(Delivery):
-    """Holds all sessions of a node, starts their commands and writes their output. `by_id` is in order of arrival."""
+    """Owns all sessions of a node, starts their commands and writes their output. `by_id` is in connection order."""
 
     session_type: type[Session] = Session
-    is_sentinel = False  # it serves the Sentinel port (core/handlers/sentinel_port.py)
+    is_sentinel = False  # true for the registry of the Sentinel port (core/handlers/sentinel_port.py)
 
     def __init__(
         self,
@@ -111,16 +123,17 @@ class Registry(Delivery):
         warming: WritePrefetch | None = None,
         others: OtherNodes = NO_OTHER_NODES,
     ) -> None:
-        """Makes a registry without sessions.
+        """Creates a registry without sessions.
 
-        Commands of the `direct` types, by default all, may skip the pipeline. Those of `batched` start in batches.
+        Commands of the `direct` types (by default, all types) may bypass the pipeline. Commands of the types in
+        `batched` are started in batches.
         """
         super().__init__(backend, reads)
-        self.handlers = handlers  # core/handlers/table.py
-        self.batched: dict[Batched, None] = {}  # those that wait for a read index or for the log
-        self.replicas = replicas  # opaque here: for the handlers that need more than the port (core/local/state.py)
-        self.warming = warming  # None while all history is in memory, and no entry takes several turns
-        self.short_transactions = short_transactions  # begins a batch. Only a node has it
+        self.handlers = handlers  # by command type; see core/handlers/table.py
+        self.batched: dict[Batched, None] = {}  # batched commands that are waiting for a read index or for the log
+        self.replicas = replicas  # opaque here; for handlers that need more than `Backend` (core/local/state.py)
+        self.warming = warming  # the prefetcher; None while all history is in memory and no entry spans turns
+        self.short_transactions = short_transactions  # creates a `TransactionBatch`; None in a gateway
         self.settings = NodeSettings()
         self.slowlog = Slowlog(self.settings)
         self.masters = Masters(backend, self.fanout, self.settings)
@@ -132,19 +145,19 @@ class Registry(Delivery):
         self.applied = AppliedEntries(self, self.durable, self.settings, self.users, self.on_user_changed)
         self.client_memory = ClientMemory()
         self.request_budget = RequestBudget()
-        self.interpreter: Interpreter | None = None  # the runtime provides it where scripts can run
+        self.interpreter: Interpreter | None = None  # set by the runtime if scripts can run here
         self.scripting = Scripting(backend, self.users)
         self.watch_turns = WatchTurns(backend, others.numbers)
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
-        self.by_user: dict[str, list[Session]] = {}  # made on demand, and valid until a login or the turn's end
-        self.web_clients: Mapping[str, Subscriber] = {}  # the sessions of browsers (core/pusher/)
+        self.by_user: dict[str, list[Session]] = {}  # built on demand; valid until a login or a permission refresh
+        self.web_clients: Mapping[str, Subscriber] = {}  # the sessions of Pusher clients (core/pusher/)
         self.write_each: WriteEach = _write_each
-        self._started_at: float | None = None  # the time of the first turn; before it no time is known
-        self.front_warnings: dict[str, str] = {}  # the front's warnings, for `Engine.warnings`
-        self.rejected = 0  # connections that the front refused, which counts them here
-        self.turn = 0  # the number of turns that have ended
-        self.seeds = 0  # how many random numbers commands have drawn
+        self._started_at: float | None = None  # the time of the first turn, because the core has no clock before then
+        self.front_warnings: dict[str, str] = {}  # warnings from the client-facing servers, for `Engine.warnings`
+        self.rejected = 0  # connections refused by the client-facing servers, which update this count
+        self.turn = 0  # the number of completed turns
+        self.seeds = 0  # how many random numbers commands have used
         self._first_id = first_client_id(origin)
         self.ids = itertools.count(self._first_id)
         self._take_directly(handlers if direct is None else direct, batched or {})
@@ -153,9 +166,9 @@ class Registry(Delivery):
         Clients(self, self).add_reports()
 
     def is_gone(self, id_: int) -> bool:
-        """True if surely no client of the cluster has this id: it has left this process, or is below all ids.
+        """True if it is certain that no client in the cluster has this ID. Each call may consume one client ID.
 
-        It uses up an id.
+        That is certain if the ID belonged to a client of this process that has left, or is below the range of all IDs.
         """
         is_nowhere_else = id_ < limits.GATEWAY_CLIENT_IDS or self._first_id <= id_ < next(self.ids)
         return is_nowhere_else and id_ not in self.by_id
@@ -169,30 +182,31 @@ class Registry(Delivery):
         local_address: str,
         now: float,
     ) -> Session:
-        """Makes the session of a new client. The encoders are those of RESP2, which it begins with, and of RESP3."""
+        """Creates the session for a new client. The session starts with `encoder2` (RESP2); `encoder3` is for RESP3."""
         session = self.session_type(self, next(self.ids), output, (encoder2, encoder3), address, local_address, now)
         self.by_id[session.id] = session
         self.counters.connections_opened += 1
         return session
 
     def _take_directly(self, types: Iterable[type], kinds: Mapping[type, type[Batched]]) -> None:
-        """Registers with the Rust crate which types of commands may start without their connection's pipeline.
+        """Tells the Rust extension which command types may start without passing through their connection's pipeline.
 
-        These are the plain writes and the reads among `types`, and those that `kinds` gives a class for batches.
+        These are the plain writes and the reads among `types`, and the types for which `kinds` names a batch class.
         """
         self._kinds = kinds
         facts = {each: FACTS[each] for each in types}
         writes = [(each, it.is_plain, it.name) for each, it in facts.items() if it.is_plain]
         reads = [each for each, it in facts.items() if it.order is _READ and it.order_of is None]
-        # The types of reads of which a batch takes every command, so also those of a pipeline.
+        # Read types whose batches accept every command, and which can therefore also be batched from within a pipeline.
         self._read_kinds = {each: kinds[each] for each in reads if each in kinds and kinds[each].takes is None}
         blocking_writes = [each for each in kinds if each not in reads]
         self.connections.set_kinds(writes, reads, blocking_writes, Publish, PUBLISH_NAMES)
 
     def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
-        """Carries out the commands that each of these different sessions has sent.
+        """Executes the commands in `inputs`, which holds one list for each of the distinct `sessions`.
 
-        Returns the sessions whose pipelines took part: all others still want to be read, and are logged in.
+        Returns the sessions that needed their pipeline. All other sessions are still authenticated and can accept more
+        input, so the caller need not check them.
         """
         left = self._start_directly(sessions, inputs)
         has_multi = left and Multi in [type(commands[0]) for commands in left.values()]
@@ -205,10 +219,12 @@ class Registry(Delivery):
         return list(left)
 
     def _start_directly(self, sessions: list[Session], inputs: list[list[Command]]) -> dict[Session, list[Command]]:
-        """Starts the commands at the head of each input that need no pipeline. Returns the rest, by session."""
+        """Starts the leading commands of each input that need no pipeline. Returns the remaining commands by
+        session.
+        """
         now = self.backend.time()
         queue = self.queue
-        # Of the start rule (pipeline.py), `sort` applies the rows that the connection itself decides, and `turn`.
+        # `sort` checks the rows of the start rule (pipeline.py) that depend only on the connection, and the row `turn`.
         writers, writes, readers, reads, rest, queue.left = self.connections.sort(sessions, inputs, now, queue.left)
         if rest and (whole := _opening_sequences(sessions, inputs, rest)):
             writers, writes = _without(whole, writers, writes)
@@ -224,9 +240,10 @@ class Registry(Delivery):
     def _start_batched(
         self, senders: list[Session], commands: list[Command], left: dict[Session, list[Command]]
     ) -> None:
-        """Starts reads, scripts and blocking writes. Adds those that are refused or may have to wait to `left`.
+        """Starts reads, scripts and blocking writes. Commands that are rejected or may have to wait are added to
+        `left`.
 
-        Of the start rule (pipeline.py), the crate has left the rows `shard` and `pops` to it.
+        This method checks the rows `shard` and `pops` of the start rule (pipeline.py), which the Rust extension skips.
         """
         batches: dict[type[Batched], list[Batched]] = defaultdict(list)
         claimed = self.blocked.claims.newest
@@ -244,7 +261,7 @@ class Registry(Delivery):
                 needs_pipeline = would_overtake_pop or would_overtake_batch
             else:
                 needs_pipeline = kind is None or bool(self.backend.view.full_shards)
-            # An earlier command of this input may have changed what the crate saw.
+            # An earlier command in this input may have changed the session since the Rust extension checked it.
             is_behind_another = not session.is_direct or session.is_alone or session in left
             may_start = not needs_pipeline and not is_behind_another
             if may_start and session.rights is not None:
@@ -262,10 +279,11 @@ class Registry(Delivery):
             self._start_batch(kind, batch)
 
     def start_reads(self, session: Session, first: Command, behind: Sequence[Command], at: int) -> int:
-        """Starts `first` with those from `behind[at]` on, as far as they are reads of its kind that may start now.
+        """Starts `first` in one batch with the reads of the same kind from `behind[at]` on, as far as they may start.
 
-        Returns how many it took. Any other command is left to its handler, also a single read or one that is refused.
-        The first has passed the start rule (pipeline.py), whose rows for the whole connection hold for all of them.
+        Returns the number of commands started. Every other command is left to its handler, including a lone read and a
+        rejected read. `first` has already passed the start rule (pipeline.py), so the rows that concern the whole
+        connection need not be checked again.
         """
         kinds = self._read_kinds
         kind = kinds.get(type(first))
@@ -292,12 +310,12 @@ class Registry(Delivery):
         return len(batch)
 
     def _start_batch(self, kind: type[Batched], batch: list[Batched]) -> None:
-        """Counts and starts commands of one kind."""
+        """Starts commands of one kind, and counts them in the command statistics."""
         self.counters.count_calls([(each.name, 1) for each in batch])
         kind.start_all(self, batch)
 
     def open_sequence(self, session: Session, first: Command) -> None:
-        """Begins a sequence with a command that is no script. It goes the way of scripts."""
+        """Starts a sequence (sequencing.py) whose first command is not a script. Sequences use the script path."""
         kind = self._kinds[Eval]
         kind.start_all(self, [kind(session, first, name_of(first), ())])
 
@@ -320,11 +338,13 @@ class Registry(Delivery):
         del self.by_id[session.id]
 
     def poll(self) -> None:
-        """Makes a tick's checks: of stuck reads, of Sentinel's master, and whether clients' caches may be stale."""
+        """Runs the checks of each tick: for stuck disk reads, a new Sentinel master, and possibly stale client
+        caches.
+        """
         self.reads.on_tick()
         topology = self.backend.topology()
         self.masters.poll(topology.nodes[0])
-        if not topology.is_led:  # this node may not hear of changes
+        if not topology.is_led:  # this node may miss writes, so it cannot send invalidations for them
             for session in self.by_id.values():
                 if session.tracking is not None:
                     session.tracking.forget_all()
@@ -338,9 +358,10 @@ class Registry(Delivery):
     # --- changes of users -------------------------------------------------------------------------------------------
 
     def on_user_changed(self, name: str, user: User | None) -> None:
-        """Updates the rights of the sessions of a user that was changed, or deleted if `user` is None.
+        """Updates the permissions of the sessions of a user that was changed, or deleted if `user` is None.
 
-        Call it at the change's position in the log: between the messages before it and those after it.
+        Call it at the change's position in the log, so that earlier messages are delivered under the old permissions
+        and later messages under the new permissions.
         """
         self.fanout.spill()
         if not self.by_user:
@@ -352,7 +373,7 @@ class Registry(Delivery):
         self.users.is_stale = True
 
     def renew_rights(self) -> None:
-        """Updates the rights of all sessions. Any user may have changed, perhaps several times."""
+        """Updates the permissions of all sessions, when any user may have changed, possibly several times."""
         self.fanout.spill()
         self.users.renew()
         self.by_user = {}
@@ -364,7 +385,7 @@ class Registry(Delivery):
                 session.log_in(DEFAULT)
 
     def unbatch(self) -> None:
-        """Hands all batched commands under way to their pipelines, where their rights can be checked again."""
+        """Moves all batched commands in flight to their pipelines, where their permissions can be checked again."""
         for each in self.batched:
             if not each.session.is_closed:
                 each.session.pipeline.adopt(each)
@@ -373,7 +394,7 @@ class Registry(Delivery):
     # --- the end of a turn ------------------------------------------------------------------------------------------
 
     def end_turn(self) -> None:
-        """Delivers applied messages to subscribers, runs waiting tasks, and renews the turn's time budget."""
+        """Delivers the last buffered messages to subscribers, runs waiting tasks, and resets the turn's CPU budget."""
         self.turn += 1
         if self._started_at is None:
             self._started_at = self.backend.time()
@@ -391,22 +412,22 @@ class Registry(Delivery):
             has_work_left = queue.run()
             if has_work_left:
                 self.ask_for_turn()
-        queue.left = limits.TURN_BUDGET_US  # for the next turn's input
+        queue.left = limits.TURN_BUDGET_US  # the next turn's input is charged to this budget
         self.fanout.pattern_room = limits.PATTERN_BYTES_PER_TURN
 
     def _count_delivery(self, channel: bytes, first: MessageId) -> None:
-        """Records the latency of a message that was delivered.
+        """Records the delivery latency of one message.
 
-        An id has the time at which the shard's leader put the message into the log.
+        A message ID contains the time at which the shard's leader proposed the message, which serves as the start time.
         """
         self.fanout.first_out = None
         late_ms = self.backend.time_ms(self.backend.shard_of(channel)) - first.ms
         self.counters.deliveries.observe(max(0, late_ms) * 1000)
 
     def flush(self) -> None:
-        """Writes the replies, and the messages of some subscribers: the others wait for their turn.
+        """Writes all replies, and the messages of a limited number of subscribers. The rest follow in the next turn.
 
-        Then, if clients hold too much, disconnect some of them.
+        Afterwards, if the clients together hold too much memory, some of them are disconnected.
         """
         if self.hung_up.sessions:
             self.hung_up.settle()
@@ -423,7 +444,9 @@ class Registry(Delivery):
                 session.refuse(CLIENTS_MEMORY, error)
 
     def _write_some(self, of_receivers: bool) -> None:
-        """Writes the output of some connections that have replies, or with `of_receivers` some that have messages."""
+        """Writes the output of one group of connections that have replies or, with `of_receivers`, that have
+        messages.
+        """
         outputs, pieces, size, closing = self.connections.take_output(of_receivers)
         self.write_each(outputs, pieces)
         self.counters.bytes_written += size
@@ -431,14 +454,16 @@ class Registry(Delivery):
             if subscriber.close_after_flush and not subscriber.is_closed:
                 subscriber.output.close()
 
-    # --- other nodes, other states ----------------------------------------------------------------------------------
+    # --- questions from other nodes, and replaced state ---------------------------------------------------------------
 
     def answer(self, question: bytes, reply: Callable[[bytes], None]) -> None:
-        """Answers another node's question about this one, in this turn or a later one; by b"" if it can't be read."""
+        """Answers another node's question, in this turn or a later turn. An undecodable question is answered
+        with b"".
+        """
         self.queue.add(self.gateways.run(self._answer(question, reply)))
 
     def ask_cluster(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
-        """Asks all nodes in reach a question, and gives `done` their answers, with this node's first."""
+        """Asks all reachable nodes a question, and passes their answers to `done`, with this node's answer first."""
 
         def ask_others(own: bytes) -> None:
             self.backend.ask_peers(question, lambda others: done([own, *others]))
@@ -447,17 +472,19 @@ class Registry(Delivery):
         self.ask_for_turn()
 
     def ask_node(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
-        """Asks this node a question, or at a gateway its home. `done` gets that answer first, if there is one."""
+        """Asks this node a question or, in a gateway, the upstream node. That answer, if any, comes first in
+        the list.
+        """
         self.answer(question, lambda own: done([own]))
         self.ask_for_turn()
 
     def ask_all(self, report_name: str, given: Mapping[str, str], done: Callable[[list[NodeReport]], None]) -> None:
-        """Asks all nodes in reach for a named report (core/delivery/reports.py), and gives `done` their answers."""
+        """Asks all reachable nodes for a named report (core/delivery/reports.py), and passes the reports to `done`."""
         question = cluster_query.encode(cluster_query.About(report_name, dict(given)))
         self.ask_cluster(question, lambda answers: done(cluster_query.decode_answers(answers, NodeReport)))
 
     def ask_this(self, report_name: str, given: Mapping[str, str], done: Callable[[list[NodeReport]], None]) -> None:
-        """Asks only this node for a named report, and gives `done` its answer."""
+        """Asks only this node for a named report, and passes the report to `done`."""
         question = cluster_query.encode(cluster_query.About(report_name, dict(given)))
         self.answer(question, lambda own: done(cluster_query.decode_answers([own], NodeReport)))
 
@@ -467,9 +494,10 @@ class Registry(Delivery):
         yield 5
 
     def on_state_replaced(self, shard: int, missed: Mapping[bytes, MessageId]) -> None:
-        """Brings rights, settings, subscribers and blocked readers up to date after a snapshot was installed.
+        """Updates permissions, settings, subscribers and blocked readers after a snapshot was installed.
 
-        It has brought messages that were never fanned out: those after the ids in `missed`.
+        The snapshot contains messages that were never fanned out on this node. For each affected channel, `missed`
+        holds the ID after which those messages begin.
         """
         self.renew_rights()
         self.settings.follow(self.backend.view.settings)
@@ -481,7 +509,7 @@ class Registry(Delivery):
         self.ask_for_turn()
 
     def on_missed(self, missed: Mapping[bytes, MessageId]) -> None:
-        """Makes the subscribers of these channels read the messages after these ids from history."""
+        """Makes the subscribers of each channel in `missed` read the messages after the given ID from history."""
         self.fanout.spill()
         for key, members in self.fanout.receiving(list(missed)):
             for session in members:
@@ -490,7 +518,10 @@ class Registry(Delivery):
                     session.want_turn()
 
     def on_channels_forgotten(self, shard: int, after: MessageId, until: MessageId) -> list[bytes]:
-        """Reports a gap to patterns, as the last ids of some channels are lost. Returns the subscribed channels."""
+        """Reports a gap to all pattern subscribers, because the shard has forgotten the last IDs of some channels.
+
+        Returns the channels of that shard that have subscribers by name.
+        """
         self.fanout.spill()
         for pattern, members in self.fanout.receiving_patterns():
             for session in members:
@@ -509,7 +540,7 @@ class Registry(Delivery):
 
 
 def _opening_sequences(sessions: list[Session], inputs: list[list[Command]], rest: _Inputs) -> _Inputs:
-    """Returns the inputs whose head could start at once, but is to travel with their `rest` instead."""
+    """Returns the inputs whose first commands could start directly, but should form a sequence with their `rest`."""
     return {
         session: commands
         for session, commands in zip(sessions, inputs, strict=True)
@@ -519,7 +550,7 @@ def _opening_sequences(sessions: list[Session], inputs: list[list[Command]], res
 
 
 def _without(some: _Inputs, senders: list[Session], commands: list[Command]) -> tuple[list[Session], list[Command]]:
-    """Returns senders and their commands, but for those of some sessions."""
+    """Returns the parallel lists `senders` and `commands` without the items of the sessions in `some`."""
     is_kept = [session not in some for session in senders]
     return list(compress(senders, is_kept)), list(compress(commands, is_kept))
 

@@ -1,9 +1,13 @@
-"""A session holds all that a node knows about one connected client.
+"""The state of one connected Redis client: its user, protocol version, transaction and subscriptions.
 
-The owner of the socket gives the session commands and takes its output. `on_blocked` and `on_writable` say whether the
-socket accepts more. pipeline.py keeps the order of commands, and `handlers/` carries them out. Nothing here waits.
+A session does no I/O and never blocks, so that the same code runs on real and simulated sockets. The owner of the
+socket passes in commands and collects the output. The owner also calls `on_blocked` and `on_writable` to report whether
+the socket accepts more data.
 
-After `on_closed`, only commands that are still being carried out refer to the session.
+The session delegates most of its work. pipeline.py decides when each command starts, `handlers/` executes the commands,
+and the base class `Subscriber` (core/delivery/subscriber.py) receives published messages.
+
+After `on_closed`, only the commands that are still in flight refer to the session.
 """
 
 from __future__ import annotations
@@ -44,7 +48,8 @@ if TYPE_CHECKING:
 class Session(Subscriber):
     """One connected Redis client, with its user, protocol, transaction and pipeline.
 
-    Made by `Registry.open`. The socket's owner calls the methods down to `on_end`; the rest is for the core.
+    `Registry.open` creates sessions. The socket's owner calls the methods from `handle` to `on_end`, and the core calls
+    the other methods.
     """
 
     __slots__ = (
@@ -69,8 +74,8 @@ class Session(Subscriber):
         "watched_bytes",
     )
     has_backpressure = True
-    is_proxy = False  # it runs commands for a gateway's client (core/feeds/proxies.py)
-    may_be_direct = True  # False: all its commands have to pass `handle`
+    is_proxy = False  # true if the session runs commands on behalf of a gateway's client (core/feeds/proxies.py)
+    may_be_direct = True  # if False, every command must pass through `handle`
     registry: Registry
     durable: DurableConnection | None
 
@@ -88,15 +93,15 @@ class Session(Subscriber):
         self.local_address = local_address
         self.opened_at = self.active_at = now
         self.last_command = ""
-        self.library: dict[str, bytes] = {}  # lib-name, lib-ver
-        self.blocked_read: Waiting | None = None  # a command that blocks
+        self.library: dict[str, bytes] = {}  # lib-name and lib-ver from CLIENT SETINFO
+        self.blocked_read: Waiting | None = None  # the blocking command that is waiting, if any
         self.tracking: Tracking | None = None
         self._encoders = encoders
         self.pipeline = Pipeline(self)
         self.forget_client()
 
     def forget_client(self) -> None:
-        """Gives the session the state of a new connection, but for its id, addresses and library, as RESET does.
+        """Resets the session to the state of a new connection, as RESET does. The ID, addresses and library are kept.
 
         The session must have no subscriptions.
         """
@@ -109,20 +114,20 @@ class Session(Subscriber):
         self.take_user("default")
         self.transaction: QueuedTransaction | None = None
         self.unwatch()
-        self.watched_bytes = 0  # about the memory that they take, while there are any
-        self.moving_endpoint: str | None = None  # CLIENT MAINT_NOTIFICATIONS: set if the client wants news of a stop
+        self.watched_bytes = 0  # approximate memory of `watched`; valid only while keys are watched
+        self.moving_endpoint: str | None = None  # set by CLIENT MAINT_NOTIFICATIONS to request notice of a shutdown
         self.flags: set[str] = set()  # e: CLIENT NO-EVICT, T: CLIENT NO-TOUCH, r: READONLY
         self.track(None)
         self.pipeline.reply_mode = "on"
         self.pipeline.update_ordinary()
 
     def unwatch(self) -> None:
-        self.watched: dict[bytes, int] = {}  # versions by key
-        self.is_watch_refused = False  # EXEC has to abort: it may have been sent before the client saw the refusal
+        self.watched: dict[bytes, int] = {}  # the version of each key at the time of WATCH
+        self.is_watch_refused = False  # EXEC must abort, since it may have been sent before the client saw the error
         self.registry.watch_turns.end(self)
 
     def track(self, mode: str | None) -> None:
-        """Turns CLIENT TRACKING on in this mode, or off for None. Keys that were tracked are forgotten."""
+        """Enables CLIENT TRACKING in the given mode, or disables it for None. Previously tracked keys are forgotten."""
         if self.tracking is not None:
             self.tracking.clear()
         self.tracking = None if mode is None else Tracking(self, self.registry.blocked, mode)
@@ -131,7 +136,7 @@ class Session(Subscriber):
     # --- called by the socket's owner ---------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
-        """Carries out commands in order. `Registry.receive` does it for many sessions, and with less work."""
+        """Executes commands in order, through the pipeline. `Registry.receive` is the faster path for many sessions."""
         if commands and not self.is_closed:
             self.active_at = self.backend.time()
             if self.registry.monitors.are_on:
@@ -140,7 +145,7 @@ class Session(Subscriber):
 
     @property
     def wants_read(self) -> bool:
-        """True if the socket should be read. A client that is not logged in must first read all its replies."""
+        """True if the socket should be read. An unauthenticated client must first read all of its replies."""
         if self.is_held_back:
             return False
         return self.pipeline.has_room() if self.is_authenticated else self.pipeline.is_idle and not self.is_blocked
@@ -152,9 +157,10 @@ class Session(Subscriber):
         self.pipeline.on_taken()
 
     def on_answered(self) -> None:
-        """Resumes the commands that waited for a reply.
+        """Resumes the commands that were waiting for an earlier command's reply.
 
-        The crate calls it when plain writes have their outcome, unless the session `is_direct` and keeps up.
+        The Rust extension calls this method when plain writes complete, unless the session `is_direct` and is not
+        lagging.
         """
         self.mark_dirty()
         self.pipeline.on_answered()
@@ -175,7 +181,7 @@ class Session(Subscriber):
         self.pipeline.release()
         del self.pipeline
 
-    # --- its user -----------------------------------------------------------------------------------------------------
+    # --- user and permissions -----------------------------------------------------------------------------------------
 
     def log_in(self, name: str) -> None:
         self.take_user(name)
@@ -188,24 +194,24 @@ class Session(Subscriber):
         self.user = name
         self.user_created = user.created
         self.user_version = user.version
-        self.rights: Rights | None = users.rights_of(user)  # None: everything
+        self.rights: Rights | None = users.rights_of(user)  # None allows everything
         self.registry.by_user = {}
 
     def renew_rights(self, is_forced: bool = False) -> None:
         self.follow_user(self.registry.users.get(self.user), is_forced)
 
     def follow_user(self, user: User | None, is_forced: bool = False) -> None:
-        """Gives the session the rights of its changed user, or none if `user` is None.
+        """Applies the permissions of the session's changed user, or removes all permissions if `user` is None.
 
-        The connection ends if its user was deleted, or has lost the right to what the client listens to.
-
-        A snapshot may skip versions of the user. Those may have lacked that right, so a subscriber's ends then too.
+        The connection is closed if the user was deleted, or may no longer receive what the client listens to. A
+        subscriber's connection is also closed if a snapshot skipped versions of the user, because a skipped version may
+        have lacked that permission.
         """
         if self.is_closed:
             return
         if user is None or user.created != self.user_created:
             self._take_rights(self.registry.users.rights_of(User(self.user)))
-            self.user_created = -1  # no later user of this name is its own
+            self.user_created = -1  # so that a later user with the same name never matches
             self._revoke()
             return
         has_skipped = user.version > self.user_version + 1
@@ -221,15 +227,15 @@ class Session(Subscriber):
 
     def _take_rights(self, rights: Rights | None) -> None:
         if self.tracking is not None and rights is not self.rights:
-            self.tracking.forget_all()  # invalidations would show when a key changes
+            self.tracking.forget_all()  # later invalidations would reveal changes to keys that are now forbidden
         self.rights = rights
         self.rights_changed_at = self.backend.time()
         self.pipeline.update_ordinary()
 
     def refusal_of(self, command: Command) -> ErrorReply | None:
-        """Returns the error if the user may no longer make a write that is not in the log yet, and else None.
+        """Returns an error if the user has lost the permission for a write that is not in the log yet, or else None.
 
-        The rest of a transaction that has begun in another shard goes on.
+        A transaction that has already begun in another shard is allowed to finish.
         """
         if isinstance(command, Transaction):
             refusals = () if command.ignores_memory else map(self.refusal_of, command.commands)
@@ -243,17 +249,17 @@ class Session(Subscriber):
         return denial.reply(self.user)
 
     def _may_listen(self, rights: Rights) -> bool:
-        """True if these rights allow all of the client's subscriptions, and its MONITOR."""
+        """True if these permissions allow all of the client's subscriptions, and MONITOR if the client uses it."""
         if self in self.registry.monitors and rights.denial(Monitor()) is not None:
             return False
         return all(rights.may_hear(space, name) for space, names in self.subscribed.items() for name in names)
 
     def _judge_unanswered(self) -> None:
-        """Refuses the commands under way that the user's new rights forbid.
+        """Rejects the commands in flight that the user's new permissions forbid.
 
-        A command that waits for a read index, the disk or data would show what was written after the change.
-
-        So reads are refused after all, and so are commands that block. Its route judges a write that is submitted.
+        A command that is waiting for a read index, the disk or new data could reveal data written after the change.
+        Reads and blocking commands are therefore rejected even though they have started. Submitted writes are checked
+        by their route instead (core/consensus/route.py).
         """
         if (rights := self.rights) is None:
             return
@@ -274,7 +280,7 @@ class Session(Subscriber):
                 self.blocked_read.unblock(pending.refusal)
 
     def _revoke(self) -> None:
-        """Ends the connection of a client that has lost a right. Commands in flight are still answered."""
+        """Closes the connection of a client that has lost a permission. Commands in flight are still answered."""
         if not self.is_closing:
             self.count_drop(USER_REVOKED)
         if self.is_blocked or self.blocked_read is not None or not self.unsubscribe_all():
@@ -288,20 +294,20 @@ class Session(Subscriber):
         self.note_refusal(denial.reason, context, denial.object, self.user)
 
     def note_refusal(self, reason: str, context: str, what: bytes, user: str) -> None:
-        """Notes a refusal for ACL LOG."""
+        """Records a denied command or login for ACL LOG."""
         now = self.backend.time()
         wall_ms = self.backend.wall_ms()
         line = client_line(self, self.last_command)
         self.registry.users.log.add(reason, context, what, user, line, now, wall_ms)
 
     def note_error(self, command: Command, error: ErrorReply) -> None:
-        """Notes an error in the journal, if the command is about channels."""
+        """Records an error in the journal for `riverbus explain`, if the command concerns channels."""
         journal = self.registry.journal
         if journal.is_on:
             _, channels, patterns = FACTS[type(command)].subjects_of(command)
             names = (*channels, *patterns)
             count = 1
-            if isinstance(command, Publish):  # perhaps to a stream, whose name is no channel for ACLs
+            if isinstance(command, Publish):  # XADD's stream is a key for ACLs, so `subjects_of` does not list it
                 names = (command.channel,)
                 count = len(command.payloads)
             journal.refuse(self.id, name_of(command), names, error.text, count)
@@ -315,9 +321,9 @@ class Session(Subscriber):
 
     @property
     def is_done(self) -> bool:
-        """True if all commands of the client are carried out.
+        """True if all of the client's commands have been executed.
 
-        Also true if it waits for a message, or only for a leader: the client may try elsewhere.
+        Also true if the client is only waiting for a message or for a leader, because it can retry on another node.
         """
         if self.blocked_read is not None:
             return True
@@ -326,32 +332,34 @@ class Session(Subscriber):
 
     @property
     def is_pinned(self) -> bool:
-        """True if all its commands have to run at a gateway's home, because it has state there."""
+        """True if a gateway must run all of this client's commands on the upstream node, which holds state for it."""
         return False
 
     @property
     def remote(self) -> RemoteClient | None:
-        """The gateway's client for which this session is a proxy. None for any other session."""
+        """The gateway client for which this session is a proxy, or None if the session is not a proxy."""
         return None
 
     @property
     def is_waiting(self) -> bool:
-        """True while a command blocks."""
+        """True while a blocking command is waiting."""
         return self.blocked_read is not None
 
     @property
     def is_only_waiting(self) -> bool:
-        """True while a command blocks that is not about to take anything, and all before it are answered."""
+        """True while a blocking command waits without being about to consume data, and all earlier ones are
+        answered.
+        """
         return self.blocked_read is not None and not self.blocked_read.is_asking and self.commands_in_flight <= 1
 
     @property
     def has_unanswered(self) -> bool:
-        """True if a command that the session has got is not answered yet."""
+        """True if the session has received a command that is not answered yet."""
         return not self.is_settled or self.pipeline.has_backlog
 
     @property
     def held_bytes(self) -> int:
-        """About how much memory the client makes the node hold, but for its subscriptions."""
+        """The approximate memory that the node holds for this client, excluding subscriptions."""
         queued = 0 if self.transaction is None else self.transaction.held_bytes
         if self.watched:
             queued += self.watched_bytes
@@ -361,12 +369,12 @@ class Session(Subscriber):
 
     @property
     def is_awaiting(self) -> bool:
-        """True while the client listens, or waits for a reply."""
+        """True while the client is subscribed or is waiting for a reply."""
         return self.is_subscriber or not self.is_settled
 
     @property
     def manner(self) -> tuple[str, float]:
-        """The client's library with its version, and the seconds for which it has been idle."""
+        """The name and version of the client's library, and the client's idle time in seconds."""
         return " ".join([part.decode("utf-8", "replace") for part in self.library.values()]), self.idle_s
 
     @property
@@ -376,28 +384,31 @@ class Session(Subscriber):
 
     @property
     def is_writing(self) -> bool:
-        """True while a write is under way: nobody knows yet how it ends."""
+        """True while a write is in flight, so that its outcome is not known yet."""
         return self.writes_in_flight > 0 or self.pipeline.execution is not None or self.pipeline.sequence is not None
 
     @property
     def is_unfinished(self) -> bool:
-        """True if it can free memory only by going on: it began a command or a transaction, or a reply is half made."""
+        """True if the session can free memory only by continuing.
+
+        That is the case if the client is partway through a command or a transaction, or a reply is partly built.
+        """
         pipeline = self.pipeline
         return self.transaction is not None or ((pipeline.is_idle or self.wants_room) and not self.is_blocked)
 
     def use_protocol(self, version: int) -> None:
-        """Switches the connection to RESP2 or RESP3, as HELLO asks."""
+        """Switches the connection to RESP2 or RESP3, as requested by HELLO."""
         if version != self.protocol:
             if self.tracking is not None:
-                self.tracking.clear()  # RESP2 has no pushes for invalidations
+                self.tracking.clear()  # RESP2 cannot push invalidations
             self.write_with(self._encoders[version - 2])
             self.protocol = version
             self.pipeline.update_ordinary()
 
     def count_reply(self, pending: PendingReply, reply: Reply) -> None:
-        """Records an answered command's latency and error, also for SLOWLOG.
+        """Records the latency and any error of an answered command, and adds a slow command to SLOWLOG.
 
-        The errors within a batch are counted by writing.py.
+        Errors within a batch of writes are counted by writing.py instead.
         """
         usec = (self.backend.time() - pending.began) * 1e6
         self.counters.latencies[pending.name].observe(usec, pending.count)
@@ -411,34 +422,34 @@ class Session(Subscriber):
             self.counters.count_failure(pending.name, reply)
 
     def move(self, seconds: int, endpoint: str | None) -> None:
-        """Sends MOVING to a client that asked for it: this node stops, and for some seconds `endpoint` is better.
+        """Tells a client that requested notifications to move to `endpoint` within `seconds`, because this node stops.
 
-        None stands for the client's own address, where it finds another node if that is a load balancer's.
+        An `endpoint` of None means the address that the client already uses. If that is a load balancer, reconnecting
+        leads to another node.
         """
         if self.moving_endpoint is not None and self.protocol == 3 and not self.is_closing:
             self.moving_endpoint = None
-            number = self.backend.wall_ms() // 1000  # a client ignores a number that it knows
+            number = self.backend.wall_ms() // 1000  # clients ignore a notification number that they have seen before
             self.add_reply(self.encoder.encode(Push(("MOVING", number, seconds, endpoint))))
 
     def let_go(self) -> None:
-        """Closes the connection once all is answered, because the node stops.
+        """Closes the connection once all commands are answered, because the node is shutting down.
 
-        A blocked read ends as if its time were over.
-
-        Nothing happens while commands wait to be carried out, or in a transaction.
+        A blocked read ends as if it had timed out. The connection stays open while commands are waiting to start or a
+        transaction is open.
         """
         if self.blocked_read is not None:
             self.blocked_read.unblock(NULL_ARRAY)
-        if self.pipeline.sequence is not None:  # some of its commands may be sent back
+        if self.pipeline.sequence is not None:  # some of the sequence's commands may still return to the backlog
             self.pipeline.sequence.is_last = True
         elif not self.pipeline.has_backlog and self.transaction is None and not self.is_closing:
             self.close_when_answered()
 
     def stop(self) -> None:
-        """Starts no more commands, and closes the connection behind the replies to those that have started.
+        """Starts no more commands, and closes the connection after answering the commands that have started.
 
-        A command that only waits for data has done nothing, and gets no reply. One may begin to wait later, so call
-        this again until the connection is closed.
+        A command that is only waiting for data has had no effect, and receives no reply. A command may begin waiting
+        later, so call this method repeatedly until the connection is closed.
         """
         if self.is_only_waiting:
             self.finish()
@@ -446,7 +457,9 @@ class Session(Subscriber):
             self.close_when_answered()
 
     def finish(self) -> None:
-        """Closes the connection of a client that sends no more: once all is answered, or at once if it blocks."""
+        """Closes the connection of a client that has stopped sending: after the last reply, or at once if it is
+        blocked.
+        """
         if self.blocked_read is None:
             self.unsubscribe_all()
             self.close_when_answered()
@@ -456,7 +469,9 @@ class Session(Subscriber):
             self.output.close()
 
     def close_when_answered(self) -> None:
-        """Drops the commands that wait, and closes the connection after the pending replies, as for QUIT."""
+        """Drops the commands that have not started, and closes the connection after the pending replies, as
+        QUIT does.
+        """
         self.pipeline.close()
         self.mark_dirty()
 
@@ -473,9 +488,9 @@ class Session(Subscriber):
 
 
 def client_line(session: Session, command: str) -> str:
-    """Returns the session's line of CLIENT LIST.
+    """Returns the session's line for CLIENT LIST (https://redis.io/commands/client-list).
 
-    https://redis.io/commands/client-list. Sizes of Redis' own buffers, which don't exist here, are 0.
+    Fields that describe Redis' internal buffers, which Riverbus does not have, are reported as 0.
     """
     now = session.backend.time()
     flags = (
@@ -492,7 +507,7 @@ def client_line(session: Session, command: str) -> str:
         "id": session.id,
         "addr": session.address,
         "laddr": session.local_address,
-        "fd": session.id % 2**31,  # clients may read it as a C int
+        "fd": session.id % 2**31,  # clients may parse this field as a C int
         "name": session.name.decode("utf-8", "replace"),
         "age": int(now - session.opened_at),
         "idle": int(now - session.active_at),

@@ -1,10 +1,14 @@
-"""The connections' side of the write path: it admits writes, submits them, and turns their results into replies.
+"""The session side of the write path: checks writes, submits them to the backend, and turns their results into replies.
 
-The plain writes of all connections in a turn are one batch, whatever their commands and shards. The crate gives each a
-slot, and fills it. Each command has the effect and the reply that it would have alone.
+A *plain* write is a cheap command on a single key or channel that needs no handler, such as a typical PUBLISH or SET.
+To save calls, plain writes from all connections are submitted together as one `Write`, whatever their commands and
+shards. The Rust extension reserves a slot for each write in its connection's reply queue (the `tickets`), and
+`_on_batch` fills the slots when the results arrive. Each command has the same effect and reply as it would have alone.
+Other writes go through their handlers, which call `write_to` or `write_by_plan`.
 
-A publish of durability `memory` is answered once a majority holds it. Whatever waits for the connection's writes goes
-on waiting until the commit, so that a connection sees what it has written. A failure after the answer is only counted.
+A publish with durability `memory` is answered as soon as a quorum holds it in memory. Commands that must follow the
+connection's writes still wait for the commit, so that the connection reads its own writes. If the commit fails after
+the reply was sent, the failure can only be counted.
 """
 
 from __future__ import annotations
@@ -37,29 +41,31 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
     from riverbus.core.sessions.session import Session
 
-# A write in several steps. Each step yields a command for some shards, and gets their results. It returns the reply.
+# A write in several steps. Each step yields one command for each of some shards, and is sent their results. The
+# generator's return value is the reply.
 Plan: TypeAlias = Generator[dict[int, Command], Sequence[Result], Result]
 
 _RIGHTS, _DATABASE = attrgetter("rights"), attrgetter("database")
-_WRITE = Order.WRITE  # an enum lookup takes as long as a call
+_WRITE = Order.WRITE  # cached, because an enum lookup is as slow as a call
 
 
 class WritePrefetch(KeyFetcher, Protocol):
-    """Fetches from the disk what a write reads before it is proposed (core/local/write_prefetch.py)."""
+    """Loads from disk the data that a write must read before it is proposed (core/local/write_prefetch.py)."""
 
     def lacks_for_rights(self, session: Session, command: Command) -> bool: ...
 
     def for_command(self, session: Session, command: Command, behind: Sequence[Command], at: int) -> Task[None] | None:
-        """Returns a task that fetches what the command needs, or None if nothing is missing.
+        """Returns a task that loads the data that the command needs, or None if all of it is in memory.
 
-        The command may start once the task has ended. The session gets a turn whenever that can go on.
-
-        The task raises DiskStuck if the command has to be refused.
+        The command may start once the task has finished. The session is resumed whenever the task can make progress.
+        The task raises DiskStuck if the command must be rejected.
         """
 
 
 class TransactionBatch(Protocol):
-    """Gathers transactions that need no queueing (core/handlers/short_transactions.py)."""
+    """Collects transactions that can be submitted without queueing each command
+    (core/handlers/short_transactions.py).
+    """
 
     def take_inputs(self, inputs: dict[Session, list[Command]]) -> None: ...
 
@@ -69,7 +75,7 @@ class TransactionBatch(Protocol):
 
 
 def is_allowed_now(session: Session, command: Command) -> bool:
-    """True if the session's restricted user may run the command. False also if it would take the disk to know."""
+    """True if the session's restricted user may run the command. Also returns False if deciding needs a disk read."""
     warming = session.registry.warming
     rights = session.rights
     assert rights is not None
@@ -77,9 +83,9 @@ def is_allowed_now(session: Session, command: Command) -> bool:
 
 
 def start_batch(session: Session, command: Command, behind: Sequence[Command], at: int) -> int:
-    """Submits `command` with those from `behind[at]` on, as far as they are plain writes that may start now.
+    """Submits `command` and the commands from `behind[at]` on, as far as they are plain writes that may start now.
 
-    Returns how many it took. Any other command is left to its handler, also one that is refused.
+    Returns the number of commands submitted. Every other command, including a rejected write, is left to its handler.
     """
     writes = session.registry.connections.plain_writes(command, behind, at)
     left = start_all(session.registry, [session] * len(writes), writes, session.reads_in_flight > 0)
@@ -89,9 +95,10 @@ def start_batch(session: Session, command: Command, behind: Sequence[Command], a
 def start_all(
     registry: Registry, writers: list[Session], writes: list[Command], is_checked: bool = False
 ) -> dict[Session, list[Command]]:
-    """Submits plain writes, each for its writer. Returns those that are refused or have to wait, and all behind them.
+    """Submits plain writes. `writers` and `writes` are parallel lists, with the sending session for each write.
 
-    With `is_checked`, a writer may have reads in flight.
+    Returns, by session, the first write that is rejected or must wait, followed by that session's later writes. Pass
+    `is_checked` if a writer may have reads in flight, which its writes must not overtake.
     """
     view = registry.backend.view
     is_checked = is_checked or bool(view.full_shards) or view.has_special_rules or needs_node_size(registry)
@@ -112,7 +119,7 @@ def start_all(
             left[session] = [command]
             continue
         logged, its_ack = admitted
-        if its_ack != ack:  # a batch has one ack
+        if its_ack != ack:  # all commands in a `Write` share one durability
             _submit(registry, sessions, batch, ack)
             sessions = []
             batch = []
@@ -124,7 +131,9 @@ def start_all(
 
 
 def admit(session: Session, command: Command) -> tuple[Command, str] | None:
-    """Returns a plain write as the log takes it, and its ack. None if it is refused, or has to wait."""
+    """Returns a plain write in the form to be logged, and its durability. Returns None if it is rejected or
+    must wait.
+    """
     backend = session.backend
     view = session.backend.view
     if session.reads_in_flight and not session.may_start(_WRITE, keys_of(command)):
@@ -136,7 +145,7 @@ def admit(session: Session, command: Command) -> tuple[Command, str] | None:
 
 
 def _submit(registry: Registry, writers: list[Session], writes: list[Command], ack: str) -> None:
-    """Reserves a reply slot for each plain write, and submits them in batches of a bounded size."""
+    """Reserves a reply slot for each plain write, and submits the writes in batches of bounded size."""
     for commands, tickets in registry.connections.reserve(writers, writes):
         registry.counters.count_calls(tickets.counts_by_name())
         since = registry, writers[0].active_at
@@ -147,9 +156,9 @@ def _submit(registry: Registry, writers: list[Session], writes: list[Command], a
 
 
 def _on_batch(write: Write) -> None:
-    """Answers plain writes with their results, and counts their latency.
+    """Fills the reply slots of plain writes with their results, and records their latency.
 
-    With several shards, it is called once for each.
+    This is the `done` callback of the `Write`. If the write spans several shards, it is called once for each shard.
     """
     (registry, began) = write.slot
     tickets = write.tickets
@@ -166,7 +175,7 @@ def _on_batch(write: Write) -> None:
     if 0 <= slow_usec <= usec:
         slow = list(zip(tickets.connections(), write.commands, strict=True))
         if slow_usec:
-            slow = list(dict(reversed(slow)).items())  # only the first command of each connection
+            slow = list(dict(reversed(slow)).items())  # log only the first command of each connection
         for session, command in slow:
             registry.slowlog.add(command, usec, session)
     replies = _with_errors(counters, write) if write.may_have_errors else write.results
@@ -176,16 +185,15 @@ def _on_batch(write: Write) -> None:
 
 
 def needs_node_size(registry: Registry) -> bool:
-    """True if stream-node-max-entries is not the default, so that trims have to pass `with_node_size`."""
+    """True if stream-node-max-entries differs from the default, so that trims must pass through `with_node_size`."""
     return registry.settings.stream_node_entries != limits.STREAM_NODE_ENTRIES
 
 
 def with_node_size(registry: Registry, command: Command) -> Command:
-    """Returns the command with the configured size of stream nodes in its trim, if it has one.
+    """Returns the command with the configured stream node size added to its trim option, if it has that option.
 
-    A trim with `~` keeps whole nodes, of at most the configured size. A setting of 0 asks for no limit.
-
-    Large entries make smaller nodes. The replicas derive that size from the stream.
+    As in Redis, an approximate trim (`~`) removes only whole nodes, and a setting of 0 means no limit on their size.
+    Large entries lead to smaller nodes, but the replicas derive that smaller size from the stream itself.
     """
     if not isinstance(command, (XAdd, XTrim)) or (trim := command.trim) is None:
         return command
@@ -194,7 +202,7 @@ def with_node_size(registry: Registry, command: Command) -> Command:
 
 
 def write_to(session: Session, shard: int | None, command: Command) -> Reply:
-    """Submits a handler's command as a batch of one, whose result is the reply. Without `shard`, its key decides."""
+    """Submits one command for a handler, and replies with its result. If `shard` is None, the key selects the shard."""
     pipeline = session.pipeline
     backend = session.backend
     ack = ack_of(command, backend.view.rule_of) if backend.view.has_special_rules else QUORUM
@@ -210,7 +218,7 @@ def write_to(session: Session, shard: int | None, command: Command) -> Reply:
 
 
 def on_written(write: Write) -> None:
-    """Answers a write of one session with its results. The write's `slot` is a `PendingReply`."""
+    """Answers a single session's write with its results. The write's `slot` is a `PendingReply`."""
     session: Session = write.client  # type: ignore[assignment]
     pending = write.slot
     results = write.results
@@ -234,7 +242,7 @@ def on_written(write: Write) -> None:
 
 
 def _with_errors(counters: Counters, write: Write, name: str = "") -> list[Reply]:
-    """Returns a batch's replies, with each error counted, and repeated for all publishes of its command."""
+    """Returns the replies for a batch that contains errors. Each error is counted, and repeated per merged publish."""
     replies: list[Reply] = list(write.results)
     for at, result in enumerate(replies):
         if isinstance(result, BusError | ErrorReply):
@@ -247,7 +255,7 @@ def _with_errors(counters: Counters, write: Write, name: str = "") -> list[Reply
 
 
 def _count_unconfirmed(counters: Counters, write: Write) -> None:
-    """Counts the messages that were acknowledged early, and have then failed to commit."""
+    """Counts the messages that were acknowledged early (durability `memory`) and then failed to commit."""
     if write.may_have_errors:
         for command, result in zip(write.commands, write.results, strict=True):
             if isinstance(result, BusError):
@@ -258,7 +266,7 @@ def _count_unconfirmed(counters: Counters, write: Write) -> None:
 
 
 def write_by_plan(session: Session, command: Command, plan: Plan, *, is_alone: bool = False) -> Reply:
-    """Starts a write of several steps, whose plan returns the reply. With `is_alone`, later commands wait for it."""
+    """Starts a multi-step write whose `plan` returns the reply. With `is_alone`, later commands wait for that reply."""
     pipeline = session.pipeline
     pending = PendingReply(pipeline.owner, _WRITE, 1, size_of(command))
     pipeline.expect(pending, is_alone)
@@ -269,7 +277,7 @@ def write_by_plan(session: Session, command: Command, plan: Plan, *, is_alone: b
 def follow(
     session: Session, plan: Plan, done: Callable[[Reply], None], results: Sequence[Result] | None = None
 ) -> None:
-    """Submits a plan's steps one after the other while the client is there, and gives `done` its reply."""
+    """Submits the steps of a plan one at a time while the client is connected, and passes the reply to `done`."""
 
     def go_on(write: Write) -> None:
         if not session.is_closed:
@@ -282,7 +290,7 @@ def follow(
         step = next(plan) if results is None else plan.send(results)
     except StopIteration as end:
         done(error_reply(end.value) if isinstance(end.value, BusError) else end.value)
-    except OSError as error:  # a step needed history that can't be read
+    except OSError as error:  # a step needed on-disk history that cannot be read
         done(session.registry.reads.report(error))
     else:
         session.backend.submit(Write([*step.values()], go_on, session, shards=[*step]))

@@ -1,14 +1,18 @@
-"""The format of a log entry: what is proposed, replicated, and applied by machine.py. All is little endian.
+"""Encodes and decodes the entries of the Raft log, which machine.py applies. All integers are little-endian.
 
     entry := u8 version, u64 time_ms, u32 batch_count, batch*
-    batch := u64 origin, u64 seq, u32 ops_bytes, u32 op_count, op*       its first node makes it; it never changes
+    batch := u64 origin, u64 seq, u32 ops_bytes, u32 op_count, op*
     op    := u8 1 (RUN), u8 kind, u16 channel_bytes, u32 count, u32 body_bytes, channel, u32 lengths[count], bodies
            | u8 2 (RULES), u32 bytes, rules                              canonical JSON, see rules.py
            | u8 3 (WRITE), u8 code, u32 bytes, fields                    a command, see operations.py
 
-A run is all messages of one channel and kind that arrived together. They get consecutive ids. An entry is checked as a
-whole before anything of it is returned. One that a newer version wrote raises UnknownEntry: a node that can't read a
-committed entry must stop, and never skip it.
+The process that received the writes encodes the batch, and the leader builds an entry by concatenating batches without
+encoding them again. A publish is logged as a *run*: messages of one channel and kind that arrived together, and that
+receive consecutive IDs.
+
+An entry is validated completely before any part of it is returned. An entry written by a newer release raises
+UnknownEntry. A node that cannot read a committed entry must stop, because skipping the entry would make its state
+diverge.
 """
 
 from __future__ import annotations
@@ -35,20 +39,20 @@ assert sys.byteorder == "little", "the processor must be little-endian: lengths 
 ENTRY_VERSION = 1
 ENTRY = Struct("<BQI")
 BATCH = Struct("<QQII")
-IN_MEMORY = 1 << 48  # in a batch's seq: it has only publishes that are answered before their commit
-OF_GATEWAY = 1 << 49  # in a batch's seq: its origin is a gateway. Applying it is no different
+IN_MEMORY = 1 << 48  # flag in a batch's seq: it holds only publishes that are answered before their commit
+OF_GATEWAY = 1 << 49  # flag in a batch's seq: its origin is a gateway. This does not affect how it is applied
 CODEC = BatchCodec(Publish, ENCODERS, DECODERS, explain, STORED_NAME_BYTES_MAX)
 
 
-SCRIPTS_OP = bytes((3, CODES[ScriptCalls]))  # how its operation begins. A batch has only such operations, or none
+SCRIPTS_OP = bytes((3, CODES[ScriptCalls]))  # the prefix of a script operation; a batch has only those or none
 _CHECKED_MAX = 32
-_CHECKED_BYTES_MAX = 256 * 1024  # of one batch
+_CHECKED_BYTES_MAX = 256 * 1024  # larger batches are not cached in `_checked`
 
 
 class Batch(msgspec.Struct):
     origin: int
     seq: int
-    ops: list[AnyCommand]  # each is a `Run`, `Rules`, or a command
+    ops: list[AnyCommand]  # each is a `Run`, `Rules` or a command
 
 
 class Entry(msgspec.Struct):
@@ -56,16 +60,17 @@ class Entry(msgspec.Struct):
     batches: list[Batch]
 
 
-# A cache, by header: a batch that was checked on its way into the log is not decoded again to be applied.
+# Caches decoded batches by header, so that a batch validated on its way into the log is not decoded again to be
+# applied.
 _checked: dict[bytes, tuple[bytes, Batch]] = {}
 
 
 def encode_batch(
     origin: int, seq: int, commands: Sequence[AnyCommand], bytes_max: int = limits.OPERATION_BYTES_MAX
 ) -> bytes:
-    """Encodes commands as a batch of the log.
+    """Encodes commands as a batch for the log. `bytes_max` limits the size of each operation.
 
-    Raises ValueError unless every replica can read the batch. `bytes_max` is for each operation.
+    The result is decoded again as a check, and ValueError is raised if a replica could not read it.
     """
     try:
         data = CODEC.encode(origin, seq, commands, bytes_max)
@@ -76,7 +81,7 @@ def encode_batch(
 
 
 def check_batch(data: bytes) -> Batch:
-    """Decodes a batch that is about to be proposed, and caches the result for when it is applied."""
+    """Decodes a batch that is about to be proposed, and caches the result for when the batch is applied."""
     batch = decode_batch(data)
     if len(data) <= _CHECKED_BYTES_MAX:
         if len(_checked) >= _CHECKED_MAX:
@@ -90,7 +95,7 @@ def encode_entry(time_ms: int, batches: Sequence[bytes]) -> bytes:
 
 
 def decode_entry(data: bytes) -> Entry:
-    """Decodes a log entry with all its batches. Raises DamagedEntry, UnknownEntry."""
+    """Decodes a log entry with all its batches. Raises DamagedEntry or UnknownEntry."""
     try:
         version, time_ms, batch_count = ENTRY.unpack_from(data)
         if version != ENTRY_VERSION:
@@ -115,7 +120,7 @@ def operations_in(batch: bytes) -> Sequence[object]:
 
 
 def is_in_memory(data: bytes) -> bool:
-    """True if the entry has batches, and all of them are marked IN_MEMORY. It reads only their headers."""
+    """True if the entry has batches and all of them are flagged IN_MEMORY. Only the batch headers are read."""
     at = ENTRY.size
     if len(data) <= at or data[0] != ENTRY_VERSION:
         return False
@@ -128,7 +133,7 @@ def is_in_memory(data: bytes) -> bool:
 
 
 def decode_batch(data: bytes) -> Batch:
-    """Decodes the bytes of exactly one batch. Raises DamagedEntry, UnknownEntry."""
+    """Decodes data that contains exactly one batch. Raises DamagedEntry or UnknownEntry."""
     try:
         batch, at = _decode_batch(data, 0)
     except struct.error as error:
@@ -139,7 +144,7 @@ def decode_batch(data: bytes) -> Batch:
 
 
 def _decode_batch(data: bytes, at: int) -> tuple[Batch, int]:
-    """Returns the batch that begins at `at`, and the offset of its end."""
+    """Decodes the batch that begins at offset `at`, and returns it with the offset of its end."""
     known = _checked.pop(data[at : at + BATCH.size], None)
     if known is not None and data.startswith(known[0], at):
         return known[1], at + len(known[0])
@@ -157,5 +162,5 @@ def _decode_batch(data: bytes, at: int) -> tuple[Batch, int]:
 
 
 def message_fields(kind: int, body: bytes) -> list[bytes]:
-    """Returns the fields and values, in turn, of a message as a stream entry. Raises DamagedFields."""
+    """Returns a message as a stream entry: a flat list of alternating fields and values. Raises DamagedFields."""
     return decode_fields(body) if kind == XADD else [b"message", body]

@@ -1,9 +1,14 @@
-"""Carries out the commands of an entry, alone or in a transaction, and the reads of the local replica.
+"""Maps each command type to the function that applies it to the state, and executes transactions and local reads.
 
-The annotation of a function's second parameter is the type of the command that the function carries out. So a new
-command needs a function in one of `_MODULES`, and no line here. A test checks that every command of the log has one.
+The tables `WRITES` and `READS` are built from type annotations: the annotation of a function's second parameter names
+the command that the function executes. A new command therefore needs only a function in one of `_MODULES`, and no
+registration here. A test checks that every command that can appear in the log has such a function.
 
-A transaction is one operation: nothing comes between its commands, and none is carried out if a watched key changed.
+A transaction is a single operation. Nothing runs between its commands, and none of them runs if a watched key has
+changed.
+
+An ordinary publish is logged as a run and does not use these tables (machine.py). A publish inside a transaction passes
+through `execute_each`.
 """
 
 from __future__ import annotations
@@ -63,13 +68,14 @@ _SHARD_0 = (apps, cluster, revocations, scripts)
 _ALL_KEYS = (eviction, holds, scanning, sweeping)
 _MODULES = (*_STREAMS, *_COLLECTIONS, *_STRINGS, *_SHARD_0, *_ALL_KEYS, key_commands, legacy, outboxes, pubsub)
 
-# A function that takes a `Keyspace` must never get a draft. A test checks that for all commands of transactions.
+# A function that takes a `Keyspace` must never receive a draft (a copy-on-write working copy of the keyspace). A test
+# checks this for every command that a transaction may contain.
 Write = Callable[[Any, Any], Outcome | Steps]
-Read = Callable[[Any, Any, int], Reply | Steps]  # the last parameter is the time of the client that asks
+Read = Callable[[Any, Any, int], Reply | Steps]  # the last parameter is the time of the read, in milliseconds
 
 
 def _by_type(parameter_count: int) -> dict[type[AnyCommand], Any]:
-    """Returns a table from each command type to the function with so many parameters that carries it out."""
+    """Builds a table from command type to function, from the functions that take `parameter_count` parameters."""
     table: dict[type[AnyCommand], Any] = {}
     for name, function in (item for module in _MODULES for item in vars(module).items()):
         if name[0] == "_" or not isfunction(function) or function.__code__.co_argcount != parameter_count:
@@ -85,12 +91,12 @@ def _by_type(parameter_count: int) -> dict[type[AnyCommand], Any]:
 
 
 def execute(space: Keyspace, command: AnyCommand) -> Outcome:
-    """Carries out a command of the entry that `space.entry.time_ms` and `space.entry.index` belong to."""
+    """Executes a write as part of the entry described by `space.entry.time_ms` and `space.entry.index`."""
     return completed(space, WRITES[type(command)](space, command))
 
 
 def query(space: Keyspace, command: AnyCommand, now_ms: int) -> Reply:
-    """Answers a read at once, even a long one."""
+    """Answers a read in one step, even if the read takes long."""
     answer = READS[type(command)](space, command, now_ms)
     return whole(measured(space, answer)) if isinstance(answer, GeneratorType) else answer
 
@@ -105,7 +111,7 @@ def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
 
 
 def execute_unchecked(space: Keyspace, transaction: Transaction) -> Lookups[Outcome]:
-    """Carries out a transaction without admitting it, unless a watched key has changed."""
+    """Executes a transaction unless a watched key has changed, without first checking that it fits the limits."""
     if transaction.watched and has_conflict(space, transaction):
         return NULL_ARRAY
     outcomes: list[Outcome] = []
@@ -117,9 +123,10 @@ def execute_unchecked(space: Keyspace, transaction: Transaction) -> Lookups[Outc
 def execute_each(
     space: BaseKeyspace, commands: Sequence[AnyCommand], outcomes: list[Outcome], room: int
 ) -> Lookups[int]:
-    """Carries out commands of a transaction, and adds their outcomes. Returns what these leave of `room` bytes.
+    """Executes a transaction's commands, and appends their outcomes to `outcomes`.
 
-    The bytes are bounded, because each reply may be a copy of a large value, and every replica makes them.
+    `room` is the limit in bytes for the replies, and the unused remainder is returned. The limit exists because each
+    reply may be a copy of a large value, and every replica builds the replies.
     """
     for command in commands:
         if space.work >= space.pause_at:
@@ -151,8 +158,8 @@ def execute_each(
 
 WRITES: dict[type[AnyCommand], Write] = _by_type(2) | {Transaction: _transaction}
 READS: dict[type[AnyCommand], Read] = _by_type(3)
-# The commands that may use the entries or groups of a stream. All others treat it as any key.
+# The commands that may use a stream's entries or consumer groups. All other commands treat a stream like any key.
 ON_STREAMS = frozenset(kind for kind, function in (WRITES | READS).items() if getmodule(function) in _STREAMS)
-# The commands that use no channel, unless one of their keys is a stream.
+# The commands that touch no channel, unless one of their keys is a stream.
 _VALUES = (*_COLLECTIONS, *_STRINGS, key_commands)
 ON_VALUES = frozenset(kind for kind, function in (WRITES | READS).items() if getmodule(function) in _VALUES)

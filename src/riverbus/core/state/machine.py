@@ -1,11 +1,17 @@
-"""The replicated state machine of one shard: it applies the entries of the log, and answers reads.
+"""The replicated state machine of one shard, which applies log entries and answers reads.
 
-The same entries give the same state on every replica, and `running_hash` proves it. There is no clock: time is that of
-the entries. It never goes back, so ids never go back either. A run of messages gets the ids (time, 0), (time, 1), ...;
-if the channel's last id is of this time or later, the run continues after that id, as XADD with `*` does in Redis.
+Applying an entry must be deterministic: the same entries produce the same state on every replica, and replicas compare
+`running_hash` to verify that. The state machine therefore has no clock. It uses the timestamp that the leader wrote
+into each entry, and never lets that time go backward, so message IDs always increase.
 
-An entry is decoded as a whole before anything changes. If it is damaged or unknown, nothing is applied and the node
-stops. An entry with much work pauses, and takes several turns (work.py).
+A publish arrives as a *run*, which is a group of consecutive messages to one channel. `apply_batch` in the Rust
+extension appends the run to the channel (channels/store.py) and assigns the IDs (time, 0), (time, 1), and so on. If the
+channel's last ID is already at that time or later, the run continues after that ID, as `XADD *` does in Redis. For
+example, two messages at time 1000 that follow the ID 1000-4 become 1000-5 and 1000-6.
+
+An entry is decoded completely before anything changes. If the entry is damaged or has an unknown format, nothing is
+applied and the node stops. An entry with a lot of work pauses and is applied over several turns (work.py), so that it
+does not block the event loop.
 """
 
 from __future__ import annotations
@@ -48,12 +54,12 @@ from riverbus.core.state.streams.stream import is_of_xadd
 from riverbus.core.state.work import NO_LOOKUPS, Lookups, pause, shared, with_pauses
 from riverbus.messages import ID_MIN, Message, MessageId, Reply, is_made_up
 
-_RELEASED_PER_STEP = 2000  # channels and keys, which take about a millisecond
+_RELEASED_PER_STEP = 2000  # channels and keys freed per step, which takes about a millisecond
 _pack_counters = Struct("11Q").pack
 
 
 def _transact(space: Keyspace, command: Transaction) -> Outcome | Lookups[Outcome]:
-    """Applies a transaction, or the effects of scripts."""
+    """Applies a transaction, or the recorded effects of scripts."""
     if command.drafted_for:
         return apply_effects(space, command)
     return (execute_whole if space.store.level >= ALL_OR_NOTHING else execute_unchecked)(space, command)
@@ -69,13 +75,14 @@ def _configure(space: Keyspace, rules: Rules) -> Outcome:
 
 
 _APPLIERS = WRITES | {Transaction: _transact, LongTransaction: _decode, Rules: _configure}
-_Before = tuple[int, tuple[int, int, object]]  # the memory before an entry, and what the sessions' view depends on
+# Memory use before an entry, and the values the sessions' view depends on.
+_Before = tuple[int, tuple[int, int, object]]
 
 
 class StateMachine:
     """The replicated state of one shard, which applies log entries and answers reads.
 
-    `rules` hold until an entry replaces them. The log begins after `applied_index`.
+    `rules` are the channel rules in force until an entry replaces them. The log begins after `applied_index`.
     """
 
     def __init__(self, rules: Rules, applied_index: int = 0, volume: Volume | None = None) -> None:
@@ -83,31 +90,34 @@ class StateMachine:
         self.catalog = self.store.catalog
         self.keyspace = Keyspace(self.store)
         self.applied_index = applied_index
-        self.early_count = 0  # the applied entries that are not committed yet; the replica counts them
+        self.early_count = 0  # the number of applied entries that are not committed yet; the replica maintains it
         self.time_ms = 0
         self.running_hash = bytes(16)
-        self._sizes_before: dict[int, tuple[int, int]] = {}  # of the databases, while an entry is applied in part
-        self.paused: Lookups[AppliedEntry] | None = None  # the rest of such an entry
-        self.lookups = NO_LOOKUPS  # of its next step
-        self.failure: FailedOperation | None = None  # where a bug has broken off an entry: the state is unusable
+        # The database sizes to report while an entry is partly applied.
+        self._sizes_before: dict[int, tuple[int, int]] = {}
+        self.paused: Lookups[AppliedEntry] | None = None  # the generator that applies the rest of a paused entry
+        self.lookups = NO_LOOKUPS  # what the next step of the paused entry will read
+        self.failure: FailedOperation | None = None  # where a bug interrupted an entry; the state is then unusable
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
     def apply(self, index: int, data: bytes, wants_events: bool = False, entry: Entry | None = None) -> AppliedEntry:
-        """Applies a whole log entry, and returns what it did.
+        """Applies a whole log entry without pausing, and returns its results.
 
-        Raises DamagedEntry or UnknownEntry: then nothing was applied, and the node must stop.
-        `data` is empty in the entries that Raft itself makes. Keyspace events are recorded only on demand.
-        `entry` is `data`, if that is decoded already. After HistoryDamaged the state is unusable.
+        `data` is empty for the entries that Raft itself creates. Pass `entry` if `data` has already been decoded.
+        Keyspace events are recorded only if `wants_events` is true.
+
+        Raises DamagedEntry or UnknownEntry, in which case nothing was applied and the node must stop. Raises
+        HistoryDamaged, after which the state is unusable.
         """
         return whole(self._applying(index, data, wants_events, entry))
 
     def step(self, index: int, data: bytes, wants_events: bool, entry: Entry | None = None) -> AppliedEntry | None:
-        """Applies an entry up to its next pause, and returns what it did, or None if it has paused.
+        """Applies an entry up to its next pause. Returns the entry's results, or None if the entry has paused.
 
-        The next call then goes on with it.
-        Meanwhile the store refuses lookups. The replica opens its gate when it has passed on what the entry did.
-        `applied_index`, `time_ms` and the hash change in the last step.
+        The next call continues a paused entry. Meanwhile the store rejects lookups, so that no read sees a half-applied
+        entry. The replica reopens the store's gate after it has passed on the results. `applied_index`, `time_ms` and
+        the running hash change only in the last step.
         """
         store = self.store
         steps = self.paused or self._applying(index, data, wants_events, entry)
@@ -123,7 +133,7 @@ class StateMachine:
         return None
 
     def _applying(self, index: int, data: bytes, wants_events: bool, entry: Entry | None) -> Lookups[AppliedEntry]:
-        """Applies an entry's batches in order. At each pause it yields what the next step will read."""
+        """Applies an entry's batches in order. At each pause, yields what the next step will read, for prefetching."""
         assert index > self.applied_index, f"entry {index} after {self.applied_index}"
         if not data:
             self.applied_index = index
@@ -133,7 +143,7 @@ class StateMachine:
         time_ms = max(self.time_ms, entry.time_ms)
         scratch = keyspace.entry = EntryScratch(index, time_ms, wants_events, entry.batches)
         keyspace.work = 0
-        keyspace.pause_at = limits.STEPPED_FROM_WORK // 2  # the end of the same turn may take a second step
+        keyspace.pause_at = limits.STEPPED_FROM_WORK // 2  # halved, since a second step may run at the end of this turn
         self._sizes_before = keyspace.database_sizes()
         before = store.memory_bytes, (store.generation, store.level, keyspace.tables.settings)
 
@@ -144,7 +154,7 @@ class StateMachine:
             for batch in entry.batches:
                 keyspace.counts_reads = (
                     batch.origin == keyspace.uses.origin and batch.seq > 0
-                )  # a client's of this node
+                )  # only for this node's clients
                 ops = batch.ops.copy()
                 outcomes: list[Any] = []
                 marks = [keyspace.work]
@@ -172,9 +182,9 @@ class StateMachine:
             raise
 
     def _go_on(self, ops: list[AnyCommand], outcomes: list[Any], is_last: bool) -> Lookups[None]:
-        """Runs the remaining steps of a batch's current operation, with pauses, and puts its result in `outcomes`.
+        """Runs the remaining steps of a batch's current operation, with pauses, and stores the result in `outcomes`.
 
-        A long transaction is replaced by its `Transaction`.
+        A `LongTransaction` in `ops` is replaced with the `Transaction` that it decodes to.
         """
         keyspace = self.keyspace
         at = len(outcomes) - 1
@@ -191,7 +201,9 @@ class StateMachine:
     def _finish(
         self, index: int, data: bytes, results: list[BatchResult], hashed: list[bytes], before: _Before
     ) -> AppliedEntry:
-        """Ends an entry: frees what is due, advances the running hash, and returns what the entry did."""
+        """Finishes an entry: frees expired and excess data, updates the running hash, and returns the entry's
+        results.
+        """
         store, keyspace = self.store, self.keyspace
         scratch = keyspace.entry
         memory_before, view = before
@@ -202,9 +214,9 @@ class StateMachine:
         scratch.read_replies = {}
         scratch.batches = ()
         keyspace.counts_reads = True
-        for result in results:  # small operations cause no pause, because the entry's size bounds them
+        for result in results:  # small operations cause no pause, because the entry's size limits their number
             keyspace.work += max(len(result.outcomes), len(result.appended))
-        store.expire_due(time_ms)  # replicas must free the same: never change the order of these steps
+        store.expire_due(time_ms)  # never reorder these steps, because all replicas must free the same data
         keyspace.free_due()
         store.make_room(time_ms, memory_before)
         if store.stored_bytes:
@@ -232,9 +244,10 @@ class StateMachine:
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """The time from which an empty entry would free something. None: there is nothing to free.
+        """The time from which an empty entry would free something, or None if there is nothing to free.
 
-        It may be too early, but never too late. At or before `time_ms` it means: propose an entry at once.
+        The value may be too early, but never too late. If it is at or before `time_ms`, the leader should propose an
+        entry immediately.
         """
         flushes = self.store.database_flushes
         if self.keyspace.has_flushed or (flushes and not all(flush.is_only_on_disk for flush in flushes.values())):
@@ -246,23 +259,24 @@ class StateMachine:
     # --- keys ---------------------------------------------------------------------------------------------------------
 
     def query(self, command: AnyCommand, now_ms: int) -> Reply:
-        """Answers a read. `now_ms` decides which keys have expired, and for how long entries have been idle.
+        """Answers a read.
 
-        If it is behind the time of the entries, their time counts.
+        `now_ms` determines which keys have expired and how long stream entries have been idle. If `now_ms` is behind
+        the time of the last log entry, the log entry's time is used instead.
         """
         return query(self.keyspace, command, max(now_ms, self.time_ms))
 
     def query_in_steps(self, command: AnyCommand, now_ms: int) -> Any:
-        """Answers a read, or returns a task if the command may be long. Entries may be applied between its steps.
+        """Answers a read, or returns a task if the read may take long.
 
-        Its reply shows the state at the first step.
+        Entries may be applied between the task's steps, but the reply reflects the state at the first step.
         """
         return READS[type(command)](self.keyspace, command, now_ms if now_ms > self.time_ms else self.time_ms)
 
     def version(self, name: bytes, now_ms: int) -> int:
-        """Returns the version of a key that WATCH notes, for the `watched` of a Transaction.
+        """Returns the version of a key that WATCH records in the `watched` field of a `Transaction`.
 
-        Early entries may be lost, so they don't count.
+        Entries that were applied before their commit are not counted, because they may still be lost.
         """
         return self.keyspace.version(name, max(now_ms, self.time_ms), self.applied_index - self.early_count)
 
@@ -273,43 +287,43 @@ class StateMachine:
         return isinstance(self.keyspace.see(name, self.time_ms), StreamKey)
 
     def is_xadd_stream(self, name: bytes) -> bool:
-        """True if a publish to this name would write into a stream that XADD has made."""
+        """True if a publish to this name would write into a stream that XADD created."""
         key = self.keyspace.see(name, self.time_ms)
         if not isinstance(key, StreamKey) or (channel := self.store.get(name)) is None:
             return False
         return channel.is_explicit and is_of_xadd(key, channel) and not self.store.keeps_apart(name)
 
     def shown_log(self, name: bytes) -> bytes:
-        """Returns the log that tools show for a name: the channel's, unless only a separate stream has messages."""
+        """Returns the log that tools show for a name: the channel's log, unless only a separate stream has messages."""
         log_name = self.store.log_name(name)
         return log_name if log_name != name and self.length(log_name) and not self.length(name) else name
 
     def shown_name(self, log_name: bytes) -> bytes | None:
-        """Returns the name under which tools show a log. None for a log that tools don't list."""
+        """Returns the name under which tools show a log, or None if tools do not list the log."""
         if not log_name.startswith(OTHERS):
             return log_name
         name = name_in_database(log_name)
         return name if self.shown_log(name) == log_name else None
 
     def key_bytes(self, name: bytes, now_ms: int) -> int | None:
-        """Returns the memory and disk space that a key takes; None if there is none."""
+        """Returns the memory plus disk space that a key uses, or None if the key does not exist."""
         key = self.keyspace.see(name, max(now_ms, self.time_ms))
         if key is None:
             return None
         channel = self.store.get(key.log_name) if isinstance(key, StreamKey) else None
         return key.memory + (channel.memory() + channel.stored() if channel is not None else 0)
 
-    # --- figures ------------------------------------------------------------------------------------------------------
+    # --- statistics ---------------------------------------------------------------------------------------------------
 
     @property
     def level(self) -> int:
-        """The level, which says what the shard's log may hold (model/levels.py)."""
+        """The format version, which determines what the shard's log may contain (model/levels.py)."""
         return self.store.level
 
     def database_sizes(self) -> dict[int, tuple[int, int]]:
-        """Returns the keys of each database, and how many of them expire.
+        """Returns, for each database, the number of keys and the number of keys that have an expiry.
 
-        An entry counts only when all of it is applied.
+        An entry's changes are included only once the whole entry is applied.
         """
         return self._sizes_before if self.store.is_midway else self.keyspace.database_sizes()
 
@@ -319,20 +333,22 @@ class StateMachine:
 
     @property
     def rules(self) -> Rules:
-        """The latest rules. They may still wait until all channels have moved to the rules before them."""
+        """The newest channel rules. They may still be pending until all channels have migrated to the previous
+        rules.
+        """
         return self.store.latest_rules
 
     def names(self) -> Iterator[bytes]:
-        """Yields the names of all channels that have state, in no meaningful order."""
+        """Yields the names of all channels that have state, in arbitrary order."""
         return (channel.name for channel in self.store)
 
     @property
     def forgotten_until(self) -> MessageId:
-        """An upper bound on the ids of all channels that have neither state nor a tombstone."""
+        """An upper bound on the message IDs of all channels that have neither state nor a tombstone."""
         return max(self.store.floor, self.store.restore_gaps.last)
 
     def forgotten_after(self, id_: MessageId, partition: int | None = None) -> list[tuple[bytes, MessageId]]:
-        """Returns the dropped channels whose last id was above `id_`, each with that last id."""
+        """Returns (name, last ID) for each dropped channel whose last ID was greater than `id_`."""
         packed_id = id_.ms << 64 | id_.seq
         tombstones = self.store.tombstones
         items = tombstones.items() if partition is None else tombstones.of_partition(partition)
@@ -345,7 +361,9 @@ class StateMachine:
         return 0 if channel is None else history.visible_length(channel, self.store.cut_ms(channel, self.time_ms))
 
     def figures(self, channel: Channel, now_ms: int) -> tuple[int, int, float]:
-        """Returns the count and the bytes of a channel's messages, and their rate per second since the oldest."""
+        """Returns a channel's message count, their size in bytes, and the messages per second since the oldest
+        message.
+        """
         cut_ms = self.store.cut_ms(channel, self.time_ms)
         count = history.visible_length(channel, cut_ms)
         if not count:
@@ -356,24 +374,25 @@ class StateMachine:
         return count, channel.retained_bytes * count // channel.length, count * 1000 / max(1000, now_ms - first_ms)
 
     def last_id(self, name: bytes) -> MessageId:
-        """Returns the channel's last id: later messages get higher ones. 0-0 if it never had a message.
+        """Returns the channel's last ID, or 0-0 if it never had a message. All later messages receive higher IDs.
 
-        If the channel's state is long gone, this may be above its last id.
+        If the channel was dropped long ago, the result may be higher than its true last ID.
         """
         return self.store.last_id(name, self.time_ms)
 
     def end(self, name: bytes) -> MessageId:
-        """Returns the id after which a reader gets all messages from now on, and no gap.
+        """Returns the ID from which a new reader receives all future messages without being told of a gap.
 
-        In a channel without messages it is the shard's start, because a later cluster would report no gap for 0-0.
+        For a channel without messages, this is the shard's start rather than 0-0. If the cluster is later replaced, a
+        reader that resumes from this ID is told of the gap, whereas a reader that resumes from 0-0 would not be.
         """
         end = max(self.last_id(name), self.store.restore_gaps.last)
         return self.store.start if end == ID_MIN else end
 
     def is_before_start(self, name: bytes, id_: MessageId) -> bool:
-        """True if an id is older than the shard, so that the messages after it were lost with an earlier cluster.
+        """True if an ID predates the shard, which means that the messages after it were lost with an earlier cluster.
 
-        False where retention reports the gap anyway, and where XADD has given the channel such ids.
+        Returns False if retention already reports the gap, or if XADD has explicitly given the channel such old IDs.
         """
         start = self.store.start
         if id_ >= start or not start.ms or is_made_up(id_):
@@ -386,20 +405,22 @@ class StateMachine:
     def range(
         self, name: bytes, first: MessageId, last: MessageId, count: int | None = None, reverse: bool = False
     ) -> list[Message]:
-        """Returns the oldest `count` messages from `first` to `last`, or with `reverse` the newest, newest first."""
+        """Returns the oldest `count` messages from `first` to `last`. With `reverse`, returns the newest,
+        newest first.
+        """
         view = self.view(name)
         return [] if view is None else view.range(first, last, count, reverse)
 
     def view(self, name: bytes) -> View | None:
-        """Returns a view to read a range in parts, valid until the next entry (see View.frozen).
+        """Returns a view for reading a range in parts, or None if the channel has no state.
 
-        None: the channel has no state.
+        The view is valid until the next entry is applied (see `View.frozen`).
         """
         channel = self.store.get(name)
         return None if channel is None else View(channel, self.store.cut_ms(channel, self.time_ms))
 
     def stream_view(self, name: bytes) -> View | None:
-        """Returns a view of the log that stream commands read under this name, if there is one."""
+        """Returns a view of the log that stream commands read under this name, or None if there is no such log."""
         return self.view(self.store.log_name(name) if self.store.may_have_apart else name)
 
     def read_after(
@@ -410,10 +431,11 @@ class StateMachine:
         bytes_max: int | None = None,
         kinds: int | None = None,
     ) -> ReadResult:
-        """Returns the messages after an id: at least one, if there is one. `kinds` is a mask of 1 << kind.
+        """Returns the messages after an ID, and at least one message if any exists. `kinds` is a mask of `1 << kind`.
 
-        `gap_until` is exact while the channel has state or a tombstone. Later, every `after` below the shard's
-        floor has a gap. `more` without runs means that many messages of other kinds were skipped: read on.
+        `gap_until` is exact while the channel has state or a tombstone. After that, any `after` below the shard's floor
+        is reported as a gap. A result with `more` but no runs means that many messages of other kinds were skipped, and
+        that the caller should continue reading.
         """
         if self.is_before_start(name, after):
             return ReadResult(self.store.start, [], self.store.start, True)
@@ -429,22 +451,22 @@ class StateMachine:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def begin_snapshot(self, start: Callable[[Job], object] = Job.run) -> SnapshotWriter:
-        """Starts a snapshot of the present state, which is written while later entries are applied.
+        """Starts a snapshot of the current state. The snapshot is written while later entries are being applied.
 
-        There may be one at a time.
-        None may begin while entries still free keys that FLUSHALL deleted (`Keyspace.flushed`).
+        Only one snapshot may be in progress at a time. No snapshot may begin while entries are still freeing the keys
+        that FLUSHALL deleted (`Keyspace.flushed`).
         """
         return SnapshotWriter(self.keyspace, self.applied_index, self.time_ms, self.running_hash, start)
 
     def settle(self) -> None:
-        """Frees at once what FLUSHALL deleted, so that a snapshot can begin. Only for a state that nobody serves."""
+        """Frees everything that FLUSHALL deleted, so that a snapshot can begin. This blocks, so use it only offline."""
         while self.keyspace.has_flushed:
             self.keyspace.discard_some()
 
     def leave_cluster(self) -> None:
-        """Prepares the state of a backup to begin the log of another cluster. Everything after the backup is lost.
+        """Prepares the state from a backup to start a new cluster's log. Everything written after the backup is lost.
 
-        Like any new cluster, it begins at the highest level that its only node knows.
+        Like any new cluster, the restored cluster starts at the highest format version that its only node supports.
         """
         self.store.restore_gaps.due_since = self.time_ms
         self.store.level = LEVEL
@@ -452,10 +474,10 @@ class StateMachine:
         self.keyspace.erased = 0
 
     def release_some(self) -> bool:
-        """Frees a bounded part of a state that another one has replaced. False once nothing is left.
+        """Frees a bounded part of a state machine that has been replaced. Returns False once nothing is left.
 
-        To free it all at once would stop the event loop. It can't be left to the collector either: channels and their
-        windows refer to each other, and nothing collects old cycles (runtime/collector.py).
+        Freeing everything at once would block the event loop. The garbage collector cannot do the job either, because
+        channels and their windows refer to each other, and old cycles are never collected (runtime/collector.py).
         """
         store, keyspace = self.store, self.keyspace
         self.paused = None
@@ -477,13 +499,13 @@ class StateMachine:
             return True
         partitions, keys = store.partitions, keyspace.partitions
         if freed + len(partitions) + store.channels + keyspace.count <= _RELEASED_PER_STEP:
-            partitions.clear()  # a small state goes at once, without the loop below
+            partitions.clear()  # free a small state at once, skipping the loop below
             keys.clear()
             store.ranking.heaps.clear()
         while partitions and freed < _RELEASED_PER_STEP:
             freed += 1 + len(partitions.pop()) + len(keys.pop())
             del store.ranking.heaps[len(partitions) :]
-        if not partitions:  # these two refer back to the state, and would keep its trees on the disk
+        if not partitions:  # these two refer back to the state, and would keep its LSM trees on disk
             vars(store.catalog).clear()
             vars(keyspace.disk_keys).clear()
         return bool(partitions)

@@ -1,7 +1,11 @@
-"""Commands of publishers and subscribers.
+"""Applies the logged commands of publishers and subscribers to a shard's state.
 
-A publish is a command, and not a run, if it has an idempotency key or numbers, or is part of a transaction. A shard
-also knows the durable cursors, presence, hooks, and offsets of web clients. Their tables are in modules of their own.
+An ordinary publish is logged as a run (entries.py), which the Rust extension appends without this module. A publish is
+logged as a command, and applied here, if it has an idempotency key or producer sequence numbers, or is part of a
+transaction.
+
+A shard also replicates some state about subscribers: durable cursors, presence, webhook events and the offsets of
+Pusher clients. The functions here update that state, and the tables themselves have their own modules.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ from riverbus.messages import PUBLISH, ErrorReply, MessageId, Reply
 
 
 def publish(space: BaseKeyspace, command: commands.Publish) -> list[Reply]:
-    """Appends the messages to their channel. Returns a reply for each payload."""
+    """Appends a transaction's messages to their channel, and returns one reply per payload."""
     channel, kind, payloads, style = command
     first = append(space, channel, kind, payloads)
     if style == "id" or type(first) is ErrorReply:
@@ -34,7 +38,7 @@ def publish(space: BaseKeyspace, command: commands.Publish) -> list[Reply]:
 
 
 def publish_once(space: BaseKeyspace, command: commands.PublishOnce) -> Reply:
-    """Publishes a message unless its idempotency key is known, and returns its id either way."""
+    """Publishes a message unless its idempotency key was already used. Returns the message's ID in both cases."""
     channel, kind, payload, key = command
     digest = PublishKeys.digest(channel, key)
     window_ms = space.store.window_for(channel).rule.window_ms
@@ -42,13 +46,14 @@ def publish_once(space: BaseKeyspace, command: commands.PublishOnce) -> Reply:
         return known.to_bytes()
     first = append(space, channel, kind, (payload,))
     if isinstance(first, ErrorReply):
-        return ErrorReply(first.text)  # a copy: here the running hash covers the present text (see `effect_of`)
+        # A copy, so that the running hash covers the error's current text (see `effect_of`).
+        return ErrorReply(first.text)
     space.tables.remember_publish(digest, first, space.entry.time_ms)
     return first.to_bytes()
 
 
 def publish_run(space: BaseKeyspace, command: commands.PublishRun) -> Deferred:
-    """Publishes those messages of a numbered run that are new. The reply has an id or an error for each."""
+    """Publishes the messages whose producer sequence numbers are new. The reply has an ID or an error per message."""
     channel, producer, sequence, payloads = command
     is_new = producer not in space.tables.sequences.producers
     if is_new and not space.entry.is_admitted and refuses_producer(space, producer):
@@ -68,7 +73,7 @@ def publish_run(space: BaseKeyspace, command: commands.PublishRun) -> Deferred:
 
 
 def refuses_producer(space: BaseKeyspace, name: bytes) -> bool:
-    """True if the shard could remember this producer of runs only by forgetting another."""
+    """True if the shard could track this new producer only by forgetting another producer."""
     if space.level < LASTING_PRODUCERS:
         return False
     return not space.tables.sequences.has_room_for(
@@ -77,9 +82,9 @@ def refuses_producer(space: BaseKeyspace, name: bytes) -> bool:
 
 
 def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Reply]:
-    """Returns a reply for each message of a publish: its id, or an error.
+    """Returns one reply per message: the message's ID, or an error.
 
-    Each part is a count, and the first of so many ids or their refusal.
+    Each part is (count, first), where `first` is the first of `count` consecutive IDs, or the error for those messages.
     """
     ids: list[Reply] = []
     for count, first in parts:
@@ -141,17 +146,18 @@ def hooks_sent(space: Keyspace, command: commands.HooksSent) -> Reply:
 
 
 def dismiss(space: Keyspace, command: commands.Dismiss) -> Reply:
-    """Passes an order to disconnect clients through the log.
+    """Broadcasts an order to disconnect clients through the log.
 
-    Changes nothing, as connections are not replicated. Each node that applies this checks its own clients.
+    The state does not change, because connections are not replicated. Each node that applies the command checks its own
+    clients.
     """
     return 1
 
 
 def pass_replies(space: Keyspace, command: commands.ScriptReplies) -> Reply:
-    """Passes the replies of scripts through the log, and returns their count.
+    """Carries the replies of scripts through the log, and returns their number.
 
-    Changes nothing. Each node that applies this answers its own clients.
+    The state does not change. Each node that applies the command answers its own clients.
     """
     return len(command.replies)
 
@@ -178,15 +184,15 @@ def advance_web_offsets(space: Keyspace, command: commands.WebClientsAt) -> Repl
 
 
 def _charged(space: Keyspace, reply: Reply) -> Reply:
-    """Recounts the shard's memory outside its keys, after a change there, and returns `reply` as it is."""
+    """Recomputes the memory of the shard's tables after a change to them, and returns `reply` unchanged."""
     space.tables.recount()
     return reply
 
 
 def _offset_now(space: Keyspace, target: commands.DurableTarget) -> commands.DurableOffset:
-    """Returns the offset of a subscriber that has everything.
+    """Returns the offset of a subscriber that has received everything so far.
 
-    For a pattern, messages of this millisecond may still come.
+    A pattern's offset is the previous millisecond, because more messages may still arrive in the current millisecond.
     """
     last_id = max(space.store.last_id(target.name, space.entry.time_ms), space.store.restore_gaps.last)
     return commands.DurableOffset(whole_ms(space.entry.time_ms - 1) if target.space == "pattern" else last_id)

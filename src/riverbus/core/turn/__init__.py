@@ -1,1 +1,4 @@
-"""The order of a turn, which an engine and a gateway share, and the dispatch of what peers and replicas report."""
+"""The sequence of a turn (one event loop iteration), and the dispatch of peer messages and replica results.
+
+base.py is shared by the engine and the gateway. The other modules are parts of the engine.
+"""

@@ -1,7 +1,11 @@
-"""What `Engine` and `Gateway` share: the clock, the timers, the order of a turn's end, and the submission of writes.
+"""The base class of `Engine` and `Gateway`: their clock, timers, end-of-turn sequence and entry point for writes.
 
-A turn is one pass of the event loop. The runtime and the simulator call `begin_turn` before each input, and `end_turn`
-when all inputs are in. The core calls `touch` when it needs another turn.
+A turn is one iteration of the event loop. The core collects inputs during a turn and acts on them together at the end,
+so that they share log entries, disk flushes and socket writes. The runtime and the simulator call `begin_turn` before
+the inputs, and `end_turn` after the last input. The core calls the `touch` callback when it needs another turn.
+
+Every write, including a publish, enters through `submit`, which splits the write by shard and queues each part in the
+shard's route (consensus/route.py).
 """
 
 from __future__ import annotations
@@ -25,41 +29,42 @@ from riverbus.core.sessions.registry import Registry
 
 
 class CoreBase(ABC):
-    """The base of `Engine` and `Gateway`. It runs their turns and routes their writes."""
+    """The base of `Engine` and `Gateway`. It runs their turns and routes their writes to shards."""
 
     deadline: Deadline
     registry: Registry
     view: ClusterView
     shard_of: Callable[[bytes], int]
-    routes: Sequence[BaseRoute]  # by shard
-    mark: Callable[[int], None]  # adds a shard to `_dirty`, and asks for a turn
-    _dirty: set[int]  # shards for which the end of this turn has something to do
+    routes: Sequence[BaseRoute]  # indexed by shard
+    mark: Callable[[int], None]  # adds a shard to `_dirty` and requests a turn
+    _dirty: set[int]  # the shards that have work to do at the end of this turn
     _access: Access
     _group_commit: GroupCommit
-    _has_feeds = False  # this is a gateway, or a node that has had one
+    _has_feeds = False  # true for a gateway, and for a node once a gateway has connected to it
 
     def __init__(self, touch: Callable[[], None], links: Links | None = None) -> None:
-        """Sets up the timers. `links` lead to the other nodes, and a gateway has none."""
+        """Sets up the timers. `links` are the connections to other nodes, and are None for a gateway."""
         self.timers = Timers()
-        self.time: Callable[[], float] = partial(getattr, self.timers, "now")  # not a method: each write calls it
+        # Cheaper than a method, and every write calls it.
+        self.time: Callable[[], float] = partial(getattr, self.timers, "now")
         self._touch = touch
         self._links = links
-        self._replicas: Sequence[Replica] = ()  # by shard. A gateway has none
+        self._replicas: Sequence[Replica] = ()  # indexed by shard; empty in a gateway
         self._reservations: Reservations | None = None
 
     # --- turns --------------------------------------------------------------------------------------------------------
 
     def begin_turn(self, now: float, wall_ms: int, wall_micros: int = 0) -> None:
-        """Sets the clocks before an input. `now` is in monotonic seconds, `wall_ms` in Unix milliseconds."""
+        """Sets the clocks before an input. `now` is in monotonic seconds, and `wall_ms` is in Unix milliseconds."""
         self.timers.now, self.timers.wall_ms = now, wall_ms
         self.timers.wall_micros = wall_micros
         self.registry.journal.time = now
 
     def end_turn(self, write_clients: Callable[[], None], after_work: Callable[[], None] | None = None) -> float | None:
-        """Acts on the turn's inputs, and writes the output. Returns when the next timer is due, if there is one.
+        """Acts on the turn's inputs and writes the output. Returns the time of the next timer, or None.
 
-        Other nodes are written before clients, so they have a new subscriber count before a client has its
-        confirmation. `after_work` runs when the work is done, and no client has heard of it yet.
+        Peers are written to before clients, so that a new subscriber count is sent to the peers before the subscriber
+        receives its confirmation. `after_work` runs after the work is done, but before any client sees the results.
         """
         timers = self.timers
         if timers.next_at is not None and timers.next_at <= timers.now:
@@ -76,11 +81,11 @@ class CoreBase(ABC):
 
     @abstractmethod
     def do_work(self) -> None:
-        """Does each expensive step once for all inputs of the turn. It writes to no client."""
+        """Does each expensive step once for all inputs of the turn, without writing to any client."""
 
     @abstractmethod
     def _write_feeds(self) -> None:
-        """Writes what is left for this node's gateways, or for this gateway's home."""
+        """Writes the remaining output to this node's gateways or, in a gateway, to its upstream node."""
 
     @abstractmethod
     def invariants(self) -> None: ...
@@ -88,11 +93,15 @@ class CoreBase(ABC):
     # --- calls from the sessions (Backend) ----------------------------------------------------------------------------
 
     def submit(self, write: Write, may_park: bool = True) -> None:
-        """Queues a write for its shards' leaders. With `may_park` it waits for a script that has reserved its keys."""
+        """Splits a write by shard, and queues each part for the shard's leader.
+
+        If `may_park` is true, commands on keys that a script has reserved wait until the script releases the keys.
+        """
         reservations = self._reservations
         replicas = self._replicas
         if reservations is not None and reservations.is_active and may_park:
-            for part in split(write, write.senders()).values():  # one client's reserved key holds no other client up
+            # Split by client, so that only the affected client waits.
+            for part in split(write, write.senders()).values():
                 if not reservations.parks(part):
                     self.submit(part, may_park=False)
             return
@@ -106,14 +115,14 @@ class CoreBase(ABC):
                 continue
             if route.pending_bytes >= route.room_bytes:
                 self.view.full_shards.add(shard)
-            if not replicas or replicas[shard].is_leader:  # a follower forwards at once
+            if not replicas or replicas[shard].is_leader:  # group commit happens only at the leader
                 self._group_commit.on_arrival(len(part.commands))
             if shard not in self._dirty:
                 self.mark(shard)
 
     @abstractmethod
     def _submit_ephemeral(self, write: Write) -> None:
-        """Publishes a write of durability `none`, which enters no log."""
+        """Publishes a write with durability `none`, which bypasses the log."""
 
     def leads(self, shard: int) -> bool:
         return bool(self._replicas) and self._replicas[shard].is_leader
@@ -133,5 +142,5 @@ class CoreBase(ABC):
 
     @property
     def wait_s(self) -> float:
-        """Returns how long a command may have waited by now. That grows while a shard works on long entries."""
+        """The current timeout for commands. It is extended while a shard is busy applying long entries."""
         return self.deadline.wait_s + self.deadline.busy_s

@@ -1,7 +1,12 @@
-"""The host of a node's replicas: it opens them, gives them room to apply entries, and passes on what they report.
+"""Connects a node's replicas to the rest of the node: opens them, schedules their work and distributes their results.
 
-A turn applies about APPLIED_PER_TURN of work. A shard that finds no room waits for the next turn, and is then served
-before those with newer commits.
+`ReplicaHost.on_applied` is where a committed publish leaves Raft. It first passes the result to the shard's route,
+which answers the publisher if the publisher is a client of this node. It then passes the message to the local
+subscribers (sessions/applied_entries.py) and to the gateways.
+
+Applying a long backlog of entries at once would block the event loop, so each turn applies only about APPLIED_PER_TURN
+units of work. The code calls this budget the turn's "room". A shard that finds the budget exhausted waits for the next
+turn, where it is served before the shards whose entries were committed later.
 """
 
 from __future__ import annotations
@@ -40,7 +45,7 @@ from riverbus.core.turn.memory_shards import MemoryShards
 
 
 class HostEngine(Protocol):
-    """The engine, as the host of its replicas needs it."""
+    """The parts of `Engine` that `ReplicaHost` uses."""
 
     settings: Settings
     log: Log
@@ -52,7 +57,7 @@ class HostEngine(Protocol):
     local: LocalState
     registry: Registry
 
-    # These are made from the shards, so they don't exist yet while the host opens those.
+    # These components are built from the shards, so they do not exist yet while the host is opening the shards.
     drafters: list[Drafter]
     evictors: list[Evictor]
     turns: ShardTurns
@@ -65,7 +70,7 @@ class HostEngine(Protocol):
 
 
 class ReplicaHost:
-    """Holds a node's shards, and implements their replicas' `Host`."""
+    """Owns a node's shards, and implements the `Host` protocol for their replicas."""
 
     def __init__(
         self, engine: HostEngine, snapshots: Snapshots, reservations: Reservations, touch: Callable[[], None]
@@ -81,10 +86,10 @@ class ReplicaHost:
         self.meter = registry.queue.meter
         self.wants_events: Callable[[], bool] = registry.applied.wants_events
         self.applied_entries = 0
-        self.work = 0  # of the entries that this turn has applied
-        self._is_room_reserved = False  # for the shards that have waited since an earlier turn
-        self.waiting: dict[int, None] = {}  # shards with committed entries for which a turn had no room
-        self.cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
+        self.work = 0  # the work of the entries applied in this turn
+        self._is_room_reserved = False  # the budget is reserved for shards that are waiting from an earlier turn
+        self.waiting: dict[int, None] = {}  # shards with committed entries that did not fit a turn's budget
+        self.cold: list[Replica] = []  # replicas whose entries may read on-disk history, as of the last tick
         self.shards: list[Shard] = [self._open_shard(number, snapshots) for number in range(engine.settings.shards)]
         self.replicas = Replicas([shard.replica for shard in self.shards], engine.links)
         self.in_memory = MemoryShards(self.shards, self.replicas, self.batches, engine.timers, touch)
@@ -121,19 +126,19 @@ class ReplicaHost:
     # --- reads that may have to wait ----------------------------------------------------------------------------------
 
     def on_tick(self) -> None:
-        """Finds the replicas with history on disk, and spares reads their check if nothing can make them wait."""
+        """Finds the replicas that have on-disk history, and disables the prefetch check if no read can have to wait."""
         self.cold = [shard.replica for shard in self.shards if shard.replica.machine.catalog.has_cold]
         may_wait = self.cold or any(shard.replica.prefetcher.is_stepping for shard in self.shards)
         self._registry.warming = WritePrefetcher(self._local, self._registry.reads) if may_wait else None
 
     def on_long_entry(self) -> None:
-        """Makes reads check whether they have to wait, because an entry is being applied in steps."""
+        """Enables the prefetch check, because reads must wait while an entry is being applied in steps."""
         self._registry.warming = self._registry.warming or WritePrefetcher(self._local, self._registry.reads)
 
-    # --- the room of a turn -------------------------------------------------------------------------------------------
+    # --- the budget of a turn -----------------------------------------------------------------------------------------
 
     def may_apply(self, shard: int) -> bool:
-        """True if this turn has room for another entry. Otherwise it queues the shard for the next turn."""
+        """True if this turn has budget for another entry. Otherwise the shard is queued for the next turn."""
         if self.work < limits.APPLIED_PER_TURN and not self._is_room_reserved:
             return True
         self.apply_later(shard)
@@ -144,7 +149,7 @@ class ReplicaHost:
         self._touch()
 
     def apply_waiting(self) -> None:
-        """Applies what earlier turns had no room for, first in the shard that has waited longest."""
+        """Applies the entries that earlier turns postponed, starting with the shard that has waited longest."""
         self._is_room_reserved = False
         for number in list(self.waiting):
             if self.work >= limits.APPLIED_PER_TURN:
@@ -154,14 +159,17 @@ class ReplicaHost:
             self.shards[number].replica.apply_rest()
 
     def renew_room(self) -> None:
-        """Gives the next turn its room. Call it at the end of a turn with `work` or `waiting` shards."""
+        """Resets the budget for the next turn. Call it at the end of a turn if `work` or `waiting` is non-empty."""
         self.work = 0
         self._is_room_reserved = bool(self.waiting)
 
-    # --- what the replicas report -------------------------------------------------------------------------------------
+    # --- calls from the replicas --------------------------------------------------------------------------------------
 
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
-        """Passes an applied entry on to its writers, subscribers, gateways and the journal."""
+        """Passes the results of an applied entry to its writers, subscribers, gateways and the journal.
+
+        An entry is "early" if it was applied before its commit, which only durability `memory` allows.
+        """
         engine = self._engine
         shard = self.shards[replica.shard]
         origin = self._origin
@@ -180,7 +188,7 @@ class ReplicaHost:
                 self._reservations.on_batch(batch, applied.time_ms)
                 self._registry.watch_turns.on_batch(batch)
             if batch.origin == origin:
-                # Replies come first: a publisher that also subscribes gets its message after the reply.
+                # Reply first, so that a publisher that also subscribes sees the reply before its own message.
                 if is_early:
                     shard.route.on_applied_early(batch)
                 else:
@@ -199,12 +207,12 @@ class ReplicaHost:
         if replica.machine.keyspace.store.resident_bytes:
             engine.maintenance.history.cache.on_applied(replica, applied.work)
         if is_early:
-            self._touch()  # the next round may begin
+            self._touch()  # the next group commit may begin
         else:
             self._follow_commit(shard, index, applied)
 
     def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
-        """Answers the writers that waited for the commit of an entry that was applied early."""
+        """Finishes the writes of an entry that was applied early and has now been committed."""
         shard = self.shards[replica.shard]
         for batch in applied.results:
             if batch.origin == self._origin:
@@ -212,16 +220,16 @@ class ReplicaHost:
         self._follow_commit(shard, index, applied)
 
     def _follow_commit(self, shard: Shard, index: int, applied: AppliedEntry) -> None:
-        """Wakes the reads and writes that waited for this commit, and acts on changed rules."""
+        """Wakes the reads and writes that were waiting for this commit, and acts on changed channel rules."""
         engine = self._engine
-        if not applied.results:  # it may be a new leader's first entry: reads and writes have waited for it
+        if not applied.results:  # possibly a new leader's first entry, for which reads and writes are waiting
             shard.barriers.ask_again(engine.timers.now)
             engine.mark(shard.number)
         if applied.size_bytes >= limits.LARGE_WRITE_BYTES:
             engine.turns.on_large_entry(shard)
         if shard.route.on_entry(index, shard.replica.applied_term):
             engine.mark(shard.number)
-        if shard.replica.submitted and engine.evictors[shard.number].is_on:  # they may have waited for room
+        if shard.replica.submitted and engine.evictors[shard.number].is_on:  # they may be waiting for eviction
             engine.mark(shard.number)
         if shard.barriers.known:
             shard.barriers.on_applied()
@@ -232,7 +240,7 @@ class ReplicaHost:
             self.in_memory.on_rules(shard)
 
     def on_rewound(self, replica: Replica, old: StateMachine) -> None:
-        """Switches all parts to a shard's rebuilt state, and frees the `old` one."""
+        """Switches all components to a shard's rebuilt state machine, and frees the `old` one."""
         engine = self._engine
         self._attach_machines()
         shard = self.shards[replica.shard]
@@ -247,7 +255,7 @@ class ReplicaHost:
         self.shards[shard].route.on_proposed(seq, index)
 
     def on_rejected(self, shard: int, seq: int, code: str, reason: str) -> None:
-        """Passes a leader's refusal of a batch to the gateway or the route that sent it."""
+        """Passes a leader's rejection of a batch to the gateway or the local route that sent the batch."""
         engine = self._engine
         if feed_of(seq):
             engine.feeds.on_rejected(shard, seq, code, reason)
@@ -274,12 +282,12 @@ class ReplicaHost:
         engine.mark(replica.shard)
 
     def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
-        """Switches all parts to the state from a peer's snapshot, and frees the `old` one."""
+        """Switches all components to the state machine restored from a peer's snapshot, and frees the `old` one."""
         engine = self._engine
         self._attach_machines()
         shard = self.shards[replica.shard]
         shard.keeper.on_installed(shard.install.index)
-        engine.disk.expect_room(engine.timers.now)  # the old snapshot and the old log can go
+        engine.disk.expect_room(engine.timers.now)  # the old snapshot and the old log can now be deleted
         engine.maintenance.history.on_replaced(replica.shard, old)
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()

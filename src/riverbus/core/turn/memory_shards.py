@@ -1,4 +1,4 @@
-"""The part of a turn's end that only shards with durability `memory` need (consensus/memory_acks.py)."""
+"""The end-of-turn work that only shards with durability `memory` need (consensus/memory_acks.py)."""
 
 from __future__ import annotations
 

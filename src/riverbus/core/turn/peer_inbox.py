@@ -1,6 +1,10 @@
-"""Hands what comes from other nodes to the parts of the engine: their messages, and links that come up or go down.
+"""Dispatches the messages from other nodes, and changes in their links, to the components of the engine.
 
-The crate steps the common Raft messages itself, so only the other kinds reach `_on_message`.
+Raft's appends and their acknowledgements are by far the most frequent messages, so the Rust extension feeds the common
+Raft messages to their groups without calling Python. Only the other messages reach `_on_message`. For a publish, these
+are `CheckedForward`, which carries a batch of writes to the leader, and the leader's answer `Proposed` or `Rejected`.
+
+After a peer's messages, `Replicas.advance` applies any entries that the messages have committed.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ from riverbus.messages import peer as kinds
 
 
 class InboxEngine(Protocol):
-    """The engine, as the messages of other nodes need it."""
+    """The parts of `Engine` that `PeerInbox` uses."""
 
     links: Links
     shards: list[Shard]
@@ -57,7 +61,7 @@ class InboxEngine(Protocol):
 
 
 class PeerInbox:
-    """Dispatches the messages of other nodes, and changes of their links, to the parts of the engine."""
+    """Dispatches peer messages and link changes to the components of the engine."""
 
     def __init__(self, engine: InboxEngine, touch: Callable[[], None]) -> None:
         self._engine = engine
@@ -66,12 +70,12 @@ class PeerInbox:
         self.last_bad_message: str | None = None
 
     def on_messages(self, peer: int, messages: Sequence[kinds.PeerMessage]) -> None:
-        """Handles one peer's messages in order. One that breaks the protocol is counted, and otherwise ignored."""
+        """Handles one peer's messages in order. A message that violates the protocol is counted and skipped."""
         engine = self._engine
         engine.turns.contact.silent_ticks[peer] = 0
         rest = filter(engine.disk.takes, messages) if engine.disk.is_tight else iter(messages)
         step = engine.replicas.groups.step
-        for _ in messages:  # each step takes at least one
+        for _ in messages:  # this only bounds the loop: each `step` consumes at least one message from `rest`
             try:
                 if (message := step(peer, rest)) is None:
                     break
@@ -106,7 +110,7 @@ class PeerInbox:
         engine.count_watcher.forget(peer)
 
     def _on_message(self, peer: int, message: kinds.PeerMessage) -> None:
-        """Hands a message to the part that deals with its kind. Raises BadMessage."""
+        """Passes a message to the component that handles its type. Raises BadMessage."""
         engine = self._engine
         match message:
             case kinds.CheckedForward():
@@ -169,9 +173,9 @@ class PeerInbox:
                 engine.replicas.groups.touch(number)
 
     def _on_forward(self, peer: int, forward: kinds.CheckedForward) -> None:
-        """Takes a batch that a peer has forwarded, or replies why it is refused."""
+        """Accepts a batch of writes that a peer has forwarded, or tells the peer why the batch is rejected."""
         engine = self._engine
-        self._shard(forward.shard)  # it checks the number
+        self._shard(forward.shard)  # raises BadMessage if the shard does not exist
         if (refusal := engine.intake.take(peer, forward)) is not None:
             engine.links.send(peer, kinds.Rejected(forward.shard, forward.seq, refusal.code, refusal.reason))
 

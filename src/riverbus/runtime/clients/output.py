@@ -1,7 +1,9 @@
-"""How a node writes to a client's connection, whatever protocol the client speaks.
+"""The writing half of a client connection, shared by all client protocols.
 
-While `direct` is set, the crate's `write_each` writes to the socket itself, and calls nothing here but `on_unsent`.
-A client in the node's own process has no socket (runtime/embedded/transport.py).
+Replies and delivered messages leave the node here. One publish may be written to thousands of sockets, so the common
+case avoids Python: while `direct` is set, `write_each` in the Rust extension writes to the socket itself, and calls
+only `on_unsent` in this module. Otherwise output passes through `write`. For example, a client in the node's own
+process has no socket (runtime/embedded/transport.py).
 """
 
 from __future__ import annotations
@@ -12,16 +14,16 @@ from typing import cast
 from riverbus import limits, system
 from riverbus._native import Socket, SocketOutput
 
-KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES = 60, 20, 3  # a dead client is gone after two minutes
+KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES = 60, 20, 3  # detects a dead client after two minutes
 
 
 class ClientSocket(SocketOutput, asyncio.Protocol):
-    """The part of a connection that writes; an `Output` but for `close` and `held_bytes`."""
+    """Implements the `Output` protocol on a transport, except for `close` and `held_bytes`, which subclasses add."""
 
     __slots__ = ("socket", "transport")
 
     def take_socket(self, transport: asyncio.BaseTransport | Socket) -> None:
-        """Adopts the transport, and sets its buffer limits and keepalive. Call it before the first `write`."""
+        """Adopts the transport, and sets its buffer limits and TCP keepalive. Call it before the first `write`."""
         self.transport = cast(asyncio.Transport, transport)
         self.transport.set_write_buffer_limits(limits.OUTBOX_HIGH_BYTES, limits.OUTBOX_LOW_BYTES)
         self.socket = self.direct = transport if isinstance(transport, Socket) else None
@@ -38,7 +40,9 @@ class ClientSocket(SocketOutput, asyncio.Protocol):
                 self.on_unsent(unsent)
 
     def on_unsent(self, size: int) -> None:
-        """Called when `size` bytes wait for a client that reads slowly. They are at least `unsent_bytes_min`."""
+        """Called when a write leaves `size` bytes buffered for a slow client, if that is at least
+        `unsent_bytes_min`.
+        """
 
     def abort(self) -> None:
         self.transport.abort()

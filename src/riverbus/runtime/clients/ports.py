@@ -1,8 +1,12 @@
-"""Gives the connections of a port to their protocols, on the sockets of native/src/sockets/.
+"""Accepts the connections of a listening port and attaches a protocol object to each of them.
 
-With TLS, a protocol gets its connection when the handshake is done. Until then the connection has one of
-TLS_HANDSHAKES_MAX slots, for TLS_HANDSHAKE_S at most. Before that, a balancer's connection waits for its header
-(balancers.py).
+The sockets belong to the Rust extension (native/src/sockets/), which polls them all behind one file descriptor of the
+event loop. A new connection passes through up to three stages:
+
+1. A connection from a load balancer waits for its PROXY protocol header (balancers.py).
+2. With TLS, the connection completes its handshake. To bound the resources of unfinished handshakes, at most
+   TLS_HANDSHAKES_MAX run at once, each for at most TLS_HANDSHAKE_S.
+3. The protocol object, such as `ClientConnection` in server.py, receives the connection.
 """
 
 from __future__ import annotations
@@ -22,12 +26,13 @@ from riverbus.runtime.descriptors import Newcomers, newcomers_max
 from riverbus.runtime.security import tls
 from riverbus.runtime.security.tls import Certificates, FailureLog
 
-# By the id of the loop, which the value keeps alive. As a key, the loop would live for ever, and its node with it.
+# Keyed by `id(loop)`, which stays valid because the value keeps the loop alive. Using the loop itself as the key would
+# keep the loop, and its node, alive forever.
 _by_loop: WeakValueDictionary[int, Sockets] = WeakValueDictionary()
 
 
 def sockets_of(loop: asyncio.AbstractEventLoop) -> Sockets:
-    """The one object that polls all ports and clients of this loop. The loop keeps it until it closes."""
+    """Returns the single object that polls all ports and clients of this loop. It lives until the loop closes."""
     if (sockets := _by_loop.get(id(loop))) is None:
         sockets = _by_loop[id(loop)] = Sockets(loop)
         loop.add_reader(sockets.fileno(), sockets.poll)
@@ -35,7 +40,7 @@ def sockets_of(loop: asyncio.AbstractEventLoop) -> Sockets:
 
 
 class Port:
-    """Gets connections by `listen`, or by `adopt` from a process that listens."""
+    """A source of client connections: accepted here (`listen`), or handed over by a listening process (`adopt`)."""
 
     def __init__(
         self,
@@ -44,9 +49,10 @@ class Port:
         on_tls_failure: Callable[[], None] = lambda: None,
         balancers: Balancers | None = None,
     ) -> None:
-        """Makes a port that does not listen yet.
+        """Creates a port that does not listen yet.
 
-        `connect` makes the protocol of a connection. Certificates turn TLS on. Failed handshakes are logged.
+        `connect` creates the protocol object for a connection. Passing `certificates` enables TLS. Failed handshakes
+        are logged.
         """
         self._connect = connect
         self._certificates = certificates
@@ -58,7 +64,7 @@ class Port:
         self._gate = None if balancers is None else HeaderGate(balancers, has_tls=certificates is not None)
 
     def listen(self, listening: socket.socket, backlog: int) -> None:
-        """Takes a bound socket over. Raises OSError."""
+        """Takes ownership of a bound socket and starts accepting connections on it. Raises OSError."""
         accepts = limits.HTTP_ACCEPTS if self._certificates is None else limits.HTTP_ACCEPTS_SEALED
         on_accepted = self._open if self._gate is None else partial(self._gate.screen, self._open)
         with listening:
@@ -66,7 +72,7 @@ class Port:
             self._listeners.append(self._sockets.listen(listening.detach(), on_accepted, accepts))
 
     def adopt(self, accepted: socket.socket) -> None:
-        """Takes a connection over. If the system can't watch it, it is closed."""
+        """Takes ownership of an accepted connection. The connection is closed if the system cannot poll it."""
         try:
             client = self._sockets.adopt(accepted.detach())
         except OSError:
@@ -82,7 +88,7 @@ class Port:
             self._sockets.stop_listening(self._listeners.pop())
 
     def close(self) -> None:
-        """Stops listening, and drops the connections that have no protocol yet. Idempotent."""
+        """Stops listening, and drops the connections that have not reached their protocol yet. Idempotent."""
         self.stop_listening()
         for handshake in self._handshakes:
             handshake.client.abort()
@@ -90,9 +96,10 @@ class Port:
             self._gate.close()
 
     def _open(self, client: Socket, *, then: Callable[[Socket], None] | None = None, is_check: bool = False) -> None:
-        """Gives a new connection its protocol, after the handshake if the port has TLS.
+        """Attaches a protocol object to a new connection, after the TLS handshake if the port uses TLS.
 
-        `then` gets the connection instead of a protocol. `is_check`: it may leave before its handshake.
+        If `then` is given, it receives the connection instead. `is_check` marks a load balancer's health check, which
+        may disconnect before the handshake without being reported as a failure.
         """
         if self._certificates is None:
             (then or self._hand_over)(client)
@@ -125,7 +132,7 @@ class Port:
 
 
 class _Handshake(asyncio.Protocol):
-    """The protocol of a connection until its handshake is done."""
+    """Stands in as a connection's protocol until the TLS handshake completes, and enforces the handshake deadline."""
 
     __slots__ = ("_deadline", "_port", "address", "client", "is_check", "refusal", "then")
 
@@ -145,7 +152,7 @@ class _Handshake(asyncio.Protocol):
         self.client.abort()
 
     def _on_deadline(self) -> None:
-        self._deadline.cancel()  # it would keep this object in a cycle
+        self._deadline.cancel()  # otherwise the timer would keep this object in a reference cycle
         self.refuse(tls.explain("late", "", ""))
 
     def on_handshake(self) -> None:

@@ -1,16 +1,21 @@
-"""Connects clients' sockets with their sessions.
+"""Connects the sockets of Redis clients to their sessions. A publish enters the node here, and its reply leaves here.
 
-Received bytes become commands (wire/redis/protocol.py), which the session executes. The crate does that for the small
-pieces of clients that are logged in, and `ClientServer._receive` gets the commands of them all. Input that has to be
-measured, held back or read in another mode comes to `ClientConnection.data_received`. At the end of each turn,
-`ClientServer.flush` writes the output of each session (output.py).
+Parsing each socket's input in Python would be slow, so input has two paths. The Rust extension reads and parses small
+chunks from authenticated clients, and passes the commands of all these clients to `ClientServer._receive` in one call.
+Input that must be metered, postponed or parsed in another mode arrives at `ClientConnection.data_received`. Both paths
+produce command objects (wire/redis/protocol.py) for the sessions (core/sessions/registry.py). At the end of each turn
+(event loop iteration), `ClientServer.flush` writes the output of every session (output.py).
 
-When the transport's buffer passes OUTBOX_HIGH_BYTES, the session gets `on_blocked`, and keeps a cursor instead of
-bytes. Below OUTBOX_LOW_BYTES it gets `on_writable`.
+A slow subscriber must not make the node buffer without limit. When the transport's buffer exceeds OUTBOX_HIGH_BYTES,
+the connection calls the session's `on_blocked`, and the session stores a cursor into the channel's history instead of
+more messages. When the buffer falls below OUTBOX_LOW_BYTES, the connection calls `on_writable`.
 
-A socket is paused while its session has no room, unless the client is stuck in sending (read_ahead.py). Input that was
-received goes to the session piece by piece, at the end of each turn, even after the client has hung up. But once the
-node closes a connection, none of its commands starts any more: the client may send again what has no reply.
+A fast sender must not do so either. The server stops reading a socket while the session cannot accept more commands,
+unless the client is blocked in sending and so cannot read its replies (read_ahead.py).
+
+Input that was already received is passed to the session in chunks at the end of each turn, even after the client has
+disconnected. However, once the node itself closes a connection, no further command of that connection starts, because
+the client may resend every command for which it has no reply.
 """
 
 from __future__ import annotations
@@ -44,18 +49,18 @@ from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.turn import Turn
 from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
 
-# Why a connection was closed:
-SESSIONS_FULL = "sessions_full"  # the node has `sessions_max` connections
-NOT_AUTHENTICATED = "not_authenticated"  # no AUTH within AUTHENTICATION_DEADLINE_S
-ADDRESS_FULL = "address_full"  # its address has `per_host_max` connections
-TLS_FAILED = "tls_failed"  # no TLS, no good certificate, or too slow
+# The reasons for closing a connection, as labels for `Counters.dropped`.
+SESSIONS_FULL = "sessions_full"  # the node already has `sessions_max` connections
+NOT_AUTHENTICATED = "not_authenticated"  # the client did not authenticate within AUTHENTICATION_DEADLINE_S
+ADDRESS_FULL = "address_full"  # the client's address already has `per_host_max` connections
+TLS_FAILED = "tls_failed"  # the client did not use TLS, had no valid certificate, or was too slow
 REASONS = (SESSIONS_FULL, NOT_AUTHENTICATED, ADDRESS_FULL, TLS_FAILED)
 
 ACCEPT_BACKLOG = 4096
-CLOSE_DEADLINE_S = 3.0  # at a stop, for the commands under way to be answered, and for clients to read the replies
-ACTIVE_S = 1.0  # a client that has sent a command within this time may not have read its reply yet
-ACTIVE_READ_S = 0.2  # ... and gets so long for that. A pool's connection would never close its side
-LAST_READ_S = 0.1  # durable subscribers read their last messages: redis-py stops reading when TLS ends
+CLOSE_DEADLINE_S = 3.0  # time at shutdown to answer the commands in flight, and for clients to read the replies
+ACTIVE_S = 1.0  # a client that sent a command within this time may not have read the reply yet
+ACTIVE_READ_S = 0.2  # time for an active client to read that reply; a pooled connection never closes its side
+LAST_READ_S = 0.1  # time for durable subscribers to read their last messages: redis-py stops reading when TLS ends
 
 _FULL_REPLY = b"-ERR max number of clients reached\r\n"
 _ADDRESS_FULL_REPLY = b"-ERR max number of clients of this address reached\r\n"
@@ -63,7 +68,7 @@ _LATE_REPLY = b"-NOAUTH Authentication required within %d seconds\r\n" % limits.
 
 
 class ClientConnection(ClientSocket):
-    """One client's socket; its session's `Output`."""
+    """The socket of one Redis client. It passes input to the client's session, and is the session's `Output`."""
 
     __slots__ = (
         "_ahead",
@@ -85,28 +90,30 @@ class ClientConnection(ClientSocket):
 
     def __init__(self, clients: ClientServer) -> None:
         self._clients = clients
-        self._fresh_bytes = 0  # received since the session was weighed (core/sessions/client_memory.py)
+        # Bytes received since the session's memory was last measured (core/sessions/client_memory.py).
+        self._fresh_bytes = 0
         self._protocol = self.protocol_type(command_bytes=clients.request_budget.command_bytes)
-        self._ahead: ReadAhead | None = None  # while there is one, it gets all new input
-        self._is_lost = False  # the socket is gone; `session` stays until it has the rest of the input
+        self._ahead: ReadAhead | None = None  # while this buffer exists, all new input is appended to it
+        self._is_lost = False  # the socket is closed, but `session` stays until it has handled the remaining input
         self._deadline: asyncio.TimerHandle | None = None
         self._budget: Budget | None = None
-        self._cost_s = limits.COSTLY_S  # processor time for a large piece of input; a guess at first
-        self._asked = 0  # commands before the login
-        self._is_cut_short = False  # the node has stopped it with commands unanswered
+        self._cost_s = limits.COSTLY_S  # estimated CPU time to handle a large chunk of input; initially a guess
+        self._asked = 0  # the number of commands sent before authentication
+        self._is_cut_short = False  # the node stopped the connection while commands were unanswered
         self.host = ""
-        self.is_ending = False  # the node stops: the connection ends behind the next reply (drain.py)
-        self.is_throttled = False  # it has sent more than its rate, and is not read for now
+        self.is_ending = False  # the node is shutting down, so the connection closes after the next reply (drain.py)
+        self.is_throttled = False  # the client exceeded its rate limit, so reading is paused
         self.session: Session | None = None
 
-    # --- the transport's side ---------------------------------------------------------------------------------------
+    # --- calls from the transport -------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.take_socket(transport)
         clients = self._clients
         address = text_of(transport.get_extra_info("peername"))
         self.host = host_of(address)
-        is_short = self.socket is not None and are_short()  # in the node's own process: no file
+        # File descriptors are running out; an in-process client needs none.
+        is_short = self.socket is not None and are_short()
         if (refusal := clients.refusal(self.host, is_short)) is not None:
             self.transport.write(refusal)
             if self.socket is None:
@@ -123,7 +130,7 @@ class ClientConnection(ClientSocket):
         self._maybe_set_reader(session)
 
     def data_received(self, data: bytes) -> None:
-        """Takes new input. Without data, it goes on with the input that waits."""
+        """Parses new input and passes the commands to the session. Empty `data` resumes input that was postponed."""
         session = self.session
         if session is None or session.is_closed:
             return
@@ -143,7 +150,7 @@ class ClientConnection(ClientSocket):
         protocol.authenticated = session.is_authenticated
         protocol.is_traced = session.registry.monitors.are_on
         session.registry.counters.bytes_read += size
-        user = session.user  # who pays for these commands, even if they log in as another
+        user = session.user  # this user's rate limit is charged, even if one of the commands switches to another user
         if session.is_authenticated and 0 < size < limits.QUICK_BYTES:
             commands = protocol.receive_data(data)
             session.handle(commands)
@@ -161,7 +168,10 @@ class ClientConnection(ClientSocket):
         self.after_input(session)
 
     def _maybe_set_reader(self, session: Session) -> None:
-        """Lets the crate read its small pieces, until so many have come that the session has to be weighed."""
+        """Lets the Rust extension read and parse this socket's small chunks, if the connection qualifies.
+
+        Input returns to `data_received` once so many bytes have arrived that the session's memory must be measured.
+        """
         protocol, intake = self._protocol, self._clients.intake
         if self.socket is None or not intake.is_on or self.is_ending or protocol.has_more:
             return
@@ -170,7 +180,11 @@ class ClientConnection(ClientSocket):
             self.socket.set_reader(protocol, session, intake, limits.CLIENT_MEMORY_SMALL_BYTES - self._fresh_bytes)
 
     def after_input(self, session: Session) -> None:
-        """Stops reading if the session has no room. After RESET, the next input is a stranger's."""
+        """Pauses reading if the session cannot accept more commands, or if earlier input is still waiting.
+
+        RESET may have logged the client out. The next input must then be parsed with the limits for unauthenticated
+        clients, so it is taken away from the Rust extension's reader.
+        """
         if not session.is_authenticated and self.socket is not None:
             self.socket.clear_reader()
         if self._protocol.has_more or self._ahead is not None or not session.wants_read:
@@ -178,7 +192,10 @@ class ClientConnection(ClientSocket):
             self._clients.on_read_paused(self)
 
     def _handle_metered(self, session: Session, data: bytes) -> list[Command]:
-        """Large input, and input before a login, is charged to the turn. If that is used up, the input waits."""
+        """Handles large or unauthenticated input, and charges its cost to the current turn.
+
+        If the turn's budget is exhausted, the input is postponed so that one client cannot delay all the others.
+        """
         if not self.has_turn:
             self._protocol.hold(data)
             return []
@@ -195,14 +212,14 @@ class ClientConnection(ClientSocket):
 
     @property
     def has_more(self) -> bool:
-        """True if some of the client's input waits for a later turn."""
+        """True if some of the client's input has been postponed to a later turn."""
         return self._protocol.has_more or (self._ahead is not None and self._ahead.size > 0)
 
     @property
     def has_turn(self) -> bool:
-        """True if the client's input may be handled in this turn.
+        """True if the current turn has enough budget left to handle this client's input.
 
-        A new client's first commands never wait: it may log in.
+        The first commands of a new client are never postponed, so that the client can authenticate.
         """
         assert self.session is not None
         if self.session.is_authenticated:
@@ -214,11 +231,11 @@ class ClientConnection(ClientSocket):
 
     @property
     def may_go_on(self) -> bool:
-        """True if more input may be handled: the client's rate is not used up, and its socket is not being closed."""
+        """True if more input may be handled: the client is within its rate limit, and the socket is not closing."""
         return not self.is_throttled and (self._is_lost or not self.transport.is_closing())
 
     def read_again(self, session: Session) -> None:
-        """Goes on with input that was received already, and then reads the socket again."""
+        """Resumes reading the socket, and handles the next chunk of input that was already received."""
         if self._ahead is not None:
             self._ahead.stop_watching()
             if not self._ahead.size:
@@ -232,7 +249,9 @@ class ClientConnection(ClientSocket):
                 self.drop_input()
 
     def maybe_read_ahead(self, session: Session) -> None:
-        """Watches a client whose replies and input both wait: it may be stuck in sending."""
+        """Starts watching a client that neither reads its replies nor is being read, since it may be blocked in
+        sending.
+        """
         if not session.is_authenticated or self.transport.is_closing():
             return
         if self._ahead is None:
@@ -242,15 +261,16 @@ class ClientConnection(ClientSocket):
         self._ahead.watch()
 
     def drop_input(self) -> None:
-        """Frees what was read ahead. A lost connection also lets go of its session."""
+        """Discards the input that was read ahead. If the socket is closed, also drops the reference to the session."""
         if self._ahead is not None:
             self._ahead.stop_watching()
             self._ahead = None
         if self._is_lost:
-            self.session = None  # break the reference cycle, because nobody collects it (runtime/collector.py)
+            # Break the reference cycle, which the garbage collector will not find (runtime/collector.py).
+            self.session = None
 
     def take_budget(self) -> None:
-        """Get a new budget by the present rates."""
+        """Resets the connection's rate limiter to the currently configured rates."""
         rates = self._clients.rates
         self._budget = None if rates is None else Budget(rates.connection, self._clients.loop.time())
 
@@ -267,10 +287,10 @@ class ClientConnection(ClientSocket):
     def _on_budget(self) -> None:
         self.is_throttled = False
         if self.session is not None:
-            self._clients.turn.enter()  # at the end of the turn it is read again
+            self._clients.turn.enter()  # reading resumes at the end of that turn
 
     def eof_received(self) -> bool:
-        """Handles a client that has closed its sending side. Returns True to keep the socket open for its replies."""
+        """Handles a client that has closed its sending side. Returns True to keep the socket open for the replies."""
         session = self.session
         if session is None or session.is_closed:
             return False
@@ -289,7 +309,7 @@ class ClientConnection(ClientSocket):
         self._clients.turn.enter()
         if not session.is_authenticated and not session.is_closed and self._protocol.has_more:
             self._protocol.authenticated = False
-            session.handle(self._protocol.receive_data(b""))  # a stranger gets no more turns
+            session.handle(self._protocol.receive_data(b""))  # an unauthenticated client gets no later turn
         session.has_waiting_input = self.has_more and session.is_authenticated and not session.is_closing
         self._clients.strangers.leave(self)
         self._clients.on_lost(self, session)
@@ -316,23 +336,22 @@ class ClientConnection(ClientSocket):
             self.write(_LATE_REPLY)
             self.close()
 
-    # --- the session's side (Output) --------------------------------------------------------------------------------
+    # --- calls from the session (Output) ------------------------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
         """Sends output to the client.
 
-        When the node stops, the last reply waits for the end of the connection, 200 ms at most.
-
-        Both then reach the client together. If the end came later, the client could have sent another command by then.
+        During shutdown, the socket is corked before the last reply (for at most 200 ms), so that the reply and the end
+        of the connection reach the client together. Otherwise the client could send another command in between.
         """
         if self.is_ending and self.socket is not None and self.session is not None and self.session.is_closing:
             system.cork(self.socket.get_extra_info("socket"))
         super().write(data)
 
     def on_unsent(self, size: int) -> None:
-        """Weighs the memory of a client that reads slowly.
+        """Measures the memory held for a client that reads slowly.
 
-        If memory is short, the client gets a smaller buffer, so that it uses its cursor earlier.
+        If memory is scarce, the client's write buffer is reduced, so that its session switches to a cursor sooner.
         """
         session = self.session
         if session is None:
@@ -344,10 +363,11 @@ class ClientConnection(ClientSocket):
             )
 
     def maybe_let_go(self, idle_s: float) -> None:
-        """Called again and again when the node stops: end the connection once nothing of its client can be on the way.
+        """Closes the connection once no command from the client can be in transit. Called repeatedly during shutdown.
 
-        That is behind a reply, or when it only listens, or after `idle_s` without a command. The offsets of a durable
-        subscriber are saved first. It then has the time until the next call to read its last messages.
+        That is the case right after a reply, when the client only listens, or after `idle_s` seconds without a command.
+        For a durable subscriber, the first call only saves the offsets, which gives the client until the next call to
+        read its last messages.
         """
         session = self.session
         if session is None:
@@ -360,9 +380,11 @@ class ClientConnection(ClientSocket):
             session.let_go()
 
     def stop(self) -> None:
-        """Ends the connection behind the replies to the commands that have started. Call it until it has ended.
+        """Closes the connection after answering the commands that have started. Call it until the connection has
+        closed.
 
-        A client that has hung up sends nothing again, so all of its commands may still run.
+        A client that has already disconnected will not resend anything, so all of its commands are still allowed to
+        run.
         """
         session = self.session
         if session is None or session.is_closed or session in session.registry.hung_up.sessions:
@@ -379,7 +401,7 @@ class ClientConnection(ClientSocket):
             self.socket.clear_reader()
 
     def _last_read_s(self, session: Session) -> float:
-        """Returns how long a node that stops waits for the client to close its side, once all output has arrived."""
+        """Returns how long a stopping node waits for the client to close its side after all output has arrived."""
         if self._is_cut_short:
             return CLOSE_DEADLINE_S
         return ACTIVE_READ_S if session.idle_s < ACTIVE_S else 0.0
@@ -401,12 +423,14 @@ class ClientConnection(ClientSocket):
             self._clients.lingering.close(self.socket, self.host)
             self.connection_lost(None)
         else:
-            if self.transport.get_write_buffer_size():  # the client may never read this
+            if self.transport.get_write_buffer_size():  # the client may never read the buffered output
                 self._clients.loop.call_later(limits.CLOSE_LINGER_S, self.transport.abort)
             self.transport.close()
 
     def _must_linger(self) -> bool:
-        """True if the client may still be sending, and so would miss its last replies."""
+        """True if the client may still be sending, in which case closing at once would make it lose its last
+        replies.
+        """
         if self._protocol.is_broken:
             return True
         if (session := self.session) is None:
@@ -418,7 +442,7 @@ class ClientConnection(ClientSocket):
         return is_sent_away and may_be_sending and lingering.has_room_for(self.unsent_bytes(), budget)
 
     def abort(self) -> None:
-        if not self._is_lost:  # else the socket may linger, with a deadline of its own
+        if not self._is_lost:  # a lost connection's socket may be lingering, and has its own deadline
             self._drop_waiting_commands()
             super().abort()
 
@@ -428,7 +452,7 @@ class ClientConnection(ClientSocket):
 
 
 class ClientServer:
-    """All RESP connections of a node."""
+    """Accepts and tracks all Redis (RESP) connections of a node, and enforces the connection limits."""
 
     def __init__(
         self,
@@ -443,11 +467,11 @@ class ClientServer:
         tally: Tally | None = None,
         take: Callable[..., None] | None = None,
     ) -> None:
-        """Makes a server without a port.
+        """Creates a server that has no ports yet.
 
-        `per_host_max` limits the connections from one address. 0 means no limit. `tally` is a worker's.
-
-        `take` is `TurnDriver.take`, for a node that must stop at an exception though its loop goes on.
+        `per_host_max` limits the connections from one address, and 0 means no limit. In a worker, `tally` shares the
+        connection counts with the other workers. `take` is `TurnDriver.take`, which stops the node after an exception
+        even if the event loop keeps running.
         """
         receive = self._receive if take is None else partial(take, self._receive)
         self.intake = Intake(receive, limits.QUICK_BYTES, limits.PARSE_S_PER_POLL)
@@ -461,18 +485,19 @@ class ClientServer:
         self._per_host: dict[str, int] = {}
         self._ports: list[Port] = []
         self.connections: dict[ClientConnection, None] = {}
-        self._read_paused: dict[ClientConnection, None] = {}  # connections that are not read for now
-        self.strangers: Newcomers[ClientConnection] = Newcomers()  # connections without a login
+        # An ordered set of the connections whose reading is paused.
+        self._read_paused: dict[ClientConnection, None] = {}
+        self.strangers: Newcomers[ClientConnection] = Newcomers()  # connections that have not authenticated
         self.lingering = Lingering(self.loop)
-        self.stranger_commands = 0  # commands in this turn from clients without a login
-        self.busy_s = 0.0  # processor time in this turn for large pieces of input
+        self.stranger_commands = 0  # commands from unauthenticated clients in the current turn
+        self.busy_s = 0.0  # CPU time spent on metered input in the current turn
         self.configure(sessions_max, per_host_max, rates)
         self._emptied: asyncio.Future[None] | None = None
         for reason in REASONS:
             registry.counters.dropped.setdefault(reason, 0)
 
     def configure(self, sessions_max: int, per_host_max: int, rates: Rates | None) -> None:
-        """Set new limits. Present connections stay."""
+        """Applies new limits. Existing connections stay open, even if they exceed the limits."""
         self._sessions_max = sessions_max
         self._per_host_max = per_host_max
         self.rates = rates if rates is not None and rates.are_limited else None
@@ -483,11 +508,13 @@ class ClientServer:
         self._switch_intake()
 
     def _switch_intake(self) -> None:
-        """Turns the crate's batched input on, unless rates or MONITOR need to see each piece of input."""
+        """Enables batched parsing in the Rust extension, unless rate limits or MONITOR must see each chunk of input."""
         self.intake.is_on = self.rates is None and not self._registry.monitors.are_on
 
     def _receive(self, sessions: list[Session], commands: list[list[Command]], size: int) -> None:
-        """Gives the registry the commands that the crate has parsed in one poll. Most input comes this way."""
+        """Passes the commands that the Rust extension parsed in one poll to the registry. Most input takes this
+        path.
+        """
         self.turn.enter()
         self._registry.counters.bytes_read += size
         for session in self._registry.receive(sessions, commands):
@@ -495,18 +522,16 @@ class ClientServer:
                 cast(ClientConnection, session.output).after_input(session)
 
     def port(self, certificates: Certificates | None, balancers: Balancers | None = None) -> Port:
-        """Adds a port for Redis clients, which does not listen yet. Certificates turn TLS on."""
+        """Adds a port for Redis clients, without listening on it yet. Passing `certificates` enables TLS."""
         self._ports.append(Port(self.new_connection, certificates, partial(self.drop, TLS_FAILED), balancers))
         return self._ports[-1]
 
     async def listen(
         self, address: Address, certificates: Certificates | None = None, balancers: Balancers | None = None
     ) -> Address:
-        """Listens for Redis clients, and returns the bound address.
+        """Listens for Redis clients, and returns the bound address. Raises OSError.
 
-        If the port was 0, the system has chosen one. Certificates turn TLS on.
-
-        Raises OSError.
+        If the port number is 0, the operating system chooses a port. Passing `certificates` enables TLS.
         """
         listeners, port = await listen_at_all(address, ACCEPT_BACKLOG), self.port(certificates, balancers)
         bound = Address(*listeners[0].getsockname()[:2])
@@ -515,9 +540,10 @@ class ClientServer:
         return bound
 
     async def close(self) -> None:
-        """Accepts no more connections or commands, answers those that have started, and closes all connections.
+        """Stops accepting connections and commands, answers the commands that have started, and closes all connections.
 
-        The node works on meanwhile. The offsets of durable subscribers are saved, for another node to go on from.
+        The node keeps working in the meantime. The offsets of durable subscribers are saved, so that the subscribers
+        can resume on another node.
         """
         self.refuse_all()
         if durable := [each for each in self._registry.by_id.values() if each.durable is not None]:
@@ -539,26 +565,26 @@ class ClientServer:
         await asyncio.sleep(0)
 
     async def wait_empty(self, timeout_s: float) -> bool:
-        """Waits until there are no clients, and the offsets of durable subscribers are saved. False on a timeout."""
+        """Waits until all clients have left and all durable offsets are saved. Returns False on a timeout."""
         if not self._is_empty:
             self._emptied = self.loop.create_future()
             await asyncio.wait([self._emptied], timeout=timeout_s)
         return self._is_empty
 
     def abort(self) -> None:
-        """Accept no more connections, and drop the present ones."""
+        """Stops accepting connections, and drops the existing connections without flushing their output."""
         self.refuse_all()
         self.lingering.abort()
         for connection in list(self.connections):
             connection.abort()
 
     def refuse_all(self) -> None:
-        """Accept no more connections. Idempotent."""
+        """Stops accepting connections. Idempotent."""
         for port in self._ports:
             port.close()
 
     def flush(self) -> None:
-        """The last step of a turn: write the output of each session."""
+        """Writes the output of every session, and resumes paused connections. This is the last step of a turn."""
         if self.rates is None and self.intake.is_on == self._registry.monitors.are_on:
             self._switch_intake()
         self._registry.flush()
@@ -574,9 +600,9 @@ class ClientServer:
         return not self.connections and not self._registry.hung_up.sessions and self._registry.durable.is_settled
 
     def _resume_reading(self) -> None:
-        """Read paused connections again, in the next turn.
+        """Resumes the paused connections that can accept input again. Their commands belong to the next turn.
 
-        Those for which it has no time keep their queue position.
+        A connection for which that turn has no budget left keeps its position in the queue.
         """
         for connection in list(self._read_paused):
             session = connection.session
@@ -590,7 +616,7 @@ class ClientServer:
                 del self._read_paused[connection]
                 connection.read_again(session)
 
-    # --- connections ask ----------------------------------------------------------------------------------------------
+    # --- calls from connections ---------------------------------------------------------------------------------------
 
     @property
     def request_budget(self) -> RequestBudget:
@@ -601,9 +627,9 @@ class ClientServer:
         return Fill(len(self.connections) + self._tally.of_others(CLIENTS), self._sessions_max)
 
     def refusal(self, host: str, is_short: bool) -> bytes | None:
-        """The error for a new connection that has to be closed, or None to accept it.
+        """Returns the error with which to refuse a new connection, or None to accept the connection.
 
-        `is_short`: there is no file left for it, unless another connection is closed.
+        `is_short` means that no file descriptor is left for the connection unless another connection is closed.
         """
         of_host = self._per_host.get(host, 0) + self._tally.of_others(HOST_CLIENTS, host)
         is_full = self.fill.used >= self._sessions_max or (is_short and not self.lingering.make_room())
@@ -619,7 +645,7 @@ class ClientServer:
         return refusal
 
     def _give_up_stranger(self) -> bool:
-        """Close a connection without a login. False if there is none."""
+        """Closes an unauthenticated connection to free capacity. Returns False if there is no such connection."""
         while self.strangers:
             connection = self.strangers.give_up()
             if connection.session is not None and not connection.session.is_authenticated:
@@ -654,7 +680,7 @@ class ClientServer:
 
 
 def text_of(name: object) -> str:
-    """`host:port` of a socket's name, for CLIENT LIST."""
+    """Formats a socket address as `host:port`, for CLIENT LIST."""
     if isinstance(name, tuple) and len(name) >= 2:
         return str(Address(str(name[0]), int(name[1])))
     return "?:0"

@@ -1,6 +1,8 @@
-"""What a node keeps about other nodes: the link to each, their addresses, their problems, and whom it has refused.
+"""The state that a node keeps about its peers: links, addresses, logged problems and refused nodes.
 
-links.py decides when a link begins and ends.
+A `Link` carries the Raft messages and forwarded writes for one peer. Messages collect in the link's outbox during a
+turn, and `Link.flush` sends them together, so that many messages share one socket write. links.py decides when links
+are opened and closed, and reports incoming messages to a `PeerHandler`.
 """
 
 from __future__ import annotations
@@ -22,15 +24,15 @@ from riverbus.wire.peers.frame_types import Founded, Hello, JoinRequest, Known, 
 
 log = structlog.get_logger("riverbus.peers")
 
-STRANGER = 0  # stands for an unknown node: no node has this id
-_STRANGERS_LOG_S = 1.0  # at most one line a second, because anybody who reaches the port can cause one
+STRANGER = 0  # stands for an unidentified peer, since no node has ID 0
+_STRANGERS_LOG_S = 1.0  # log at most once a second, because anyone who can reach the port can cause a log line
 
 
 class PeerHandler(Protocol):
-    """The node that uses the links. Its methods are called on the event loop."""
+    """The callbacks through which the links report to their node. All are called on the event loop."""
 
     def on_bootstrapped(self) -> None:
-        """The cluster is founded, and the directory says so: Raft may run. This is called once."""
+        """Called once, when the data directory records that the cluster is bootstrapped. Raft may run from then on."""
 
     def on_up(self, peer: int) -> None: ...
 
@@ -39,20 +41,22 @@ class PeerHandler(Protocol):
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None: ...
 
     def on_large_frame(self, peer: int) -> None:
-        """Called again and again while a large message is arriving."""
+        """Called repeatedly while a large message is arriving, as evidence that the peer is alive."""
 
     def on_refused(self, code: Refusal, reason: str, fatal: bool) -> None:
-        """Another node refuses this one. If `fatal`, it always will, so the process has to stop."""
+        """Called when another node refuses this node. If `fatal`, the refusal is permanent and the process must
+        stop.
+        """
 
     def on_membership(self, membership: Membership) -> None:
-        """Called when a peer has sent the membership that it knows, which may be newer."""
+        """Called when a peer sends its view of the membership, which may be newer than this node's view."""
 
     def on_join_request(self, theirs: Hello, request: JoinRequest, answer: Callable[[Known | Waits], None]) -> None:
-        """A node wants to be let in, or has another address. Call `answer` once."""
+        """Called when a node asks to join, or announces a new address. The handler must call `answer` exactly once."""
 
 
 class Link:
-    """A connection whose handshake is done, and the messages that wait to be written to it."""
+    """A peer connection that has completed its handshake, and the outbox of messages waiting to be written to it."""
 
     def __init__(self, connection: PeerConnection, theirs: Hello) -> None:
         self.connection = connection
@@ -60,14 +64,15 @@ class Link:
         self.process = theirs.process
         self.incarnation = theirs.incarnation
         self.newest_level = theirs.newest
-        self.founding = Founded(theirs.cluster_id, theirs.known)  # as its HELLO states it
-        self.level = LEVEL_MIN  # of its cluster, until it sends its membership
+        self.founding = Founded(theirs.cluster_id, theirs.known)  # as stated in the peer's HELLO
+        # The format version of the peer's cluster; the minimum until the peer sends its membership.
+        self.level = LEVEL_MIN
         self.has_record = theirs.is_bootstrapped
-        self.is_up = False  # the handler's `on_up` was called
-        self.takes_messages = False  # it is up, and will not be dropped
+        self.is_up = False  # the handler's `on_up` has been called
+        self.takes_messages = False  # the link is up and is not about to be dropped
         self.outbox: list[bytes] = []
         self.outbox_bytes = 0
-        self.unsent_bytes = 0  # in the transport's buffer after the last write
+        self.unsent_bytes = 0  # bytes left in the transport's buffer after the last write
 
     @property
     def backlog_bytes(self) -> int:
@@ -82,7 +87,7 @@ class Link:
 
 
 class PeerProblemLog:
-    """Logs a problem with a peer once, and not again until the problem changes."""
+    """Logs each problem with a peer once, and stays silent until the problem changes."""
 
     def __init__(self, time: Callable[[], float]) -> None:
         self._time = time
@@ -90,7 +95,10 @@ class PeerProblemLog:
         self._quiet_until = 0.0
 
     def say(self, peer: int, event: str, reason: str, **details: object) -> bool:
-        """True if the problem is new. `peer` is a node that has authenticated or was dialed, or STRANGER."""
+        """Logs a problem unless it is a repetition or is rate-limited. Returns True if the problem was logged.
+
+        `peer` is a node that has authenticated or that this node dialed, or else STRANGER.
+        """
         text = f"{event}: {reason}"
         if self._said.get(peer) == text or (peer == STRANGER and self._time() < self._quiet_until):
             return False
@@ -101,7 +109,7 @@ class PeerProblemLog:
         return True
 
     def last(self, peer: int) -> str:
-        """The peer's last problem, or "" if there was none since `forget`."""
+        """Returns the peer's most recent problem, or "" if there has been none since `forget`."""
         return self._said.get(peer, "")
 
     def forget(self, peer: int) -> None:
@@ -109,25 +117,29 @@ class PeerProblemLog:
 
 
 class AddressBook:
-    """The addresses of the other nodes. The configuration and the membership may name different ones.
+    """Tracks the address at which to dial each peer.
 
-    Either may be out of date, so when one does not answer, the other is tried. A join request shows where a node is
-    now. `configured` has addresses by node. The membership has those of all others, by peer.
+    The configuration and the replicated membership may name different addresses, and either may be out of date. If one
+    address does not answer, the other is tried. A join request reveals a node's current address.
+
+    `configured` holds the addresses from the configuration, by node number. The membership holds the addresses of all
+    other members, by peer number.
     """
 
     def __init__(self, identity: Identity, configured: Mapping[int, Address]) -> None:
         self.configured = dict(configured)
         self._identity = identity
-        self._present = dict(configured)  # by peer
+        self._present = dict(configured)  # the address to dial next, by peer number
         self.follow_membership()
 
     def get(self, peer: int) -> Address | None:
         return self._present.get(peer)
 
     def follow_membership(self) -> None:
-        """Prefers the configured address, because it is this machine's own view of the network.
+        """Updates the addresses after the membership has changed.
 
-        An address at which a member was found is kept, as long as the configuration or the membership names it.
+        The configured address is preferred, because it reflects this machine's view of the network. An address at which
+        a member was already found is kept as long as the configuration or the membership still names it.
         """
         for member in self._members:
             known = [
@@ -137,13 +149,15 @@ class AddressBook:
                 self._present[member.peer] = known[0]
 
     def found_at(self, peer: int, address: Address) -> None:
-        """A join request has shown the member's address. The membership follows later, because that needs a leader."""
+        """Records the address from a member's join request. The membership is updated later, since that needs a
+        leader.
+        """
         if peer in self._identity.others:
             self._present[peer] = address
 
     def turn(self, peer: int, tried: Address | None) -> None:
-        """Switches to the peer's other address, because nobody, or another node, was at the one that was tried."""
-        if self._present.get(peer) != tried:  # it was found elsewhere meanwhile
+        """Switches to the peer's other address, because nobody or the wrong node answered at `tried`."""
+        if self._present.get(peer) != tried:  # the peer has been found at another address in the meantime
             return
         advertised = next((_advertised(member) for member in self._members if member.peer == peer), None)
         configured = self.configured.get(node_of(peer))
@@ -160,21 +174,22 @@ def _advertised(member: Member) -> Address | None:
 
 
 class RefusedPeer(NamedTuple):
-    node: int  # the number that it gives itself; 0 if it gave none
+    node: int  # the node number that the peer claimed, or 0 if it claimed none
     host: str
     reason: str
-    version: int | None = None  # the version of the membership that does not have the node; a later one may
+    version: int | None = None  # the membership version that lacks the node; a later version may include it
 
 
 class RefusedPeers:
-    """The nodes that this node has refused, and why. An operator sees them in `riverbus member list`.
+    """The nodes that this node has recently refused, with the reasons, for `riverbus member list`.
 
-    Anybody who reaches the port can get into this list. So it is short, and a line stays for VISITOR_S.
+    Anyone who can reach the port can add an item, so the list is limited to VISITORS_MAX items, and each item expires
+    after VISITOR_S.
     """
 
     def __init__(self, time: Callable[[], float]) -> None:
         self._time = time
-        self._refused: dict[tuple[int, str], tuple[float, RefusedPeer]] = {}  # the latest ones last
+        self._refused: dict[tuple[int, str], tuple[float, RefusedPeer]] = {}  # ordered from oldest to newest
 
     def refuse(self, node: int, address: str, reason: str, version: int | None = None) -> None:
         key = node, host_of(address)

@@ -1,7 +1,11 @@
-"""Turns what a Redis client sends into the types of `commands/`. (encoders.py writes the replies.)
+"""Parses the bytes that a Redis client sends into the command objects defined in `commands/`.
 
-native/src/resp/ splits the input into requests, and table.py parses them. This file sets the limits. Commands keep
-their order, and consecutive publishes to one channel become one `Publish`.
+The Rust extension (native/src/resp/) splits the input into requests, and table.py turns each request into a command.
+This module configures that parser. It sets the limits on request size and on work per call, which are much lower before
+authentication, and it splits inline commands. Replies are encoded by encoders.py.
+
+Commands keep their order. Consecutive publishes to one channel are merged: for example, three pipelined
+`PUBLISH news ...` requests become one `Publish` with three payloads, so later stages handle them in one step.
 """
 
 from __future__ import annotations
@@ -19,26 +23,26 @@ from riverbus.messages import LOW_MEMORY, ErrorReply
 from riverbus.wire.redis.grammar import Parse
 from riverbus.wire.redis.table import command_of, may_be_shown, parse
 
-UNAUTHENTICATED_ARGS_MAX = 10  # as in Redis
+UNAUTHENTICATED_ARGS_MAX = 10  # the same limit as in Redis
 UNAUTHENTICATED_BULK_BYTES_MAX = 16 * limits.KIB
-UNAUTHENTICATED_INLINE_BYTES_MAX = 8 * limits.KIB  # each word in quotes costs a microsecond
-HEADER_BYTES_MAX = 64  # a `*` or `$` line without an end; Redis waits for 64 KiB of digits
+UNAUTHENTICATED_INLINE_BYTES_MAX = 8 * limits.KIB  # small, because each quoted word takes a microsecond to parse
+HEADER_BYTES_MAX = 64  # the longest unterminated `*` or `$` line; Redis accepts 64 KiB of digits
 
 
-# --- inline commands, as telnet sends them. The rules are those of Redis' sdssplitargs --------------------------------
+# --- inline commands, as sent by telnet. The syntax is that of sdssplitargs in Redis ----------------------------------
 
 _SPACE = b" \t\n\r\v\f"
-_SPECIAL = re.compile(rb"""["'\v\f]""")  # a line without: its words are what Python's own split finds
+_SPECIAL = re.compile(rb"""["'\v\f]""")  # a line without these bytes can be split with `bytes.split`
 _SPACES = re.compile(rb"[ \t\n\r\v\f]*")
 _BARE = re.compile(rb"""[^ \t\n\r"']*""")
-# Unrolled loops whose parts begin with different bytes: no input makes them backtrack far.
+# The loops are unrolled, and their alternatives begin with different bytes, so no input causes long backtracking.
 _QUOTED = {
     34: re.compile(rb'"([^"\\]*(?:\\.[^"\\]*)*)"', re.DOTALL),
     39: re.compile(rb"'([^'\\]*(?:\\(?:'|(?!'))[^'\\]*)*)'"),
 }
 _ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
-# Version 1 of the PROXY protocol is a line of text. In version 2, the first line that is not empty is a zero byte.
+# A PROXY protocol version 1 header is a line of text. In version 2, the first non-empty line is a zero byte.
 _PROXY_HEADERS = (b"PROXY TCP4 ", b"PROXY TCP6 ", b"PROXY UNKNOWN", b"\0\r")
 UNTRUSTED_HEADER = (
     "a PROXY protocol header is taken only from the addresses in resp.proxy_protocol "
@@ -47,10 +51,10 @@ UNTRUSTED_HEADER = (
 
 
 def inline_args(line: bytes) -> tuple[bytes, ...]:
-    """The arguments in a line without its LF. Raises ProtocolError."""
+    """Returns the arguments of an inline command, given the line without its LF. Raises ProtocolError."""
     args = split_line(line.removesuffix(b"\r"))
     if args and args[0].lower() in (b"post", b"host:"):
-        # As Redis does: a browser lured into sending us a request must not get its body run as commands.
+        # As in Redis: if a web page tricks a browser into sending a request here, the body must not run as commands.
         raise ProtocolError("this port speaks RESP, not HTTP")
     if line.startswith(_PROXY_HEADERS):
         raise ProtocolError(UNTRUSTED_HEADER)
@@ -58,9 +62,10 @@ def inline_args(line: bytes) -> tuple[bytes, ...]:
 
 
 def split_line(line: bytes) -> list[bytes]:
-    """The words of an inline command, without quotes and escapes. Raises ProtocolError on unbalanced quotes.
+    """Splits an inline command into words, removing quotes and escapes. Raises ProtocolError on unbalanced quotes.
 
-    A word is bare bytes, and then perhaps a part in quotes. Only white space may follow the quotes.
+    A word consists of unquoted bytes, optionally followed by a quoted part, as in `abc"d e"`. Only whitespace may
+    follow the closing quote.
     """
     if not _SPECIAL.search(line):
         return line.split()
@@ -68,7 +73,7 @@ def split_line(line: bytes) -> list[bytes]:
     at = len(line) - len(line.lstrip(_SPACE))
     while at < len(line):
         bare = _BARE.match(line, at)
-        assert bare is not None  # it may be empty
+        assert bare is not None  # the pattern also matches the empty string
         word = bare[0]
         at = bare.end()
         pattern = _QUOTED.get(line[at]) if at < len(line) else None
@@ -167,14 +172,16 @@ def _node_modes(command_bytes: int) -> ReadModes:
 
 
 class RedisProtocol(RequestReader):
-    """The requests of one connection, in RESP2 and RESP3.
+    """Parses the RESP2 or RESP3 requests of one connection.
 
-    The session's owner sets `authenticated` before each chunk. While it is False, only small commands are read, and
-    none behind a login: the rights of this client are known only when the login was carried out.
+    The connection sets `authenticated` before each chunk. While it is False, the parser accepts only small commands and
+    stops after AUTH or HELLO, because the client's permissions are unknown until that command has run.
 
-    The work of one call is limited. While `has_more` is True, call `receive_data(b"")` in a later turn; without a
-    login, only after the earlier commands were answered. `is_traced` is True while somebody uses MONITOR: commands that
-    may be shown then come as `Traced`, one by one.
+    Each call does a limited amount of work. While `has_more` is True, call `receive_data(b"")` in a later turn. For an
+    unauthenticated client, first wait until the earlier commands have been answered.
+
+    `is_traced` is True while any client uses MONITOR. Commands that MONITOR may show are then returned individually,
+    each wrapped in `Traced` together with its raw arguments.
     """
 
     __slots__ = ()
@@ -199,7 +206,11 @@ def _gateway_modes(command_bytes: int) -> ReadModes:
 
 
 class GatewayProtocol(RequestReader):
-    """Like `RedisProtocol`. A gateway may have to forward any command, so all but a `Publish` come as `Traced`."""
+    """The variant of `RedisProtocol` for gateways.
+
+    A gateway may have to forward any command to its upstream node, so every command except `Publish` is wrapped in
+    `Traced`, which keeps the raw arguments.
+    """
 
     __slots__ = ()
 
@@ -208,7 +219,7 @@ class GatewayProtocol(RequestReader):
 
 
 def parse_forwarded(args: list[bytes], is_authenticated: bool, is_traced: bool) -> Command:
-    """A command that a gateway has forwarded, as `RedisProtocol` would give it."""
+    """Parses a command that a gateway has forwarded, with the same result as `RedisProtocol`."""
     if not is_authenticated:
         return parse(args, is_authenticated=False)
     return _parse_traced(args) if is_traced else command_of(args)

@@ -1,4 +1,8 @@
-"""Publishing and subscribing: their parsers, which make a command of the arguments, and their rows of the table."""
+"""The parsers and command table rows for the publish and subscribe commands.
+
+Each parser validates the arguments of one request and returns a command object from commands/pubsub.py. Each row gives
+a command's parser and the metadata that COMMAND reports.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +31,16 @@ _SINCE = Options(Option("SINCE <id>", is_once=True))
 
 
 def parse_publish(kind: int, args: list[bytes]) -> commands.Publish:
-    """PUBLISH | SPUBLISH channel message"""
+    """Parses `PUBLISH channel message` or `SPUBLISH channel message`, depending on `kind`."""
     return commands.Publish(_writable(args[1], args[2]), kind, [args[2]])
 
 
 def parse_bus_publish(args: list[bytes]) -> commands.Publish | commands.PublishOnce:
-    """BUS.PUBLISH channel message [KEY key]: PUBLISH, answered with the message's id; once for each key"""
+    """Parses `BUS.PUBLISH channel message [KEY key]`.
+
+    The command is like PUBLISH, but replies with the message's ID. KEY is an idempotency key: a retry with the same key
+    does not publish again.
+    """
     channel = _writable(args[1], args[2])
     if len(args) == 3:
         return commands.Publish(channel, PUBLISH, [args[2]], "id")
@@ -43,7 +51,7 @@ def parse_bus_publish(args: list[bytes]) -> commands.Publish | commands.PublishO
 
 
 def parse_bus_publishrun(args: list[bytes]) -> commands.PublishRun:
-    """BUS.PUBLISHRUN channel producer sequence message [message ...]"""
+    """Parses `BUS.PUBLISHRUN channel producer sequence message [message ...]`."""
     channel, producer, sequence = args[1:4]
     payloads = tuple(args[4:])
     writable_key(channel)
@@ -66,7 +74,7 @@ def _writable(channel: bytes, message: bytes) -> bytes:
 
 
 def parse_bus_subscribe(args: list[bytes]) -> commands.BusSubscribe:
-    """BUS.SUBSCRIBE channel [SINCE id]"""
+    """Parses `BUS.SUBSCRIBE channel [SINCE id]`."""
     since = stream_id(_SINCE.read(args, 2)["since"]) if len(args) > 2 else None
     return commands.BusSubscribe(checked_channel(args[1]), since)
 

@@ -1,13 +1,21 @@
-"""Holds all channels of a shard, and drops messages because of their age, a lack of memory, or new rules.
+"""Stores the channels of a shard, and enforces retention by dropping messages for age, memory limits or changed rules.
 
-A `Window` is a rule in force. It keeps its channels in a heap, by the time of the newest message of their oldest chunk.
-The sweep frees what is too old from there. If the shard holds too much, the largest channels shrink (ranking.py).
-Keys in a heap may be too low, never too high. They are corrected when they come to the top, so a busy channel costs its
-heap nothing. A change of rules retires all windows, and later entries move the channels to the new ones.
+A published message is appended to its channel by the base class in the Rust extension, and stays there as history for
+subscribers that lag or resume. This module creates the channels and decides what to drop. Every replica must drop the
+same messages, so all decisions depend only on the log. Each entry does a bounded amount of this work, so a limit may be
+exceeded briefly.
 
-The work of each entry is bounded and depends on the log alone, so that replicas drop the same messages. A limit may be
-exceeded for a moment because of that. An idle, empty channel leaves a tombstone: its last id. The oldest tombstones are
-forgotten; `floor` is the highest id among the forgotten ones. Disk channels are in catalog.py, and in no heap.
+*Age.* A `Window` is a channel rule that is in force. Each window keeps its channels in a heap, keyed by the time of the
+newest message in each channel's oldest chunk, and the sweep frees expired chunks from the top of the heap. A heap key
+may be too low but never too high, and is corrected only when it reaches the top. Appending to a busy channel therefore
+costs no heap operation. Disk channels are in no heap, and catalog.py manages them.
+
+*Memory.* If the shard exceeds its memory limit, the largest channels lose their oldest chunks (ranking.py).
+
+*Rules.* A change of rules retires all windows, and later entries gradually migrate the channels to the new windows.
+
+An idle, empty channel is replaced with a tombstone that records its last ID, so that a resuming subscriber can tell
+whether it missed messages. The oldest tombstones are eventually dropped, and `floor` is the highest ID among them.
 """
 
 from __future__ import annotations
@@ -35,14 +43,14 @@ from riverbus.core.state.channels.windows import PastCut, PastCuts, RestoreGaps,
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 
-SWEEP_STEPS = 256  # channels that one entry examines
-EVICT_STEPS = 512  # chunks that one entry drops for lack of memory, besides those that make up for what it added
-SHARE_STEPS = 4096  # in place of EVICT_STEPS when an entry takes memory from the shard: frees tens of MB in some ms
-RANKED_FROM = 0.75  # the ranking is built while the memory fills up from this part of its limit
+SWEEP_STEPS = 256  # the number of channels that one entry's sweep examines
+EVICT_STEPS = 512  # chunks that one entry may evict, beyond those that offset the memory it added
+SHARE_STEPS = 4096  # replaces EVICT_STEPS when the shard's quota is set; frees tens of MB in a few ms
+RANKED_FROM = 0.75  # the eviction ranking is built gradually once memory use passes this fraction of the limit
 MIGRATE_STEPS = 256
-CHUNKS_PER_STEP = 64  # the sweep drops so many chunks of one channel at a time
-CHUNKS_PER_ENTRY = 1024  # the sweep, or a change of rules, drops so many in one entry; the next entry continues
-FREED_PER_ENTRY = 256  # dropped chunks that one entry gives back to the allocator, at least
+CHUNKS_PER_STEP = 64  # the sweep drops at most this many chunks of one channel at a time
+CHUNKS_PER_ENTRY = 1024  # a sweep or migration stops after this many chunks, and the next entry continues
+FREED_PER_ENTRY = 256  # the minimum number of dropped chunks that one entry returns to the allocator
 
 
 class Snapshot(Protocol):
@@ -55,13 +63,14 @@ class Snapshot(Protocol):
         """Saves a copy of a key that is about to change, if the snapshot still needs it."""
 
     def discard_some(self) -> bool:
-        """Frees a bounded part of a snapshot that was given up. True once nothing is left."""
+        """Frees a bounded part of an aborted snapshot. Returns True once nothing is left."""
 
 
 class Store(BaseStore):
-    """Holds the channels of a shard, and applies their rules and the limit of memory.
+    """Stores the channels of a shard, and enforces their retention rules and the shard's memory limit.
 
-    Counters are exact after each entry. `memory_max` bounds `memory_bytes`, but for the reserves (model/reserves.py).
+    The counters are exact after each entry. `memory_max` limits `memory_bytes`, except for the reserves described in
+    model/reserves.py.
     """
 
     def __init__(self, rules: Rules, volume: Volume | None = None) -> None:
@@ -69,45 +78,47 @@ class Store(BaseStore):
         super().__init__(self.catalog.archive.volume, [{} for _ in range(PARTITIONS)], RestoreGaps())
         self.gate = Gate()
         self.past_cuts = PastCuts()
-        self.stored_budget = 0  # what all shards together may keep on disk; `stored_max` is this one's share
-        self.last_sweep = Sweep()  # the last one that had names; not replicated
+        self.stored_budget = 0  # the disk limit for all shards together; `stored_max` is this shard's quota
+        self.last_sweep = Sweep()  # the most recent sweep that had names to process; not replicated
         self.ranking = Ranking(self.partitions)
-        self._evict_steps = EVICT_STEPS  # of the entry that is being applied
+        self._evict_steps = EVICT_STEPS  # the limit for the entry that is being applied
         self.channels = 0
-        self.share = 0  # the shard's part of the node's memory, set by leaders; 0: the rules give the part
+        self.share = 0  # the shard's memory quota as set by the leader; if 0, the rules determine the limit
         self.tombstones = Tombstones(PARTITIONS)
         self.floor = ID_MIN
-        self.start = ID_MIN  # the shard gives only ids above this (`level_set` in state/cluster.py)
-        self.due_ms = UNLIMITED  # before this time nothing is too old
+        self.start = ID_MIN  # the shard assigns only IDs above this (`level_set` in state/cluster.py)
+        self.due_ms = UNLIMITED  # no message expires before this time
         self.snapshot: Snapshot | None = None
         self.aborted: list[Snapshot] = []
         self.generation = 0
-        self.retired: list[Window] = []  # the windows of earlier rules that still have channels
+        self.retired: list[Window] = []  # windows of earlier rules that still contain channels
         self.next_rules: Rules | None = None
         self._take_rules(rules)
 
     # --- rules --------------------------------------------------------------------------------------------------------
 
     def _take_rules(self, rules: Rules) -> None:
-        """Puts channel rules in force, with a new retention window for each."""
+        """Puts channel rules into force, with a new retention window for each rule."""
         self.rules = rules
         self.memory_max = self.share or rules.shard_bytes_max
         self.windows = [Window(rule, self.generation) for rule in rules.in_order]
         self._by_pattern = GlobIndex((window.rule.match.encode(), window) for window in self.windows[:-1])
         self.window_ms_max = max(rule.window_ms for rule in rules.in_order)
-        # With a rule of durability memory, the nodes report to each other what they have in memory.
+        # If any rule has durability `memory`, the nodes must report to each other which entries they hold in memory.
         self.has_memory_rules = any(rule.durability == MEMORY for rule in rules.in_order)
         self.may_have_apart |= any(rule.streams == APART for rule in rules.in_order)
 
     @property
     def latest_rules(self) -> Rules:
-        """The latest rules. They may still wait until all channels have moved to the rules before them."""
+        """The newest channel rules. They may still be pending until all channels have migrated to the previous
+        rules.
+        """
         return self.next_rules or self.rules
 
     def change_rules(self, rules: Rules, time_ms: int) -> None:
         """Replaces the channel rules.
 
-        Later entries move the channels to the new rules. Until that is done, a further change waits.
+        Later entries migrate the channels to the new rules. A further change waits until that migration has finished.
         """
         if self.retired:
             self.next_rules = rules
@@ -132,7 +143,7 @@ class Store(BaseStore):
         self._take_rules(self.rules)
 
     def take_share(self, size: int) -> None:
-        """Sets the shard's memory limit. This entry evicts many of the messages above it, and later ones the rest."""
+        """Sets the shard's memory quota. This entry evicts much of the excess, and later entries evict the rest."""
         self.share = self.memory_max = max(1, size)
         if self.level >= LARGEST_FIRST:
             self._evict_steps = SHARE_STEPS
@@ -141,14 +152,14 @@ class Store(BaseStore):
 
     def window_for(self, name: bytes) -> Window:
         matching = self._by_pattern.matching(name)
-        return matching[0] if matching else self.windows[-1]  # the last is for all other names
+        return matching[0] if matching else self.windows[-1]  # the last window is the default
 
     def disk_cut_ms(self, name: bytes, time_ms: int) -> int:
         return max(self.past_cuts.cut_ms(name), self.restore_gaps.cut_ms(time_ms, self.window_for(name).age_ms))
 
     @property
     def has_deleted(self) -> bool:
-        """True if disk streams that FLUSHALL or FLUSHDB has deleted wait for a sweep."""
+        """True if disk streams deleted by FLUSHALL or FLUSHDB are waiting for a sweep."""
         return self.hidden > 0 or any(flush.is_only_on_disk for flush in self.database_flushes.values())
 
     def on_freed(self, hidden: Channel) -> None:
@@ -157,11 +168,11 @@ class Store(BaseStore):
         else:
             self.hidden -= 1
 
-    # --- an entry that takes several turns ----------------------------------------------------------------------------
+    # --- entries that span several turns ------------------------------------------------------------------------------
 
     @contextmanager
     def between_steps(self) -> Iterator[None]:
-        """Allows the lookups that prepare the next step of a paused entry."""
+        """Temporarily allows lookups during a paused entry, so that the data for its next step can be prefetched."""
         was_midway, self.is_midway = self.is_midway, False
         try:
             yield
@@ -169,7 +180,7 @@ class Store(BaseStore):
             self.is_midway = was_midway
 
     def refuse_lookup(self) -> None:
-        """Refuses a lookup during a paused entry, by raising NotYet or Midway."""
+        """Rejects a lookup during a paused entry: raises NotYet if the caller can retry later, or else Midway."""
         if not self.volume.may_block:
             raise NotYet(self.gate)
         self.gate.refused += 1
@@ -184,7 +195,7 @@ class Store(BaseStore):
         packed = self.tombstones.pop(name)
         last = self.floor if packed is None else unpack(packed)
         window = self.window_for(name)
-        # All messages to come are of time_ms or later, so this key of the heap is not too high.
+        # All future messages have a time of `time_ms` or later, so this heap key is not too high.
         channel = Channel(time_ms, name, window, None if on_disk else window, self.epoch, last)
         self.channels += 1
         if on_disk:
@@ -206,7 +217,9 @@ class Store(BaseStore):
         return self.catalog.archive
 
     def to_disk(self, old: Channel) -> Channel:
-        """Makes a disk channel of a memory channel. It is a new object, since the old one may linger in a heap."""
+        """Converts a memory channel to a disk channel. Returns a new object, since a heap may still hold the
+        old one.
+        """
         self.preserve(old)
         if old.home is not None:
             old.home.remove(old)
@@ -219,7 +232,9 @@ class Store(BaseStore):
         return channel
 
     def to_memory(self, channel: Channel) -> None:
-        """Makes a memory channel of an empty disk channel that is no stream. It is in no heap yet."""
+        """Converts an empty disk channel that is not a stream to a memory channel. The channel is not put in a heap
+        yet.
+        """
         self.catalog.remove(channel)
         channel.rule = self.window_for(channel.name)
         self._insert(channel)
@@ -229,7 +244,7 @@ class Store(BaseStore):
         self.due_ms = min(self.due_ms, self.restore_gaps.due_ms(channel.queued, window.age_ms))
 
     def forget(self, channel: Channel) -> None:
-        """Drops an idle channel with all that it holds. A tombstone keeps its last id for a while."""
+        """Drops an idle channel and all its messages. A tombstone keeps the channel's last ID for a while."""
         assert not channel.is_explicit
         self.discard(channel)
         self.memory_bytes -= CHANNEL_COST + len(channel.name)
@@ -239,12 +254,12 @@ class Store(BaseStore):
         most = TOMBSTONES_MAX
         if self.level >= SHARED_TOMBSTONES:
             most = min(most, max(TOMBSTONES_MIN, self.rules.shard_bytes_max // RETAINED_BYTES_PER_TOMBSTONE))
-        most = max(most, self.tombstones.weight - 2 * weight_of(channel.name))  # two for one, if the bound has fallen
+        most = max(most, self.tombstones.weight - 2 * weight_of(channel.name))  # shrink gradually to a lowered limit
         while self.tombstones.weight > most:
             self.floor = max(self.floor, unpack(self.tombstones.pop_oldest()))
 
     def adopt(self, channel: Channel) -> None:
-        """Takes a channel from a snapshot. Its chunks follow."""
+        """Adds a channel that was read from a snapshot. Its chunks follow through `adopt_chunk`."""
         self.may_have_apart |= channel.name.startswith(APART_PREFIX)
         self.partitions[crc32(channel.name) % PARTITIONS][channel.name] = channel
         self.channels += 1
@@ -264,13 +279,15 @@ class Store(BaseStore):
         self._hold(channel, len(chunk) + CHUNK_COST)
 
     def _hold(self, channel: Channel, memory: int) -> None:
-        """Charges the shard for a channel's memory, which may be negative."""
+        """Adds `memory`, which may be negative, to the shard's memory use on behalf of a channel."""
         self.memory_bytes += memory
         if channel.is_explicit:
             self.explicit_bytes += memory
 
     def dropped_id(self, log_name: bytes) -> MessageId:
-        """Returns the last id that a log has dropped. Without state and tombstone it is 0-0."""
+        """Returns the ID of the last message that a log has dropped, or 0-0 if the log has no state and no
+        tombstone.
+        """
         may_have_state = self.may_have_apart or not log_name.startswith(APART_PREFIX)
         if may_have_state and (channel := self.get(log_name)) is not None:
             return channel.dropped_id
@@ -278,7 +295,9 @@ class Store(BaseStore):
         return ID_MIN if packed is None else unpack(packed)
 
     def last_id(self, name: bytes, time_ms: int) -> MessageId:
-        """Returns an id at or above every id that the channel ever had. Without state and tombstone it is the floor."""
+        """Returns an upper bound on all IDs that the channel ever had. Without state or a tombstone, that is
+        `floor`.
+        """
         channel = self.get(name)
         if channel is not None:
             return last_id_without_key(channel, time_ms) if self.is_deleted(channel) else channel.last_id
@@ -286,7 +305,7 @@ class Store(BaseStore):
         return self.floor if packed is None else unpack(packed)
 
     def preserve(self, channel: Channel) -> None:
-        """Prepares a channel for a change: a snapshot may need a copy, and its rank may change."""
+        """Prepares a channel for modification: a snapshot in progress may need a copy, and the rank may change."""
         if self.ranking.heaps:
             self.ranking.changed.add(channel.name)
         if channel.epoch != self.epoch:
@@ -296,33 +315,39 @@ class Store(BaseStore):
                 self.snapshot.preserve(channel)
             channel.epoch = self.epoch
 
-    # --- making room --------------------------------------------------------------------------------------------------
+    # --- expiry and eviction ------------------------------------------------------------------------------------------
 
     @property
     def reserve(self) -> int:
-        """The size of each reserve. It follows the shard's equal part, since other shards may leave it no share."""
+        """The size of each reserve (model/reserves.py).
+
+        It is based on an equal division of memory among the shards, because the shard's actual quota may be almost
+        zero.
+        """
         return reserve_of(self.rules.shard_bytes_max, self.level)
 
     @property
     def history_ceiling(self) -> int:
-        """The `memory_bytes` above which channels lose messages."""
+        """The value of `memory_bytes` above which messages are evicted from channels."""
         return max(self.memory_max, self.explicit_bytes + self.reserve)
 
     @property
     def budgeted_bytes(self) -> int:
-        """`memory_bytes` without the history that only its reserve keeps."""
+        """`memory_bytes`, excluding the history that is retained only because of the history reserve."""
         in_reserve = min(self.memory_bytes, self.history_ceiling) - max(self.memory_max, self.explicit_bytes)
         return self.memory_bytes - max(0, in_reserve)
 
     def expire_due(self, time_ms: int) -> None:
-        """Frees a bounded part of what is too old, or what new rules exclude."""
+        """Frees a bounded amount of the messages that are too old, or that new rules no longer retain."""
         if self.retired:
             self._migrate()
         if time_ms >= self.due_ms:
             self._sweep(time_ms)
 
     def make_room(self, time_ms: int, memory_before: int) -> None:
-        """Ends an entry: drops messages that exceed the shard's memory, and frees memory. The work is bounded."""
+        """Finishes an entry: evicts messages above the shard's memory limit, and frees dropped chunks, in
+        bounded work.
+        """
         if self.ranking.changed:
             self.ranking.catch_up()
         if self.memory_bytes > RANKED_FROM * self.memory_max:
@@ -341,13 +366,15 @@ class Store(BaseStore):
             del garbage[-(FREED_PER_ENTRY + len(garbage) // 64) :]
 
     def prepare_ranking(self, memory: int) -> None:
-        """Builds more of the channels' eviction index as memory fills, so that it is complete at the limit."""
+        """Extends the eviction ranking as memory fills up, so that the ranking is complete when the limit is
+        reached.
+        """
         self.ranking.cover(int(PARTITIONS * (memory / self.memory_max - RANKED_FROM) / (1 - RANKED_FROM)))
 
     def _pop(self, window: Window) -> Channel | None:
-        """Pops the channel that ages out first from a retention window's heap, and prepares it for a change.
+        """Pops the channel that expires first from a window's heap, and prepares the channel for modification.
 
-        Returns None if it is a stream now. It then stays out of the heap.
+        Returns None if the channel has become a stream, in which case it stays out of the heap.
         """
         channel = window.pop()
         self.preserve(channel)
@@ -361,7 +388,7 @@ class Store(BaseStore):
         if window is None or channel.key() >= channel.queued:
             return
         heap = window.heap
-        at = next(at for at, each in enumerate(heap) if each is channel)  # some milliseconds in a large heap
+        at = next(at for at, each in enumerate(heap) if each is channel)  # takes a few milliseconds in a large heap
         channel.queued = channel.key()
         while at and channel < heap[above := (at - 1) // 2]:
             heap[at] = heap[above]
@@ -370,7 +397,7 @@ class Store(BaseStore):
         self.due_ms = min(self.due_ms, self.restore_gaps.due_ms(channel.queued, window.age_ms))
 
     def _migrate(self) -> None:
-        """Moves a bounded number of channels from retired windows to those of the present rules."""
+        """Moves a bounded number of channels from retired windows to the windows of the current rules."""
         enough = len(self.garbage) + CHUNKS_PER_ENTRY
         for _ in range(MIGRATE_STEPS):
             self.retired = [window for window in self.retired if window.heap]
@@ -385,9 +412,8 @@ class Store(BaseStore):
                 self.push(channel, retired if is_over else window)
 
     def _after_migration(self, time_ms: int) -> None:
-        """Drops the retention windows of former rules that all channels have left.
-
-        After the last one, it starts a change of rules that has waited.
+        """Drops the retired windows that have no channels left. After the last one, starts any pending change
+        of rules.
         """
         self.retired = [window for window in self.retired if window.heap]
         if not self.retired and self.next_rules is not None:
@@ -395,7 +421,7 @@ class Store(BaseStore):
             self.change_rules(rules, time_ms)
 
     def _sweep(self, time_ms: int) -> None:
-        """Frees aged messages in a bounded number of channels, and notes when more are due."""
+        """Frees expired messages in a bounded number of channels, and records when the next messages expire."""
         steps = SWEEP_STEPS
         enough = len(self.garbage) + CHUNKS_PER_ENTRY
         for window in self.windows:
@@ -410,7 +436,7 @@ class Store(BaseStore):
         self.due_ms = min(heads, default=UNLIMITED)
 
     def _sweep_channel(self, channel: Channel, window: Window, cut_ms: int) -> None:
-        """Frees what is too old. A channel with nothing else is forgotten."""
+        """Frees a channel's expired messages, and drops the channel if it is then empty and idle."""
         self.expire(channel, cut_ms, CHUNKS_PER_STEP)
         if not channel.length and channel.last_ms <= cut_ms:
             self.forget(channel)
@@ -418,9 +444,10 @@ class Store(BaseStore):
             self.push(channel, window)
 
     def _evict_largest(self, steps: int, memory_before: int) -> None:
-        """Drops the oldest chunks of the largest channels while the shard holds too much. Streams are spared.
+        """Drops the oldest chunks of the largest channels while the shard is over its limit. Streams are never evicted.
 
-        Steps count only once the entry has freed what it added, so no flood outruns them.
+        `steps` is counted down only after the entry has freed as much as it added, so that eviction keeps up with any
+        publish rate.
         """
         cut, before = self.cut, self.dropped
         ceiling = self.history_ceiling
@@ -441,7 +468,7 @@ class Store(BaseStore):
         cut.memory += self.dropped - before
 
     def _evict_oldest(self, steps: int) -> None:
-        """Drops the shard's oldest chunks while it holds too much. Only entries below LARGEST_FIRST do so."""
+        """Drops the shard's oldest chunks while it is over its limit. Used only below format version LARGEST_FIRST."""
         cut, before = self.cut, self.dropped
         for _ in range(steps):
             windows = [window for window in (*self.retired, *self.windows) if window.heap]
@@ -462,7 +489,9 @@ class Store(BaseStore):
         cut.memory += self.dropped - before
 
     def next_due_ms(self, time_ms: int) -> int | None:
-        """Returns the time from which an empty entry would free something: `time_ms` for now, None for never."""
+        """Returns the time from which an empty entry would free something: `time_ms` means now, and None means
+        never.
+        """
         over = self.memory_bytes > self.memory_max and self.memory_bytes > self.history_ceiling
         if self.retired or self.garbage or over:
             return time_ms

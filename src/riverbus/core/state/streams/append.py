@@ -1,6 +1,10 @@
-"""What is decided before the store appends: for a run to any channel, and for XADD with its options.
+"""The checks and preparation that precede an append, both for publishes to a channel and for XADD.
 
-The options are those of Redis 7.2; IDMP and IDMPAUTO are those of Redis 8.6.
+Channels and streams use the same storage, and a publish may target a name that is also a stream. The store only appends
+bytes and assigns IDs. Before that, `open_channel` finds or creates the right log, and rejects the append if, for
+example, a storage limit is reached or the stream is closed.
+
+`xadd` also implements XADD's options. These follow Redis 7.2, except for IDMP and IDMPAUTO, which follow Redis 8.6.
 """
 
 from __future__ import annotations
@@ -23,16 +27,16 @@ from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, XADD, ErrorReply, Message
 
 
 def append(space: BaseKeyspace, name: bytes, kind: int, payloads: Sequence[bytes]) -> MessageId | ErrorReply:
-    """Appends messages to a channel or a stream, unless they are refused. Returns the id of the first message."""
+    """Appends messages to a channel or a stream. Returns the first message's ID, or the error that rejects them."""
     return space.store.append(Run(name, kind, payloads), space.entry.time_ms, open_channel, space)
 
 
 def open_channel(
     space: BaseKeyspace, name: bytes, channel: Channel | None, kind: int, count: int, body_bytes: int
 ) -> tuple[Channel, Id] | ErrorReply:
-    """Finds or creates the channel or stream for an append of `count` messages, or returns the refusal.
+    """Finds or creates the channel or stream for an append of `count` messages, or returns an error.
 
-    Returns it with an id that the new ids must be above.
+    On success, returns the channel and a floor: an ID that all new IDs must exceed.
     """
     store = space.store
     if store.may_have_apart:
@@ -53,9 +57,10 @@ def open_channel(
 
 
 def _log_for(space: BaseKeyspace, name: bytes, channel: Channel | None, kind: int) -> Channel | None:
-    """Returns the log that messages of this kind go to, if it exists.
+    """Returns the log that stores messages of this kind under this name, or None if that log does not exist.
 
-    The first publish under the rule `apart` separates a stream from its channel.
+    Under the rule `apart`, a stream and a channel of the same name have separate logs. The first publish under that
+    rule separates them.
     """
     store = space.store
     if kind == XADD:
@@ -78,9 +83,9 @@ def _open_stream(
     memory: int,
     floor: Id | None = None,
 ) -> tuple[Channel, Id] | ErrorReply:
-    """Prepares or creates a stream for an append, and returns its log and the floor of the new ids, or an error.
+    """Prepares or creates a stream for an append. Returns its log and the floor for the new IDs, or an error.
 
-    A client's own `floor` replaces that of the key.
+    If the client chose the ID, `floor` is given and overrides the key's floor.
     """
     store = space.store
     http = None if key is None else key.http
@@ -109,7 +114,7 @@ def _open_stream(
 
 
 def _prepare(space: BaseKeyspace, key: StreamKey, channel: Channel, kind: int, count: int, floor: Id) -> bool:
-    """Prepares a stream for messages with ids above `floor`. False if there are not so many ids left."""
+    """Prepares a stream for `count` messages with IDs above `floor`. Returns False if too few IDs are left."""
     if max((channel.last_ms, channel.last_seq), floor) > (SEQ_MAX, SEQ_MAX - count):
         return False
     space.store.preserve(channel)
@@ -119,14 +124,14 @@ def _prepare(space: BaseKeyspace, key: StreamKey, channel: Channel, kind: int, c
         if key.is_channel is None and space.level >= STREAM_ORIGINS:
             key.is_channel = kind != XADD
         if floor >= key.floor > (channel.dropped_ms, channel.dropped_seq):
-            channel.dropped_ms, channel.dropped_seq = key.floor  # readers of the former stream must see a gap
+            channel.dropped_ms, channel.dropped_seq = key.floor  # readers of the deleted stream must see a gap
     return True
 
 
 def xadd(space: BaseKeyspace, command: XAdd) -> Reply:
-    """Appends an entry to a stream, which it creates if need be, and then trims it. Returns the entry's id.
+    """Appends an entry to a stream, creating the stream if needed, and then trims it. Returns the entry's ID.
 
-    The usual case, `*` on a stream that exists, is written out here, because each call would cost every message.
+    The common case, `*` on an existing stream, is inlined here because every extra call would be paid per message.
     """
     name, body, chosen_id, is_seq_auto, no_mkstream, trim_rule, producer, _ = command
     if chosen_id == ID_MIN and not is_seq_auto:
@@ -160,7 +165,7 @@ def xadd(space: BaseKeyspace, command: XAdd) -> Reply:
         reply = store.append_entry(name, channel, body, now_ms, floor)
     else:
         previous = channel.last_id
-        reply = store.append_entry(name, channel, body, 0, floor)  # without a time, it gets the id after `floor`
+        reply = store.append_entry(name, channel, body, 0, floor)  # time 0 makes it use the ID after `floor`
         stream_generations.on_id_chosen(space, key, previous, channel.last_id)
     if producer is not None:
         _remember(space, key, producer, command, channel.last_id)
@@ -176,9 +181,10 @@ def xadd(space: BaseKeyspace, command: XAdd) -> Reply:
 def _take_stream(
     space: BaseKeyspace, name: bytes, channel: Channel | None, must_exist: bool
 ) -> tuple[StreamKey | None, Channel | None] | ErrorReply | None:
-    """Returns a stream's key and log, as far as they exist, after freeing a key that has expired or was flushed.
+    """Returns a stream's key and log, each None if it does not exist. An expired or flushed key is freed first.
 
-    `channel` is the one of that name. Returns WRONGTYPE for another type of key, and None if a needed key is missing.
+    `channel` is the channel with the same name. Returns WRONGTYPE if the key has another type, and None if `must_exist`
+    is true and the key is missing.
     """
     key = space.take(name)
     if key is not None and not isinstance(key, StreamKey):
@@ -192,14 +198,15 @@ def _take_stream(
 
 
 def _idempotent_id(command: XAdd) -> bytes:
-    """Returns the id that IDMP gives, or for IDMPAUTO a digest of the fields."""
+    """Returns the idempotent ID that IDMP supplied or, for IDMPAUTO, a digest of the fields."""
     return xxh3_128_digest(command.body) if command.idempotent_id is None else command.idempotent_id
 
 
 def _duplicate_or_refusal(space: BaseKeyspace, key: StreamKey | None, producer: bytes, command: XAdd) -> Reply:
-    """Returns the reply to an idempotent XADD that must not append, or None if it may.
+    """Returns the reply to an idempotent XADD that must not append, or None if the XADD may proceed.
 
-    A duplicate is counted, and gets the id of the first entry. An XADD that could not be remembered is refused.
+    A duplicate is counted and answered with the original entry's ID. An XADD whose idempotent ID could not be stored is
+    rejected.
     """
     if key is not None:
         now_ms = space.entry.time_ms
@@ -210,13 +217,13 @@ def _duplicate_or_refusal(space: BaseKeyspace, key: StreamKey | None, producer: 
             return first.to_bytes()
         if not key.producers.has_room_for(producer, now_ms):
             return replies.TOO_MANY_PRODUCERS
-    if not space.admits_stream(COST_MAX):  # producers are in memory, also those of a disk stream
+    if not space.admits_stream(COST_MAX):  # producers are kept in memory, even for a stream on disk
         return replies.OUT_OF_MEMORY
     return None
 
 
 def _remember(space: BaseKeyspace, key: StreamKey, producer: bytes, command: XAdd, id_: MessageId) -> None:
-    """Records the id that an idempotent XADD has got, and charges the stream for that."""
+    """Records the ID that an idempotent XADD received, and charges the stream for that memory."""
     store = space.store
     before = key.producers.memory
     key.producers.add(producer, _idempotent_id(command), id_, space.entry.time_ms, store.epoch, store.level)
@@ -226,7 +233,7 @@ def _remember(space: BaseKeyspace, key: StreamKey, producer: bytes, command: XAd
 def _open_for_id(
     space: BaseKeyspace, command: XAdd, key: StreamKey | None, channel: Channel | None, memory: int
 ) -> tuple[Channel, Id] | ErrorReply:
-    """Prepares a stream for an id that the client has chosen. Returns its log and the id just before, or an error."""
+    """Prepares a stream for an ID that the client chose. Returns the log and the preceding ID, or an error."""
     assert command.id is not None
     top = _top(space, channel)
     floor = _id_before(command.id, command.is_seq_auto, top)
@@ -237,7 +244,9 @@ def _open_for_id(
 
 
 def _top(space: BaseKeyspace, channel: Channel | None) -> Id:
-    """Returns the last id of the stream, or of the one that `create` would make."""
+    """Returns the stream's last ID or, if there is no stream yet, the last ID of the stream that `create` would
+    make.
+    """
     if channel is None:
         return ID_MIN
     is_kept = channel.is_explicit or space.length_of(channel)
@@ -245,7 +254,7 @@ def _top(space: BaseKeyspace, channel: Channel | None) -> Id:
 
 
 def _id_before(given: MessageId, is_seq_auto: bool, top: Id) -> Id | None:
-    """Returns the id just before the one that a client has chosen. None unless that is above `top`."""
+    """Returns the ID just before the client's chosen ID, or None if the chosen ID is not greater than `top`."""
     ms, seq = given
     if is_seq_auto:
         seq = top[1] + 1 if ms == top[0] else 0
