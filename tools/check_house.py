@@ -29,6 +29,7 @@ PROGRAMS = frozenset({"riverbus", "riverbus.cli.__main__", "riverbus.cli.main"})
 NAMED_BY_PICKLES = frozenset({"riverbus.client.channel", "riverbus.client.nouns", "riverbus.client.observer"})
 DOCUMENTS = ("ARCHITECTURE.md", "README.md", "CONTRIBUTING.md", "docs/develop/code-map.md")
 _FILE_NAME = re.compile(r"(?<![\w./~-])[\w.-][\w./-]*\.(?:py|rs|md|toml|lock|txt)\b")  # not absolute paths
+_ADDRESS = re.compile(r"\w+://\S+|\]\(\.\./[^)]*\)")  # tests/docs/test_links.py checks the relative links
 _COMMENT = re.compile(r"(?:^|\s)(?:#|//).*")
 _LEFT_TO_DO = re.compile(r"\b(?:TODO|FIXME|XXX|HACK)\b")
 _LEFT_TO_WRITE = re.compile(r"\bNotImplementedError\b")  # in the package; a fake of the tests may do without a method
@@ -120,7 +121,7 @@ def missing_files(root: Path, found: list[Module]) -> Iterator[str]:
     paths += [path.relative_to(root) for folder in (root, root / "native") for path in folder.glob("*.*")]
     ends = {"/".join(path.parts[start:]) for path in paths for start in range(len(path.parts))}
     for where, text in _prose(root, found):
-        for name in _FILE_NAME.findall(re.sub(r"\w+://\S+", "", text)):
+        for name in _FILE_NAME.findall(_ADDRESS.sub("", text)):
             if name.removeprefix("./") not in ends:
                 yield f"{where}: there is no {name}"
 
