@@ -1,4 +1,4 @@
-"""Programs with the unchanged packages of 0.4 to 0.6, for Python and JavaScript, at a node of this release.
+"""Programs with the unchanged packages of 0.4 to 0.7, for Python and JavaScript, at a node of this release.
 
 `make upgrade` runs it. The packages come from git, and no client needs the crate.
 """
@@ -22,7 +22,7 @@ from tests.kit.waiting import keep_up
 OFFICIAL_CLIENT = ROOT / ".venv-clients/node/node_modules/@durable-streams"  # the package 0.4 depends on it
 pytestmark = [pytest.mark.long, pytest.mark.needs("node", "git", OFFICIAL_CLIENT), pytest.mark.timeout(300)]
 
-COMMITS = {"0.4": "7810a38a", "0.5": "af87c989", "0.6": "e9620846"}
+COMMITS = {"0.4": "7810a38a", "0.5": "af87c989", "0.6": "e9620846", "0.7": "c64262f8"}
 READERS = list(product(("python", "node"), (*COMMITS, "this")))
 WRITERS = [client for client in READERS if client != ("node", "0.4")]
 SECRET = "a secret that is long enough for tokens"

@@ -15,22 +15,26 @@ wheel: setup $(VENV)/.zig  ## Build the release packages in dist/, and test them
 		--config-settings native=false --wheel-dir dist dist/*.tar.gz
 	$(PYTEST) -m long -v tests/deploy/test_packages.py
 
-# The previous release, identified by commit because there are no tags yet. Its build reuses our compiled Rust crates.
+# The previous release, and the last release with the previous format version. A rolling upgrade can start from either.
+# They are identified by commit because there are no tags yet. Their builds reuse our compiled Rust crates.
 PREVIOUS := .venv-previous
-PREVIOUS_COMMIT := e9620846
+PREVIOUS_COMMIT := c64262f8
+PREVIOUS_FORMAT := .venv-previous-format
+PREVIOUS_FORMAT_COMMIT := e9620846
+OLD_RELEASES := $(PREVIOUS)/.built-$(PREVIOUS_COMMIT) $(PREVIOUS_FORMAT)/.built-$(PREVIOUS_FORMAT_COMMIT)
 
-$(PREVIOUS)/.built-$(PREVIOUS_COMMIT): | $(VENV)/.python
-	rm -rf $(PREVIOUS)
-	mkdir $(PREVIOUS)
+$(OLD_RELEASES): | $(VENV)/.python
+	rm -rf $(@D)
+	mkdir $(@D)
 	@# --touch: with their old dates, cargo would take these sources for built.
-	git archive $(PREVIOUS_COMMIT) | tar --extract --touch --directory $(PREVIOUS)
-	if [ -d native/target/quick ]; then cp -a --parents native/target/quick $(PREVIOUS); fi
-	$(MAKE) --directory $(PREVIOUS) .venv/.built PYTHON=$(PYTHON)
+	git archive $(@F:.built-%=%) | tar --extract --touch --directory $(@D)
+	if [ -d native/target/quick ]; then cp -a --parents native/target/quick $(@D); fi
+	$(MAKE) --directory $(@D) .venv/.built PYTHON=$(PYTHON)
 	@touch $@
 
 # Tests a rolling upgrade and a rollback, and runs each release's command line against the other release's nodes.
-# It also runs the Python and JavaScript clients of 0.4 to 0.6, which it takes from git.
-upgrade: setup clients $(PREVIOUS)/.built-$(PREVIOUS_COMMIT)  ## Build the previous release, and test a rolling upgrade from it
+# It also runs the Python and JavaScript clients of 0.4 to 0.7, which it takes from git.
+upgrade: setup clients $(OLD_RELEASES)  ## Build the previous releases, and test rolling upgrades from them
 	$(PYTEST) -m long -s tests/upgrade
 
 # pip can't resolve to the lowest versions, so uv does. The package itself is the one that `setup` built in place.
