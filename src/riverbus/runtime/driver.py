@@ -5,8 +5,8 @@ input: commands from clients, messages from other nodes (`on_messages`), complet
 the engine's own timers. Each input belongs to a turn (process.py), and the engine acts on all inputs together when the
 turn ends.
 
-A publish therefore spans several turns. One turn proposes the entry. A later turn, which `_on_log` or `on_messages`
-begins when a quorum has persisted the entry, applies it and writes the reply and the deliveries.
+On a node with a disk, a publish spans several turns. One turn proposes the entry. A later turn, which `_on_log` or
+`on_messages` begins when a quorum has persisted the entry, applies it and writes the reply and the deliveries.
 
 `Node` and `EmbeddedNode` inherit from `Driver`, and add their own data directory, peers and client ports.
 """

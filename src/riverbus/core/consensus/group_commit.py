@@ -4,8 +4,8 @@ A log entry, an fsync and a peer message cost nearly the same for one write as f
 makes new writes wait in two phases:
 
 1. They wait for the commit in flight to finish, for at most COMMIT_WAIT_S.
-2. They "linger" until as many writes have arrived as the last commit contained, for at most LINGER_S. A lone write
-   lingers only until a turn passes without new writes.
+2. They "linger" until as many writes have arrived as the last commit contained, for at most LINGER_S. If no more writes
+   are expected, they linger only until a turn passes without new writes.
 
 For example, if the last commit answered 50 clients, the leader expects about 50 new writes soon, and does not start a
 round for the first three. Writes that add up to COMMIT_BYTES skip both phases.

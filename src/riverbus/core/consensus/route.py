@@ -178,7 +178,7 @@ class BaseRoute(ABC):
                 self._make_long(write)
         write.submitted_at = submitted_at
         write.charge_bytes = write.size + limits.WRITE_BYTES * work
-        if write.long is not None:  # its client is charged for the memory; a small charge here lets later writes in
+        if write.long is not None:  # its client is charged for the memory; capping the charge here lets later writes in
             write.charge_bytes = limits.ENTRY_BYTES_TARGET
         self.pending_bytes += write.charge_bytes
         return write

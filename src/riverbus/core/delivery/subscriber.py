@@ -249,7 +249,7 @@ class Subscriber(Connection):
         The cursors of a durable name are kept, as if the client had disconnected.
         """
         self.registry.fanout.spill()
-        if self.is_closed:  # `spill` may have disconnected it for lagging too far
+        if self.is_closed:  # a closed subscriber leaves its channels through `on_closed`
             return True
         if self.durable is not None:
             self.durable.on_closed()

@@ -115,9 +115,7 @@ def _first_part(session: Session, command: commands.Subscribe | commands.Unsubsc
 
 
 def _is_ready(session: Session) -> bool:
-    """Delivers buffered messages before a subscription changes. Returns False if that closed this session for
-    lagging.
-    """
+    """Delivers buffered messages before a subscription changes. Returns False if the session is closed."""
     session.registry.fanout.spill()
     return not session.is_closed
 

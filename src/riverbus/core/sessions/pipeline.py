@@ -20,8 +20,8 @@ a command starts as soon as no row of this table, the **start rule**, applies. T
 | pops    | reads and scripts         | a blocked client's pop from one of the same keys is in flight                |
 | turn    | all                       | the turn's CPU budget is exhausted                                           |
 
-A waiting command joins the backlog, which resumes at the end of a turn, never while an entry is being applied. Commands
-that `work` or `order` would delay start as one sequence with the order ALONE (sequencing.py). A command that MULTI
+A waiting command joins the backlog, which resumes at the end of a turn, never while an entry is being applied. If
+`work` or `order` would delay commands, they start as one ALONE sequence instead (sequencing.py). A command that MULTI
 queues, or that the connection's state rejects, is answered after the row `pause`. `GatewaySession` checks `proxy` and
 `feed`, `Pipeline._try_start` the later rows, and `Execution` checks `order`, `shard` and `turn` inside EXEC.
 

@@ -150,7 +150,7 @@ class Registry(Delivery):
         self.watch_turns = WatchTurns(backend, others.numbers)
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
-        self.by_user: dict[str, list[Session]] = {}  # built on demand; valid until a login or a permission refresh
+        self.by_user: dict[str, list[Session]] = {}  # built on demand; valid until a login or the end of the turn
         self.web_clients: Mapping[str, Subscriber] = {}  # the sessions of Pusher clients (core/pusher/)
         self.write_each: WriteEach = _write_each
         self._started_at: float | None = None  # the time of the first turn, because the core has no clock before then

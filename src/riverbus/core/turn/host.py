@@ -229,7 +229,8 @@ class ReplicaHost:
             engine.turns.on_large_entry(shard)
         if shard.route.on_entry(index, shard.replica.applied_term):
             engine.mark(shard.number)
-        if shard.replica.submitted and engine.evictors[shard.number].is_on:  # they may be waiting for eviction
+        # Submitted batches may be waiting for an eviction.
+        if shard.replica.submitted and engine.evictors[shard.number].is_on:
             engine.mark(shard.number)
         if shard.barriers.known:
             shard.barriers.on_applied()

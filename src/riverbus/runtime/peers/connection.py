@@ -43,7 +43,10 @@ class FramedConnection(asyncio.Protocol):
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     def write(self, parts: Sequence[bytes], size: int) -> int:
-        """Writes encoded frames of `size` bytes in all, and returns the backlog. A closing connection drops them."""
+        """Writes encoded frames with a total of `size` bytes, and returns how many bytes are still buffered afterwards.
+
+        If the connection is closing, the frames are dropped.
+        """
         transport = self._transport
         if transport is None or self.reason or transport.is_closing():
             return self.backlog_bytes()

@@ -125,7 +125,7 @@ class PeerLinks(Owner):
             self._message_bytes, self._outbox_bytes_max = size, _outbox_bytes_for(size)
         most = self._outbox_bytes_max
         if link.outbox_bytes + link.unsent_bytes > most and link.backlog_bytes > most:
-            link.takes_messages = False  # on_down comes when the connection is gone
+            link.takes_messages = False  # stop sending now; `on_down` follows once the connection has closed
             link.connection.drop(f"node {name_of(peer)} does not read: {most} bytes wait for it")
 
     def is_up(self, peer: int) -> bool:
@@ -137,7 +137,10 @@ class PeerLinks(Owner):
         return 0 if link is None else link.backlog_bytes
 
     def flush(self) -> None:
-        """Write the messages that wait. This happens at the end of each turn by itself, but may be called sooner."""
+        """Writes the buffered messages to the peers.
+
+        This happens automatically at the end of each turn. Call it sooner if the peers should not wait that long.
+        """
         if dirty := self.dirty:
             self.dirty = []
             for link in dirty:

@@ -266,7 +266,10 @@ def encode(frame: Frame) -> bytes:
 
 
 def encode_into(parts: list[bytes], frame: Frame) -> int:
-    """Appends the bytes of a frame, without copying its tail. Returns their number. Raises FrameError."""
+    """Appends the encoded frame to `parts`, and returns its size in bytes. Raises FrameError if the frame is too long.
+
+    The frame's variable-length tail is appended as a separate item, so that a large payload is not copied.
+    """
     layout = _BY_TYPE[type(frame)]
     fields: Sequence[Any] = frame if layout.to_wire is None else layout.to_wire(frame)
     tail = b""
@@ -282,7 +285,7 @@ def encode_into(parts: list[bytes], frame: Frame) -> int:
 
 
 class FrameDecoder:
-    """Takes bytes as they arrive and gives frames. `phase` may change between two frames."""
+    """Decodes frames from a byte stream that arrives in arbitrary chunks. `phase` may change between two frames."""
 
     __slots__ = ("_chunks", "buffered_bytes", "needed_bytes", "phase")
 
@@ -290,7 +293,7 @@ class FrameDecoder:
         self.phase = phase
         self.buffered_bytes = 0
         self._chunks: list[bytes] = []
-        self.needed_bytes = 0  # chunks are joined only when they complete a frame, so that the cost is linear
+        self.needed_bytes = 0  # chunks are joined only once they complete a frame, which keeps the cost linear
 
     def feed(self, data: bytes) -> None:
         self._chunks.append(data)
@@ -301,7 +304,10 @@ class FrameDecoder:
         return next(iter(self.drain(only_one=True)), None)
 
     def drain(self, only_one: bool = False) -> list[Frame]:
-        """All complete frames. Raises FrameError, and then again at every call."""
+        """Returns all complete frames, and keeps any remaining bytes for the next call.
+
+        Raises FrameError on invalid input. The invalid bytes stay buffered, so every later call raises the error again.
+        """
         frames: list[Frame] = []
         if (size := self.buffered_bytes) < self.needed_bytes:
             return frames
