@@ -411,7 +411,7 @@ async def stay_small_in_a_crowd(tab: Tab) -> None:
     await send(tab, "news", "pusher:forged", "{}")
     await tab.until(shows("pusher:", ".send [role=alert]"))
     await tab.run(CROWDED)
-    await tab.until(f"{shows('events 200+')} && {shows('records were left out')} && {shows('of worker-1 of node 3')}")
+    await tab.until(f"{shows('events 200+')} && {shows('records were left out')} && {shows('from worker-1 of node 3')}")
     assert await tab.run(shows("may be missing from node 2"))
     assert await tab.run("document.querySelectorAll('.record').length") == 200
     await look(tab, "app-crowded")

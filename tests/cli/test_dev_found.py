@@ -35,7 +35,7 @@ LINES = [
     ("token --app 7", 0, "eyJ"),
     ("status", 1, "leader"),
     ("doctor --json", None, "findings"),
-    ("top --once", 0, "2 nodes, 1 silent"),  # it names a channel only for 5 s
+    ("top --once", 0, "2 nodes, 1 unreachable"),  # it names a channel only for 5 s
     ("explain chat", 0, "-0"),
     ("trace --seconds 0.1 -o trace.json", 0, "nodes"),
     ("member list", 0, "voter"),

@@ -37,7 +37,7 @@ def test_it_fits_into_the_terminal_and_names_dead_nodes(width: int, height: int)
     lines = text.splitlines()
     assert len(lines) <= max(height, 20)
     assert max(map(len, lines)) <= width
-    assert "2 nodes, 1 not responding" in lines[0]
+    assert "2 nodes, 1 unreachable" in lines[0]
     assert "no response" in text
     assert "[red]channel 0" in text, "a name is no markup"
 

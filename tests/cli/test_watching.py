@@ -148,7 +148,7 @@ def read_screen(terminal: int, *texts: str) -> None:
 
 def test_top_goes_on_while_a_node_is_dead_and_heeds_its_keys(cluster: Cluster) -> None:
     with on_a_terminal("top", "--interval", "200ms", *cluster.node(1)) as terminal:
-        read_screen(terminal, "2 nodes, 1 not responding", "no response", "q quit   s sort (by bytes)")
+        read_screen(terminal, "2 nodes, 1 unreachable", "no response", "q quit   s sort (by bytes)")
         os.write(terminal, b"s")
         read_screen(terminal, "s sort (by messages)")
         os.write(terminal, b"/ben\n")

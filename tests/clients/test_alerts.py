@@ -33,7 +33,7 @@ BEGINS = {"RiverbusNoBackup": 1440, "RiverbusBackupOverdue": 70}  # minutes unti
 ABOUT_SPEED = ("RiverbusSlowDisk", "RiverbusLoopHeld", "RiverbusSlowPublishes")
 
 # Of a healthy cluster that no backend asks, and that runs no scripts.
-EMPTY = {"Given up 0", "riverbus_api_answers_total 0", "riverbus_slow_path_scripts_total 0"}
+EMPTY = {"Drops 0", "riverbus_api_answers_total 0", "riverbus_slow_path_scripts_total 0"}
 
 # No browser comes, so it is never called.
 IDLE_WEBHOOK = """

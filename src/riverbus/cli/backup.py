@@ -302,46 +302,52 @@ def verify(file: Source, json: Json = False, progress: Progress = None, config: 
     _print_backup(file, reader.header, rows, json)
 
 
+_FileArgument = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="[FILE]",
+        help="Backup to read: a file, an s3:// URL, or - for standard input. With --newest, the backup "
+        "destination to search.",
+    ),
+]
+_ConfigOption = Annotated[
+    Path | None,
+    typer.Option(
+        envvar="RIVERBUS_CONFIG", help="The old cluster's configuration file (TOML), with its backup settings."
+    ),
+]
+_NewestOption = Annotated[
+    bool,
+    typer.Option(
+        "--newest", help="Restore the newest verified backup in backup.to, or in the destination given as FILE."
+    ),
+]
+_OnceOption = Annotated[
+    bool,
+    typer.Option(
+        "--once",
+        help="Succeed if an earlier run with --once already restored this backup into the directory. Intended for "
+        "init containers.",
+    ),
+]
+
+
 def restore(
-    file: Annotated[
-        str | None,
-        typer.Argument(
-            metavar="[FILE]",
-            help="Backup to read: a file, an s3:// URL, or - for standard input. With --newest, the backup "
-            "destination to search.",
-        ),
-    ] = None,
+    file: _FileArgument = None,
     *,
     data: Annotated[Path, typer.Option(help="Data directory for the new node. It must be empty or not exist yet.")],
     node_id: Annotated[int, typer.Option(min=1, max=2**32 - 1, help="ID of the new node.")] = 1,
     json: Json = False,
-    config: Annotated[
-        Path | None,
-        typer.Option(
-            envvar="RIVERBUS_CONFIG", help="The old cluster's configuration file (TOML), with its backup settings."
-        ),
-    ] = None,
+    config: _ConfigOption = None,
     progress: Progress = None,
-    newest: Annotated[
-        bool,
-        typer.Option(
-            "--newest", help="Restore the newest verified backup in backup.to, or in the destination given as FILE."
-        ),
-    ] = False,
+    newest: _NewestOption = False,
     cluster: Annotated[
         str | None,
         typer.Option(
             metavar="ID", help="With --newest, consider only backups of the cluster with this ID or ID prefix."
         ),
     ] = None,
-    once: Annotated[
-        bool,
-        typer.Option(
-            "--once",
-            help="Succeed if an earlier run with --once already restored this backup into the directory. Intended for "
-            "init containers.",
-        ),
-    ] = False,
+    once: _OnceOption = False,
 ) -> None:
     """Create a new cluster from a backup. This writes the data directory of the first node, which you then start."""
     from riverbus._native import LogError

@@ -48,6 +48,31 @@ CHANNELS_SHOWN = 20
 _WAYS = (("Riverbus", "to_riverbus"), ("Redis", "to_redis"))
 
 
+_ChannelsOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="GLOB",
+        help="Glob pattern of the channels to mirror, as in PSUBSCRIBE. Can be repeated.",
+        show_default="*",
+    ),
+]
+_PrepareOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="durable:NAME=CHANNEL",
+        help="Start retaining the channel's messages for this durable subscriber, then exit. Use it while another "
+        "bridge is running.",
+    ),
+]
+_QuietOption = Annotated[
+    str,
+    typer.Option(
+        metavar="TIME",
+        help="Report that Redis can be shut down only after it has had no publishes and no key access for this long.",
+    ),
+]
+
+
 @with_login
 def bridge(
     login: Login,
@@ -61,28 +86,14 @@ def bridge(
         str,
         typer.Argument(metavar="TO", envvar=URL_VARIABLE, help="URL of Riverbus: redis://HOST:PORT[,HOST:PORT...]."),
     ],
-    channels: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="GLOB",
-            help="Glob pattern of the channels to mirror, as in PSUBSCRIBE. Can be repeated.",
-            show_default="*",
-        ),
-    ] = None,
+    channels: _ChannelsOption = None,
     streams: Annotated[
         list[str] | None,
         typer.Option(
             metavar="GLOB", help="Glob pattern of the streams to mirror. Can be repeated.", show_default="none"
         ),
     ] = None,
-    prepare: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="durable:NAME=CHANNEL",
-            help="Start retaining the channel's messages for this durable subscriber, then exit. Use it while another "
-            "bridge is running.",
-        ),
-    ] = None,
+    prepare: _PrepareOption = None,
     name: Annotated[
         str,
         typer.Option(
@@ -91,14 +102,7 @@ def bridge(
         ),
     ] = "redis",
     every: Annotated[str, typer.Option(metavar="TIME", help="Time between progress reports.")] = "10s",
-    quiet: Annotated[
-        str,
-        typer.Option(
-            metavar="TIME",
-            help="Report that Redis can be shut down only after it has had no publishes and no key access for this "
-            "long.",
-        ),
-    ] = "10m",
+    quiet: _QuietOption = "10m",
     leave_keys: Annotated[
         bool,
         typer.Option(

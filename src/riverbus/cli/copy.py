@@ -40,17 +40,28 @@ _REMEDIES = {
 }
 
 
+_SourceArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="SOURCE",
+        envvar=SOURCE_VARIABLE,
+        help="Server to copy from: redis://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...], or rediss:// for TLS.",
+    ),
+]
+_DatabaseOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="FROM[:TO]",
+        help="Copy only database FROM, optionally into database TO. Can be repeated.",
+        show_default="all",
+    ),
+]
+
+
 @with_login
 def copy(
     login: Login,
-    source: Annotated[
-        str,
-        typer.Argument(
-            metavar="SOURCE",
-            envvar=SOURCE_VARIABLE,
-            help="Server to copy from: redis://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...], or rediss:// for TLS.",
-        ),
-    ],
+    source: _SourceArgument,
     target: Annotated[str, typer.Argument(metavar="TARGET", envvar=TARGET_VARIABLE, help="Server to copy to.")],
     dry_run: Annotated[
         bool,
@@ -76,14 +87,7 @@ def copy(
             "--force", help="Copy, replace and delete even if the target appears to have newer data than the source."
         ),
     ] = False,
-    database: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="FROM[:TO]",
-            help="Copy only database FROM, optionally into database TO. Can be repeated.",
-            show_default="all",
-        ),
-    ] = None,
+    database: _DatabaseOption = None,
     match: Annotated[
         str, typer.Option(metavar="GLOB", help="Copy only keys that match this glob pattern, as in SCAN.")
     ] = "*",

@@ -71,26 +71,30 @@ def _any_certificate(tls: Tls) -> ssl.SSLContext | None:
     return context
 
 
+_EdgesOption = Annotated[
+    int,
+    typer.Option(
+        min=0,
+        max=limits.NODES_MAX,
+        help="Number of edges. An edge serves clients but stores no data, so its clients stay connected when a "
+        "node fails.",
+    ),
+]
+_BasePortOption = Annotated[
+    int,
+    typer.Option(
+        metavar="P",
+        min=1,
+        max=65_535,
+        help="First port for Redis clients. The nodes listen on P, P+1, P+2 and so on.",
+    ),
+]
+
+
 def dev(
     nodes: Annotated[int, typer.Option(min=1, max=limits.NODES_MAX, help="Number of nodes.")] = 3,
-    edges: Annotated[
-        int,
-        typer.Option(
-            min=0,
-            max=limits.NODES_MAX,
-            help="Number of edges. An edge serves clients but stores no data, so its clients stay connected when a "
-            "node fails.",
-        ),
-    ] = 0,
-    base_port: Annotated[
-        int,
-        typer.Option(
-            metavar="P",
-            min=1,
-            max=65_535,
-            help="First port for Redis clients. The nodes listen on P, P+1, P+2 and so on.",
-        ),
-    ] = BASE_PORT,
+    edges: _EdgesOption = 0,
+    base_port: _BasePortOption = BASE_PORT,
     http_port: Annotated[
         int | None,
         typer.Option(

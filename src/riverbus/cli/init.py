@@ -14,13 +14,38 @@ from riverbus.quoting import shell_word
 from riverbus.runtime.provision.layout import Layout, Member
 
 
+_HostsArgument = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="HOST...", help="Host name or IP address of each node. Repeat a host to run several nodes on it."
+    ),
+]
+_NameOption = Annotated[
+    list[str] | None,
+    typer.Option(help="Additional name for the certificates, such as a load balancer's host name. Can be repeated."),
+]
+_ListenOption = Annotated[
+    str | None,
+    typer.Option(
+        metavar="IP",
+        help="IP address that the nodes listen on. Defaults to each node's own address, or to 0.0.0.0 if the node "
+        "has a host name.",
+    ),
+]
+_LearnerOption = Annotated[
+    bool,
+    typer.Option("--learner", help="With --add, make the new nodes learners, which replicate data but do not vote."),
+]
+_FromEnvOption = Annotated[
+    bool,
+    typer.Option(
+        "--from-env", help="Reuse the password, tokens, app and settings from the RIVERBUS_* environment variables."
+    ),
+]
+
+
 def init(
-    hosts: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="HOST...", help="Host name or IP address of each node. Repeat a host to run several nodes on it."
-        ),
-    ] = None,
+    hosts: _HostsArgument = None,
     directory: Annotated[Path, typer.Option("--dir", help="Directory to write the files to.")] = Path(
         "riverbus-cluster"
     ),
@@ -28,20 +53,8 @@ def init(
         list[str] | None,
         typer.Option(metavar="HOST", help="Also generate files for an edge on this host. Can be repeated."),
     ] = None,
-    name: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="Additional name for the certificates, such as a load balancer's host name. Can be repeated."
-        ),
-    ] = None,
-    listen: Annotated[
-        str | None,
-        typer.Option(
-            metavar="IP",
-            help="IP address that the nodes listen on. Defaults to each node's own address, or to 0.0.0.0 if the node "
-            "has a host name.",
-        ),
-    ] = None,
+    name: _NameOption = None,
+    listen: _ListenOption = None,
     base_port: Annotated[
         int | None,
         typer.Option(min=1, max=65_535, help="Assign each node its own four ports, starting at this port."),
@@ -53,19 +66,9 @@ def init(
         bool,
         typer.Option("--add", help="Generate files for additional nodes or edges of the existing cluster in --dir."),
     ] = False,
-    learner: Annotated[
-        bool,
-        typer.Option(
-            "--learner", help="With --add, make the new nodes learners, which replicate data but do not vote."
-        ),
-    ] = False,
+    learner: _LearnerOption = False,
     renew: Annotated[bool, typer.Option("--renew", help="Renew all certificates in --dir.")] = False,
-    from_env: Annotated[
-        bool,
-        typer.Option(
-            "--from-env", help="Reuse the password, tokens, app and settings from the RIVERBUS_* environment variables."
-        ),
-    ] = False,
+    from_env: _FromEnvOption = False,
 ) -> None:
     """Generate the files for a secure cluster: each node's configuration, certificates, passwords and tokens."""
     from riverbus.runtime.provision import files

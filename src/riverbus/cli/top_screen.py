@@ -163,7 +163,7 @@ class Screen:
         size = "" if whole is None else f" {short(whole.bytes)}B/s"
         text = Text(f"riverbus top {time.strftime('%H:%M:%S')}  ", no_wrap=True, overflow="ellipsis")
         count = "1 node" if len(machines) == 1 else f"{len(machines)} nodes"
-        text.append(count + (f", {len(silent)} not responding" if silent else ""), "bold red" if silent else "")
+        text.append(count + (f", {len(silent)} unreachable" if silent else ""), "bold red" if silent else "")
         text.append(f"  in {short(published)}/s{size}  out {short(delivered)}/s")
         return text
 
