@@ -86,7 +86,7 @@ async def test_an_added_app_gets_shows_and_loses_a_provider(tmp_path) -> None:
         assert "Every node must reach" in (await site.admin.get("/api/apps/7/log")).text
         file.write_bytes(jwks(SIGNER))
         assert [await put("runs/ann/1"), await put("runs/bob/1")] == [201, 403]
-        assert "has their claims" in (await site.admin.get("/api/apps/7/log")).text
+        assert "has the claims that the setting uses" in (await site.admin.get("/api/apps/7/log")).text
         [shown] = [line for line in (await site.command("app", "show", "7")).splitlines() if "tokens=" in line]
         await site.command("app", "set", "7", "tokens=")
         assert await put("runs/ann/2") == 401
