@@ -13,7 +13,6 @@ from riverbus.cli import output
 from riverbus.quoting import shell_word
 from riverbus.runtime.provision.layout import Layout, Member
 
-
 _HostsArgument = Annotated[
     list[str] | None,
     typer.Argument(
