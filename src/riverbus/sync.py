@@ -45,7 +45,10 @@ T = TypeVar("T")
 
 
 class Bus:
-    """Made by `connect` or `embedded`. Each method does what the one of this name does in `riverbus.Bus`."""
+    """A blocking version of `riverbus.Bus`, returned by `connect` or `embedded`.
+
+    Each method behaves like the `riverbus.Bus` method of the same name.
+    """
 
     def __init__(self, wrapped: bus.Bus) -> None:
         self._bus = wrapped
@@ -79,7 +82,10 @@ class Bus:
     def publish(self, channel: Name, payload: object, key: Name | None = None) -> MessageId: ...
 
     def publish(self, channel: Any, payload: Any, key: Name | None = None) -> MessageId:
-        """Returns the message's id once a majority of the nodes has it on disk."""
+        """Publish a message, and return its ID once the message is persisted on a quorum of nodes.
+
+        See `riverbus.Bus.publish` for the arguments and the errors.
+        """
         return background.run(self._bus.publish(name_of(channel), body_of(channel, payload), key))
 
     @overload
@@ -159,7 +165,7 @@ class Bus:
     def subscribe(
         self, *channels: Any, since: Since = None, pattern: Name | None = None, on_gap: GapChoice = log_gap
     ) -> Subscription[Any]:
-        """`on_gap` is called in the thread that iterates."""
+        """Like `riverbus.Bus.subscribe`. `on_gap` is called in the thread that iterates over the subscription."""
         return Subscription(self._bus.subscribe(*channels, since=since, pattern=pattern, on_gap=cast(Any, on_gap)))
 
     @overload
@@ -225,7 +231,7 @@ class _Items(Generic[Item]):
         return self._next(None)
 
     def get(self, timeout: float | None = None) -> Item | None:
-        """The next item, or None if there is none within `timeout` seconds, and at the end."""
+        """Return the next item, or `None` if the iteration has ended or no item arrives within `timeout` seconds."""
         try:
             return self._next(timeout)
         except (TimeoutError, StopIteration):
@@ -264,7 +270,10 @@ class _Items(Generic[Item]):
 
 
 class Subscription(_Items[Item]):
-    """Iterate over it, or ask it by `get`, in one thread at a time. `with` waits until it holds, and ends it."""
+    """A blocking subscription. Iterate over it or call `get`, from one thread at a time.
+
+    A `with` block waits until a node has confirmed the subscription, and closes the subscription on exit.
+    """
 
     def __init__(self, wrapped: AsyncSubscription[Item]) -> None:
         inherited = "the subscription belongs to the parent process: subscribe again, with its positions as `since`"
@@ -277,7 +286,7 @@ class Subscription(_Items[Item]):
 
     @property
     def positions(self) -> dict[str, MessageId | None]:
-        """For each channel, the id of the last message received. It may not have been taken yet."""
+        """The ID of the last message received on each channel. Your program may not have read that message yet."""
         return self._subscription.positions
 
     def add(self, channel: Name | Channel[Any], since: MessageId | Name | None = None) -> MessageId | None:
@@ -288,7 +297,10 @@ class Subscription(_Items[Item]):
 
 
 class Group(_Items[Item]):
-    """Use `with`, and iterate over it, or ask it by `get`. Several threads may do that: each message goes to one."""
+    """A blocking consumer in a consumer group. Use it in a `with` block, and iterate over it or call `get`.
+
+    Several threads can read from the same object, and each message is delivered to only one of the threads.
+    """
 
     def __init__(self, wrapped: AsyncGroup[Item]) -> None:
         async def take() -> list[Message]:
@@ -312,7 +324,7 @@ class Group(_Items[Item]):
         retry_delay: float = DELAY_S,
         dead_letters: Name | None = None,
     ) -> None:
-        """Like `riverbus.Group.consume`. The handler is called in this thread."""
+        """Like `riverbus.Group.consume`. The handler runs in the calling thread."""
         policy = self._group._retries.policy_for(handler, max_tries, retry_delay, dead_letters)
         try:
             while True:
@@ -343,7 +355,7 @@ class Group(_Items[Item]):
 
 
 class Hub:
-    """Like `riverbus.Hub`: the readers in all threads of a process share one connection."""
+    """A blocking version of `riverbus.Hub`. Readers in all threads of a process share one connection."""
 
     def __init__(self, wrapped: bus.Bus) -> None:
         self._bus = wrapped
@@ -387,7 +399,10 @@ class Hub:
 
 
 class Reader(_Items[Item]):
-    """Made by `Hub.subscribe`. Use `with`, and iterate over it, or ask it by `get`, in one thread at a time."""
+    """A blocking subscription that shares a connection with other readers, returned by `Hub.subscribe`.
+
+    Use the reader in a `with` block. Iterate over it or call `get`, from one thread at a time.
+    """
 
     def __init__(self, wrapped: hub.Reader[Item]) -> None:
         inherited = "the reader belongs to the parent process: call hub.subscribe() again in this process"
@@ -415,7 +430,7 @@ class Reader(_Items[Item]):
 
 
 class Stream:
-    """Like `riverbus.Stream`, with `with` and `for`."""
+    """A blocking version of `riverbus.Stream`. Use `with` and `for` instead of `async with` and `async for`."""
 
     def __init__(self, wrapped: streams.Stream) -> None:
         self._stream = wrapped
@@ -456,7 +471,10 @@ class Stream:
     def read(
         self, *, since: Position | None = None, last: int | None = None, on_restart: Callable[[], object] | None = None
     ) -> Generator[Message[Any], None, None]:
-        """`on_restart` is called in the thread that iterates."""
+        """Like `riverbus.Stream.read`. `on_restart` is called in the thread that iterates over the messages.
+
+        Raises `RuntimeError` if you continue the iteration in a child process after a fork.
+        """
         cursor = streams.Cursor(self._stream, since, last, follows_restarts=on_restart is not None)
         process = os.getpid()
         try:
@@ -474,7 +492,7 @@ class Stream:
 
 
 class StreamWriter:
-    """Like `riverbus.StreamWriter`. KeyboardInterrupt and SystemExit count as a cancellation."""
+    """A blocking version of `riverbus.StreamWriter`. `KeyboardInterrupt` and `SystemExit` count as cancellation."""
 
     def __init__(self, wrapped: streams.StreamWriter) -> None:
         self._writer = wrapped
@@ -519,11 +537,14 @@ class StreamWriter:
         self._run(self._writer.flush)
 
     def pipe(self, model: Model, *, on_stop: Callable[[], object] | None = None) -> None:
-        """Runs the model in another thread. If it needs this one, as for a database's transaction, use `append`."""
+        """Like `riverbus.StreamWriter.pipe`. The model runs in another thread.
+
+        If the model must run in the calling thread, for example to use a database transaction, call `append` instead.
+        """
         self._run(partial(self._writer.pipe, model, on_stop=on_stop))
 
     def wait_stopped(self, timeout: float | None = None) -> bool:
-        """Also returns False after `timeout` seconds without a Stop."""
+        """Like `riverbus.StreamWriter.wait_stopped`, but also returns `False` after `timeout` seconds."""
         try:
             return self._run(lambda: asyncio.wait_for(self._writer.wait_stopped(), timeout))
         except TimeoutError:
@@ -549,12 +570,15 @@ def connect(
     observer: Observer | None = None,
     wait: bool = False,
 ) -> Bus:
-    """Like `riverbus.connect`."""
+    """Return a blocking bus that connects to a cluster. See `riverbus.connect` for the arguments and the errors."""
     return Bus(bus.connect(url, client_name=client_name, deadline=deadline, tls=tls, observer=observer, wait=wait))
 
 
 def embedded(data: Path | str | None = None, settings: Mapping[str, Any] | None = None) -> Bus:
-    """Like `riverbus.embedded`: a bus in this process. After a fork only the parent can use it."""
+    """Return a blocking bus that runs inside this process. See `riverbus.embedded` for the arguments and the errors.
+
+    After a fork, only the parent process can use the bus.
+    """
     from riverbus.client.embedded import embedded  # needs the packages of a node
 
     return Bus(embedded(data, settings))

@@ -70,10 +70,10 @@ class _LoopState(NamedTuple):
 
 
 class Bus:
-    """Several event loops may use one bus, also at the same time in several threads.
+    """A client for a Riverbus cluster. Create a bus with `connect` or `embedded`.
 
-    Each loop has its own connections, which close when the loop ends. A subscription belongs to the loop on which it
-    began.
+    Several event loops can share one bus, even concurrently from different threads. Each loop has its own connections,
+    which are closed when the loop ends. A subscription belongs to the loop on which it was started.
     """
 
     def __init__(self, dialer: Dialer, deadline: float, observer: Observer | None = None) -> None:
@@ -147,20 +147,25 @@ class Bus:
     async def publish(self, channel: Name, payload: object, key: Name | None = None) -> MessageId: ...
 
     async def publish(self, channel: Name | Channel[Any], payload: Any, key: Name | None = None) -> MessageId:
-        """Publish a message, and return its id once a majority of the nodes has it on disk.
+        """Publish a message, and return its ID once the message is persisted on a quorum of nodes.
 
-        Text and bytes are sent as they are. Any other payload is sent as JSON, as by `StreamWriter.append`.
+        Strings and bytes are sent unchanged. Any other payload is encoded as JSON, as in `StreamWriter.append`.
 
-        The client tries again until the deadline, over lost connections and failovers. The message is still published
-        only once, because each has a number or the program's own `key`. A key works after a restart of
-        the program too.
+        After a lost connection or a failover, the client retries until the bus's deadline. Retries do not create
+        duplicates, because the cluster recognizes each message by a sequence number. To also prevent duplicates after
+        your program restarts, pass an idempotency key as `key`.
 
-        Raises NotAccepted if the message is not in the channel and never will be, and OutcomeUnknown if nobody knows at
-        the deadline. Both are Unavailable. Raises TooLarge, a ValueError, before anything is sent, and Refused if the
-        same message would always be refused.
+        Concurrent calls are sent in batches. Their order is preserved unless a message has to be resent, so await each
+        call if you need a strict order. On a channel with durability `none`, the client makes only one attempt, and the
+        returned ID is `0-0`.
 
-        Concurrent calls travel together. They keep their order, except for messages that had to be sent again; await
-        each call to be sure. In a channel of durability `none` there is one try, and the id is 0-0.
+        Raises:
+
+        - `NotAccepted` (a subclass of `Unavailable`) if the message was not published and never will be.
+        - `OutcomeUnknown` (a subclass of `Unavailable`) if the message may or may not have been published by the
+          deadline.
+        - `TooLarge` (a `ValueError`) if the name, key or message is too long. Nothing is sent.
+        - `Refused` if the failure is permanent, so that a retry would fail too.
         """
         name, body = name_of(channel), body_of(channel, payload)
         if key is None:
@@ -176,10 +181,13 @@ class Bus:
     async def publish_many(self, channel: Name, payloads: Iterable[object]) -> list[MessageId]: ...
 
     async def publish_many(self, channel: Name | Channel[Any], payloads: Iterable[Any]) -> list[MessageId]:
-        """Publish messages to one channel, many at a time, and return their ids in the order of the payloads.
+        """Publish several messages to one channel, and return their IDs in the order of `payloads`.
 
-        It is quicker than as many calls of `publish`, and keeps the same promises for each message. Raises the errors
-        of `publish` if no message is in the channel, and PartlyPublished, an OutcomeUnknown, if some may be.
+        This method is faster than calling `publish` for each message, and provides the same guarantees for each
+        message.
+
+        Raises the same errors as `publish` if no message was published. Raises `PartlyPublished`, a subclass of
+        `OutcomeUnknown`, if some of the messages may have been published.
         """
         name, bodies = name_of(channel), bodies_of(channel, payloads)
         if not bodies:
@@ -238,19 +246,25 @@ class Bus:
         pattern: Name | None = None,
         on_gap: GapChoice = log_gap,
     ) -> Subscription[Any]:
-        """Iterate over the messages of channels. Each message comes once and in order, also across failovers.
+        """Return an iterator that delivers the channels' messages once each and in order, even across failovers.
 
-        The subscription begins after the id `since`. "0-0" begins with the oldest message, and None with the next one
-        that is published. A mapping gives each channel its own position. A `pattern`, as in PSUBSCRIBE, has no history
-        and no ids.
+        The subscription starts after the message ID `since`. Pass `"0-0"` to start at the oldest retained message, or
+        `None` to receive only new messages. To start each channel at a different position, pass a mapping from channel
+        names to IDs.
 
-        Where messages are lost for ever, the client calls `on_gap` with a `Gap` before it returns the next message. The
-        function may be async. By default it logs a warning. With "raise" the iterator raises `HistoryLost`, and the
-        program may go on iterating. With "yield" the iterator returns the Gap among the messages.
+        Instead of channels, you can pass a glob `pattern`, as in PSUBSCRIBE. A pattern subscription delivers only new
+        messages, and those messages have no IDs.
 
-        Raises ValueError for bad arguments, and Unreachable if the bus is closed. `async with`, or the first message,
-        raises Unreachable if no node accepts the subscription before the deadline. An accepted subscription continues
-        after any outage.
+        If messages are permanently lost, for example because they expired unread, the subscription reports a `Gap`
+        before it delivers the next message. `on_gap` selects how the gap is reported:
+
+        - A function, which may be async, is called with the `Gap`. The default function logs a warning.
+        - `"raise"` makes the iterator raise `HistoryLost`. You can catch the exception and continue iterating.
+        - `"yield"` makes the iterator return the `Gap` between the messages.
+
+        Raises `ValueError` for invalid arguments, and `Unreachable` if the bus is closed. Entering `async with` or
+        waiting for the first message raises `Unreachable` if no node accepts the subscription before the deadline. Once
+        a node has accepted the subscription, it resumes automatically after an outage of any length.
         """
         if bool(channels) == (pattern is not None):
             raise ValueError(f"subscribe must be given channels or a pattern, got {'both' if channels else 'neither'}")
@@ -262,7 +276,10 @@ class Bus:
         return self._open(positions, patterns, on_gap, decoders)
 
     def hub(self) -> Hub:
-        """One connection for many subscribers of this event loop, such as the browsers of a chat."""
+        """Return a hub, which lets many subscribers on this event loop share one connection.
+
+        For example, a chat server can use one hub for the subscriptions of all its visitors.
+        """
         return Hub(self, lambda: self._open({}, (), "yield", {}))
 
     def _open(
@@ -301,21 +318,28 @@ class Bus:
     def group(
         self, channel: Any, name: Name, *, since: Start = "0-0", lost_after: float = LOST_S, prefetch: int = 1
     ) -> Group[Any]:
-        """Share the work of a channel: each message goes to one consumer, until one has acknowledged it.
+        """Join the consumer group `name`, which divides a channel's messages among its consumers.
 
-        What a consumer leaves undone goes to another: at once if it has left, after `lost_after` seconds if it is dead.
-        `prefetch` is how many messages a consumer fetches at once; more than one is for work that is quick.
+        Each message is delivered to one consumer at a time, until a consumer acknowledges it. Unacknowledged messages
+        are redelivered to another consumer immediately if their consumer leaves the group, or after `lost_after`
+        seconds if it crashes.
 
-        The first consumer makes the group, which begins after the id `since`: with the oldest message, or with None
-        from now on. The channel then keeps a message until all its groups have acknowledged it and its rule lets it go.
+        `prefetch` is the number of messages that a consumer fetches at once. Increase it only if messages are quick to
+        process.
+
+        The first consumer creates the group, which starts after the message ID `since`. The default starts at the
+        oldest retained message, and `None` starts with new messages. From then on, the channel retains each message
+        until all groups have acknowledged it and the channel's retention limits allow its removal.
         """
         return self._opened(Group(self, self._new_commander(), channel, name, since, lost_after, prefetch))
 
     def stream(self, name: str, *, prefix: str = PREFIX, ttl: float = TTL_S) -> Stream:
-        """Name a stream that has an end, such as an AI answer, to write, read or stop it. Nothing is sent yet.
+        """Return a handle for writing, reading or stopping a stream that has an end, such as an AI answer.
 
-        Its key is `prefix` and `name`. The default is the built-in app's, and `App.stream` passes that of your own.
-        The stream expires `ttl` seconds after its last write, or up to an eighth sooner.
+        This method does not contact the cluster. The stream's key is `prefix` followed by `name`. The default prefix is
+        the built-in app's stream prefix, so use `App.stream` if you have your own app.
+
+        The stream expires `ttl` seconds after the last write, or up to an eighth of `ttl` earlier.
         """
         return Stream(prefix + name, ttl, lambda: self._commander, self._new_commander, lambda: self._loop_state.keeper)
 
@@ -323,14 +347,16 @@ class Bus:
         return Commander(self._dialer, self._deadline, self.observer)
 
     async def execute(self, *command: str | bytes | int, is_read: bool = False) -> Any:
-        """Run any other command, and return its reply in RESP3's types (bytes, int, list, dict, None ...).
+        """Run a Redis command, and return the reply as RESP3 types, such as `bytes`, `int`, `list`, `dict` or `None`.
 
-        All calls share one connection, so a command must not subscribe or change it, and one that blocks, for a second
-        at most, holds up the others. With `is_read` the client tries again after any failure, otherwise only when the
-        command surely had no effect. Say it also for a write that may be repeated.
+        All calls share one connection, so the command must not subscribe or change the connection's state. A blocking
+        command delays the other calls, and must not block for more than a second.
 
-        Raises the errors of `publish`, Refused if the node answers with an error, and ValueError for a command that
-        can't be run here.
+        By default, the client retries the command only if the failed attempt certainly had no effect. Pass
+        `is_read=True` to retry after any failure, which is safe for reads and for idempotent writes.
+
+        Raises `Refused` if the node replies with an error, and `ValueError` if the command is empty or has no reply of
+        its own, like SUBSCRIBE. The other errors are the same as for `publish`.
         """
         parts = [b"%d" % part if isinstance(part, int) else name_to_bytes(part) for part in command]
         if not parts:
@@ -340,7 +366,7 @@ class Bus:
         return await self._commander.run(encode_command(*parts), Retry.READ if is_read else Retry.IF_SAFE)
 
     async def length(self, channel: Name | Channel[Any]) -> int:
-        """How many messages the channel retains."""
+        """Return the number of messages in the channel's retained history."""
         name = name_of(channel)
         return cast(int, await read_channel(self._commander, (b"BUS.LEN", name), (b"XLEN", name)))
 
@@ -372,10 +398,14 @@ class Bus:
         limit: int | None = None,
         reverse: bool = False,
     ) -> list[Any]:
-        """The retained messages with first <= id <= last, at most `limit`. Oldest first, or newest first if `reverse`.
+        """Return up to `limit` retained messages with IDs from `first` to `last`, inclusive.
 
-        The result has no hole. It is read in pages, and read again from the start if messages of the next page were
-        dropped meanwhile. Raises Undecodable for a message that is not of the type of the `Channel`.
+        Messages are returned oldest first, or newest first if `reverse` is true.
+
+        The result never contains a gap. The client reads the history in pages, and starts over if messages of the next
+        page are removed while it is reading.
+
+        Raises `Undecodable` if `channel` is a `Channel` and a payload does not match its type.
         """
         found = await read_history(self._commander, name_of(channel), (first, last), limit, reverse)
         return [decoded(each, channel.decode) for each in found] if isinstance(channel, Channel) else found
@@ -390,13 +420,18 @@ def connect(
     observer: Observer | None = None,
     wait: bool = False,
 ) -> Bus:
-    """A bus over sockets: `async with riverbus.connect("redis://host:6380,host2:6380") as bus`.
+    """Return a bus that connects to a cluster over the network.
 
-    The URL lists one or more nodes. `deadline` says for how many seconds a call is tried again. Nothing is
-    connected before `async with` or the first call. CLIENT LIST shows `client_name`, or else the program's name.
+    The URL lists one or more nodes, as in `async with riverbus.connect("redis://host:6380,host2:6380") as bus`. No
+    connection is opened until you enter `async with` or make the first call.
 
-    Before the first connection, a wrong port, host or certificate raises Unreachable within 2 seconds. If the nodes may
-    start later than the program, say `wait`: it then tries until the deadline. Raises ValueError for a bad URL.
+    `deadline` is the number of seconds for which a failed call is retried. `client_name` is the name that CLIENT LIST
+    shows, and defaults to the name of your program.
+
+    Until the bus has connected for the first time, a wrong host, port or certificate raises `Unreachable` within 2
+    seconds. If your program may start before the nodes do, pass `wait=True` to keep trying until the deadline.
+
+    Raises `ValueError` if the URL is invalid or `deadline` is not positive.
     """
     address = parse_url(url, tls, client_name)
     deadline = address.deadline if deadline is None else deadline

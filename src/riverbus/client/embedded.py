@@ -85,13 +85,14 @@ class EmbeddedDialer:
 
 
 def embedded(data: Path | str | None = None, settings: Mapping[str, Any] | None = None) -> Bus:
-    """A bus in this process: `async with riverbus.embedded() as bus`.
+    """Return a bus that runs inside this process, for use as `async with riverbus.embedded() as bus`.
 
-    Without `data` its messages are in memory and end with it. With a directory they are there again at the next start.
-    `settings` has the keys of a configuration file, such as {"history": {"count": 100}}.
+    By default, messages are stored in memory and are lost when the bus closes. To keep messages across restarts, pass a
+    directory as `data`. `settings` accepts the same keys as a configuration file, for example
+    `{"history": {"count": 100}}`.
 
-    Raises ConfigError for bad settings. The first call raises OSError, IdentityError or LogError if the directory can't
-    be used.
+    Raises `ConfigError` for invalid settings. If the directory can't be used, the first call on the bus raises
+    `OSError`, `IdentityError` or `LogError`.
     """
     dialer = EmbeddedDialer(configuration(settings), None if data is None else Path(data))
     return Bus(dialer, Address.deadline)

@@ -54,14 +54,16 @@ class ClusterDialer:
 
 
 class EmbeddedCluster:
-    """`async with EmbeddedCluster() as cluster: async with cluster.connect() as bus: ...`
+    """A cluster that runs inside this process, so that you can test how your program handles failures.
 
-    `settings` has the keys of a configuration file, such as {"history": {"count": 100}}. By default there is one shard,
-    so one node leads all channels.
+    Enter `async with EmbeddedCluster() as cluster`, and then `async with cluster.connect() as bus`.
+
+    `settings` accepts the same keys as a configuration file, for example `{"history": {"count": 100}}`. By default, the
+    cluster has one shard, so one node is the leader for all channels.
     """
 
     def __init__(self, nodes: int = NODES_DEFAULT, settings: Mapping[str, Any] | None = None) -> None:
-        """Raises ConfigError for bad settings, and ValueError."""
+        """Raises `ConfigError` for invalid settings, and `ValueError` if `nodes` is less than 1."""
         if nodes < 1:
             raise ValueError(f"nodes must be at least 1, got {nodes!r}")
         self.numbers = tuple(range(1, nodes + 1))
@@ -84,9 +86,10 @@ class EmbeddedCluster:
         await self.close()
 
     async def start(self) -> None:
-        """Returns when every node can commit. Calls that need the cluster start it themselves.
+        """Start the cluster, and wait until every node can commit writes.
 
-        Raises RuntimeError if the cluster runs on another event loop.
+        Calls that need a running cluster start it automatically. Raises `RuntimeError` if the cluster is already
+        running on another event loop.
         """
         if self._starting is None:
             self._cluster = embedded_cluster.EmbeddedCluster(self._configs)
@@ -98,7 +101,7 @@ class EmbeddedCluster:
             await asyncio.shield(self._starting)
 
     async def close(self) -> None:
-        """Idempotent. Closes the buses that `connect` gave."""
+        """Stop the cluster, and close the buses that `connect` returned. This method is idempotent."""
         if self._lifetime is not None:
             await self._lifetime.aclose()
 
@@ -119,13 +122,16 @@ class EmbeddedCluster:
     # --- clients ------------------------------------------------------------------------------------------------------
 
     def connect(self, node: int = 1, deadline: float = Address.deadline) -> Bus:
-        """A bus that connects to this node first, and to the others when the node fails."""
+        """Return a bus that connects to `node` first, and to another node if that node fails.
+
+        `deadline` is the number of seconds for which a failed call is retried.
+        """
         bus = Bus(ClusterDialer(self, node), deadline)
         self._buses.append(bus)
         return bus
 
     async def listen(self) -> str:
-        """A URL of all nodes, on loopback, for redis-py or riverbus.connect()."""
+        """Open a loopback port on each running node, and return a URL for redis-py or `riverbus.connect`."""
         await self.start()
         cluster = self.running
         _listening.add(self)
@@ -133,9 +139,12 @@ class EmbeddedCluster:
         return "redis://" + ",".join(f"127.0.0.1:{port}" for port in ports)
 
     async def listen_http(self, node: int = 1) -> str:
-        """The URL of a node's web port, on loopback: for WebSockets, event streams, HTTP streams and the HTTP API.
+        """Open a node's HTTP port on the loopback interface, and return its URL.
 
-        It serves the apps of the settings, or else the built-in app. A node keeps its port when it restarts.
+        The port serves WebSockets, server-sent events, HTTP streams and the HTTP API for the apps in `settings`, or for
+        the built-in app if none is configured. A node keeps the same port when it restarts.
+
+        Raises `ValueError` if the node is not running.
         """
         await self.start()
         cluster = self.running
@@ -150,14 +159,19 @@ class EmbeddedCluster:
     # --- faults -------------------------------------------------------------------------------------------------------
 
     def leader(self, channel: str | bytes = b"") -> int:
-        """The number of the node that leads the channel, or 0. Raises RuntimeError before the start."""
+        """Return the number of the node that is the leader for `channel`, or 0 if there is no leader.
+
+        Raises `RuntimeError` if the cluster has not been started.
+        """
         return self.running.leader(name_to_bytes(channel))
 
     async def failover(self, channel: str | bytes = b"") -> int:
-        """Kill the node that leads the channel, wait for a new leader, start the node again, and return its number.
+        """Kill the leader for `channel`, wait for a new leader, restart the killed node, and return its number.
 
-        The node's connections end, and commands in flight on them have an unknown outcome. The new leader is there
-        after 0.2 s.
+        The killed node's connections are closed, and the outcome of commands that were in flight on them is unknown.
+        Electing the new leader takes 0.2 seconds.
+
+        Raises `RuntimeError` if there is no leader, or if the remaining nodes would not form a quorum.
         """
         await self.start()
         number = self.leader(channel)
@@ -171,12 +185,18 @@ class EmbeddedCluster:
         return number
 
     async def kill(self, node: int) -> None:
-        """Its connections end and its port closes. The others elect a new leader if they are a majority."""
+        """Kill a node, closing its connections and its port.
+
+        If the remaining nodes form a quorum, they elect a new leader when necessary.
+        """
         await self.start()
         await self.running.kill(node)
 
     async def restart(self, node: int) -> None:
-        """Start a killed node again, with what it had on its disk. If a majority runs, wait until it can serve."""
+        """Restart a killed node with the data that it had persisted.
+
+        If a quorum of nodes is then running, this method waits until the node can serve clients.
+        """
         cluster = self.running
         await cluster.restart(node)
         if len(cluster.nodes) * 2 > len(cluster.numbers):
@@ -184,11 +204,13 @@ class EmbeddedCluster:
 
     @asynccontextmanager
     async def partition(self, *nodes: int) -> AsyncIterator[tuple[int, ...]]:
-        """Cut these nodes off from the others while the context lasts. By default the leader alone is cut off.
+        """Isolate `nodes` from the rest of the cluster for the duration of an `async with` block.
 
-        Clients stay connected to all nodes. The smaller side answers writes with -UNKNOWN or -CLUSTERDOWN within a
-        second. Then a bus of `connect` tries another node, and a plain Redis client raises the error. When the context
-        ends, every node can commit again.
+        By default, only the leader is isolated. Clients stay connected to all nodes.
+
+        Nodes on the minority side answer writes with `-UNKNOWN` or `-CLUSTERDOWN` within a second. A bus from `connect`
+        then tries another node, whereas a plain Redis client raises the error. When the block has ended, every node can
+        commit writes again.
         """
         await self.start()
         cluster = self.running
@@ -203,10 +225,11 @@ class EmbeddedCluster:
 
     @asynccontextmanager
     async def slow_consumers(self) -> AsyncIterator[None]:
-        """While the context lasts, present subscribers receive nothing, as if they did not read their sockets.
+        """Pause delivery to existing subscribers during an `async with` block, as if they had stopped reading.
 
-        When it ends, they receive what the channels still retain, and a gap if some messages are gone. A client whose
-        heartbeat has no answer for 3 s, its reply time-out, makes a new connection instead.
+        When the block ends, the subscribers receive the messages that are still retained, and a gap if any messages
+        were removed. If a client's heartbeat is unanswered for its reply timeout of 3 seconds, the client opens a new
+        connection instead of waiting.
         """
         await self.start()
         self.running.hold_subscribers()

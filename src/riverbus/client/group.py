@@ -80,7 +80,10 @@ async def create_group(bus: Bus, channel: Name, group: Name, since: bytes) -> No
 
 
 class Group(Items[Item]):
-    """Made by `Bus.group`. Use `async with`. Several tasks may iterate over it: each message goes to one of them."""
+    """A consumer in a consumer group, returned by `Bus.group`. Use it with `async with`.
+
+    Several tasks can iterate over the same object, and each message is delivered to only one of the tasks.
+    """
 
     def __init__(
         self,
@@ -144,7 +147,10 @@ class Group(Items[Item]):
         return self
 
     async def ack(self, *messages: Message[Any]) -> None:
-        """Marks messages as done: no consumer gets them again. They stay in the history as long as the rule says."""
+        """Acknowledge messages, so that they are not delivered to any consumer in this group again.
+
+        The messages remain in the channel's history for as long as its retention limits allow.
+        """
         ids = [message.id for message in messages if message.id is not None]
         for some in in_parts(ids):
             await self._say("BUS.ACK", *[id_.to_bytes() for id_ in some])
@@ -159,13 +165,16 @@ class Group(Items[Item]):
         retry_delay: float = DELAY_S,
         dead_letters: Name | None = None,
     ) -> None:
-        """Call `handler`, which may be async, for each message, and acknowledge it. Returns when the group is closed.
+        """Call `handler` for each message, and acknowledge the message when the handler returns.
 
-        If the handler raises, the message is tried again after `retry_delay` seconds, which double each time. Other
-        messages go on meanwhile. After `max_tries`, including those that killed their process, it is moved to the
-        stream `dead_letters`: by default `CHANNEL:GROUP:dead`.
+        This method runs until the group is closed. The handler may be async. A synchronous handler runs on the event
+        loop, and its message is not redelivered to another consumer while the handler blocks the loop.
 
-        A plain function is called on the event loop. It keeps its message for as long as it blocks that.
+        If the handler raises an exception, the message is retried after `retry_delay` seconds, and the delay doubles
+        with each attempt. Other messages are processed in the meantime.
+
+        After `max_tries` attempts, including attempts that crashed their process, the message is moved to the stream
+        `dead_letters`. The default name of that stream is `CHANNEL:GROUP:dead`.
         """
         policy = self._retries.policy_for(handler, max_tries, retry_delay, dead_letters)
         try:
@@ -221,9 +230,10 @@ class Group(Items[Item]):
             logger.warning("message %s of %s may come again, as its ack failed: %s", message.id, message.channel, error)
 
     async def close(self) -> None:
-        """Idempotent. Messages that are not acknowledged go to other consumers at once.
+        """Leave the group, and immediately release unacknowledged messages to other consumers.
 
-        A running handler of `consume` keeps its message until it ends. This does not wait for it.
+        If a `consume` handler is running, its message is not released until the handler finishes. This method does not
+        wait for the handler, and is idempotent.
         """
         self._is_closed = True
         if self._home is not None:

@@ -46,7 +46,10 @@ QUIET_S = 1.0  # a read of history that brings nothing for so long may have reac
 
 
 class Hub:
-    """Made by `Bus.hub`. It belongs to one event loop, and connects when somebody subscribes."""
+    """A connection that many subscribers share, returned by `Bus.hub`.
+
+    A hub belongs to one event loop, and connects when the first reader subscribes.
+    """
 
     def __init__(self, bus: Bus, open_subscription: Callable[[], Subscription[Any]]) -> None:
         self._bus = bus
@@ -84,13 +87,19 @@ class Hub:
     def subscribe(
         self, channel: Name | Channel[Any], *, since: MessageId | Name | None = None, on_gap: GapChoice = log_gap
     ) -> Reader[Any]:
-        """Like `Bus.subscribe`, for one channel. Use `async with`: the hub leaves a channel with its last reader."""
+        """Subscribe to one channel through the hub. `since` and `on_gap` work as in `Bus.subscribe`.
+
+        Use the result with `async with`, so that the hub can unsubscribe from the channel when its last reader closes.
+        """
         name = name_from_bytes(name_of(channel))
         decoders = {name: channel.decode} if isinstance(channel, Channel) else {}
         return Reader(self, name, None if since is None else id_from(since), on_gap, decoders, self._bus.observer)
 
     async def close(self) -> None:
-        """Idempotent. Readers can still take what is in the window. Then their iteration ends."""
+        """Close the hub's connection. This method is idempotent.
+
+        Readers can still read the messages that the hub has buffered, and then their iteration ends.
+        """
         if self._subscription is not None:
             await self._subscription.close()
 
@@ -270,7 +279,7 @@ class Window:
 
 
 class Reader(Items[Item]):
-    """A subscription that shares its connection with others. Made by `Hub.subscribe`."""
+    """A subscription that shares a connection with other readers, returned by `Hub.subscribe`."""
 
     def __init__(
         self,

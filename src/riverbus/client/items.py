@@ -20,7 +20,11 @@ GapChoice: TypeAlias = OnGap | Literal["raise", "yield"]
 
 
 class Failover(NamedTuple):
-    """A connection ended, and another one has taken its place. `what` is "commands", or names the subscription."""
+    """A report that the client has replaced a lost connection with a new connection.
+
+    `what` is `"commands"` for a command connection, or otherwise describes the subscription. `before` and `after` are
+    the addresses of the old and the new node, as `host:port`.
+    """
 
     what: str
     before: str  # the node, as host:port
@@ -41,28 +45,32 @@ class Failover(NamedTuple):
 #
 # riverbus/contrib/opentelemetry.py has an observer for OpenTelemetry.
 class Observer:
-    """Override what you need. The functions are called on the event loop, so they must be quick.
+    """A base class for monitoring a bus. Override the methods for the events that you need.
 
-    An exception that they raise is logged, and does not affect the call that they observe.
+    The methods are called on the event loop, so they must return quickly. If a method raises an exception, the
+    exception is logged and does not affect the observed call.
     """
 
     def on_publish(self, channel: str, count: int, seconds: float, error: BaseException | None) -> None:
-        """`count` messages were published, or `error` was raised, `seconds` after the call."""
+        """Called when a publish of `count` messages finishes after `seconds`. `error` is `None` if it succeeded."""
 
     def on_published(
         self, channel: str, ids: Sequence[MessageId], count: int, seconds: float, error: BaseException | None
     ) -> None:
-        """Calls `on_publish`. Override it instead if you want the ids, with which subscribers get the messages."""
+        """Like `on_publish`, but also receives the message IDs, which are the IDs that subscribers see.
+
+        The default implementation calls `on_publish`.
+        """
         self.on_publish(channel, count, seconds, error)
 
     def on_message(self, message: Message) -> None:
-        """A subscription hands this message to the program."""
+        """Called when a subscription delivers a message to your program."""
 
     def on_gap(self, gap: Gap) -> None:
-        """A subscription has missed messages for ever."""
+        """Called when a subscription has permanently missed messages."""
 
     def on_failover(self, failover: Failover) -> None:
-        """The bus has moved to another node, or back to the same one after it was away."""
+        """Called when the bus has switched to another node, or has reconnected to the same node after an outage."""
 
 
 def notify(hook: Callable[P, None], *arguments: P.args, **options: P.kwargs) -> None:

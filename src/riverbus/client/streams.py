@@ -39,7 +39,7 @@ _WAIT_MS_MIN, _WAIT_MS_MAX = 20, 1000
 
 
 class Stream:
-    """Made by `Bus.stream`, or by `App.stream` of riverbus.contrib.pusher. Its messages are JSON."""
+    """A stream of JSON messages, returned by `Bus.stream` or by `App.stream` in `riverbus.contrib.pusher`."""
 
     def __init__(
         self,
@@ -61,9 +61,10 @@ class Stream:
         return f"<Stream {self.key}>"
 
     async def create(self) -> None:
-        """Create the stream unless it exists, and set its expiry in the same step.
+        """Create the stream if it does not exist, and set its expiry in the same atomic step.
 
-        A writer does this too. Call it yourself if a reader may come before the writer has begun.
+        A writer creates the stream automatically. Call this method only if a reader may arrive before the writer
+        starts.
         """
         await self._link.create()
 
@@ -77,44 +78,60 @@ class Stream:
         create: bool = True,
         from_step: str | None = None,
     ) -> StreamWriter:
-        """Write the stream in an `async with` block, which creates it first and closes it at the end.
+        """Return a writer for an `async with` block, which creates the stream on entry and closes it on exit.
 
-        If an earlier attempt is open or has failed, the block raises StreamTaken. With `again`, "restart" replaces that
-        attempt's messages, and "continue" goes on after them. An answer that is complete or stopped stays as it is.
-        With `from_step`, "continue" first removes what came from that `step` on, which readers see as a restart.
-        With `create=False`, the block raises StreamGone if the stream is absent, as after a deletion.
+        Each block is one attempt to write the stream. If an earlier attempt is still open or has failed, the block
+        raises `StreamTaken`, unless you pass `again`:
 
-        Readers learn of this program's death within `lease` seconds. After any failure the stream stays open for
-        `retry_within` seconds, for the next attempt. The console shows `name`: by default the host, program and pid.
+        - `again="restart"` replaces the earlier attempt's messages.
+        - `again="continue"` appends to the earlier attempt's messages. If you also pass `from_step`, the messages
+          written since that `StreamWriter.step` are removed first, which readers see as a restart.
+
+        A stream that is already complete or stopped is never changed. With `create=False`, the block raises
+        `StreamGone` if the stream does not exist, for example because it was deleted.
+
+        If your process crashes, readers are notified within `lease` seconds. After any failure, the stream stays open
+        for `retry_within` seconds, so that another attempt can take over.
+
+        `name` identifies the writer in the console, and defaults to the host name, program name and process ID.
         """
         return StreamWriter(self, WriterOptions(again, lease, retry_within, name, create, from_step))
 
     async def stop(self) -> None:
-        """Close the stream from any process. Its readers end, and its writer leaves its block at its next message.
+        """Close the stream. You can call this method from any process.
 
-        Does nothing if the stream is closed or gone.
+        Readers finish their iteration, and the writer exits its block when it writes its next message. Nothing happens
+        if the stream is already closed or does not exist.
         """
         with suppress(StreamGone):
             await self._link.close()
 
     async def how_ended(self) -> StreamEnd | None:
-        """Return "complete", "stopped", "failed", "cancelled" or "abandoned", or None while the stream is open.
+        """Return how the stream ended, or `None` if it is still open.
 
-        A stream that XADD has written is "complete" after a Stop too. Raises StreamGone.
+        The result is `"complete"`, `"stopped"`, `"failed"`, `"cancelled"` or `"abandoned"`. A stream that was written
+        with XADD is reported as `"complete"` even if it was stopped.
+
+        Raises `StreamGone` if the stream does not exist.
         """
         return await self._link.end_of(await self._link.read(b"LAST", b"0"), "complete")
 
     async def read(
         self, *, since: Position | None = None, last: int | None = None, on_restart: Callable[[], object] | None = None
     ) -> AsyncGenerator[Message[Any], None]:
-        """Iterate over the messages until the stream is closed. Each comes once and in order, also across failovers.
+        """Yield the stream's messages until it is closed, once each and in order, even across failovers.
 
-        It begins with the first message, after the id `since`, or with the `last` so many. Raises StreamFailed after
-        the last message if the writer has failed, StreamGone if the stream or a part of it is missing, and Unavailable
-        if no node answers before the deadline.
+        Reading starts at the first message by default. Pass `since` to start after a message ID, or pass `last` to
+        start with that many of the most recent messages.
 
-        If another attempt replaces the stream, it calls `on_restart`, which may be async and should clear what was
-        shown. Then it reads from the first message. Without `on_restart` it raises StreamGone.
+        If another attempt replaces the stream's messages, `on_restart` is called and reading starts again at the first
+        message. The callback may be async, and should clear any output that you have displayed.
+
+        Raises:
+
+        - `StreamFailed`, after the last message, if the writer failed.
+        - `StreamGone` if all or part of the stream is missing, or if it restarts and you did not pass `on_restart`.
+        - `Unavailable` if no node responds before the deadline.
         """
         cursor = Cursor(self, since, last, follows_restarts=on_restart is not None)
         try:
@@ -131,7 +148,7 @@ class Stream:
     async def entries(
         self, first: Position = "-", last: Position = "+", limit: int | None = None, reverse: bool = False
     ) -> list[Message]:
-        """Return the entries that are stored now, with their raw `fields`. The arguments are those of `Bus.history`."""
+        """Return the currently stored entries with their raw `fields`. The arguments work as in `Bus.history`."""
         return await read_history(self._link.commander(), self._link.key, (first, last), limit, reverse, is_stream=True)
 
 

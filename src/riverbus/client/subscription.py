@@ -49,7 +49,10 @@ _Weather = (ConnectionError, ConnectionLost, Unavailable)
 
 
 class Subscription(Items[Item]):
-    """Made by `Bus.subscribe`. Use `async with` to wait until it holds, or iterate at once."""
+    """An async iterator of messages, returned by `Bus.subscribe`.
+
+    Use `async with` to wait until a node has confirmed the subscription, or start iterating directly.
+    """
 
     def __init__(
         self,
@@ -105,12 +108,12 @@ class Subscription(Items[Item]):
 
     @property
     def is_connected(self) -> bool:
-        """True if a node serves it now. Otherwise it looks for one."""
+        """Whether a node is currently serving the subscription. If not, the client is trying to connect."""
         return self._connection is not None and self._connection.is_usable
 
     @property
     def positions(self) -> dict[str, MessageId | None]:
-        """For each channel, the id of the last message received. It may still be in the buffer."""
+        """The ID of the last message received on each channel. Your program may not have read that message yet."""
         return {self._names[channel]: position for channel, position in self._positions.items()}
 
     # --- the program's side -------------------------------------------------------------------------------------------
@@ -160,11 +163,13 @@ class Subscription(Items[Item]):
             await self._arrival.wait()
 
     async def add(self, channel: Name | Channel[Any], since: MessageId | Name | None = None) -> MessageId | None:
-        """Follow one more channel, from just after the id `since`, or from now on. Returns when the node confirms it.
+        """Add a channel to the subscription, and wait until the node confirms it.
 
-        Returns the channel's last id at that moment, or None if it has durability none. Raises ValueError if the
-        channel is followed already, BusError if the nodes refuse it for good, and Unreachable if no node accepts it
-        before the deadline.
+        Delivery starts after the message ID `since`, or with new messages if `since` is `None`. Returns the channel's
+        last ID at the time of the confirmation, or `None` if the channel has durability `none`.
+
+        Raises `ValueError` if the subscription already includes the channel, `BusError` if the nodes reject the channel
+        permanently, and `Unreachable` if no node accepts it before the deadline.
         """
         position = None if since is None else id_from(since)
         try:
@@ -206,7 +211,10 @@ class Subscription(Items[Item]):
             self._pace()
 
     async def remove(self, channel: Name | Channel[Any]) -> None:
-        """Stop following a channel. Buffered messages can still be taken. Raises ValueError if it is not followed."""
+        """Remove a channel from the subscription. You can still read messages that are already buffered.
+
+        Raises `ValueError` if the subscription does not include the channel.
+        """
         name = name_of(channel)
         if name not in self._positions:
             raise ValueError(f"{name_from_bytes(name)!r} is not followed by this subscription, so it can't be removed")
@@ -232,7 +240,10 @@ class Subscription(Items[Item]):
             call.exception()  # an error does not matter: the connection has ended, and its subscriptions with it
 
     async def close(self) -> None:
-        """Idempotent. Buffered messages can still be taken. Then the iteration ends."""
+        """Close the subscription. This method is idempotent.
+
+        You can still read messages that are already buffered, and then the iteration ends.
+        """
         self._is_closed = True
         if self._loop is not None and self._loop is not asyncio.get_running_loop():
             with suppress(RuntimeError):  # the loop has ended, so nobody waits there

@@ -48,11 +48,13 @@ Decode: TypeAlias = Callable[[bytes], Any]
 
 
 class Message(NamedTuple, Generic[Payload]):
-    """One message of a channel. Its payload is bytes, or what the `Channel` makes of them.
+    """A message from a channel.
 
-    `id` is None if the message came through a pattern, or if its channel has durability none. `fields` is None for a
-    published message. For one that XADD appended, `fields` has the entry's fields, and `payload` is empty.
-    `tries` is above 1 if a consumer of the group had the message before, and did not finish it.
+    - `id` is `None` if the message was delivered through a pattern, or if its channel has durability `none`.
+    - `payload` is `bytes`, or the decoded value if you used a `Channel`.
+    - `fields` contains the fields of an entry that was appended with XADD, in which case `payload` is empty. For a
+      published message, `fields` is `None`.
+    - `tries` is greater than 1 if a consumer in the group received the message earlier and did not acknowledge it.
     """
 
     channel: str
@@ -64,12 +66,14 @@ class Message(NamedTuple, Generic[Payload]):
 
 
 class Gap(NamedTuple):
-    """A subscription has missed some messages of `channel` for ever. Their ids are in (after, until].
+    """A report that a subscription has permanently missed messages of `channel`.
 
-    A pattern, or a channel of durability none, has no ids. Its gap has only the name, and means that the connection was
-    lost and messages may have been missed. But if a pattern is read too slowly, its gap has the channel and ids too.
+    The missed IDs are greater than `after`, up to and including `until`, and the subscription continues after `until`.
+    If `after` is ahead of the cluster's clock, `until` is less than `after`.
 
-    `until` is below `after` if that id is ahead of the cluster's clock. The subscription goes on after `until`.
+    Patterns and channels with durability `none` have no IDs, so their gaps contain only the pattern or the channel
+    name. Such a gap means that the connection was lost and that messages may have been missed. However, if a pattern
+    subscriber misses messages because it reads too slowly, the gap also contains the channel and the IDs.
     """
 
     channel: str | None
@@ -91,12 +95,12 @@ logger.addFilter(escape_record)
 
 
 def log_gap(gap: Gap) -> None:
-    """Log a warning. Python prints it on standard error if the program has not configured its logging."""
+    """Log a gap as a warning. If you have not configured logging, Python prints the warning to standard error."""
     logger.warning("%s", gap)
 
 
 class HistoryLost(Exception):
-    """Raised by a subscription with `on_gap="raise"`. The program may go on iterating, behind the gap."""
+    """Raised when a subscription with `on_gap="raise"` has missed messages. You can continue iterating afterward."""
 
     def __init__(self, gap: Gap) -> None:
         self.gap = Gap(*gap)
@@ -104,7 +108,10 @@ class HistoryLost(Exception):
 
 
 class Undecodable(Exception):
-    """The `decode` function of a `Channel` has failed; __cause__ says why. The program may iterate on behind it."""
+    """Raised when a `Channel` can't decode a payload.
+
+    `__cause__` contains the decoder's exception. You can continue iterating with the next message.
+    """
 
     def __init__(self, message: Message) -> None:
         self.message = Message(*message)
@@ -116,23 +123,29 @@ class Undecodable(Exception):
 
 
 class StreamStopped(Exception):
-    """Raised by a writer once somebody else has closed the stream. It ends the writer's block without an error."""
+    """Raised by a writer whose stream was closed by someone else. The writer's block suppresses this exception."""
 
 
 class StreamFailed(Exception):
-    """The stream is incomplete: its attempt has failed, or was cancelled or abandoned. A reader has had all of it."""
+    """Raised when a stream is incomplete, because its writer failed, was cancelled or abandoned it.
+
+    A reader receives all stored messages before this exception is raised.
+    """
 
 
 class StreamTaken(Exception):
-    """The stream belongs to another attempt: an earlier one, unless `again` is given, or one that has taken over."""
+    """Raised when another attempt owns the stream.
+
+    Either an earlier attempt exists and you did not pass `again`, or a later attempt has taken over.
+    """
 
 
 class StreamGone(Exception):
-    """The stream does not exist, was replaced, or has lost messages that the reader has not had."""
+    """Raised when a stream does not exist, was replaced, or has lost messages that the reader has not yet read."""
 
 
 class Unreachable(NotAccepted):
-    """Before the deadline no node could be reached, or none accepted the command. It had no effect."""
+    """No node could be reached, or no node accepted the command, before the deadline. The command had no effect."""
 
 
 class Ended(Unreachable):
@@ -140,7 +153,7 @@ class Ended(Unreachable):
 
 
 class Refused(BusError):
-    """Any other error of the server (NOAUTH, WRONGPASS, ERR ...). The same command would fail again."""
+    """The server returned a permanent error, such as `NOAUTH`, `WRONGPASS` or `ERR`. A retry would fail too."""
 
     def __init__(self, code: str, text: str) -> None:
         super().__init__(code, text)
@@ -152,13 +165,13 @@ class Refused(BusError):
 
 
 class TooLarge(Refused, ValueError):
-    """No node would take a name, key or message of this length. It was not sent."""
+    """A name, key or message is longer than any node accepts. The command was not sent."""
 
 
 class PartlyPublished(OutcomeUnknown):
-    """Some messages of `publish_many` are in the channel, or may be, and others are not.
+    """Raised by `publish_many` when some messages were or may have been published, and others were not.
 
-    `results` has the id or the error of each message, in the order of the payloads.
+    `results` contains the ID or the error for each message, in the order of the payloads.
     """
 
     def __init__(self, results: Sequence[MessageId | BusError]) -> None:
@@ -230,10 +243,13 @@ class Channel(Generic[T]):
         encode: Callable[[T], Body] | None = None,
         decode: Callable[[bytes], T] | None = None,
     ) -> None:
-        """`kind` is a type that msgspec knows. A payload of another type can't be decoded.
+        """Declare a channel whose payloads are JSON values of the type `kind`.
 
-        With `encode` and `decode` payloads are something else than JSON. Raises TypeError for a kind that msgspec does
-        not know, or if only one of the two functions is given.
+        `kind` can be any type that msgspec supports, and payloads that don't match it can't be decoded. To use a format
+        other than JSON, pass both `encode` and `decode` instead of `kind`.
+
+        Raises `TypeError` if msgspec does not support `kind`, if you pass only one of the two functions, or if you pass
+        the functions together with `kind`.
         """
         if (encode is None) != (decode is None) or (encode is not None and kind is not Any):
             raise TypeError("a Channel must be given either a type, or both encode and decode")

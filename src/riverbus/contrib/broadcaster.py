@@ -34,7 +34,7 @@ SCHEMES = {"riverbus": "redis", "riverbuss": "rediss"}
 
 
 class Event(broadcaster.Event):
-    """One message, with the `id` to resume from."""
+    """A message, with an `id` that you can pass as `since` to resume after it."""
 
     def __init__(self, channel: str, message: str, id: MessageId) -> None:  # noqa: A002 - browsers use this name
         super().__init__(channel, message)
@@ -44,15 +44,19 @@ class Event(broadcaster.Event):
 
 
 class RiverbusBackend(BroadcastBackend):
-    """Takes a URL as for riverbus.connect(), also with riverbus:// in place of redis://, or an existing bus.
+    """A backend for the broadcaster library.
 
-    If messages are gone before this process has read them, it calls `on_gap`, which by default logs a warning.
+    Pass either an existing bus or a URL as for `riverbus.connect`. The URL may start with `riverbus://` instead of
+    `redis://`.
+
+    If messages are removed from the history before this process reads them, the backend calls `on_gap`, which logs a
+    warning by default.
     """
 
     def __init__(
         self, url: str = "", *, bus: riverbus.Bus | riverbus.sync.Bus | None = None, on_gap: OnGap = log_gap
     ) -> None:
-        """Raises ValueError for a bad URL."""
+        """Raises `ValueError` if the URL is invalid."""
         bus = given_bus(url or None, bus)
         self._owns_bus = bus is None
         self._bus = riverbus.connect(_redis_url(url)) if bus is None else bus
@@ -67,7 +71,10 @@ class RiverbusBackend(BroadcastBackend):
         return self._bus
 
     async def connect(self) -> None:
-        """Raises NotAccepted if no node can be reached, and Refused if the credentials are wrong."""
+        """Connect to the cluster, unless you passed an existing bus.
+
+        Raises `NotAccepted` if no node can be reached, and `Refused` if the credentials are wrong.
+        """
         if self._owns_bus:
             await self._bus.__aenter__()
 
@@ -79,7 +86,7 @@ class RiverbusBackend(BroadcastBackend):
             await self._bus.close()
 
     async def subscribe(self, channel: str) -> None:
-        """Returns when a node has confirmed it. A message published after that will be delivered."""
+        """Subscribe to a channel, and wait for a node's confirmation. Messages published after that are delivered."""
         async with self._changing:
             if self._subscription is not None:
                 if channel not in self._subscription.positions:
@@ -96,7 +103,7 @@ class RiverbusBackend(BroadcastBackend):
                 await self._subscription.remove(channel)
 
     async def publish(self, channel: str, message: Any) -> None:
-        """Returns when a majority of the nodes has the message on disk. Raises the errors of `Bus.publish`."""
+        """Publish a message, and wait until it is persisted on a quorum. Raises the same errors as `Bus.publish`."""
         await self._bus.publish(channel, message)
 
     async def next_published(self) -> broadcaster.Event:
@@ -107,7 +114,10 @@ class RiverbusBackend(BroadcastBackend):
     async def history(
         self, channel: str, since: MessageId | str, on_gap: OnGap | None = None
     ) -> AsyncGenerator[Event, None]:
-        """The events after the id `since`, up to the newest one now. `on_gap` replaces the backend's function."""
+        """Yield the events after the ID `since`, up to the event that is currently the newest.
+
+        `on_gap` overrides the backend's gap handler for this call.
+        """
         position = id_from(since)
         newest = await self._bus.history(channel, limit=1, reverse=True)
         until = cast(MessageId, newest[0].id) if newest else position
@@ -124,7 +134,7 @@ class RiverbusBackend(BroadcastBackend):
 
 
 class Subscriber(broadcaster._base.Subscriber):
-    """Returns what was missed first, then the new events, each once."""
+    """An iterator that returns missed events first and then new events, without duplicates."""
 
     def __init__(self, reader: riverbus.Reader[riverbus.Message]) -> None:
         super().__init__(asyncio.Queue())
@@ -135,19 +145,19 @@ class Subscriber(broadcaster._base.Subscriber):
             yield _event(message)
 
     async def get(self) -> Event:
-        """The next event. Raises Unsubscribed at the end."""
+        """Wait for the next event and return it. Raises `Unsubscribed` when the subscription has ended."""
         try:
             return _event(await anext(self._reader))
         except StopAsyncIteration:
             raise broadcaster._base.Unsubscribed from None
 
     async def close(self) -> None:
-        """End the iteration, also for a task that waits. Idempotent."""
+        """End the iteration, even if a task is waiting for an event. This method is idempotent."""
         await self._reader.close()
 
 
 class Broadcast(broadcaster.Broadcast):
-    """broadcaster's `Broadcast`, with `riverbus://` URLs and subscriptions that begin at an id."""
+    """A subclass of `broadcaster.Broadcast` that supports `riverbus://` URLs and resuming from a message ID."""
 
     def __init__(self, url: str | None = None, *, backend: BroadcastBackend | None = None) -> None:
         if backend is None and url is not None and url.partition("://")[0] in SCHEMES:
@@ -163,10 +173,13 @@ class Broadcast(broadcaster.Broadcast):
     async def subscribe(
         self, channel: str, since: MessageId | str | None = None, on_gap: OnGap | None = None
     ) -> AsyncIterator[Subscriber]:
-        """Subscribe from just after the id `since` ("0-0": from the oldest event), or from now on.
+        """Subscribe to a channel, starting after the event ID `since`.
 
-        Events of Riverbus have an `id`. `on_gap` replaces the backend's function for this subscriber. Raises ValueError
-        if the backend is not Riverbus, because others have no history.
+        Pass `"0-0"` to start at the oldest retained event, or `None` to receive only new events. Each event from
+        Riverbus has an `id`. `on_gap` overrides the backend's gap handler for this subscriber.
+
+        Raises `ValueError` if you pass `since` or `on_gap` with a backend other than Riverbus, because other backends
+        have no history.
         """
         backend = self._given_backend
         if not isinstance(backend, RiverbusBackend):

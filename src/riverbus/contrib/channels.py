@@ -31,11 +31,14 @@ URL_DEFAULT = "redis://127.0.0.1:6380"
 
 
 class ChannelLayer(BaseChannelLayer):  # type: ignore[misc] # channels has no types
-    """Takes a URL as for riverbus.connect(), or embedded:// for a single process, or an existing bus.
+    """A channel layer for Django Channels.
 
-    The specification defines `expiry` (in seconds), `capacity` and `channel_capacity`. All names in the bus begin with
-    `prefix`. `on_gap` is a function, or its dotted name. It may be async. The layer calls it with a LayerGap when a
-    consumer has missed messages for ever.
+    Pass a URL as for `riverbus.connect`, the URL `embedded://` for a single process, or an existing bus. `expiry` (in
+    seconds), `capacity` and `channel_capacity` are defined by the channel layer specification. All names that the layer
+    uses in the bus start with `prefix`.
+
+    When a consumer has permanently missed messages, the layer calls `on_gap` with a `LayerGap`. `on_gap` is a function
+    or the dotted import path of a function, and may be async.
     """
 
     extensions = ["groups", "flush"]
@@ -51,7 +54,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc] # channels has no ty
         channel_capacity: Mapping[Any, int] | None = None,
         on_gap: OnGap | str | None = log_gap,
     ) -> None:
-        """Raises ValueError for a bad URL, and ImportError if `on_gap` can't be imported."""
+        """Raises `ValueError` if the URL is invalid, and `ImportError` if `on_gap` can't be imported."""
         super().__init__(expiry=expiry, capacity=capacity, channel_capacity=channel_capacity)
         self.channel_capacity = self.compile_capacities(channel_capacity or {})
         hook: OnGap = import_string(on_gap) if isinstance(on_gap, str) else on_gap or log_gap
@@ -60,9 +63,11 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc] # channels has no ty
         self._processes: dict[riverbus.Bus, Process] = {}
 
     async def send(self, channel: str, message: Mapping[str, Any]) -> None:
-        """Send to one receiver. Raises NotAccepted or OutcomeUnknown if the bus did not accept the message.
+        """Send a message to one receiver.
 
-        Raises ChannelFull if the receiver's backlog is full. For a receiver in another process this is not known.
+        Raises `NotAccepted` or `OutcomeUnknown` if the bus did not confirm the message. Raises `ChannelFull` if the
+        receiver's backlog is full. The layer can't detect a full backlog if another process created the channel with
+        `new_channel`.
         """
         assert isinstance(message, Mapping), f"message must be a dict, got {type(message).__name__}"
         self.require_valid_channel_name(channel)
@@ -71,42 +76,48 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc] # channels has no ty
     async def receive(self, channel: str) -> dict[str, Any]:
         """Wait for the channel's next message, and return it.
 
-        After a cancelled receive, a channel that nobody receives for `expiry` seconds is forgotten, also by its groups.
+        If this call is cancelled and nothing receives from the channel for `expiry` seconds, the layer discards the
+        channel and removes it from its groups.
+
+        Raises `ValueError` if the channel belongs to another process or event loop.
         """
         self.require_valid_channel_name(channel)
         return await (await self._here()).receive(channel)
 
     async def new_channel(self, prefix: str = "specific") -> str:
-        """A channel of this process."""
+        """Create a channel that belongs to this process, and return its name."""
         return (await self._here()).new_channel(prefix)
 
     async def group_add(self, group: str, channel: str) -> None:
-        """Add a channel to a group. If it belongs to another process, that process adds it soon after.
+        """Add a channel to a group. If the channel belongs to another process, that process adds it shortly afterward.
 
-        Raises ValueError for a channel that `new_channel` did not make.
+        Raises `ValueError` if the channel was not created by `new_channel`.
         """
         self.require_valid_group_name(group)
         self.require_valid_channel_name(channel)
         await (await self._here()).group_add(group, channel)
 
     async def group_discard(self, group: str, channel: str) -> None:
-        """Remove a channel from a group, if it is there."""
+        """Remove a channel from a group, if the channel is a member."""
         self.require_valid_group_name(group)
         self.require_valid_channel_name(channel)
         await (await self._here()).group_discard(group, channel)
 
     async def group_send(self, group: str, message: Mapping[str, Any]) -> None:
-        """Returns when a majority of the nodes has the message on disk. Raises NotAccepted or OutcomeUnknown."""
+        """Send a message to all channels in a group, and wait until the message is persisted on a quorum of nodes.
+
+        Raises `NotAccepted` or `OutcomeUnknown` if the bus did not confirm the message.
+        """
         assert isinstance(message, Mapping), f"message must be a dict, got {type(message).__name__}"
         self.require_valid_group_name(group)
         await (await self._here()).group_send(group, message)
 
     async def flush(self) -> None:
-        """Forget the channels, groups and messages of this process, but not those of other processes."""
+        """Discard this process's channels, groups and messages. Other processes are not affected."""
         await (await self._here()).flush()
 
     async def close(self) -> None:
-        """Close the part of the layer that belongs to this event loop. This also happens when the loop ends."""
+        """Release the layer's resources on the current event loop. This also happens when the loop ends."""
         process = self._processes.pop(await self._buses.here(), None)
         if process is not None:
             await process.close()

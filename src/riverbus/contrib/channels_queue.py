@@ -33,11 +33,14 @@ class Loss(NamedTuple):
 
 
 class LayerGap(NamedTuple):
-    """These channels will not get some messages with ids in (after, until].
+    """A report that `channels` have missed messages with IDs greater than `after`, up to and including `until`.
 
-    `group` is the group to which the messages were sent, or None if they were sent to the channels themselves. The
-    reason is "trimmed" if the history no longer has them, and "expired" if nobody took them in time. It is "unknown" if
-    a failover hides who took a message of a named channel.
+    `group` is the group to which the messages were sent, or `None` if they were sent directly to the channels. `reason`
+    is one of:
+
+    - `"trimmed"`: the messages are no longer in the retained history.
+    - `"expired"`: the messages were not received in time.
+    - `"unknown"`: after a failover, the layer can't tell which receiver took a message from a named channel.
     """
 
     group: str | None

@@ -28,14 +28,17 @@ _events = msgspec.json.Decoder(Event)
 
 
 def traceparent() -> str:
-    """Names the program's present span, for `XADD ... traceparent` and `App.trigger`. Empty if there is none."""
+    """Return the W3C `traceparent` value of the current span, or an empty string if there is no span.
+
+    Pass the value to `App.trigger`, or as the `traceparent` field of XADD.
+    """
     headers: dict[str, str] = {}
     _W3C.inject(headers)
     return headers.get(TRACEPARENT, "")
 
 
 def origin_of(message: Message) -> trace.SpanContext | None:
-    """The span in which it was sent, if the message says so."""
+    """Return the context of the span that sent a message, or `None` if the message has no valid `traceparent`."""
     parent = None
     if message.fields is not None:
         parent = message.fields.get(TRACEPARENT.encode(), b"").decode(errors="replace")
@@ -49,7 +52,10 @@ def origin_of(message: Message) -> trace.SpanContext | None:
 
 
 class Telemetry(Observer):
-    """Metrics have no channel names, of which there may be any number. Spans have them."""
+    """An observer that records OpenTelemetry metrics and spans.
+
+    Spans include the channel name. Metrics do not, because the number of channels is unbounded.
+    """
 
     def __init__(
         self,
@@ -89,7 +95,11 @@ class Telemetry(Observer):
         span.end(ended_at)
 
     def on_message(self, message: Message) -> None:
-        """Its span begins when the leader took the message, by the cluster's clock, if that was just now."""
+        """Count a delivered message, and record a span for its delivery.
+
+        If the leader accepted the message within the last 10 seconds, the span starts at that time, according to the
+        cluster's clock. Otherwise, the span starts at the time of delivery.
+        """
         self._consumed.add(1, SYSTEM)
         attributes = SYSTEM | {"messaging.operation.name": "deliver", "messaging.operation.type": "receive"}
         attributes["messaging.destination.name"] = message.channel

@@ -43,9 +43,13 @@ class _BaseApp:
     """What `App` and `SyncApp` have in common: all but the way in which they wait."""
 
     def __init__(self, key: str, secret: str, *, prefix: str, encryption_key: bytes | None = None) -> None:
-        """`prefix` is what the app's channels begin with on the bus: `ID:` by default, and "" for the built-in app.
+        """Create a client for the app with this `key` and `secret`.
 
-        `encryption_key` is the backend's own: 32 bytes that the nodes never see.
+        `prefix` must match the prefix of the app's channels on the bus. Unless you have configured another prefix, that
+        is the app's ID followed by a colon, or `""` for the built-in app.
+
+        `encryption_key` is a 32-byte key for encrypted channels. It stays in your backend and is never sent to the
+        nodes.
         """
         self._key = key
         self._secret = secret
@@ -61,19 +65,23 @@ class _BaseApp:
     def stream(
         self, bus: riverbus.Bus | riverbus.sync.Bus, name: str, *, ttl: float = TTL_S
     ) -> riverbus.Stream | riverbus.sync.Stream:
-        """Name the stream that browsers read at `/streams/KEY/NAME`. This is `bus.stream` with the app's prefix.
+        """Return the stream that browsers read at `/streams/KEY/NAME`, by calling `bus.stream` with the app's prefix.
 
-        If the app has a `stream_prefix` of its own, pass that to `bus.stream` instead.
+        If the app has a custom `stream_prefix`, call `bus.stream` with that prefix instead.
         """
         return bus.stream(name, prefix=self._prefix + PREFIX, ttl=ttl)
 
     def authorize(self, socket_id: str, channel: str, member: Mapping[str, Any] | None = None) -> dict[str, str]:
-        """What the browser may show to subscribe, once the program has decided that its user may. Send it as JSON.
+        """Sign a browser's request to subscribe to a channel, and return the response to send as JSON.
 
-        `member` names the user: {"user_id": ...}. Give it for private channels too, or `terminate_connections` and
-        `remove_user` can't reach the subscriber. In a presence channel the others see it, with its "user_info".
+        Call this method only after you have checked that the user may subscribe.
 
-        Raises ValueError if the browser has sent something else than a socket id and a channel.
+        `member` identifies the user, as in `{"user_id": ...}`. In a presence channel, other members see this value,
+        including its `"user_info"`. Pass `member` for private channels too, because otherwise `terminate_connections`
+        and `remove_user` can't find the subscriber.
+
+        Raises `ValueError` if the socket ID is invalid, if the channel name contains a colon, or if the channel is
+        encrypted and the app has no `encryption_key`.
         """
         _check(socket_id, channel)
         answer = {}
@@ -88,7 +96,10 @@ class _BaseApp:
         return {"auth": self._sign(text), **answer}
 
     def sign_in(self, socket_id: str, user: Mapping[str, Any]) -> dict[str, str]:
-        """The answer for `pusher.signin()`. `user` has an `id`. Raises ValueError as `authorize`."""
+        """Return the response for a browser's `pusher.signin()` request. `user` must contain an `id`.
+
+        Raises `ValueError` if the socket ID is invalid.
+        """
         _check(socket_id)
         user_data = json_of(user).decode()
         return {"auth": self._sign(f"{socket_id}::user::{user_data}"), "user_data": user_data}
@@ -104,10 +115,15 @@ class _BaseApp:
         info: Any = None,
         ttl: float = 3600,
     ) -> str:
-        """A token with which a browser may `read` and `write` streams, and `subscribe` to channels, for `ttl` seconds.
+        """Return a token that grants a browser access to streams and channels for `ttl` seconds.
 
-        Each right is a name, or a prefix and `*`. Presence, signing in and revoking need a `user`. Other members see
-        `info`. `stop` lets it stop answers without writing. Raises ValueError if the token would exceed a limit.
+        `read` and `write` list streams, and `subscribe` lists channels. `stop` lists streams that the browser may stop
+        without being allowed to write to them. Each item is either a name or a prefix followed by `*`.
+
+        `user` is required for presence channels, for signing in and for revoking the token. Other members of a presence
+        channel see `info`.
+
+        Raises `ValueError` if the token would exceed a limit.
         """
         # A lone string is one right. Its characters would be many, and its `*` would allow everything.
         rights = [(names,) if isinstance(names, str) else tuple(names) for names in (read, write, subscribe, stop)]
@@ -145,7 +161,7 @@ class _BaseApp:
 
 
 class App(_BaseApp):
-    """One [[app]] of the nodes' configuration. Programs without asyncio use `SyncApp`."""
+    """A backend client for one `[[app]]` in the nodes' configuration. If you don't use asyncio, use `SyncApp`."""
 
     @overload
     def trigger(
@@ -184,14 +200,16 @@ class App(_BaseApp):
         key: str | None = None,
         traceparent: str | None = None,
     ) -> Coroutine[Any, Any, MessageId] | MessageId:
-        """Send an event to all browsers of a channel, but for the one with this `socket_id`.
+        """Send an event to all browsers that subscribe to a channel, except the browser with `socket_id`.
 
-        Await it, unless the bus is of `riverbus.sync`. `data` is text, or anything that `StreamWriter.append` takes.
-        In a worker thread, as for a background task, the event is sent without an `await`.
+        Await the result, unless `bus` is from `riverbus.sync`. If you call this method from a worker thread, as in a
+        background task, the event is sent without an `await`.
 
-        The id and the errors are those of `bus.publish`, as is `key`. Browsers get the `traceparent`. Raises
-        ValueError for a name that browsers would not take, and for an encrypted channel whose data has no `nonce` and
-        `ciphertext`.
+        `data` is a string, or any value that `StreamWriter.append` accepts. `traceparent` is passed on to the browsers.
+        `key`, the returned ID and the errors are the same as for `Bus.publish`.
+
+        Also raises `ValueError` if a name is not valid for browsers, or if the channel is encrypted and `data` lacks
+        `nonce` and `ciphertext`.
         """
         encode = partial(_encode_event, channel, event, data, socket_id, traceparent)
         if isinstance(bus, riverbus.sync.Bus):
@@ -203,29 +221,32 @@ class App(_BaseApp):
         return start_if_in_worker(bus, publish())
 
     async def revoke_tokens(self, url: str, user: str | int, *, tls: SSLContext | None = None) -> None:
-        """Refuse the tokens that the user has got up to this second, and end the connections that use them.
+        """Revoke the user's tokens that were issued up to the current second, and close the connections that use them.
 
-        `url` is that of the browsers' port, such as `https://bus.example.com`. Raises ValueError if the node refuses
-        the request, and NotAccepted or OutcomeUnknown if it may be repeated.
+        `url` is the address of the port that serves browsers, such as `https://bus.example.com`.
+
+        Raises `ValueError` if the node rejects the request. Raises `NotAccepted` or `OutcomeUnknown` after a failure
+        that you can retry.
         """
         await asyncio.to_thread(self._end_access, url, f"{_user_path(user)}/revoke_tokens", tls)
 
     async def terminate_connections(
         self, url: str, user: str | int, *, tls: SSLContext | None = None
     ) -> dict[str, str]:
-        """End all connections, event streams and live reads of the user, and revoke the user's tokens.
+        """Close all of a user's connections, SSE streams and live stream reads, and revoke the user's tokens.
 
-        Returns the processes that have not confirmed it, each with the reason. If there are none, no later event
-        reaches the user. `url` and the errors are those of `revoke_tokens`.
+        Returns a mapping from each Riverbus process that did not confirm the request to the reason. If the mapping is
+        empty, no later event reaches the user. See `revoke_tokens` for `url` and the errors.
         """
         return await asyncio.to_thread(self._end_access, url, f"{_user_path(user)}/terminate_connections", tls)
 
     async def remove_user(
         self, url: str, channel: str, user: str | int, *, tls: SSLContext | None = None
     ) -> dict[str, str]:
-        """Remove the user from a private or presence channel. Earlier signatures and tokens no longer open it.
+        """Remove a user from a private or presence channel.
 
-        The result and the errors are those of `terminate_connections`.
+        Signatures and tokens that were issued earlier no longer give the user access to the channel. See
+        `terminate_connections` for the result and the errors.
         """
         return await asyncio.to_thread(self._end_access, url, f"{_channel_path(channel)}{_user_path(user)}/remove", tls)
 
@@ -239,15 +260,17 @@ class App(_BaseApp):
         cursor: MessageId | str | None = None,
         tls: SSLContext | None = None,
     ) -> dict[str, Any]:
-        """Read a page of a channel's events. It has `items`, a `next_cursor`, and the `last_id` for browsers to resume.
+        """Return one page of a channel's events.
 
-        docs/reference/resuming.md has all fields. `url` and the errors are those of `revoke_tokens`.
+        The page contains the events as `items`, a `next_cursor` for the next page, and the `last_id` from which
+        browsers can resume. docs/reference/resuming.md describes all fields. See `revoke_tokens` for `url` and the
+        errors.
         """
         return await asyncio.to_thread(self._history, url, channel, limit, direction, cursor, tls)
 
 
 class SyncApp(_BaseApp):
-    """Like `App`, for programs without asyncio. Each call returns when it is done."""
+    """A blocking version of `App`, for programs that don't use asyncio."""
 
     def trigger(
         self,

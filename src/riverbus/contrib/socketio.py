@@ -25,7 +25,11 @@ TRY_AGAIN_S = 1.0
 
 
 class RiverbusManager(AsyncPubSubManager):  # type: ignore[misc] # python-socketio has no types
-    """Takes a URL as for riverbus.connect(), or an existing bus. python-socketio defines the other arguments."""
+    """A client manager for python-socketio.
+
+    Pass either an existing bus or a URL as for `riverbus.connect`. python-socketio defines `channel`, `write_only`,
+    `logger` and `json`.
+    """
 
     name = "riverbus"
 
@@ -40,7 +44,7 @@ class RiverbusManager(AsyncPubSubManager):  # type: ignore[misc] # python-socket
         bus: riverbus.Bus | riverbus.sync.Bus | None = None,
         on_gap: OnGap | None = None,
     ) -> None:
-        """Raises ValueError for a bad URL or `on_gap`. Without `on_gap`, gaps are logged."""
+        """Raises `ValueError` if the URL or `on_gap` is invalid. If you omit `on_gap`, gaps are logged."""
         super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)
         self._buses = Buses(url, bus)
         # Checked now: python-socketio would restart a failing listener for ever.
@@ -48,11 +52,11 @@ class RiverbusManager(AsyncPubSubManager):  # type: ignore[misc] # python-socket
         self._is_listening = asyncio.Event()
 
     async def listening(self) -> None:
-        """Returns when this server receives the others' emits. It misses none after that."""
+        """Wait until this server is subscribed, so that it receives all later emits from other servers."""
         await self._is_listening.wait()
 
     async def close(self) -> None:
-        """Close the bus, unless the program made it. This also happens when the event loop ends."""
+        """Close the bus, unless you passed an existing bus. This also happens when the event loop ends."""
         await self._buses.close()
 
     async def _publish(self, data: object) -> None:

@@ -36,10 +36,14 @@ _HAS_BEGUN = (
 
 
 def send(db: Database, channel: str, event: str, data: Any, *, socket_id: str | None = None) -> None:
-    """Adds an event to the open transaction of a session or connection. Call it after the change that it reports.
+    """Add an event to the outbox in the current transaction of a session or connection.
 
-    It flushes a session first. Decimals, UUIDs and dates in `data` become texts. The browser with `socket_id` does not
-    get the event. Raises ValueError and TypeError for a bad event, and InvalidRequestError outside a transaction.
+    Call this function after making the change that the event reports. If `db` is a session, it is flushed first.
+
+    Decimals, UUIDs and dates in `data` are converted to strings. If you pass `socket_id`, the browser with that socket
+    ID does not receive the event.
+
+    Raises `ValueError` or `TypeError` for an invalid event, and `InvalidRequestError` if no transaction is open.
     """
     db = _sync(db)
     row = row_of(channel, event, data, socket_id)
@@ -54,17 +58,20 @@ def send(db: Database, channel: str, event: str, data: Any, *, socket_id: str | 
 
 
 async def send_async(db: AsyncDatabase, channel: str, event: str, data: Any, *, socket_id: str | None = None) -> None:
-    """Does what `send` does, with an async session or connection."""
+    """Like `send`, for an async session or connection."""
     await _async(db).run_sync(send, channel, event, data, socket_id=socket_id)
 
 
 @contextmanager
 def snapshot(db: Database, channel: str) -> Iterator[Position]:
-    """Yields a channel's position. All queries of `db` in the block see the database as it was at that position.
+    """Open a consistent database snapshot, and yield the channel's position in that snapshot.
 
-    A session reads its objects again. Those that are new to it are detached after the block, so they keep the
-    snapshot's values. Raises SnapshotError in an open transaction, with AUTOCOMMIT, at a replica, and if the session
-    queries another database.
+    All queries through `db` in the `with` block see the database as it was at that position. A session reloads the
+    objects that it already contains. Objects that it loads for the first time are detached after the block, so that
+    they keep the snapshot's values.
+
+    Raises `SnapshotError` if a transaction is already open, if the connection uses AUTOCOMMIT, if the database is a
+    replica, or if the session queries a different database.
     """
     db = _sync(db)
     bind = db.get_bind(clause=_INSERT) if isinstance(db, Session) else db
@@ -80,7 +87,7 @@ def snapshot(db: Database, channel: str) -> Iterator[Position]:
 
 @asynccontextmanager
 async def snapshot_async(db: AsyncDatabase, channel: str) -> AsyncIterator[Position]:
-    """Does what `snapshot` does, with an async session or connection."""
+    """Like `snapshot`, for an async session or connection."""
     run_sync = _async(db).run_sync
     entered = ExitStack()
     async with AsyncExitStack() as stack:
@@ -89,19 +96,22 @@ async def snapshot_async(db: AsyncDatabase, channel: str) -> AsyncIterator[Posit
 
 
 def create_tables(bind: Engine | Connection) -> None:
-    """Creates the outbox's tables, unless they exist. In a migration of Alembic, pass `op.get_bind()`."""
+    """Create the outbox tables if they don't exist. In an Alembic migration, pass `op.get_bind()`."""
     is_online = isinstance(bind, Engine | Connection)  # `alembic upgrade --sql` only prints
     if not (is_online and inspect(bind).has_table(TABLES[0])):
         _execute_all(bind, schema_of(bind.dialect.name))
 
 
 def drop_tables(bind: Engine | Connection) -> None:
-    """Drops the outbox's tables, with the events that still wait."""
+    """Drop the outbox tables, including any events that have not been published yet."""
     _execute_all(bind, [f"DROP TABLE IF EXISTS {name}" for name in TABLES])
 
 
 def include_name(name: str | None, type_: str, parent_names: object) -> bool:
-    """Hides the outbox's tables from Alembic's autogenerate, which would drop them. Pass it to `context.configure`."""
+    """Hide the outbox tables from Alembic's autogenerate, which would otherwise drop them.
+
+    Pass this function to `context.configure` as `include_name`.
+    """
     return not (type_ == "table" and name in TABLES)
 
 

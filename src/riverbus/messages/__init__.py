@@ -22,7 +22,10 @@ LOW_MEMORY = "This limit follows the memory of the smallest node or this edge (l
 
 
 class MessageId(NamedTuple):
-    """Position of a message in its channel: `ms-seq`, as a Redis stream id. Both parts are unsigned 64 bits."""
+    """The position of a message in its channel, written as `ms-seq` like a Redis stream ID.
+
+    Both parts are unsigned 64-bit integers.
+    """
 
     ms: _U64
     seq: _U64
@@ -38,7 +41,7 @@ class MessageId(NamedTuple):
         return _new(MessageId, (self.ms, self.seq + count))
 
     def next(self) -> MessageId:
-        """The smallest id above this one (raises ValueError at the very last id)."""
+        """Return the smallest ID that is greater than this ID. Raises `ValueError` for the largest possible ID."""
         if self.seq < SEQ_MAX:
             return _new(MessageId, (self.ms, self.seq + 1))
         if self.ms < SEQ_MAX:
@@ -46,7 +49,7 @@ class MessageId(NamedTuple):
         raise ValueError("there is no id after the last")
 
     def previous(self) -> MessageId:
-        """The greatest id below this one, which is that of a message: no message has 0-0."""
+        """Return the largest ID that is less than this ID. This ID must not be `0-0`, which no message has."""
         return MessageId(self.ms, self.seq - 1) if self.seq else MessageId(self.ms - 1, SEQ_MAX)
 
 
@@ -90,13 +93,16 @@ def unreadable(damage: str) -> str:
 
 
 class BusError(Exception):
-    """A command's refusal, said to its client. `code` is the first word of a Redis error; retry safety is per class."""
+    """The base class of errors that a command reports to its client.
+
+    `code` is the first word of the Redis error reply. The subclass tells you whether a retry is safe.
+    """
 
     code = "ERR"
 
     @property
     def reason(self) -> str:
-        """The text without the code."""
+        """The error message without the code."""
         return str(self.args[0]) if self.args else ""
 
     def __str__(self) -> str:
@@ -104,35 +110,38 @@ class BusError(Exception):
 
 
 class Unavailable(BusError):
-    """The bus can't do it now. Later it can: a web application answers 503. NotAccepted or OutcomeUnknown says more."""
+    """The bus is temporarily unable to run the command. A web application should respond with status 503.
+
+    The subclasses `NotAccepted` and `OutcomeUnknown` tell you whether the command may have taken effect.
+    """
 
 
 class NotAccepted(Unavailable):
-    """The command is not in the log and never will be: to retry is safe."""
+    """The command was not added to the Raft log and never will be, so retrying it is safe."""
 
     code = "CLUSTERDOWN"
 
 
 class OutcomeUnknown(Unavailable):
-    """The command may or may not be in the log: a retry may have a second effect."""
+    """The command may or may not have been added to the Raft log, so a retry could apply it twice."""
 
     code = "UNKNOWN"
 
 
 class OutOfMemory(NotAccepted):
-    """The node's limit for retained bytes is reached and nothing may be dropped."""
+    """The node has reached its memory limit for retained data, and no data may be dropped to free memory."""
 
     code = "OOM"
 
 
 class DiskFull(NotAccepted):
-    """The log's disk has no room. Writes are taken again once there is room."""
+    """The disk that stores the Raft log is full. Writes are accepted again once space is available."""
 
     code = "MISCONF"
 
 
 class Overloaded(NotAccepted):
-    """Too much is in flight."""
+    """The command was rejected because too much work is already in flight."""
 
     code = "BUSY"
 

@@ -39,7 +39,7 @@ _MALFORMED = (
 
 
 class DatabaseError(Exception):
-    """The database is out of reach, or has refused a statement."""
+    """The database is unreachable or has rejected a statement."""
 
 
 class Connection:

@@ -21,7 +21,10 @@ NO_STATE = f"riverbus_outbox_state must have one row, got none. Unless a restore
 
 
 class Position(TypedDict):
-    """Names the events that a loaded state contains. Send it to the page with that state, as JSON."""
+    """Identifies which events are already reflected in state that you loaded from the database.
+
+    Send the position to the page as JSON, together with that state.
+    """
 
     outbox: str
     batch: int
@@ -29,7 +32,7 @@ class Position(TypedDict):
 
 
 class SnapshotError(RuntimeError):
-    """The state and its position can't be read from one current snapshot of the database."""
+    """Raised when the state and its position can't be read from a single, up-to-date snapshot of the database."""
 
 
 def position_of(rows: Sequence[Sequence[Any]]) -> Position:

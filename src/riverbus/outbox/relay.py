@@ -32,12 +32,15 @@ _NAME = re.compile(rf"[A-Za-z0-9_.\-]{{1,{limits.SQL_OUTBOX_NAME_LENGTH_MAX}}}")
 
 
 class Relay:
-    """Publishes each committed row of a database's outbox, once and in order. Any number of relays may run.
+    """Publishes each committed row of a database's outbox, once and in order.
 
-    `bus` is a URL, or a bus of `riverbus.sync`. `app` is the id of the app whose browsers get the events, unless that
-    has no prefix. `name` renames the outbox, which at first has the name of its database.
+    You can run any number of relays for the same database.
 
-    Raises ValueError for a bad argument, and ImportError if the database's driver is not installed.
+    - `bus` is a URL, or a bus from `riverbus.sync`.
+    - `app` is the ID of the app whose browsers receive the events. Omit it if the app has no prefix.
+    - `name` renames the outbox, which is initially named after its database.
+
+    Raises `ValueError` for an invalid argument, and `ImportError` if the database driver is not installed.
     """
 
     def __init__(
@@ -71,7 +74,10 @@ class Relay:
         self.stop()
 
     def start(self) -> Self:
-        """Runs the relay in a thread, which does not keep the program alive. It is safe to exit without `stop`."""
+        """Run the relay in a daemon thread, and return the relay.
+
+        Your program can safely exit without calling `stop`.
+        """
         if self._thread is None or not self._thread.is_alive():
             self._stopping.clear()
             self._thread = threading.Thread(target=self.run, name="riverbus outbox", daemon=True)
@@ -79,13 +85,13 @@ class Relay:
         return self
 
     def stop(self) -> None:
-        """Ends `run` after its present batch, and waits for the thread of `start`."""
+        """Stop the relay after its current batch, and wait for the thread that `start` created."""
         self._stopping.set()
         if self._thread is not None:
             self._thread.join()
 
     def run(self) -> None:
-        """Relays until `stop`. While the database or the bus fails, it logs that and tries again each second."""
+        """Publish events until `stop` is called. Database and bus failures are logged and retried every second."""
         with ExitStack() as cleanup:
             cleanup.callback(self._database.close)
             bus = self._bus

@@ -81,7 +81,10 @@ def dialect_of(name: str) -> Dialect:
 
 
 def schema_of(database: str) -> list[str]:
-    """Returns the statements that create the outbox in `postgresql`, `mysql`, `mariadb` or `sqlite`."""
+    """Return the SQL statements that create the outbox tables.
+
+    `database` is `"postgresql"`, `"mysql"`, `"mariadb"` or `"sqlite"`.
+    """
     syntax = SYNTAX[dialect_of(database)]
     event = [
         "channel varchar(255) NOT NULL",

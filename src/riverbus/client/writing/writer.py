@@ -34,13 +34,17 @@ class _Writable(Protocol):
 
 
 class StreamWriter:
-    """Made by `Stream.writer`. A stream has one writer at a time.
+    """Writes messages to a stream, which has one writer at a time. Create a writer with `Stream.writer`.
 
-    If an exception or a cancellation ends the block, readers get {"streamError": "failed"} or "cancelled" as the last
-    message. They never see the exception's text.
+    If the writer's block ends with an exception, readers receive `{"streamError": "failed"}` as the last message. If
+    the block is cancelled, they receive `{"streamError": "cancelled"}`. The text of the exception is never sent to
+    readers.
 
-    A writer that has lost its stream raises at its next call, and at the end of its block: StreamTaken if another
-    attempt has it, StreamFailed if the bus has ended this one, and StreamGone if it was deleted.
+    A writer that has lost its stream raises one of these exceptions on its next call and at the end of its block:
+
+    - `StreamTaken` if another attempt has taken over.
+    - `StreamFailed` if the cluster has ended this attempt.
+    - `StreamGone` if the stream was deleted.
     """
 
     def __init__(self, stream: _Writable, options: WriterOptions | None = None) -> None:
@@ -54,24 +58,28 @@ class StreamWriter:
 
     @property
     def is_stopped(self) -> bool:
-        """True once somebody else has closed the stream, and if it was finished before the block. `end` says how."""
+        """Whether someone else has closed the stream, or it had already finished when the block started.
+
+        `end` tells you how the stream ended.
+        """
         return self._sender is not None and isinstance(self._sender.error, StreamStopped)
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, from 1. It is 0 before the block."""
+        """The number of this attempt, counting from 1. The value is 0 until the block starts."""
         return 0 if self._sender is None else self._sender.attempt.number
 
     @property
     def earlier(self) -> list[Any]:
-        """The payloads that the stream had when this attempt began, with again="continue"."""
+        """With `again="continue"`, the payloads that the stream contained when this attempt started."""
         return self._earlier
 
     @property
     def end(self) -> StreamEnd | None:
-        """How the attempt has ended, or None: "complete", "stopped", "failed", "cancelled" or "abandoned".
+        """How the attempt ended, or `None` if it has not ended.
 
-        If it is set when the block begins, the answer was finished before, and nothing will be written.
+        The value is `"complete"`, `"stopped"`, `"failed"`, `"cancelled"` or `"abandoned"`. If it is already set when
+        the block starts, the stream was finished earlier and nothing will be written.
         """
         return None if self._sender is None else self._sender.attempt.end
 
@@ -97,10 +105,14 @@ class StreamWriter:
         return self.is_stopped and error is self._sender.error
 
     async def append(self, message: Any) -> None:
-        """Add a message as JSON, without waiting for the bus unless too much is unsent. Messages travel in batches.
+        """Encode a message as JSON, and queue it to be sent in a batch.
 
-        They outlast an outage of 5 minutes. If they can't be stored, the attempt fails, and the next call or the end
-        of the block raises why. Raises StreamStopped as `write` does, and TypeError or TooLarge for this message.
+        This method waits only if too much data is still unsent. Queued messages survive a cluster outage of up to 5
+        minutes. If they can't be stored, the attempt fails, and the error is raised by the next call or at the end of
+        the block.
+
+        Raises `StreamStopped` if the stream was closed, `TypeError` if the message can't be encoded, and `TooLarge` if
+        the message is too long.
         """
         sender = self._usable_sender()
         if type(message) is not dict and is_terminator(message):  # most messages are spared the call
@@ -117,32 +129,38 @@ class StreamWriter:
             asyncio.get_running_loop().call_soon(self._on_turn)
 
     async def write(self, message: Any) -> MessageId:
-        """Add a message as JSON, and return its id once a majority has it on disk. A failover does not duplicate it.
+        """Append a message as JSON, and return its ID once the message is persisted on a quorum of nodes.
 
-        Raises StreamStopped if the stream was closed, which ends the block without an error. Raises the errors of
-        `Bus.publish`, after which the writer may go on. After OutcomeUnknown, it repeats the message by itself.
+        A failover does not duplicate the message.
+
+        Raises `StreamStopped` if the stream was closed, which ends the writer's block without an error. Also raises the
+        same errors as `Bus.publish`, after which you can continue writing. After `OutcomeUnknown`, the writer resends
+        the message automatically.
         """
         return await self._usable_sender().write(_body_of(message))
 
     async def step(self, name: str) -> None:
-        """Mark where a step begins, so that another attempt can repeat it by `from_step`. Waits and raises as `flush`.
+        """Mark the start of a step, so that a later attempt can resume there by passing `from_step`.
 
-        Readers don't see the mark. Each step of an answer must have its own name, or the attempt fails.
+        Readers don't see the mark. Step names must be unique within a stream, and a repeated name makes the attempt
+        fail. This method waits like `flush`, and raises the same errors.
         """
         await self._usable_sender().mark_step(step_name(name))
 
     async def flush(self) -> None:
-        """Wait until a majority has on disk all that was appended. Raises as `append` does."""
+        """Wait until all appended messages are persisted on a quorum of nodes. Raises the same errors as `append`."""
         await self._usable_sender().flush()
 
     async def pipe(self, model: Model, *, on_stop: Callable[[], object] | None = None) -> None:
-        """Append each item of an iterable or an async iterable, and close it at the end.
+        """Append each item of `model`, which is an iterable or an async iterable, and then close `model`.
 
-        At a Stop it cancels the model and returns. It starts none for an answer that is finished. A blocking generator
-        runs in another thread, undisturbed, and is closed when it gives its next item.
+        If the stream is stopped, this method cancels the model and returns. If the stream has already finished, the
+        model is not started. A blocking generator runs in another thread and can't be interrupted, so it is closed when
+        it yields its next item.
 
-        `on_stop`, which may be async, is called once if the model is not read to its end or its own error. Let it end
-        what a generator reads, as in `on_stop=stream.close`. For a blocking model it is called in another thread.
+        `on_stop` is called once if reading ends before the model has finished or raised an exception. Use the callback
+        to close the source that a generator reads from, as in `on_stop=stream.close`. The callback may be async. For a
+        blocking model, it is called in another thread.
         """
         await self._pipe(model, self.append, on_stop)
 
@@ -169,7 +187,10 @@ class StreamWriter:
             await stopper.wait()
 
     async def wait_stopped(self) -> bool:
-        """Wait for a Stop, and return True. Returns False if the stream is lost in another way, or the block ends."""
+        """Wait until the stream is stopped, and return `True`.
+
+        Returns `False` if the writer loses the stream for another reason, or if the writer's block ends.
+        """
         await self._is_over.wait()
         return self.is_stopped
 

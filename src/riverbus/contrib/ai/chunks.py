@@ -46,7 +46,7 @@ _APPROVAL_FIELDS = {  # by their names in a chunk
 
 
 class ModelFailed(Exception):
-    """The model has sent an `error` or `abort` chunk. This has its text, which readers never get."""
+    """Raised when the model sends an `error` or `abort` chunk. Contains the chunk's text, which readers never see."""
 
 
 def checked_chunk(item: Any) -> Json:

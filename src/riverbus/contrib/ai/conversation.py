@@ -36,7 +36,11 @@ _FORMAT_VERSION = "2"
 
 
 class Conversation:
-    """The questions and answers of one chat, which all its clients see in one order. It keeps no state of its own."""
+    """The questions and answers of one AI chat, which all of the chat's clients see in the same order.
+
+    A *turn* is one request from a client, such as a question, and a *UIMessage* is a message in the AI SDK's format.
+    The object holds no state of its own, so you can create one for each request.
+    """
 
     def __init__(
         self,
@@ -51,12 +55,17 @@ class Conversation:
         generate_message_id: Callable[[], object] | None = None,
         safe_to_repeat: Iterable[str] = (),
     ) -> None:
-        """`name` is a path such as `chat/42`. Its streams last `ttl` seconds. `stream_prefix` is the app's setting.
+        """Create a handle for the conversation `name`, which is a path such as `chat/42`.
 
-        `load()` returns the list of UIMessages in your database, and `save(messages)` replaces it. Without them, the
-        bus alone has the history. `generate_message_id()` gives an answer's id. Each may be async, or else runs in a
-        thread. `safe_to_repeat` names the tools that may run again after an interruption. With `save`, the streams last
-        at least 7 days.
+        - `ttl` is the lifetime of the conversation's streams in seconds. With `save`, the lifetime is at least 7 days.
+        - `stream_prefix` must match the app's `stream_prefix` setting, if you have changed that setting.
+        - `load()` returns the list of UIMessages from your database, and `save(messages)` replaces that list. Without
+          these functions, the history is stored only in the bus.
+        - `generate_message_id()` returns the ID for an answer.
+        - `safe_to_repeat` lists the names of the tools that may run again after an interruption.
+
+        The functions may be async, and synchronous functions run in a thread. Raises `TypeError` if `bus` is a
+        synchronous bus, or if you pass only one of `load` and `save`.
         """
         if isinstance(bus, riverbus.sync.Bus):
             raise TypeError("bus must come from riverbus.connect(), got a sync bus: use SyncConversation with that one")
@@ -75,11 +84,14 @@ class Conversation:
         self._options = ChatOptions(load, save, generate_message_id, tools)
 
     async def open(self, streams_url: str, *, user: str | int | None = None) -> dict[str, Any]:
-        """Create the conversation if need be, do `sync`, and return the response to a client's GET.
+        """Create the conversation if necessary, and return the response body for a client's GET request.
 
-        That has the `url` and `token` with which it reads and stops answers, and with `load` the stored `messages`.
-        `streams_url` is where browsers reach the app's streams, such as `https://bus.example.com/streams/KEY`.
-        Give the `user`, or a ban can't end what the token allows.
+        The response contains the `url` and `token` that the client uses to read and stop answers. If the conversation
+        has a `load` function, the response also contains the stored `messages`. This method also does the work of
+        `sync`, but logs a failure to save instead of raising it.
+
+        `streams_url` is the address at which browsers reach the app's streams, such as
+        `https://bus.example.com/streams/KEY`. Pass `user`, because otherwise a ban can't revoke the token.
         """
         readable = [f"{self.name}/{path}" for path in ("turns", "deletions", "answers/*", "messages/*")]
         response: dict[str, Any] = {
@@ -114,9 +126,10 @@ class Conversation:
         on_error: OnError | None = None,
         on_end: OnEnd | None = None,
     ) -> None:
-        """Do `ask`, and run `answer` in the background. What that raises is logged.
+        """Record a turn as `ask` does, and run `answer` in the background.
 
-        It returns once the answer has a writer, so clients learn of it if this process dies afterwards.
+        This method returns once the answer has a writer, so that clients are notified if this process crashes later.
+        Exceptions from the background task are logged.
         """
         options = AnswerOptions(model, attempts, lease, on_error, on_end)
         check_posted_turn(turn)
@@ -133,9 +146,9 @@ class Conversation:
             await job
 
     async def ask(self, turn: Any) -> Turn:
-        """Record the `turn` of a client's request, so that all clients show it, and return it.
+        """Record the `turn` from a client's request, so that all clients display it, and return the turn.
 
-        It is safe to repeat. Raises BadTurn.
+        This method is idempotent. Raises `BadTurn` if the turn is rejected.
         """
         check_posted_turn(turn)
         await record_turn(ChatView(self._streams, self._options), dict(turn))
@@ -153,19 +166,25 @@ class Conversation:
         on_error: OnError | None = None,
         on_end: OnEnd | None = None,
     ) -> dict[str, Any] | None:
-        """Write and save the answer to a recorded turn, and return its UIMessage when it is complete or stopped.
+        """Write and save the answer to a recorded turn, and return its UIMessage once it is complete or stopped.
 
-        Each attempt calls `model` for chunks of the AI SDK, with a `Job` if it has a required parameter. An exception
-        or an error chunk fails the attempt. The next one keeps the steps with tools if the model is `guarded`. None
-        follows a provider's refusal, its SDK's own retries, or a tool of another model. The last attempt raises its
-        exception, or ModelFailed. A repeated job returns the message of an answer that has failed for good.
+        Each attempt calls `model`, which produces AI SDK chunks. If `model` has a required parameter, it receives a
+        `Job`. An exception or an error chunk fails the attempt, and the answer is tried up to `attempts` times. If the
+        model is `guarded`, the next attempt keeps the steps that called tools.
 
-        `on_error(error)` gets each attempt's exception. Clients show the string that it returns for the last one.
-        `on_end(message, end)` is called after saving. A `save` that fails three times is raised.
+        A failed attempt is not retried if the provider rejected the request permanently, if the provider's SDK has
+        already retried it, or if a model that is not `guarded` has called a tool. When the last attempt fails, this
+        method raises the model's exception or `ModelFailed`. If `save` fails three times, its exception is raised.
 
-        Returns None if another job has the answer, if it was deleted, or if the turn only claims a client's tool. A job
-        that a queue may repeat takes the answer over with again="restart". `lease` and `retry_within` are those of
-        `Stream.writer`.
+        `on_error(error)` is called with the exception of each failed attempt, and clients display the string that it
+        returns for the last attempt. `on_end(message, end)` is called after the answer is saved.
+
+        If a job queue may run this call again, pass `again="restart"` so that the repeated job takes over the answer.
+        If the answer has already failed permanently, the repeated job returns the failed answer's message. `lease` and
+        `retry_within` are in seconds, and work as in `Stream.writer`.
+
+        Returns `None` if another job owns the answer, if the answer was deleted, or if the turn only claims a
+        client-side tool call.
         """
         options = AnswerOptions(model, attempts, lease, on_error, on_end, again, retry_within)
         check_turn(turn)
@@ -177,9 +196,10 @@ class Conversation:
         return await Answering(view, recorded, options, self._call).run(is_new=False)
 
     async def message(self, turn: Turn) -> dict[str, Any] | None:
-        """Wait for the end of a turn's answer, and return the UIMessage that clients show, or None if it is gone.
+        """Wait until a turn's answer ends, and return the UIMessage that clients display.
 
-        After a Stop or a failure it has what was stored until then. Any process may call this.
+        If the answer was stopped or failed, the message contains the part that was stored. Returns `None` if the answer
+        no longer exists. You can call this method from any process.
         """
         with suppress(StreamFailed, StreamGone):
             async for _ in self.stream(turn).read(last=0, on_restart=lambda: None):
@@ -191,7 +211,11 @@ class Conversation:
         return None if entry["end"] == "expired" else await read_whole(self._streams, entry["message"])
 
     async def messages(self, *, last: int | None = QUESTIONS_DEFAULT) -> list[dict[str, Any]]:
-        """Return the history from the `last` so many questions on, or all with None. It has running answers so far."""
+        """Return the history, starting with the `last` most recent questions. Pass `None` for the whole history.
+
+        Answers that are still running are included with their content so far. Raises `ValueError` if `last` is less
+        than 1.
+        """
         if last is not None and last < 1:
             raise ValueError(f"last must be at least 1 or None, got {last!r}")
         view = await self._read()
@@ -205,23 +229,29 @@ class Conversation:
         return await view.whole(history[first:])
 
     async def stop(self, turn_id: str) -> None:
-        """Stop a turn's answer from any process. Does nothing if it has ended."""
+        """Stop a turn's answer, unless it has already ended. You can call this method from any process."""
         check_id("id", turn_id)
         await self._streams.answer(turn_id).stop()
 
     async def sync(self) -> None:
-        """Record and save what a dead backend has left. Raises what `load` and `save` raise."""
+        """Record and save the answers that a crashed backend left unsaved.
+
+        Exceptions from `load` and `save` are propagated.
+        """
         view = await self._read()
         with suppress(LogGone):
             await view.record_all()
             await save_changes(view)
 
     async def delete(self) -> None:
-        """Stop the models, delete all messages from the bus and by `save([])`, and notify open clients. Idempotent."""
+        """Stop running models, delete all messages, and notify connected clients.
+
+        The messages are deleted from the bus, and from your database by calling `save([])`. This method is idempotent.
+        """
         await delete_all(ChatView(self._streams, self._options))
 
     def stream(self, turn: Turn) -> Stream:
-        """Name the stream of a turn's answer, to stop it, ask how it has ended, or write it yourself."""
+        """Return the stream of a turn's answer, so that you can stop it, check how it ended or write it yourself."""
         check_turn(turn)
         return self._streams.answer(turn["id"])
 

@@ -17,7 +17,7 @@ from riverbus.contrib.ai.recorder import AttemptRecorder, CallRefused
 
 
 class Job:
-    """One attempt to answer. A model function gets it if it has a required parameter."""
+    """One attempt to answer a turn. A model function receives the job if the function has a required parameter."""
 
     def __init__(self, recorder: AttemptRecorder, history: list[Json], has_load: bool) -> None:
         self._recorder = recorder
@@ -29,31 +29,40 @@ class Job:
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, from 1."""
+        """The number of this attempt, counting from 1."""
         return self._recorder.number
 
     @property
     def messages(self) -> list[dict[str, Any]]:
-        """The UIMessages for the model. If the last is the assistant's, go on from it, and run its approved calls."""
+        """The UIMessages to send to the model.
+
+        If the last message is from the assistant, continue that message and run its approved tool calls.
+        """
         self._has_given_messages = True
         return self._messages
 
     def on_stop(self, function: Callable[[], object]) -> None:
-        """Have a function called if the model is not read to its end, as `on_stop` of `StreamWriter.pipe` is."""
+        """Register a function to call if the model is interrupted, like `on_stop` in `StreamWriter.pipe`."""
         check_functions(on_stop=function)
         self._stop_functions.append(function)
 
     async def run_tool(self, tool_call_id: str, tool: Callable[[], Any]) -> dict[str, Any]:
-        """Run a call at most once, and return the chunk with its result. Yield its `tool-input-available` before.
+        """Run a tool call at most once, and return the chunk that contains its result.
 
-        A Stop cancels an async tool. A plain one runs in a thread, and its result is recorded even then. If the tool
-        raises, so does this, and the call's outcome is unknown.
+        Yield the call's `tool-input-available` chunk before you call this method.
+
+        Stopping the answer cancels an async tool. A synchronous tool runs in a thread, and its result is recorded even
+        if the answer is stopped. If the tool raises an exception, the exception is propagated and the outcome of the
+        call is treated as unknown.
         """
         running = self._run_tool(tool_call_id, tool)
         return await (running if inspect.iscoroutinefunction(tool) else asyncio.shield(detach(running)))
 
     def run_tool_sync(self, tool_call_id: str, tool: Callable[[], Any]) -> dict[str, Any]:
-        """Do `run_tool` in a model that is a plain generator."""
+        """A blocking version of `run_tool`, for a model that is a synchronous generator.
+
+        Raises `RuntimeError` if it is called on an event loop.
+        """
         try:
             asyncio.get_running_loop()
         except RuntimeError:
@@ -97,9 +106,10 @@ class GuardedModel:
 
 
 def guarded(model: Callable[[Job], Model]) -> Callable[[Job], Model]:
-    """Declare that a model function goes on from `job.messages`, and runs all its tools by `job.run_tool`.
+    """Mark a model function as safe to retry after it has called a tool.
 
-    Only such a model gets another attempt after it has called a tool.
+    The function must continue from `job.messages`, and must run all tools through `job.run_tool`. A model without this
+    decorator is not retried once it has called a tool.
     """
     return GuardedModel(model)
 

@@ -14,10 +14,13 @@ from riverbus.contrib.ai.turns import BadTurn
 def pydantic_ai_model(
     agent: Any, body: Mapping[str, Any] | None = None, **options: Any
 ) -> Callable[..., AsyncIterator[Any]]:
-    """Return a model that runs a Pydantic AI agent on a conversation's history, and each tool call at most once.
+    """Return a model function that runs a Pydantic AI agent on a conversation's history.
 
-    `options`, such as `deps`, are those of `VercelAIAdapter.run_stream`. If you give a request's `body`, and the
-    conversation has no `load`, the agent gets that body's `messages` instead. Raises BadTurn if it is not the AI SDK's.
+    Each tool call runs at most once. `options`, such as `deps`, are passed to `VercelAIAdapter.run_stream`. If you pass
+    a request's `body` and the conversation has no `load` function, the agent receives the body's `messages` instead of
+    the history.
+
+    Raises `BadTurn` if `body` is not a valid AI SDK request.
     """
     from pydantic_ai.ui.vercel_ai import VercelAIAdapter  # optional
 

@@ -25,7 +25,10 @@ class _BackgroundConversation(Conversation):
 
 
 class SyncConversation:
-    """Like `Conversation`, with a bus of `riverbus.sync`. The model runs in another thread, and may be async."""
+    """A blocking version of `Conversation`, for a bus from `riverbus.sync`.
+
+    The model runs in another thread, and may be async.
+    """
 
     def __init__(
         self,

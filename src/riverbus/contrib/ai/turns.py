@@ -15,9 +15,10 @@ _CLAIM_CHARACTERS_MAX = 65_536  # some providers put a signature into a call's i
 
 
 class BadTurn(ValueError):
-    """A request's turn is refused. Answer with this text and `status`.
+    """Raised when the turn in a request is rejected. Respond with the exception's text and its HTTP `status`.
 
-    That is 400 for a bad turn or name, 409 if the client is behind, 410 after a deletion, and 413 if it is too large.
+    The status is 400 for an invalid turn or name, 409 if the client's state is out of date, 410 after a deletion, and
+    413 if the turn is too large.
     """
 
     status = 400

@@ -29,11 +29,12 @@ _HAS_BEGUN = (
 
 
 def send(channel: str, event: str, data: Any, *, socket_id: str | None = None, using: str = "default") -> None:
-    """Adds an event to the open transaction. Call it after the change that it reports.
+    """Add an event to the outbox in the current transaction. Call this after making the change that the event reports.
 
-    Decimals, UUIDs and dates in `data` become the same texts as in a `JsonResponse`. The browser with `socket_id` does
-    not get the event. Raises ValueError and TypeError for a bad event, and TransactionManagementError outside a
-    transaction.
+    Decimals, UUIDs and dates in `data` are converted to the same strings as in a `JsonResponse`. If you pass
+    `socket_id`, the browser with that socket ID does not receive the event.
+
+    Raises `ValueError` or `TypeError` for an invalid event, and `TransactionManagementError` if no transaction is open.
     """
     plain = msgspec.to_builtins(data, builtin_types=(datetime, time, timedelta), enc_hook=to_builtin)
     row = row_of(channel, event, json.loads(json.dumps(plain, cls=DjangoJSONEncoder)), socket_id)
@@ -47,17 +48,22 @@ def send(channel: str, event: str, data: Any, *, socket_id: str | None = None, u
 
 @contextmanager
 def snapshot(channel: str, *, using: str = "default") -> Iterator[Position]:
-    """Yields a channel's position. All queries in the block see the database as it was at that position.
+    """Open a consistent database snapshot, and yield the channel's position in that snapshot.
 
-    Evaluate querysets inside the block. Raises SnapshotError in an open transaction other than a TestCase's, at a
-    replica, and if the block queries another database, or none.
+    All queries in the `with` block see the database as it was at that position, so evaluate querysets inside the block.
+
+    Raises `SnapshotError` if a transaction is already open (except for a `TestCase` transaction), or if the database is
+    a replica. Also raises `SnapshotError` if the block queries a different database or makes no query.
     """
     with _snapshot_transaction(using), steady_position(partial(_query, using), channel) as position, _reading(using):
         yield position
 
 
 def waiting(channel: str, *, using: str = "default") -> list[tuple[str, Any]]:
-    """Returns the name and data of a channel's events that wait for a relay. In a test, these are all that it sent."""
+    """Return the name and data of each of a channel's events that a relay has not yet published.
+
+    In a test without a relay, the result contains every event that the test has sent to the channel.
+    """
     rows = _query(using, "SELECT event, data FROM riverbus_outbox WHERE channel = %s ORDER BY id", channel)
     return [(event, json.loads(data)) for event, data in rows]
 

@@ -26,10 +26,13 @@ def start_relay(
     using: str = "default",
     database_url: str | None = None,
 ) -> None:
-    """Runs a relay in a thread of each process that serves the site. Call it at the end of wsgi.py or asgi.py.
+    """Run an outbox relay in a background thread of each process that serves the site.
 
-    Only servers load those files, so management commands and the autoreloader's parent get no relay. It connects as
-    `settings.DATABASES[using]` says, or to `database_url`. The other arguments and the errors are those of `Relay`.
+    Call this function at the end of `wsgi.py` or `asgi.py`. Only servers load those files, so management commands and
+    the autoreloader's parent process don't start a relay.
+
+    The relay connects to `database_url` if you pass it, and otherwise uses `settings.DATABASES[using]`. See `Relay` for
+    the other arguments and the errors.
     """
     relays = _Relays(partial(Relay, database_url or url_of(connections[using]), bus, app=app, name=name))
     relays.start()
