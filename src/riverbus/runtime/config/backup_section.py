@@ -65,36 +65,62 @@ class Backup(DoubtableSection):
     """Scheduled backups (docs/operate/backup.md). The commands for backups read this section too."""
 
     to: Annotated[str, AfterValidator(_destination)] | None = Field(
-        default=None, description="a folder, or s3://BUCKET/PREFIX; default: no scheduled backups"
+        default=None,
+        description="The destination for scheduled backups: a directory, or s3://BUCKET/PREFIX. By default, no "
+        "backups are scheduled.",
     )
-    every: BackupPeriod = Field(default=parse_duration("1d"), description="the time from one backup to the next")
+    every: BackupPeriod = Field(default=parse_duration("1d"), description="The interval between backups.")
     at: Annotated[str, BeforeValidator(_time_of_day)] = Field(
-        default="03:00", description="the time of day, in UTC, from which `every` counts"
+        default="03:00", description="The time of day, in UTC, from which the backup.every intervals are counted."
     )
     keep: BackupPeriod = Field(
-        default=parse_duration("14d"), description="how long a backup is kept; the newest one always stays"
+        default=parse_duration("14d"), description="How long a backup is retained. The newest backup never expires."
     )
-    room: Bytes = Field(default=0, description="the most space for this cluster's backups; 0: automatic")
+    room: Bytes = Field(
+        default=0, description="The maximum total size of this cluster's backups. 0 chooses the limit automatically."
+    )
     passphrase: SecretStr | None = Field(
-        default=None, min_length=1, description="encrypts backups, and a restore needs it; default: no encryption"
+        default=None,
+        min_length=1,
+        description="The passphrase that encrypts backups. You need it to restore them. By default, backups are not "
+        "encrypted.",
     )
-    passphrase_file: Path | None = Field(default=None, description="file with that passphrase")
-    plaintext: bool = Field(default=False, description="true: an empty passphrase variable does mean no encryption")
+    passphrase_file: Path | None = Field(
+        default=None, description="A file that contains the passphrase, as an alternative to backup.passphrase."
+    )
+    plaintext: bool = Field(
+        default=False,
+        description="Confirm that an empty passphrase environment variable means no encryption, and is not a mistake.",
+    )
     endpoint: Annotated[str, AfterValidator(_endpoint)] | None = Field(
-        default=None, description="URL of an S3-compatible service; default: Amazon S3"
+        default=None, description="The URL of an S3-compatible service. Defaults to Amazon S3."
     )
-    region: str | None = Field(default=None, min_length=1, description="the bucket's region")
-    access_key: str | None = Field(default=None, min_length=1, description="the id of the key for the bucket")
-    access_key_file: Path | None = Field(default=None, description="file with that id")
-    secret_key: SecretStr | None = Field(default=None, min_length=1, description="that key's secret")
-    secret_key_file: Path | None = Field(default=None, description="file with that secret")
-    session_token: SecretStr | None = Field(default=None, min_length=1, description="the token of a temporary key")
-    session_token_file: Path | None = Field(default=None, description="file with that token")
+    region: str | None = Field(default=None, min_length=1, description="The region of the S3 bucket.")
+    access_key: str | None = Field(default=None, min_length=1, description="The access key ID for the S3 bucket.")
+    access_key_file: Path | None = Field(
+        default=None, description="A file that contains the access key ID, as an alternative to backup.access_key."
+    )
+    secret_key: SecretStr | None = Field(
+        default=None, min_length=1, description="The secret access key for the S3 bucket."
+    )
+    secret_key_file: Path | None = Field(
+        default=None, description="A file that contains the secret access key, as an alternative to backup.secret_key."
+    )
+    session_token: SecretStr | None = Field(
+        default=None, min_length=1, description="The session token, if the access key is temporary."
+    )
+    session_token_file: Path | None = Field(
+        default=None, description="A file that contains the session token, as an alternative to backup.session_token."
+    )
     role: Annotated[bool, BeforeValidator(parse_choice)] = Field(
-        default=False, description="instead of a key, use the role of this machine or pod, as AWS's tools find it"
+        default=False,
+        description="Use the IAM role of this machine or pod instead of an access key. The role is discovered as in "
+        "AWS's own tools.",
     )
     addressing: Annotated[Literal["auto", "path", "virtual"], BeforeValidator(parse_choice)] = Field(
-        default="auto", description='where requests name the bucket: in the "path", as a "virtual" host, or "auto"'
+        default="auto",
+        description='How S3 requests identify the bucket: "path" in the URL path, "virtual" in the host name, or '
+        '"auto".',
     )
 
     @model_validator(mode="after")

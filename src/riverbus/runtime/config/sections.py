@@ -101,7 +101,7 @@ BearerToken = Annotated[SecretStr, AfterValidator(_bearer_token)]
 Listen = Annotated[Address, BeforeValidator(_address)]
 Addresses = Annotated[tuple[Listen, ...], Field(max_length=limits.NODES_MAX), _if_text(parse_addresses)]
 Networks = Annotated[tuple[Annotated[IPvAnyNetwork, AfterValidator(client_network)], ...], _if_text(parse_words)]
-_BALANCERS = "networks of your TCP balancers, which must send a PROXY protocol header: 10.0.0.0/24,..."
+_BALANCERS = 'The networks of the TCP load balancers that must send a PROXY protocol header, as in "10.0.0.0/24,...".'
 
 
 class _ClientPort(Section):
@@ -116,55 +116,66 @@ class _ClientPort(Section):
 
 
 class Node(Section):
-    id: int = Field(default=1, ge=1, lt=2**32, description="this node's number, unique in its cluster")
+    id: int = Field(default=1, ge=1, lt=2**32, description="The ID of this node, which must be unique in its cluster.")
     data: Path = Field(
-        default=Path("riverbus-data"), description="directory of the log, the snapshots and the node's identity"
+        default=Path("riverbus-data"),
+        description="The directory that stores the Raft log, the snapshots and the node's identity.",
     )
     shards: int | None = Field(
         default=None,
         ge=1,
         le=limits.SHARDS_MAX,
-        description="number of Raft groups that share the channels, 1 if a cluster is founded without it; it can't be "
-        "changed later",
+        description="The number of Raft groups that divide the channels among them. A new cluster has 1 if this is "
+        "not set. You can't change the number later.",
     )
     cluster: Annotated[dict[Annotated[int, Field(ge=1, lt=2**32)], Listen], _if_text(parse_cluster)] = Field(
         default={},
         max_length=limits.NODES_MAX,
-        description='peer addresses of all nodes: "1=HOST:PORT,2=HOST:PORT,..."',
+        description='The IDs and peer addresses of all nodes, as in "1=HOST:PORT,2=HOST:PORT,...".',
     )
     join: Addresses = Field(
         default=(),
-        description="peer addresses of members of a running cluster, which this node is to join: HOST:PORT,...",
+        description='To join a running cluster, the peer addresses of some of its members, as in "HOST:PORT,...".',
     )
     may_found: bool = Field(
         default=False,
-        description="found the cluster if all nodes of node.join answer that they have none, and none has a lower id",
+        description="Create a new cluster if all nodes in node.join report that they have no cluster, and this node "
+        "has the lowest ID.",
     )
     admit: Annotated[Literal["invited", "secret"], BeforeValidator(parse_choice)] = Field(
         default="invited",
-        description="who may join: nodes that `riverbus member add` has named, or all with node.join and the secret",
+        description='Which nodes may join. "invited" admits only nodes added with `riverbus member add`. "secret" '
+        "admits any node that has node.join and the cluster secret.",
     )
-    secret_file: Path | None = Field(default=None, description="file with the secret that the cluster's nodes share")
-    secret: SecretStr | None = Field(default=None, min_length=1, description="that secret itself, instead of a file")
+    secret_file: Path | None = Field(
+        default=None, description="A file that contains the cluster secret, which all nodes share."
+    )
+    secret: SecretStr | None = Field(
+        default=None, min_length=1, description="The cluster secret, as an alternative to node.secret_file."
+    )
     container: bool = Field(
-        default=False, description="use the defaults for containers (docs/reference/containers.md); the image sets it"
+        default=False,
+        description="Use the defaults for containers (see docs/reference/containers.md). The container image enables "
+        "this setting.",
     )
     relative_to: Annotated[Literal["cwd", "config"], BeforeValidator(parse_choice)] = Field(
-        default="cwd", description='where relative paths in the file start: "cwd", or "config" for its own directory'
+        default="cwd",
+        description='The base for relative paths in the configuration file: "cwd" for the working directory, or '
+        '"config" for the file\'s directory.',
     )
     leave: Milliseconds = Field(
         default=limits.LEAVE_MS_DEFAULT,
-        description="how long a node that is asked to stop may take to hand over its shards and clients",
+        description="The maximum time that a stopping node spends handing over its shards and clients to other nodes.",
     )
     workers: Annotated[int | Literal["auto"], BeforeValidator(_workers)] = Field(
         default=0,
-        description='processes that serve the clients; 0: the node does; "auto": all cores but two, or 0 with fewer '
-        "than four",
+        description="The number of worker processes that serve clients. With 0, the node serves clients itself. "
+        '"auto" uses all cores but two, or 0 if there are fewer than four cores.',
     )
     lease_reads: bool = Field(
         default=False,
-        description="read under the leader's lease, which saves a round trip between nodes; their clocks must run at "
-        "nearly the same rate",
+        description="Serve reads under the leader's lease, which saves a round trip between nodes. The nodes' clocks "
+        "must run at nearly the same rate.",
     )
 
     @property
@@ -173,23 +184,28 @@ class Node(Section):
 
 
 class Resp(_ClientPort):
-    listen: Listen = Field(default=Address("127.0.0.1", 6380), description="HOST:PORT for Redis clients")
+    listen: Listen = Field(
+        default=Address("127.0.0.1", 6380), description="The HOST:PORT on which to accept Redis clients."
+    )
     password: Annotated[SecretStr, AfterValidator(_password)] | None = Field(
-        default=None, description='short for a [[user]] "default" with this password and all rights'
+        default=None,
+        description='A shorthand for a [[user]] named "default" that has this password and all permissions.',
     )
     advertise: Listen | None = Field(
         default=None,
-        description="HOST:PORT announced to clients of Sentinel and of a cluster; default: resp.listen, or its "
-        "port with the host of the peer address",
+        description="The HOST:PORT that is announced to Sentinel and Redis Cluster clients. Defaults to resp.listen, "
+        "or to the port of resp.listen on the host of the peer address.",
     )
     redirect: Annotated[Literal["auto", "always", "never"], BeforeValidator(parse_choice)] = Field(
         default="auto",
-        description='whether a stopping node gives clients another node\'s address: "auto" only those that return to '
-        'their URL, "always" also those that keep it; use "never" behind a proxy or a port mapping',
+        description='Which clients a stopping node redirects to another node. "auto" redirects only clients that '
+        'later return to their configured URL, and "always" also redirects clients that keep the new '
+        'address. Use "never" behind a proxy or port mapping.',
     )
     publish_count: Annotated[Literal["cluster", "local"], BeforeValidator(parse_choice)] = Field(
         default="cluster",
-        description='the receivers that PUBLISH counts: "cluster" for those of all nodes, "local" for this node\'s',
+        description='Which subscribers the reply to PUBLISH counts: "cluster" for all nodes, or "local" for this '
+        "node only.",
     )
     proxy_protocol: Networks = Field(default=(), description=_BALANCERS)
 
@@ -197,13 +213,24 @@ class Resp(_ClientPort):
 class Sentinel(Section):
     """A port that only gives out addresses, with its own login. It uses [tls]."""
 
-    listen: Listen | None = Field(default=None, description="HOST:PORT for clients of Sentinel; default: no such port")
-    advertise: Listen | None = Field(
-        default=None, description="HOST:PORT under which other nodes list this port; default: sentinel.listen"
+    listen: Listen | None = Field(
+        default=None, description="The HOST:PORT on which to accept Sentinel clients. The port is disabled by default."
     )
-    user: str = Field(default="default", pattern=r"^[!-~]{1,256}$", description="the user name of this port's login")
+    advertise: Listen | None = Field(
+        default=None,
+        description="The HOST:PORT that other nodes announce for this node's Sentinel port. Defaults to "
+        "sentinel.listen.",
+    )
+    user: str = Field(
+        default="default",
+        pattern=r"^[!-~]{1,256}$",
+        description="The user name for authenticating on the Sentinel port.",
+    )
     password: SecretStr | None = Field(
-        default=None, min_length=1, description="its password, written as in [[user]]; default: no login"
+        default=None,
+        min_length=1,
+        description="The password for the Sentinel port, in the same format as in [[user]]. By default, the port "
+        "requires no authentication.",
     )
     proxy_protocol: Networks = Field(default=(), description=_BALANCERS)
 
@@ -219,35 +246,45 @@ class Sentinel(Section):
 
 
 class Acl(Section):
-    file: Path | None = Field(default=None, description="a Redis ACL file; its users are added to those of [[user]]")
+    file: Path | None = Field(
+        default=None, description="A Redis ACL file. Its users are added to the users in the [[user]] tables."
+    )
 
 
 class Http(_ClientPort):
     listen: Listen = Field(
         default=Address("127.0.0.1", 6001),
-        description="HOST:PORT for browsers (Pusher protocol) and for the HTTP API of their backends",
+        description="The HOST:PORT on which to serve browsers (the Pusher protocol) and the HTTP API for backends.",
     )
     public_url: Annotated[str, AfterValidator(_public_url)] | None = Field(
         default=None,
-        description="the address that `riverbus app add` and the console print, such as https://bus.example.com; "
-        "default: this node's own",
+        description="The URL that `riverbus app add` and the console display, such as https://bus.example.com. "
+        "Defaults to this node's own address.",
     )
-    shared: bool = Field(default=False, description="several nodes of one machine may listen on the same port")
+    shared: bool = Field(
+        default=False, description="Allow several nodes on one machine to listen on the same HTTP port."
+    )
     keep_built_in_app: bool = Field(
         default=False,
-        description="for `riverbus dev` only: the built-in app, whose secret is public, goes on after an app is added",
+        description="Keep the built-in app, whose secret is public, after you add another app. Only for `riverbus "
+        "dev`.",
     )
     compression: bool = Field(
-        default=False, description="compress WebSocket messages for the clients that offer permessage-deflate"
+        default=False, description="Compress WebSocket messages for clients that support permessage-deflate."
     )
     drain_delay: Milliseconds = Field(
-        default=0, description="how long a node that stops fails /ready and still serves, so that proxies notice first"
+        default=0,
+        description="How long a stopping node keeps serving clients while /ready fails, so that proxies have time to "
+        "stop sending traffic to it.",
     )
     drain: Milliseconds = Field(
-        default=limits.DRAIN_MS_DEFAULT, description="how long a node that stops takes to send its browsers to others"
+        default=limits.DRAIN_MS_DEFAULT,
+        description="The period over which a stopping node disconnects its browsers, so that they reconnect to other "
+        "nodes.",
     )
     proxies: Networks = Field(
-        default=(), description="networks of your proxies, whose X-Forwarded-For is believed: 10.0.0.0/8,..."
+        default=(),
+        description='The networks of the proxies whose X-Forwarded-For header is trusted, as in "10.0.0.0/8,...".',
     )
     proxy_protocol: Networks = Field(default=(), description=_BALANCERS)
     tls: Tls = Tls()
@@ -255,24 +292,31 @@ class Http(_ClientPort):
 
 class Admin(Section):
     listen: Listen = Field(
-        default=Address("127.0.0.1", 9601), description="HOST:PORT of the console, health and metrics"
+        default=Address("127.0.0.1", 9601),
+        description="The HOST:PORT on which to serve the console, health checks and metrics.",
     )
     token: BearerToken | None = Field(
-        default=None, description="bearer token for /metrics, /status and the console's figures"
+        default=None,
+        description="The bearer token for read-only access to /metrics, /status and the statistics in the console.",
     )
     operator_token: BearerToken | None = Field(
         default=None,
-        description="bearer token to see names and messages, and to change something; default: only commands with "
-        "--data may",
+        description="The bearer token for viewing names and messages, and for making changes. If it is not set, only "
+        "commands that you run with --data have this access.",
     )
     tls: Tls = Tls()
 
 
 class Peer(Section):
-    listen: Listen | None = Field(default=None, description="HOST:PORT for other nodes; default: as in node.cluster")
+    listen: Listen | None = Field(
+        default=None,
+        description="The HOST:PORT on which to accept connections from other nodes. Defaults to this node's address "
+        "in node.cluster.",
+    )
     advertise: Listen | None = Field(
         default=None,
-        description="HOST:PORT where other nodes reach this one; default: as in node.cluster, or peer.listen",
+        description="The HOST:PORT at which other nodes reach this node. Defaults to this node's address in "
+        "node.cluster, or to peer.listen.",
     )
     tls: Tls = Tls()
 
@@ -280,14 +324,28 @@ class Peer(Section):
 class Gateway(Section):
     """The link between edges and nodes. Both ends read this section."""
 
-    listen: Listen | None = Field(default=None, description="HOST:PORT where a node takes edges; default: no such port")
-    homes: Addresses = Field(default=(), description="for an edge, the gateway.listen of the nodes: HOST:PORT,...")
+    listen: Listen | None = Field(
+        default=None,
+        description="On a node, the HOST:PORT on which to accept edges, which are processes that serve clients but "
+        "store no data. The port is disabled by default.",
+    )
+    homes: Addresses = Field(
+        default=(), description='On an edge, the gateway.listen addresses of the upstream nodes, as in "HOST:PORT,...".'
+    )
     secret_file: Path | None = Field(
         default=None,
-        description="file with the edges' secrets, one a line: a node accepts them all, and an edge uses the first",
+        description="A file with the secrets that authenticate edges, one per line. A node accepts any of the "
+        "secrets, and an edge uses the first.",
     )
-    secret: SecretStr | None = Field(default=None, min_length=1, description="those lines, instead of a file")
-    plaintext: bool = Field(default=False, description="allow links without TLS beyond loopback")
+    secret: SecretStr | None = Field(
+        default=None,
+        min_length=1,
+        description="The secrets that authenticate edges, one per line, as an alternative to gateway.secret_file.",
+    )
+    plaintext: bool = Field(
+        default=False,
+        description="Allow connections between edges and nodes without TLS, even on addresses other than loopback.",
+    )
     tls: GatewayTls = GatewayTls()
 
     @property
@@ -313,14 +371,25 @@ StorageClass = Annotated[str, _one_of(MEMORY, DISK)]
 
 
 class History(Section):
-    count: Count = Field(default=limits.HISTORY_COUNT_DEFAULT, description="how many messages a channel keeps")
-    age: Milliseconds = Field(default=limits.HISTORY_AGE_MS_DEFAULT, description="how long a channel keeps a message")
-    bytes: Bytes = Field(default=limits.HISTORY_BYTES_DEFAULT, description="space for the messages of a channel")
+    count: Count = Field(
+        default=limits.HISTORY_COUNT_DEFAULT, description="The maximum number of messages that a channel retains."
+    )
+    age: Milliseconds = Field(
+        default=limits.HISTORY_AGE_MS_DEFAULT, description="How long a channel retains a message."
+    )
+    bytes: Bytes = Field(
+        default=limits.HISTORY_BYTES_DEFAULT,
+        description="The maximum total size of the messages that a channel retains.",
+    )
     streams: Streams = Field(
-        default=SHARED, description="a stream and a channel of one name: shared (one log), or apart as in Redis"
+        default=SHARED,
+        description='Whether a stream and a channel with the same name are one log ("shared"), or separate as in '
+        'Redis ("apart").',
     )
     storage: StorageClass | None = Field(
-        default=None, description="memory or disk; default: streams are on disk, and other channels in memory"
+        default=None,
+        description='Where history is stored: "memory" or "disk". By default, streams are stored on disk and other '
+        "channels in memory.",
     )
 
 
@@ -354,57 +423,75 @@ class Channel(Section):
 class Limits(Section):
     memory: Bytes = Field(
         default=0,
-        description="memory that the default budgets and the size of requests follow; 0: that of the machine or "
-        "container",
+        description="The amount of memory from which the default memory limits and the request size limit are "
+        "derived. 0 uses the memory of the machine or container.",
     )
     retained: Bytes = Field(
         default=0,
-        description="memory for keys, and for history that is not on disk; 0: what fits the smallest voter, at most "
-        "4GiB",
+        description="The memory limit for keys and in-memory history. 0 chooses a limit that fits the voting node "
+        "with the least memory, up to 4GiB.",
     )
-    stored: Bytes = Field(default=0, description="space for history on disk; 0: a third of the smallest voter's disk")
-    cache: Bytes = Field(default=0, description="memory for history on disk; 0: 256MiB, less on a small machine")
+    stored: Bytes = Field(
+        default=0,
+        description="The disk space limit for on-disk history. 0 uses a third of the smallest disk among the voting "
+        "nodes.",
+    )
+    cache: Bytes = Field(
+        default=0, description="The memory cache size for on-disk history. 0 uses 256MiB, or less on a small machine."
+    )
     client_memory: Bytes = Field(
         default=0,
-        description="memory for clients' unfinished commands and unread output; 0: 1GiB, less on a small machine",
+        description="The memory limit for clients' incomplete commands and unread output. 0 uses 1GiB, or less on a "
+        "small machine.",
     )
     disk_reserve: Bytes = Field(
-        default=limits.DISK_RESERVE_BYTES, description="with less free disk space than this the node refuses publishes"
+        default=limits.DISK_RESERVE_BYTES,
+        description="The node rejects publishes when its free disk space falls below this amount.",
     )
-    sessions: int = Field(default=limits.SESSIONS_MAX, ge=1, description="how many clients may connect to a node")
+    sessions: int = Field(
+        default=limits.SESSIONS_MAX, ge=1, description="The maximum number of client connections to a node."
+    )
     connections_per_address: int = Field(
-        default=0, ge=0, description="how many clients may connect from one address; 0: no limit"
+        default=0, ge=0, description="The maximum number of client connections from one address. 0 means no limit."
     )
     failed_logins: int = Field(
         default=limits.FAILED_LOGINS_MAX,
         ge=0,
-        description="wrong passwords in a minute for a user from one address; 0: no limit",
+        description="The maximum number of wrong passwords per minute for one user from one address. 0 means no limit.",
     )
     commands_per_second: int = Field(
-        default=0, ge=0, description="commands a second that the node reads from a connection; 0: no limit"
+        default=0,
+        ge=0,
+        description="The maximum number of commands per second that the node reads from one connection. 0 means no "
+        "limit.",
     )
     bytes_per_second: Bytes = Field(
-        default=0, description="bytes a second that the node reads from a connection; 0: no limit"
+        default=0,
+        description="The maximum number of bytes per second that the node reads from one connection. 0 means no limit.",
     )
     user_commands_per_second: int = Field(
-        default=0, ge=0, description="the same for all connections of a user together"
+        default=0, ge=0, description="Like limits.commands_per_second, but for all connections of one user combined."
     )
-    user_bytes_per_second: Bytes = Field(default=0, description="the same for all connections of a user together")
+    user_bytes_per_second: Bytes = Field(
+        default=0, description="Like limits.bytes_per_second, but for all connections of one user combined."
+    )
     failover_wait: Milliseconds = Field(
         default=int(limits.FAILOVER_WAIT_S * 1000),
         ge=int(limits.COMMAND_DEADLINE_S * 1000),
-        description="how long a command waits for a leader while the node reaches a majority; an edge follows its home",
+        description="How long a command waits for a leader while the node can reach a quorum. An edge uses its "
+        "upstream node's value.",
     )
     snapshot_log: Bytes = Field(
         default=limits.LOG_TRAILING_BYTES,
         gt=0,
-        description="a snapshot is written after so many bytes of log, and so many are kept behind it; each shard has "
-        "an equal part",
+        description="Write a snapshot after the Raft log has grown by this many bytes, and retain this much log "
+        "before the snapshot. The amount is divided equally among the shards.",
     )
     snapshot_age: Milliseconds = Field(
         default=int(limits.LOG_TRAILING_S * 1000),
         gt=0,
-        description="... or so long after the last one, if something has changed",
+        description="Also write a snapshot when this much time has passed since the last snapshot, if any data has "
+        "changed.",
     )
 
 
@@ -416,14 +503,19 @@ class EvictionSection(DoubtableSection):
     """Which keys make room when limits.retained is used up (docs/use/cache.md)."""
 
     policy: Annotated[Policy, BeforeValidator(parse_choice)] = Field(
-        default=NO_EVICTION, description=f"Redis' maxmemory-policy: {', '.join(POLICIES)}"
+        default=NO_EVICTION,
+        description=f"The eviction policy, like maxmemory-policy in Redis. One of {', '.join(POLICIES)}.",
     )
     databases: Annotated[tuple[Annotated[int, Field(ge=0, lt=limits.DATABASES)], ...], _if_text(_numbers)] = Field(
-        default=(), description="evict only keys of these databases: 1,2. Empty: of all"
+        default=(), description='Evict only keys in these databases, as in "1,2". An empty value means all databases.'
     )
     patterns: Annotated[
         tuple[Annotated[str, Field(min_length=1, max_length=limits.SHORT_NAME_BYTES_MAX)], ...], _if_text(parse_globs)
-    ] = Field(default=(), description="evict only keys that match one of these globs: cache:*,view:*. Empty: all keys")
+    ] = Field(
+        default=(),
+        description='Evict only keys that match one of these glob patterns, as in "cache:*,view:*". An empty value '
+        "means all keys.",
+    )
 
     @property
     def covers_all_keys(self) -> bool:
@@ -436,24 +528,28 @@ class Durable(Section):
     keep: Milliseconds = Field(
         default=limits.DURABLE_KEEP_MS_DEFAULT,
         gt=0,
-        description="how long the node remembers a disconnected subscriber with a durable: name",
+        description="How long the node remembers a disconnected durable subscriber, which is a client whose name "
+        'starts with "durable:".',
     )
     save: Milliseconds = Field(
         default=limits.DURABLE_SAVE_MS_DEFAULT,
         gt=0,
-        description="how often its offset is saved; after a node's crash it gets the messages since then again",
+        description="How often a durable subscriber's offset is saved. If the node crashes, the messages since the "
+        "last save are delivered again.",
     )
     gap_marker: str = Field(
         default="",
         max_length=256,
-        description="first words of a message that reports a gap on its channel; none: report it on __riverbus__:gap",
+        description="If set, a gap is reported on the affected channel, in a message that starts with this text. "
+        "Otherwise, gaps are reported on the channel `__riverbus__:gap`.",
     )
 
 
 class Journal(Section):
     size: Bytes = Field(
         default=limits.JOURNAL_BYTES_DEFAULT,
-        description="memory for what `riverbus explain` knows of past messages; 0: the node remembers nothing",
+        description="The memory for the records of past messages that `riverbus explain` uses. 0 disables these "
+        "records.",
     )
 
 
@@ -465,10 +561,11 @@ def _log_level(value: object) -> object:
 
 class Log(Section):
     level: Annotated[Literal["debug", "info", "warning", "error"], BeforeValidator(_log_level)] = Field(
-        default="info", description="debug, info, warning or error"
+        default="info", description='The minimum severity to log: "debug", "info", "warning" or "error".'
     )
     format: Annotated[Literal["auto", "text", "json"], BeforeValidator(parse_choice)] = Field(
-        default="auto", description="auto: text on a terminal, JSON elsewhere"
+        default="auto",
+        description='The log format: "text", "json", or "auto" for text on a terminal and JSON otherwise.',
     )
 
 

@@ -13,89 +13,93 @@ from riverbus.runtime.config.units import Address, format_bytes, format_duration
 from riverbus.runtime.config.users import Section
 
 _HEAD = """\
-# Riverbus configuration. Every value below is the default: keep only what you change.
-# Precedence: flags, then the environment (RIVERBUS_SECTION_KEY, such as RIVERBUS_NODE_ID), then this file.
-# Durations: ms s m h d w. Sizes: bytes, or a unit: 1GiB, 1Gi and 1gb are binary, 1GB and 1G are decimal.
+# Riverbus configuration. Every value below is the default, so you only need to keep the settings that you change.
+# Flags override environment variables, which override this file. The environment variable for a setting is named
+# RIVERBUS_SECTION_KEY: for example, RIVERBUS_NODE_ID sets node.id.
+# Durations use the units ms, s, m, h, d and w. Sizes are in bytes, unless you add a unit. 1GiB, 1Gi and 1gb are
+# binary units, whereas 1GB and 1G are decimal units.
 """
 
 _TAIL = """\
-# Rules for some channels. The first rule that matches a channel's name holds. [history] has what a rule leaves out.
+# Channel rules override settings for the channels that match a pattern. The first matching rule applies, and
+# [history] supplies the values that the rule omits. See docs/use/channel-rules.md.
 # [[channel]]
 # match = "orders.*"
-# app = "1"              # for this app's channels, which begin with its prefix; "": for those of Redis clients
+# app = "1"              # match only this app's channels, after its prefix; "" matches Redis clients' channels
 # history = { count = 1000000, age = "1h", bytes = "1GiB" }
-# payload = "64KiB"      # the largest message
-# window = "10m"         # how long the keys of publishes are remembered
-# storage = "disk"       # or "memory"; the default is that of [history]
-# streams = "apart"      # a stream of such a name has a log of its own; the default is that of [history]
+# payload = "64KiB"      # maximum size of a message
+# window = "10m"         # how long the idempotency keys of publishes are remembered
+# storage = "disk"       # or "memory"; defaults to history.storage
+# streams = "apart"      # keep a stream separate from the channel of the same name; defaults to history.streams
 # [[channel]]
 # match = "cursors.*"
-# durability = "none"    # at most once, without history; the default is "quorum": see docs/use/channel-rules.md
+# durability = "none"    # deliver at most once and keep no history; the default is "quorum"
 # [[channel]]
 # match = "ticks.*"
-# durability = "memory"  # answered when a majority has it in memory; it is on disk a little later
+# durability = "memory"  # acknowledge once a quorum has the message in memory, and persist it shortly afterward
 
-# Users. If there are any, clients must authenticate (AUTH, HELLO ... AUTH). Clients that give no name are the user
-# "default". A password can also be "sha256:" with the 64 hex digits of its SHA-256, or the text that
-# `riverbus config password` prints. `passwords` takes several. `rules` are Redis ACL rules (docs/operate/security.md).
+# If you define any users, clients must authenticate with AUTH or HELLO ... AUTH. A client that sends no user name
+# authenticates as "default". Instead of a plaintext password, you can use the output of `riverbus config password`,
+# or "sha256:" followed by the 64 hex digits of the password's SHA-256 hash.
 # [[user]]
 # name = "default"
 # password = "..."
-# passwords = ["..."]    # more of them, while you change it
-# rules = "~* &* +@all"
+# passwords = ["..."]    # additional passwords, for example while you rotate a password
+# rules = "~* &* +@all"  # Redis ACL rules; see docs/operate/security.md
 # enabled = true
 
-# Apps for browsers, the same on all nodes. Without one there is a built-in app for this machine: its key is
-# "app-key", its secret "app-secret". RIVERBUS_APP_ID, RIVERBUS_APP_KEY and so on also define an app.
-# `riverbus app add` adds one to a running cluster, with the same keys (docs/operate/apps.md).
+# Apps serve browsers, and must be configured identically on all nodes. If you define no app, a built-in app with the
+# key "app-key" and the secret "app-secret" is available to the local machine only.
+# You can also define an app with RIVERBUS_APP_ID, RIVERBUS_APP_KEY and so on, or add an app with the same settings
+# to a running cluster with `riverbus app add`. See docs/operate/apps.md.
 # [[app]]
-# id = "1"               # a number or a word; Pusher's Python library takes only numbers
-# name = "Shop"          # for people: lists show it
-# key = "..."            # public: clients connect by it
-# secret = "..."         # for the backend only
-# old_secret = "..."     # still taken while you change the secret
-# prefix = "1:"          # the app's channel `news` is `1:news` for Redis clients
-# origins = ["https://*.example.com"]  # none: browsers may connect from anywhere
-# native_clients = false # with origins, also admit clients that are not browsers
-# client_events = true   # clients may send events to each other
-# client_events_per_second = 10  # of each client
-# events_per_second = 0  # that backends may publish, at each node; 0: no limit
-# connections = 0        # at each node; 0: no limit
-# connections_per_second = 0  # new ones from one address, at each node; 0: no limit
-# data = "10KiB"         # the largest event
-# members = 1000         # users in a presence channel
-# member_bytes = "2KiB"  # a user's id and info as JSON; at most 16KiB
-# channels_per_connection = 256  # at most 4096
-# grace = "3s"           # a user whose last connection is gone stays so long: it may reload
-# subscription_count = false  # notify clients of how many subscribers a channel has
-# terminate_revokes = true  # false: terminate_connections only closes signed-in connections, as at Pusher
-# ban_waits = true       # false: a ban or removal answers at once, and a new token may be refused for a second
-# stream_prefix = "1:stream:"  # the stream `runs/7` over HTTP is this key: `1:stream:runs/7`
-# stream_ttl = "7d"      # for a stream whose PUT names no expiry; none: it stays until it is deleted
-# stream_idle = "5m"     # abandons an open stream without a writer that gets no append for so long; none: never
-# stream_shares = true   # false: the app's streams, and those of each user, may take all memory and disk
-# stream_bytes = "64MiB" # an append over HTTP must not make a stream larger
+# id = "1"               # a number or a word, but Pusher's Python library accepts only numbers
+# name = "Shop"          # display name in lists of apps
+# key = "..."            # public key that clients use to connect
+# secret = "..."         # share the secret only with your backend
+# old_secret = "..."     # previous secret, which is still accepted while you rotate the secret
+# prefix = "1:"          # Redis clients see the app's channel `news` as `1:news`
+# origins = ["https://*.example.com"]  # allowed websites; if omitted, browsers may connect from any origin
+# native_clients = false # when origins is set, also admit clients that are not browsers
+# client_events = true   # allow clients to send events to each other
+# client_events_per_second = 10  # rate limit for each client's events
+# events_per_second = 0  # rate limit for events from backends, per node; 0 means no limit
+# connections = 0        # maximum number of connections per node; 0 means no limit
+# connections_per_second = 0  # rate limit for new connections from one address, per node; 0 means no limit
+# data = "10KiB"         # maximum size of an event
+# members = 1000         # maximum number of users in a presence channel
+# member_bytes = "2KiB"  # maximum size of a user's ID and info as JSON; up to 16KiB
+# channels_per_connection = 256  # maximum number of subscriptions per connection; up to 4096
+# grace = "3s"           # how long a user stays present after their last connection closes, to allow a page reload
+# subscription_count = false  # notify clients of the number of subscribers in a channel
+# terminate_revokes = true  # if false, terminate_connections only closes signed-in connections, as Pusher does
+# ban_waits = true       # if false, bans and removals return immediately, but new tokens may be rejected for a second
+# stream_prefix = "1:stream:"  # the HTTP stream `runs/7` is stored under the key `1:stream:runs/7`
+# stream_ttl = "7d"      # expiry of a stream whose PUT request sets none; if omitted, such streams never expire
+# stream_idle = "5m"     # abandon an open stream with no writer after this long without an append; off if omitted
+# stream_shares = true   # if false, the app and its users have no quota, so their streams may use all memory and disk
+# stream_bytes = "64MiB" # maximum size to which HTTP appends can grow a stream
 # enabled = true
-# [app.tokens]           # also take the tokens of an identity provider: docs/reference/identity-providers.md
-# jwks = "https://login.example.com/.well-known/jwks.json"  # its public keys; or the absolute path of a file
-# issuer = "https://login.example.com/"  # exactly as in the tokens' iss
-# audience = "bus"       # one of their aud; may be a list
+# [app.tokens]           # also accept tokens from an identity provider; see docs/reference/identity-providers.md
+# jwks = "https://login.example.com/.well-known/jwks.json"  # URL or absolute file path of the provider's public keys
+# issuer = "https://login.example.com/"  # must exactly match the token's iss claim
+# audience = "bus"       # must match a value of the token's aud claim; may be a list
 # rights = { read = ["runs/{sub}/*"], write = [], stop = [], subscribe = ["private-user.{sub}"] }  # {sub} is a claim
-# info = { name = "name" }  # the fields of a member's user_info, each with its claim; none: no user_info
-# algorithms = ["RS256", "ES256", "EdDSA"]  # there are also ES384, ES512, RS384, RS512, PS256, PS384 and PS512
-# allow_no_audience = false  # true: also take a token without aud, client_id and azp
-# allow_http = false     # true: jwks may begin with http://, as for a container beside the node
-# max_lifetime = "1d"    # from iat to exp; up to 30d
-# max_bytes = "8KiB"     # of a token; up to 14KiB
-# max_rights = 100       # that the templates give one token; up to 1000
-# backdated = "0s"       # the provider dates iat so far back: 5m for Entra ID
-# [[app.webhooks]]       # docs/use/presence-and-webhooks.md
+# info = { name = "name" }  # maps each field of a member's user_info to a claim; if omitted, there is no user_info
+# algorithms = ["RS256", "ES256", "EdDSA"]  # also supported: ES384, ES512, RS384, RS512, PS256, PS384 and PS512
+# allow_no_audience = false  # if true, also accept tokens that have no aud, client_id or azp claim
+# allow_http = false     # if true, jwks may be an http:// URL, for example of a container next to the node
+# max_lifetime = "1d"    # maximum time between a token's iat and exp claims; up to 30d
+# max_bytes = "8KiB"     # maximum size of a token; up to 14KiB
+# max_rights = 100       # maximum number of permissions that the rights templates grant one token; up to 1000
+# backdated = "0s"       # how far the provider backdates the iat claim; use 5m for Entra ID
+# [[app.webhooks]]       # see docs/use/presence-and-webhooks.md
 # url = "https://example.com/hooks"
-# events = ["*"]         # patterns, such as "member_*"
-# channels = "*"         # a pattern
-# batch = 1              # so many events may share a request
-# concurrency = 16       # requests at once; up to 256
-# retry = "5m"           # what is refused is tried again for so long
+# events = ["*"]         # patterns for the events to send, such as "member_*"
+# channels = "*"         # pattern for the channels whose events are sent
+# batch = 1              # maximum number of events per request
+# concurrency = 16       # maximum number of concurrent requests; up to 256
+# retry = "5m"           # how long a failed request is retried
 """
 
 

@@ -35,10 +35,14 @@ class DoubtableSection(Section):
 
 
 class Tls(Section):
-    cert: Path | None = Field(default=None, description="PEM file with the certificate chain; turns TLS on")
-    key: Path | None = Field(default=None, description="PEM file with the certificate's private key")
+    cert: Path | None = Field(
+        default=None, description="A PEM file with the certificate chain. Setting this file enables TLS."
+    )
+    key: Path | None = Field(default=None, description="A PEM file with the certificate's private key.")
     ca: Path | None = Field(
-        default=None, description="PEM file with authorities; the other side then needs a certificate from one of them"
+        default=None,
+        description="A PEM file with CA certificates. If set, the other side must present a certificate signed by "
+        "one of these CAs.",
     )
 
     @property
@@ -48,7 +52,9 @@ class Tls(Section):
 
 class ClientTls(Tls):
     client_certificates: Annotated[Literal["required", "optional"], BeforeValidator(parse_choice)] = Field(
-        default="required", description='with ca: "required", or "optional" to let in clients without a certificate too'
+        default="required",
+        description='When tls.ca is set, "required" refuses clients that have no certificate, and "optional" admits '
+        "them.",
     )
 
     @property
@@ -60,8 +66,9 @@ class ClientTls(Tls):
 class GatewayTls(Tls):
     ca: Path | None = Field(
         default=None,
-        description="PEM file with authorities: at an edge, those of its homes (default: the system's); at a node, "
-        "edges then need a certificate from one of them",
+        description="A PEM file with CA certificates. An edge uses them to verify its upstream nodes, and defaults "
+        "to the system's CAs. On a node, this setting requires edges to present a certificate signed by "
+        "one of these CAs.",
     )
 
 
