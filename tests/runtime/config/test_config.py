@@ -114,6 +114,14 @@ def test_every_key_is_printed_with_what_it_is_for() -> None:
     assert "None" not in text
 
 
+def test_long_descriptions_are_wrapped_without_losing_words() -> None:
+    lines = default_text().splitlines()
+    assert [line for line in lines if len(line) > 120] == []
+    comments = " ".join(line.removeprefix("# ") for line in lines if line.startswith("# "))
+    for field in Config.model_fields["limits"].annotation.model_fields.values():
+        assert field.description in comments
+
+
 def test_tables_are_printed_with_all_their_keys_and_those_that_may_be_left_out_with_their_defaults() -> None:
     lines = default_text().split("\n# [[app]]\n")[1].splitlines()
     [app] = tomllib.loads("\n".join(["[[app]]", *(line.removeprefix("# ") for line in lines)]))["app"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,8 @@ from pydantic.fields import FieldInfo
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address, format_bytes, format_duration
 from riverbus.runtime.config.users import Section
+
+_WIDTH = 118  # of a comment's text, so that its line has at most 120 columns
 
 _HEAD = """\
 # Riverbus configuration. Every value below is the default, so you only need to keep the settings that you change.
@@ -126,7 +129,7 @@ def _section(name: str, section: BaseModel) -> list[str]:
         if isinstance(value, Section):
             inner += ["", *_section(f"{name}.{key}", value)]
             continue
-        lines.append(f"# {field.description}")
+        lines += [f"# {line}" for line in textwrap.wrap(field.description or "", _WIDTH, break_on_hyphens=False)]
         # A key without a default is shown as a comment: TOML has no null.
         lines.append(f"# {key} =" if value is None else f"{key} = {_toml(value, field)}")
     return lines + inner
