@@ -65,14 +65,14 @@ async def _make_mistakes(node):
     return [
         ("request", "s behind", "NTP"),
         ("request", "POST\\n/apps/shop/events\\nauth_key=key&", "secret"),
-        ("request", "refused with 413", "setting data"),
+        ("request", "refused with 413", "`data` setting"),
         ("request", "/apps/nobody/events", "app list"),
         ("connection", "refused with 426", "proxy"),
-        ("subscription", "https://other.example", "setting origins"),
+        ("subscription", "https://other.example", "`origins` setting"),
         ("subscription", "not signed", "Sign the token"),
         ("stream", "must not be in a URL", ""),
         ("connection", "***) refused with 4001", "app list"),
-        ("message", "refused with 1009", "Send less"),
+        ("message", "refused with 1009", "Send smaller messages"),
     ]
 
 

@@ -14,14 +14,15 @@ from enum import Enum, unique
 from riverbus.limits import WEB_CHANNEL_LENGTH_MAX
 
 _QUOTED_LENGTH_MAX = 150
-_DOCTOR = "Try again, if possible at another node. If this lasts, run `riverbus doctor`."
-_EXPIRED = "Let the client fetch a new one in time, and check the clock of the backend."
+_DOCTOR = "Retry, on another node if possible. If the error persists, run `riverbus doctor`."
+_EXPIRED = "Make the client fetch a new credential before the old one expires, and check the backend's clock."
 _PRESENCE_FULL = (
-    "Signed-in users and occupied channels count too. Raise limits.retained, or move apps to another cluster."
+    "Raise `limits.retained`, or move some apps to another cluster. Signed-in users and occupied channels also "
+    "count toward the limit."
 )
-_RECONNECTS = "Let the client reconnect. pusher-js, EventSource and readStream do that by themselves."
-_RETURN = "If this user may return, issue a new token, or let the client reconnect."
-_WEBSOCKET = "Use a WebSocket library that follows RFC 6455, and check that no proxy changes what it sends."
+_RECONNECTS = "The client should reconnect. pusher-js, EventSource and readStream reconnect automatically."
+_RETURN = "If this user may return, issue a new token or reconnect the client."
+_WEBSOCKET = "Use a WebSocket library that follows RFC 6455, and check that no proxy modifies the traffic."
 
 
 class Reason(str):
@@ -73,47 +74,47 @@ class Cause(Enum):
         403,
         4001,
         "there is no app with this key",
-        "Give the client the key of an app: `riverbus app list` has them. Is it the id instead?",
+        "Configure the client with an app key from `riverbus app list`. Check that you did not use the app ID instead.",
     )
     APP_ID_UNKNOWN = (
         404,
         0,
         "there is no such app: check the backend's app id",
-        "Give the backend the id of an app: `riverbus app list` has them.",
+        "Configure the backend with an app ID from `riverbus app list`.",
     )
-    APP_DISABLED = 403, 4003, "this app is disabled", "Turn the app's setting enabled on."
+    APP_DISABLED = 403, 4003, "this app is disabled", "Turn on the app's `enabled` setting."
     APP_UNCONFIRMED = 503, 4100, "this node can't find out now whether there is such an app; retry is safe", _DOCTOR
     APP_CHANGED = 503, 4200, "this app's settings have changed; retry is safe", _RECONNECTS
     APP_ONLY_LOCAL = (
         403,
         4009,
         "the built-in app is for this machine: run `riverbus app add`, or add an [[app]] to the configuration",
-        "Give clients and backends the new app's key, or use the host name localhost.",
+        "Add an app and configure clients and backends with its key, or connect with the host name localhost.",
     )
     ORIGIN_NOT_ALLOWED = (
         403,
         4009,
         "this app does not allow the origin {origin}",
-        "Add this origin, with its scheme and port, to the app's setting origins.",
+        "Add this origin, including its scheme and port, to the app's `origins` setting.",
     )
     NATIVE_CLIENTS_OFF = (
         403,
         4009,
         "this app allows only its origins: see native_clients",
-        "This client is no browser: turn the app's setting native_clients on.",
+        "This client is not a browser. To allow it, turn on the app's `native_clients` setting.",
     )
-    APP_FULL = 429, 4100, "this app is at its connection limit on this node", "Raise the app's setting connections."
+    APP_FULL = 429, 4100, "this app is at its connection limit on this node", "Raise the app's `connections` setting."
     NODE_FULL = (
         429,
         4100,
         "this node is at its connection limit",
-        "Add nodes or edges, or raise the limit of open files.",
+        "Add nodes or edges, or raise the open-file limit.",
     )
     NODE_NEARLY_FULL = (
         429,
         4100,
         "this node is near its connection limit: the rest is for other apps",
-        "Add nodes or edges, or set the app's connections.",
+        "Add nodes or edges, or give the app an explicit limit with its `connections` setting.",
     )
     NODE_OVERLOADED = (
         503,
@@ -125,21 +126,22 @@ class Cause(Enum):
         503,
         0,
         "this node is at its connection limit: it can open no more files",
-        "Raise the limit of open files, or add nodes or edges.",
+        "Raise the open-file limit, or add nodes or edges.",
     )
     CONNECTIONS_TOO_FAST = (
         429,
         4100,
         "too many new connections from this address",
-        "Behind a proxy, set http.proxies. Or raise the app's setting connections_per_second.",
+        "If the node is behind a proxy, set `http.proxies`. Otherwise, raise the app's `connections_per_second` "
+        "setting.",
     )
     PING_UNANSWERED = (
         0,
         4201,
         "there was no answer to a ping",
-        "The client has slept or lost its network. It must answer pusher:ping with pusher:pong.",
+        "The client was suspended or lost its network connection. Clients must reply to pusher:ping with pusher:pong.",
     )
-    CLIENT_DROPPED = 0, 4100, "{problem}", "The node has given up on this client: see the node's log."
+    CLIENT_DROPPED = 0, 4100, "{problem}", "The node disconnected this client. Check the node's log for the reason."
     RESUME_NAME_INVALID = (
         0,
         4302,
@@ -150,7 +152,7 @@ class Cause(Enum):
         0,
         4302,
         "this client won't resume: too many clients resume by name",
-        "Resume by id, with resume.js.",
+        "Use resume.js, which resumes by message ID instead of by name.",
     )
     RESUME_UNAVAILABLE = 0, 4100, "this client's resume position is unavailable now; retry is safe", _DOCTOR
 
@@ -160,7 +162,7 @@ class Cause(Enum):
         0,
         4100,
         "this node reaches no majority of its cluster",
-        "Run `riverbus doctor`: the cluster has lost nodes.",
+        "This node cannot reach a quorum. Run `riverbus doctor` to see which nodes are unreachable.",
     )
     NODE_STOPS = 0, 4200, "this node stops", _RECONNECTS
     NODE_NOT_READY = 503, 0, "not ready", _DOCTOR
@@ -168,22 +170,22 @@ class Cause(Enum):
         503,
         0,
         "this node has too many requests under way; retry is safe",
-        "Send fewer large requests at once, or spread them over the nodes.",
+        "Send fewer large requests concurrently, or spread them across the nodes.",
     )
     NOT_DONE = 503, 0, "not done: {problem}", _DOCTOR
     STORAGE_FULL = (
         507,
         0,
         "not done: {problem}",
-        "Delete data, or give the cluster more room: `riverbus doctor` says what is full.",
+        "Run `riverbus doctor` to see which resource is full. Then add capacity or delete data.",
     )
     OUTCOME_UNKNOWN = (
         504,
         0,
         "it may be done, or not: repeat it with the same idempotency key",
-        "Give events an idempotency key, so that a retry is safe. If this lasts, run `riverbus doctor`.",
+        "Send events with an idempotency key, so that retries are safe. If the error persists, run `riverbus doctor`.",
     )
-    INTERNAL_ERROR = 500, 0, "{problem}", "This is a bug in Riverbus: please report it, with the node's log."
+    INTERNAL_ERROR = 500, 0, "{problem}", "This is a bug in Riverbus. Please report it, and include the node's log."
 
     # --- HTTP and WebSocket -------------------------------------------------------------------------------------------
 
@@ -191,70 +193,85 @@ class Cause(Enum):
         400,
         0,
         "{problem}",
-        "Check that the client and its proxies speak HTTP/1.1 to this port, with TLS only if the port has it.",
+        "Check that the client and any proxies use HTTP/1.1, and use TLS only if TLS is enabled on this port.",
     )
-    HTTP_TOO_SLOW = 408, 0, "{problem}", "Send the whole request at once, with a correct Content-Length."
-    URL_TOO_LONG = 414, 0, "{problem}", "Shorten the URL: use fewer channels, or a smaller token."
-    EXPECT_UNSUPPORTED = 417, 0, "{problem}", "Leave out the header Expect."
+    HTTP_TOO_SLOW = (
+        408,
+        0,
+        "{problem}",
+        "Send the entire request without pauses, and check that its Content-Length is correct.",
+    )
+    URL_TOO_LONG = 414, 0, "{problem}", "Shorten the URL by using fewer channels or a smaller token."
+    EXPECT_UNSUPPORTED = 417, 0, "{problem}", "Remove the Expect header."
     HEADERS_TOO_LONG = (
         431,
         0,
         "{problem}",
-        "Let the proxy drop cookies, which Riverbus never reads, or use a smaller token.",
+        "Configure the proxy to remove cookies, which Riverbus never reads, or use a smaller token.",
     )
-    HTTP_UNSUPPORTED = 501, 0, "{problem}", "Use a standard method, and no Transfer-Encoding but chunked."
-    HTTP_VERSION_UNSUPPORTED = 505, 0, "{problem}", "Let the client or the proxy use HTTP/1.1."
+    HTTP_UNSUPPORTED = (
+        501,
+        0,
+        "{problem}",
+        "Use a standard HTTP method. The only supported Transfer-Encoding is chunked.",
+    )
+    HTTP_VERSION_UNSUPPORTED = 505, 0, "{problem}", "Configure the client or the proxy to use HTTP/1.1."
     CLIENT_GONE = (
         400,
         0,
         "the client has gone before its request was handled",
-        "Raise the timeout of the client or its proxy.",
+        "Increase the timeout of the client or its proxy.",
     )
     PATH_UNKNOWN = (
         404,
         0,
         "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and backends use /apps/ID/events and others",
-        "Check the host, port and path in the settings of the client or the backend.",
+        "Check the host, port and path that the client or backend is configured with.",
     )
     PATH_ENDS_WITH_SLASH = (
         404,
         0,
         "this path must not end with a slash",
-        "Remove the slash: a URL with a token is not redirected.",
+        "Remove the trailing slash. Riverbus does not redirect a URL that contains a token.",
     )
     METHOD_NOT_ALLOWED = (
         405,
         0,
         "this path allows only {methods}",
-        "Use one of these methods. A redirect may have turned a POST into a GET.",
+        "Use one of the allowed methods. A redirect may have changed a POST into a GET.",
     )
-    PREFLIGHT_REFUSED = 400, 0, "other origins may use only {methods}", "Use one of these methods."
+    PREFLIGHT_REFUSED = 400, 0, "other origins may use only {methods}", "Use one of the allowed methods."
     LENGTH_MISSING = (
         411,
         0,
         "a request with a body needs Content-Length, or Transfer-Encoding: chunked",
-        "Check that the HTTP library and all proxies send the body.",
+        "Check that the HTTP library sends the request body, and that every proxy forwards it.",
     )
     BODY_TOO_LARGE = (
         413,
         0,
         "a request's body must have at most {most} bytes",
-        "Send fewer or smaller events in one request.",
+        "Send fewer or smaller events in each request.",
     )
-    BODY_ENCODING_UNSUPPORTED = 415, 0, "{problem}", "Send UTF-8, and turn off the compression of requests."
+    BODY_ENCODING_UNSUPPORTED = 415, 0, "{problem}", "Encode the body as UTF-8, and disable request compression."
     BODY_INVALID = (
         400,
         0,
         "the request must have the JSON fields of this route: {problem}",
-        "Correct this field. An event's data is a string: encode an object as JSON first.",
+        "Correct the field that the error names. An event's `data` must be a string, so encode objects as JSON first.",
     )
-    PARAMETER_INVALID = 400, 0, "{name} must be {rule}, got {got}", "Correct this parameter of the request."
-    HEADER_INVALID = 400, 0, "{name} must {rule}, got {got}", "Correct this header of the request."
+    PARAMETER_INVALID = (
+        400,
+        0,
+        "{name} must be {rule}, got {got}",
+        "Correct the request parameter that the error names.",
+    )
+    HEADER_INVALID = 400, 0, "{name} must {rule}, got {got}", "Correct the request header that the error names."
     UPGRADE_MISSING = (
         426,
         0,
         "this path is for WebSockets: proxies must pass Upgrade and Connection",
-        "Let the proxy pass the headers Upgrade and Connection on, over HTTP/1.1.",
+        "Configure the proxy to use HTTP/1.1 and to forward the Upgrade and Connection headers.",
     )
     WEBSOCKET_VERSION_UNSUPPORTED = 426, 0, "Sec-WebSocket-Version must be 13, got {got}", _WEBSOCKET
     WEBSOCKET_KEY_INVALID = 400, 0, "Sec-WebSocket-Key is missing, or is not 16 bytes in base64", _WEBSOCKET
@@ -264,20 +281,21 @@ class Cause(Enum):
         0,
         1007,
         "{problem}",
-        "Send text in UTF-8. If the message is compressed, turn that off in the client.",
+        "Encode text as UTF-8. If the message was compressed, disable compression in the client.",
     )
-    MESSAGE_TOO_LARGE = 0, 1009, "{problem}", "Send less, or raise the app's setting data."
+    MESSAGE_TOO_LARGE = 0, 1009, "{problem}", "Send smaller messages, or raise the app's `data` setting."
     FIRST_MESSAGE_TOO_LARGE = (
         0,
         4009,
         "{problem}, and each connection begins with a longer one",
-        "Shorten the channel_data, the user_data or the first event.",
+        "Reduce the size of `channel_data`, `user_data` or the first event that the client sends.",
     )
     MESSAGE_INVALID = (
         0,
         4302,
         "{problem}",
-        "Send JSON with event and data. A client's own event begins with client-, and names a channel.",
+        "Send a JSON object with `event` and `data` fields. A client event must have a name that begins with client-, "
+        "and must specify a channel.",
     )
 
     # --- signatures ---------------------------------------------------------------------------------------------------
@@ -286,56 +304,57 @@ class Cause(Enum):
         401,
         0,
         "the query has no {name}: the request must be signed",
-        "Sign the request, as Pusher's server libraries do.",
+        "Sign the request. Pusher's server libraries do this automatically.",
     )
     SIGNATURE_KEY_WRONG = (
         401,
         0,
         "auth_key is not this app's key",
-        "The backend has the id of this app and the key of another: correct one of them.",
+        "The backend uses this app's ID with a different app's key. Configure the ID and key of the same app.",
     )
     SIGNATURE_WRONG = (
         401,
         0,
         "auth_signature is not that of {signed!r}",
-        "Give the backend this app's secret. A proxy must not change the path or the query.",
+        "Configure the backend with this app's secret, and check that no proxy changes the path or the query string.",
     )
     TIMESTAMP_INVALID = (
         401,
         0,
         "auth_timestamp must be a whole number of seconds since 1970, got {got}",
-        "Round the time to seconds.",
+        "Round the timestamp to whole seconds.",
     )
     TIMESTAMP_SKEWED = (
         401,
         0,
         "auth_timestamp is more than {most} s apart from this node's clock: it is {apart}",
-        "Set the backend's clock, or this node's, by NTP. The timestamp is in seconds.",
+        "Synchronize the clocks of the backend and this node with NTP, and check that the timestamp is in seconds.",
     )
     BODY_MD5_WRONG = (
         401,
         0,
         "body_md5 is not that of the body: it must be the MD5 of the bytes that are sent, in hex",
-        "The body was changed after it was signed: check the library and proxies.",
+        "The body changed after it was signed. Check the backend's library and any proxies.",
     )
     AUTH_MISSING = (
         401,
         0,
         "auth is missing: it must be the signature of {signed} by this app's secret",
-        "Give the client the backend's auth endpoint, and see that it answers with JSON that has auth.",
+        "Configure the client with the backend's auth endpoint, and check that the endpoint returns JSON with an "
+        "`auth` field.",
     )
     AUTH_KEY_WRONG = (
         401,
         0,
         "auth begins with another key than this app's: it must be KEY:SIGNATURE, the signature of {signed}",
-        "The backend signs for another app: give it this app's key and secret.",
+        "The backend signed for a different app. Configure the backend with this app's key and secret.",
     )
     AUTH_WRONG = (
         401,
         0,
         "auth is not the signature of {signed} by this app's secret",
-        "Give the backend this app's secret, and let it sign exactly this string. An answer of the auth endpoint is "
-        "for one socket id, so it must not be cached.",
+        "Configure the backend with this app's secret, and make it sign exactly the string in the error. Do not cache "
+        "responses of the auth endpoint, because each is valid for only one socket ID.",
     )
     AUTH_EXPIRED = 401, 0, "auth has expired: ask for a new one", _EXPIRED
 
@@ -345,118 +364,128 @@ class Cause(Enum):
         401,
         0,
         "send Authorization: Bearer with the app's secret or a token, or add ?token=",
-        "Give the reader a token. If it sends one, a proxy drops it.",
+        "Give the reader a token. If the reader already sends a token, a proxy is removing it.",
     )
     CREDENTIAL_UNKNOWN = (
         401,
         0,
         "this is neither the app's secret nor a token: send one of them as Authorization: Bearer",
-        "A backend sends this app's secret, not its key. Has a browser got no token yet?",
+        "A backend must send this app's secret, not its key. A browser may have sent the request before receiving its "
+        "token.",
     )
     SECRET_IN_URL = (
         401,
         0,
         "the app's secret must not be in a URL: send it as Authorization: Bearer",
-        "Give browsers a token. Rotate the secret if a browser or a proxy has seen it.",
+        "Give browsers a token instead of the secret. Rotate the secret if a browser or a proxy has seen it.",
     )
     SECRET_TOO_SHORT = (
         401,
         0,
         "tokens need a secret of {least} bytes, and this app's is shorter",
-        "Give the app a longer secret.",
+        "Configure a longer secret for the app.",
     )
     SECRET_IS_PUBLIC_KEY = (
         401,
         0,
         "this app's secret looks like a public key, so it can't sign tokens",
-        "Give the app a random secret.",
+        "Configure a random secret for the app.",
     )
     TOKEN_TOO_LARGE = (
         401,
         0,
         "a token must have at most {most} bytes, got {got}",
-        "Use a smaller info, and a prefix with * for many names. For a provider, set tokens.max_bytes.",
+        "Reduce the token's `info`, and replace long lists of names with a prefix that ends in `*`. For an identity "
+        "provider's tokens, set `tokens.max_bytes`.",
     )
     TOKEN_MALFORMED = (
         401,
         0,
         "a token must be a JWT: {rule}",
-        "Send the token alone, without quotes or the JSON of your token endpoint around it.",
+        "Send only the token, without quotes and without the surrounding JSON that your token endpoint returns.",
     )
     TOKEN_SIGNATURE_WRONG = (
         401,
         0,
         "the token is not signed with this app's secret by HS256",
-        "Sign the token with this app's secret. An identity provider's token needs the app's setting tokens.",
+        "Sign the token with this app's secret. To accept an identity provider's tokens, configure the app's `tokens` "
+        "setting.",
     )
     TOKEN_HEADER_INVALID = (
         401,
         0,
         "the token's header must be a JSON object with the alg HS256, and without crit",
-        "Let your JWT library write its default header for HS256.",
+        "Use your JWT library's default header for HS256.",
     )
     TOKEN_CLAIM_INVALID = (
         401,
         0,
         "the token's {claim} must {rule}",
-        "The signature is right. Correct this claim where the backend issues the token.",
+        "The signature is valid. Correct this claim in the backend code that issues the token.",
     )
     TOKEN_TIME_INVALID = (
         401,
         0,
         "the token's {claim} must be a number of seconds since 1970",
-        "Give the token both iat and exp, in seconds and not milliseconds.",
+        "Set both `iat` and `exp` in the token, in seconds and not milliseconds.",
     )
     TOKEN_OVER_LIMIT = (
         401,
         0,
         "{problem}",
-        "Issue the token for a shorter time, or correct its sub or rights. Write a right as answers/7, or answers/* "
-        "for many. For a provider, see tokens.max_lifetime and tokens.max_rights.",
+        "Issue the token with a shorter lifetime, or correct its `sub` or `rights`. Write a permission as `answers/7` "
+        "for one name, or `answers/*` for many. For an identity provider's tokens, see `tokens.max_lifetime` and "
+        "`tokens.max_rights`.",
     )
     TOKEN_AHEAD = (
         401,
         0,
         "the token's {claim} is more than {most} s ahead of this node's clock",
-        "Set the backend's clock, or this node's, by NTP.",
+        "Synchronize the clocks of the backend and this node with NTP.",
     )
     TOKEN_EXPIRED = 401, 0, "the token has expired: its exp is in the past", _EXPIRED
     TOKEN_REVOKED = (
         401,
         0,
         "the token is revoked: its iat is not after the last revocation for its sub",
-        "Issue a new token, if this user may have one.",
+        "If this user should still have access, issue a new token.",
     )
     TOKEN_SECRET_REMOVED = (
         401,
         0,
         "the token's secret is no longer one of this app's",
-        "Issue a new token with the app's present secret.",
+        "Issue a new token that is signed with the app's current secret.",
     )
     TOKEN_IN_URL = (
         401,
         0,
         "a token with rights.{right} must not be in a URL: send it as Authorization: Bearer",
-        "For a URL, issue a second token without this right.",
+        "If you need a token in a URL, issue a second token without this permission.",
     )
-    TOKEN_USER_MISSING = 403, 0, "the token has no sub, which {purpose} needs", "Issue the token with a user."
+    TOKEN_USER_MISSING = (
+        403,
+        0,
+        "the token has no sub, which {purpose} needs",
+        "Issue the token with a user ID in its `sub` claim.",
+    )
     TOKEN_USER_CHANGED = (
         0,
         4009,
         "the token's sub is not that of the token that it replaces",
-        "Renew with a token of the same user. Connect anew to change the user.",
+        "Renew with a token for the same user. To switch users, open a new connection.",
     )
     TOKEN_LACKS_CHANNEL = (
         403,
         0,
         "the token's rights.subscribe does not have {channel}",
-        "Add the name to the token's rights.subscribe, without the app's prefix.",
+        "Add the channel name, without the app's prefix, to the token's `rights.subscribe`.",
     )
     TOKEN_LACKS_STREAM = (
         403,
         0,
         "the token's rights.{right} do not have this stream",
-        "If this user may use it, add its name as it is in the URL, without a prefix.",
+        "If this user should have access, add the stream's name to the token. Write the name as it appears in the "
+        "URL, without a prefix.",
     )
 
     # --- identity providers -------------------------------------------------------------------------------------------
@@ -465,75 +494,77 @@ class Cause(Enum):
         503,
         4100,
         "the token can't be checked now, as the provider's keys are not available ({problem}); retry is safe",
-        "Run `riverbus doctor`. Every node must reach the app's tokens.jwks.",
+        "Run `riverbus doctor`. Every node must be able to reach the URL in the app's `tokens.jwks` setting.",
     )
     PROVIDER_ALGORITHM_WRONG = (
         401,
         0,
         "the token is not signed with this app's secret by HS256, nor by its provider with one of the app's "
         "tokens.algorithms ({algorithms})",
-        "Let the provider sign with one of these algorithms, or sign with this app's secret.",
+        "Configure the identity provider to use a listed algorithm, or sign the token with this app's secret.",
     )
     PROVIDER_HEADER_INVALID = (
         401,
         0,
         "a provider's token must have no crit, and a kid of at most {most} characters",
-        "Send the provider's access token or ID token as it is.",
+        "Send the identity provider's access token or ID token unmodified.",
     )
     PROVIDER_ISSUER_WRONG = (
         401,
         0,
         "the token's iss is not the app's tokens.issuer",
-        "Copy the token's iss into this setting, with any slash at its end.",
+        "Copy the token's `iss` claim into `tokens.issuer` exactly, including any trailing slash.",
     )
     PROVIDER_AUDIENCE_MISSING = (
         401,
         0,
         "the token must have the app's tokens.audience as its aud, unless tokens.allow_no_audience is set",
-        "Ask the provider for a token with this audience.",
+        "Request a token for this audience from the identity provider.",
     )
     PROVIDER_AUDIENCE_WRONG = (
         401,
         0,
         "the token's aud is not the app's tokens.audience",
-        "Ask the provider for a token with this audience, or add the token's aud to this setting.",
+        "Request a token for this audience from the identity provider, or add the token's `aud` claim to "
+        "`tokens.audience`.",
     )
     PROVIDER_USER_MISSING = (
         401,
         0,
         "the token has no sub, so it could not be revoked",
-        "Ask the provider for a token of a user.",
+        "Request a token that identifies a user from the identity provider.",
     )
     PROVIDER_KEY_UNKNOWN = (
         401,
         0,
         "the token is signed with no key of the app's tokens.jwks that is usable for its algorithm",
-        "Set it to the provider's jwks_uri. After a rotation, fetch a new token.",
+        "Set `tokens.jwks` to the identity provider's `jwks_uri`. If the provider has rotated its keys, fetch a new "
+        "token.",
     )
     PROVIDER_KEY_REMOVED = (
         401,
         0,
         "the provider has removed the key that signed the token",
-        "Let the client fetch a new token.",
+        "Make the client fetch a new token.",
     )
     PROVIDER_SIGNATURE_WRONG = (
         401,
         0,
         "the token is not signed with the provider's key that it names",
-        "The token was changed, or is meant for an API of the provider itself.",
+        "The token was modified, or it was issued for one of the identity provider's own APIs.",
     )
     PROVIDER_CHANGED = (
         401,
         0,
         "the app's setting tokens has changed",
-        "The client reconnects, and gets the rights of the new setting.",
+        "The client reconnects, and then has the permissions that the new setting grants.",
     )
     PROVIDER_TOKEN_IN_URL = (
         401,
         0,
         "the app's tokens.rights.write lets this token write, so it must not be in a URL: send it as Authorization: "
         "Bearer",
-        "Read with readStream, which sends a header. Or remove write from this setting.",
+        "Read the stream with readStream, which sends the token in a header, or remove `write` from `tokens.rights`.",
     )
 
     # --- channels -----------------------------------------------------------------------------------------------------
@@ -543,73 +574,74 @@ class Cause(Enum):
         0,
         f"a channel's name must have 1 to {WEB_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.; "
         "but got {got}",
-        "Replace other characters, such as a colon or a slash, and leave out the app's prefix.",
+        "Replace unsupported characters, such as colons and slashes, and omit the app's prefix.",
     )
     CHANNEL_OF_OTHER_USER = (
         401,
         0,
         "only clients that are signed in as this user may subscribe to {channel}",
-        "Sign in first: pusher.signin().",
+        "Call pusher.signin() to sign in as this user before subscribing.",
     )
     CHANNEL_NOT_PRESENCE = (
         400,
         0,
         "{channel} is no presence channel: it has no {wanted}",
-        "Name a channel that begins with presence-, or ask for subscription_count.",
+        "Use a channel whose name begins with presence-, or request `subscription_count` instead.",
     )
     CHANNEL_PUBLIC = (
         400,
         0,
         "{channel} is public, so anybody may subscribe: use a private or a presence channel",
-        "Give the channel a name that begins with private- or presence-.",
+        "Use a channel whose name begins with private- or presence-.",
     )
     CHANNELS_TOO_MANY = (
         413,
         0,
         "a connection may have {most} channels: the app's setting is channels_per_connection",
-        "Leave channels that the client no longer needs, or raise this setting.",
+        "Unsubscribe from channels that the client no longer needs, or raise the app's `channels_per_connection` "
+        "setting.",
     )
     CHANNELS_NEED_PREFIX = (
         400,
         0,
         "these are too many channels for one answer: set filter_by_prefix",
-        "Ask for one prefix at a time.",
+        "Use `filter_by_prefix` to request the channels of one prefix at a time.",
     )
     SUBSCRIPTIONS_FULL = (
         413,
         0,
         "subscriptions take all of this node's limits.client_memory",
-        "Raise this setting, or add nodes or edges.",
+        "Raise `limits.client_memory`, or add nodes or edges.",
     )
     HISTORY_BOUND_UNSUPPORTED = (
         400,
         0,
         "history has no {name}: use cursor, which takes an event's id",
-        "An id begins with its time in milliseconds, so TIME-0 is a cursor.",
+        "To select events by time, use TIME-0 as the cursor. An event ID begins with the event's time in milliseconds.",
     )
     SSE_CHANNELS_TOO_MANY = (
         400,
         0,
         "an event stream must have at most {most} channels, got {got}: {remedy}",
-        "Spread the channels over several event streams.",
+        "Spread the channels across several server-sent events (SSE) streams.",
     )
     SSE_LIST_INVALID = (
         400,
         0,
         "{problem}: write a comma in a name as %2C",
-        "Name each channel once, with one comma between two names.",
+        "List each channel once, and separate the names with single commas.",
     )
     SSE_NAMES_CLASH = (
         400,
         0,
         "{one} and {other} can't share a stream, as their hashes are equal: open a second one",
-        "Read these channels in two event streams, or rename one.",
+        "Read the two channels in separate server-sent events (SSE) streams, or rename one of them.",
     )
     SSE_URL_TOO_LONG = (
         414,
         0,
         "with so many channels the URL may have {most} bytes, to leave room for Last-Event-ID",
-        "Use one token in place of many signatures, or open a second event stream.",
+        "Use one token instead of a signature for each channel, or open a second server-sent events (SSE) stream.",
     )
 
     # --- users and members --------------------------------------------------------------------------------------------
@@ -618,65 +650,66 @@ class Cause(Enum):
         400,
         0,
         "a user's id must have 1 to {most} characters, got {got}",
-        "Use the id that the auth endpoint signs.",
+        "Use the same user ID that the auth endpoint signs.",
     )
     USER_DATA_INVALID = (
         0,
         4009,
         "user_data must be a JSON object with an id: {problem}",
-        "Correct the endpoint that signs users in.",
+        "Correct the `user_data` that your sign-in endpoint returns.",
     )
-    USER_CHANGED = 0, 4009, "this client is signed in as another user", "Connect anew to change the user."
+    USER_CHANGED = 0, 4009, "this client is signed in as another user", "To switch users, open a new connection."
     USERS_TOO_MANY = (
         0,
         4200,
         "this connection has had more users than it may have channels",
-        "Sign the same user_id for all channels of a connection.",
+        "Make the auth endpoint sign the same `user_id` for all channels of a connection.",
     )
     WATCHLIST_TOO_LONG = (
         0,
         4302,
         "a watchlist must have at most {most} users, got {got}",
-        "Sign a shorter watchlist, or use a presence channel.",
+        "Shorten the watchlist that the backend signs, or use a presence channel.",
     )
     MEMBER_DATA_INVALID = (
         401,
         0,
         "channel_data must be a JSON object with a user_id: {problem}",
-        "Let the auth endpoint sign the user for a presence channel, and answer with channel_data.",
+        "For a presence channel, the auth endpoint must sign the user's data and return it as `channel_data`.",
     )
     MEMBER_ID_INVALID = (
         401,
         0,
         "a user's id must have 1 to {most} characters, got {got}",
-        "Correct the id that the backend signs. Is the user logged in?",
+        "Correct the user ID that the backend signs, and check that the user is logged in to your application.",
     )
     MEMBER_TOO_LARGE = (
         401,
         0,
         "this user has {got} bytes, and may have {most}: the app's setting is member_bytes",
-        "Sign a smaller user_info, or raise this setting.",
+        "Reduce the `user_info` that the backend signs, or raise the app's `member_bytes` setting.",
     )
     MEMBER_NOT_STORED = 0, 4100, "the cluster can't store this member now; retry is safe", _DOCTOR
     MEMBERS_TOO_MANY = (
         413,
         0,
         "a channel may have {most} members: the app's setting is members",
-        "Raise the app's setting members.",
+        "Raise the app's `members` setting.",
     )
     PRESENCE_FULL = 413, 0, "the cluster has as many members as it may", _PRESENCE_FULL
     PRESENCE_DELAYED = 413, 0, "the cluster has as many members as it may: {effect} until there is room", _PRESENCE_FULL
     USER_BANNED = 401, 4009, "the app has ended all connections of this user", _RETURN
     USER_REMOVED = 403, 0, "the app has removed this user from {channel}", _RETURN
     ACCESS_CHANGED = 0, 4200, "this connection is older than a change of its user's access", _RECONNECTS
-    REVOCATIONS_FULL = 507, 0, "{problem}", "Repeat it when older revocations have expired, or rotate the app's secret."
+    REVOCATIONS_FULL = 507, 0, "{problem}", "Retry after older revocations have expired, or rotate the app's secret."
     BAN_INCOMPLETE = (
         200,
         0,
         "the ban of user {user} can't reach subscribers that name no user: this process has {count}, such as socket "
         "{socket} in {channel}",
-        "If one of them is this user, it still gets events. Let the auth endpoint sign channel_data with a user_id for"
-        " private channels too. Or call pusher.signin(), or use tokens with a user.",
+        "If one of these subscribers is the banned user, that user still receives events. To identify subscribers, "
+        "make the auth endpoint sign channel_data with a user_id for private channels too. Alternatively, call "
+        "pusher.signin(), or use tokens that identify a user.",
     )
 
     # --- events -------------------------------------------------------------------------------------------------------
@@ -691,62 +724,63 @@ class Cause(Enum):
         400,
         0,
         "an event must have 1 to {most} channels, got {got}",
-        "Set channel or channels. For more channels, send several events.",
+        "Set the event's `channel` or `channels` field. To reach more channels than the limit allows, send several "
+        "events.",
     )
-    EVENT_NOT_TEXT = 400, 0, "an event's data must be UTF-8", "Encode binary data, for example in base64."
+    EVENT_NOT_TEXT = 400, 0, "an event's data must be UTF-8", "Encode binary data as text, for example with base64."
     EVENT_TOO_LARGE = (
         413,
         4301,
         "an event's data must have at most {most} bytes, got {got}",
-        "Send less, such as an id to fetch, or raise the app's setting data.",
+        "Send less data, such as an ID that the client uses to fetch the rest, or raise the app's `data` setting.",
     )
     EVENT_BATCH_INVALID = (
         400,
         0,
         "a batch must have 1 to {most} events, got {got}",
-        "Split a long batch, and don't send an empty one.",
+        "Split a large batch into several requests, and do not send empty batches.",
     )
     EVENTS_TOO_FAST = (
         429,
         0,
         "this app may make {most} events and writes a second at each node: the app's setting is events_per_second",
-        "Send fewer, or raise the app's setting events_per_second.",
+        "Send events at a lower rate, or raise the app's `events_per_second` setting.",
     )
     PAYLOAD_TOO_LARGE = (
         413,
         0,
         "a message of {name} must have at most {most} bytes",
-        "Send less, or raise payload in the channel rule for this name.",
+        "Send smaller messages, or raise `payload` in the channel rule that matches this name.",
     )
     IDEMPOTENCY_KEY_TOO_LONG = (
         400,
         0,
         "an idempotency key must have at most {most} bytes, got {got}",
-        "Use a UUID, or a hash of the key.",
+        "Use a shorter key, such as a UUID or a hash of the original key.",
     )
     IDEMPOTENCY_UNSUPPORTED = (
         400,
         0,
         "{channel} has durability none, so it remembers no idempotency keys: leave out the key",
-        "If retries must be safe, give the channel a rule with another durability.",
+        "If you need safe retries, give the channel a rule with a durability other than `none`.",
     )
     CLIENT_EVENTS_OFF = (
         0,
         4301,
         "this app has no client events: the app's setting is client_events",
-        "Turn the app's setting client_events on.",
+        "Turn on the app's `client_events` setting.",
     )
     CLIENT_EVENT_CHANNEL_INVALID = (
         0,
         4301,
         "a client event must go to a private or presence channel that is not encrypted, got {got}",
-        "Use such a channel, or let the backend publish the event.",
+        "Use an unencrypted private or presence channel, or publish the event from the backend.",
     )
     CLIENT_EVENT_UNSUBSCRIBED = (
         0,
         4301,
         "this client is not subscribed to {channel}",
-        "Send client events only after pusher:subscription_succeeded.",
+        "Wait for pusher:subscription_succeeded before sending client events.",
     )
     CLIENT_EVENT_NOT_STORED = (
         0,
@@ -758,13 +792,13 @@ class Cause(Enum):
         0,
         4301,
         "a client may send {most} client events a second",
-        "Send fewer, or raise the app's setting client_events_per_second.",
+        "Send client events at a lower rate, or raise the app's `client_events_per_second` setting.",
     )
     WEBHOOKS_BUSY = (
         0,
         4301,
         "clients of this node send more client events than webhooks can take",
-        "Send fewer, or narrow the webhook's events or channels.",
+        "Send client events at a lower rate, or restrict the webhook to fewer events or channels.",
     )
 
     # --- streams ------------------------------------------------------------------------------------------------------
@@ -773,26 +807,27 @@ class Cause(Enum):
         404,
         0,
         "there is no app with this key: streams are at /streams/KEY/NAME",
-        "Put the key of an app into the URL: `riverbus app list` has them. Is it the id instead?",
+        "Put an app key from `riverbus app list` in the URL. Check that you did not use the app ID instead.",
     )
     STREAM_NAME_INVALID = 400, 0, "a stream's name must {rule}", "Use a name such as answers/7."
     STREAM_QUERY_INVALID = (
         400,
         0,
         "{name} must be {rule}",
-        "Correct this parameter. Its value is not shown, because a query may hold a token.",
+        "Correct the parameter that the error names. Its value is not shown, because a query string may contain a "
+        "token.",
     )
     STREAM_EMBEDDED = (
         403,
         0,
         "a stream is no script, style, image or frame: read it by fetch or EventSource",
-        "Fetch the stream, and insert its data by a script.",
+        "Read the stream with fetch, and insert its data into the page with JavaScript.",
     )
     STREAM_FORKS_UNSUPPORTED = (
         400,
         0,
         "forks (Stream-Forked-From) are not supported",
-        "Create a new stream, and copy the messages.",
+        "Create a new stream, and copy the messages into it.",
     )
     STREAM_SUBSCRIPTIONS_UNSUPPORTED = (
         400,
@@ -804,71 +839,77 @@ class Cause(Enum):
         404,
         0,
         "there is no such stream: the key {key} does not exist",
-        "An XADD must name this whole key, with the app's prefix, in database 0. If it does, the stream has expired, "
-        "or this request came before the first write.",
+        "If you write with XADD, use this exact key, including the app's prefix, in database 0. If the key is "
+        "correct, the stream has expired or this request arrived before the first write.",
     )
     STREAM_EXISTS = (
         409,
         0,
         "the stream exists, and differs in Content-Type, expiry or Stream-Closed",
-        "Append to it, delete it first, or use another name.",
+        "Append to the existing stream, delete it first, or use a different name.",
     )
     STREAM_KEY_TAKEN = (
         409,
         0,
         "this name is a key of another type: use another name, or delete the key",
-        "A Redis client has written this key: see TYPE.",
+        "A Redis client created this key. Run TYPE on the key to see its type.",
     )
-    STREAM_CLOSED = 409, 0, "the stream is closed", "Stop writing: the answer has ended, or its reader has stopped it."
+    STREAM_CLOSED = (
+        409,
+        0,
+        "the stream is closed",
+        "Stop writing to this stream. The answer has ended, or a reader has stopped it.",
+    )
     STREAM_TYPE_DIFFERS = (
         409,
         0,
         "the stream has another Content-Type: send the one that it was created with",
-        "HEAD shows the stream's Content-Type.",
+        "Send a HEAD request to find out the stream's Content-Type.",
     )
     STREAM_EXPIRY_TWICE = (
         400,
         0,
         "a request must have Stream-TTL or Stream-Expires-At, and not both",
-        "Leave out one of these headers.",
+        "Remove one of the two headers.",
     )
     STREAM_SEQ_STALE = (
         409,
         0,
         "Stream-Seq must be above the last one, compared as bytes",
-        "Pad numbers with zeros: as bytes, 10 is below 9.",
+        "Pad numbers with leading zeros, because 10 sorts before 9 when compared as bytes.",
     )
     STREAM_TOO_LARGE = (
         413,
         0,
         "the stream would be larger than this app's stream_bytes",
-        "Begin a new stream, or raise this setting.",
+        "Start a new stream, or raise the app's `stream_bytes` setting.",
     )
     STREAM_OUTCOME_UNKNOWN = (
         504,
         0,
         "there was no result in time. A write may be done, or not: only a producer's is never doubled",
-        "Use a writer or Producer-Id, so that a retry is safe. If this lasts, run `riverbus doctor`.",
+        "Use a stream writer or the Producer-Id header, so that retries are safe. If the error persists, run "
+        "`riverbus doctor`.",
     )
     STORAGE_SHARE_USED = (
         507,
         0,
         "not done: this {tenant} has its share of {resource}, and must leave the rest unless the app has stream_shares"
         " = false",
-        "Delete streams, or give them a shorter TTL.",
+        "Delete streams that you no longer need, or give streams a shorter TTL.",
     )
     READER_SHARE_USED = (
         429,
         0,
         "this user has its share of this node's connections, and must leave the rest unless the app has stream_shares "
         "= false",
-        "Close the readers that this user no longer needs, or add nodes or edges.",
+        "Close the read connections that this user no longer needs, or add nodes or edges.",
     )
     OFFSET_GONE = (
         410,
         0,
         "the stream does not have this offset: it was trimmed, replaced or restored. Read from offset=-1",
-        "Discard what the client has read, and read from the start.",
+        "Discard the data that the client has already read, and read the stream from the beginning.",
     )
     READ_TIMED_OUT = 503, 0, "the stream could not be read in time; retry is safe", _DOCTOR
     READ_ENDED = 0, 4200, "resume from the last offset", _RECONNECTS
@@ -876,38 +917,38 @@ class Cause(Enum):
         0,
         4200,
         "the stream is gone, or has been trimmed beyond this offset",
-        "The next request gets 404 or 410. To keep the stream longer, raise its TTL.",
+        "The next request fails with status 404 or 410. To retain the stream for longer, raise its TTL.",
     )
     APPEND_INCOMPLETE = (
         400,
         0,
         "an append needs {missing}",
-        "Send at least one message, with the stream's Content-Type.",
+        "Send at least one message, and set Content-Type to the stream's content type.",
     )
     APPEND_NOT_JSON = 400, 0, "the body is not valid JSON: {problem}", "Send one JSON value, or an array of messages."
     APPEND_TOO_LONG = (
         413,
         0,
         "a request must have at most {most} messages, got {got}",
-        "Split the array over several requests.",
+        "Split the array across several requests.",
     )
     PRODUCER_INCOMPLETE = (
         400,
         0,
         "Producer-Id, Producer-Epoch and Producer-Seq must come together",
-        "Send all three headers, or none.",
+        "Send either all three headers or none of them.",
     )
     PRODUCER_FENCED = (
         403,
         0,
         "this producer has a later Producer-Epoch: stop writing, or use a higher one",
-        "Another process has taken this Producer-Id over. The response has its epoch.",
+        "Another process has taken over this Producer-Id. The response contains that process's epoch.",
     )
     PRODUCER_START_INVALID = (
         400,
         0,
         "a new Producer-Epoch must begin with Producer-Seq 0",
-        "Count from 0 in each epoch.",
+        "Restart Producer-Seq at 0 in each new epoch.",
     )
     PRODUCER_SEQ_GAP = (
         409,
@@ -919,24 +960,39 @@ class Cause(Enum):
         413,
         0,
         "a stream may have {most} producers: reuse a Producer-Id",
-        "After a restart, keep the id and raise Producer-Epoch.",
+        "When a producer restarts, reuse its Producer-Id and increase its Producer-Epoch.",
     )
-    WRITER_REQUEST_INVALID = 400, 0, "{problem}", "Correct the request's Stream-Writer, Writer- or Producer- headers."
-    WRITER_NEEDS_UPGRADE = 501, 0, "{problem}", "Only 0.6 sends this. Finalize the upgrade to that release."
-    WRITER_OVER_LIMIT = 413, 0, "{problem}", "Use fewer or shorter steps, or spread the streams over more clients."
-    WRITER_STEP_EXISTS = 409, 0, "{problem}", "Give each step of an answer its own name."
+    WRITER_REQUEST_INVALID = (
+        400,
+        0,
+        "{problem}",
+        "Correct the request's Stream-Writer, `Writer-*` or `Producer-*` headers.",
+    )
+    WRITER_NEEDS_UPGRADE = (
+        501,
+        0,
+        "{problem}",
+        "Only Riverbus 0.6 sends this error. Finalize the upgrade to that release.",
+    )
+    WRITER_OVER_LIMIT = 413, 0, "{problem}", "Use fewer or shorter steps, or spread the streams across more clients."
+    WRITER_STEP_EXISTS = 409, 0, "{problem}", "Give each step of an answer a unique name."
     BATCH_READ_INVALID = (
         400,
         0,
         "a POST without a stream's name must be a batch read: {problem}",
-        "To append, put the stream's name into the URL. To read, correct the body.",
+        "To append, put the stream's name in the URL. To read a batch, correct the request body.",
     )
-    BATCH_READ_NOT_JSON = 406, 0, "a stream in a batch must be JSON, not {content_type}", "Read this stream by a GET."
+    BATCH_READ_NOT_JSON = (
+        406,
+        0,
+        "a stream in a batch must be JSON, not {content_type}",
+        "Read this stream with a separate GET request.",
+    )
     BATCH_TOKEN_PENDING = (
         503,
         0,
         "this token can't be verified at once: use it in a GET, which waits for that",
-        "After one GET, the token works in batches too.",
+        "Use the token in one GET request first. After that, the token also works in batch reads.",
     )
 
     # --- the demos ----------------------------------------------------------------------------------------------------
@@ -945,9 +1001,9 @@ class Cause(Enum):
         404,
         0,
         "this is only for the built-in app, and for clients on this machine",
-        "Open the demo at localhost, on a node without configured apps.",
+        "Open the demo at localhost, on a node that has no configured apps.",
     )
-    DEMO_BUSY = 429, 0, "this node writes {most} answers already: wait for one to end", "Ask again in a few seconds."
+    DEMO_BUSY = 429, 0, "this node writes {most} answers already: wait for one to end", "Try again in a few seconds."
 
 
 CAUSES = {cause.code: cause for cause in Cause}

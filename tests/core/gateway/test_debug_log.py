@@ -195,14 +195,22 @@ def token(page, ttl_s=600, secret=APP.secret):
 
 
 MISTAKES = {
-    "signature": (lambda page: Join("private-a", "key:" + "f" * 64), ":private-a by this app's secret", "exactly this"),
-    "key": (lambda page: Join("private-a", f"{APP.secret}:" + "f" * 64), "another key", "another app"),
+    "signature": (
+        lambda page: Join("private-a", "key:" + "f" * 64),
+        ":private-a by this app's secret",
+        "exactly the string",
+    ),
+    "key": (lambda page: Join("private-a", f"{APP.secret}:" + "f" * 64), "another key", "a different app"),
     "no auth": (lambda page: Join("private-a"), "auth is missing", "auth endpoint"),
     "forged token": (lambda page: Join("private-a", token(page, secret="x" * 32)), "not signed", "Sign the token"),
-    "expired token": (lambda page: Renew(token(page, 1)), "has expired", "a new one"),
-    "rights": (lambda page: Join("private-b", token(page)), "rights.subscribe", "Add the name"),
-    "sign-in": (lambda page: SignIn("key:" + "f" * 64, '{"id":1}'), '::user::{"id":1}', "exactly this"),
-    "client event": (lambda page: ClientEvent("client-a", ROOM, msgspec.Raw(b"1")), "not subscribed", "only after"),
+    "expired token": (lambda page: Renew(token(page, 1)), "has expired", "a new credential"),
+    "rights": (lambda page: Join("private-b", token(page)), "rights.subscribe", "Add the channel name"),
+    "sign-in": (lambda page: SignIn("key:" + "f" * 64, '{"id":1}'), '::user::{"id":1}', "exactly the string"),
+    "client event": (
+        lambda page: ClientEvent("client-a", ROOM, msgspec.Raw(b"1")),
+        "not subscribed",
+        "Wait for pusher:",
+    ),
     "quoted": (
         lambda page: Join(ROOM, "key:", f'{{"shared_secret":"f{"f" * 63}"}}{token(page)}{APP.secret}'),
         "**",

@@ -83,7 +83,7 @@ async def test_an_added_app_gets_shows_and_loses_a_provider(tmp_path) -> None:
         await site.command("app", "add", "id=7", "key=shop-key", f"tokens={json.dumps(TOKENS | {'jwks': str(file)})}")
         assert await put("runs/ann/1") == 503
         assert "riverbus_node_jwks_failing 1" in (await site.admin.get("/metrics")).text
-        assert "Every node must reach" in (await site.admin.get("/api/apps/7/log")).text
+        assert "Every node must be able to reach" in (await site.admin.get("/api/apps/7/log")).text
         file.write_bytes(jwks(SIGNER))
         assert [await put("runs/ann/1"), await put("runs/bob/1")] == [201, 403]
         assert "has the claims that the setting uses" in (await site.admin.get("/api/apps/7/log")).text

@@ -34,16 +34,16 @@ async def test_each_cause_of_a_tokens_refusal_has_its_advice():
     async with streaming() as front:
         causes = {
             "Sign the token": signed("x" * 32),
-            "fetch a new one": signed(iat=1000, exp=1060),
+            "fetch a new credential": signed(iat=1000, exp=1060),
             "NTP": signed(nbf=2**40),
             "not milliseconds": signed(exp=2**41),
-            "a shorter time": signed(iat=1000),
+            "a shorter lifetime": signed(iat=1000),
             "Correct this claim": signed(rights={"read": "runs/7"}),
-            "Write a right as": signed(rights={"read": ["*/7"]}),
-            "as it is in the URL": signed(rights={"read": ["1:stream:runs/7"]}),
+            "Write a permission as": signed(rights={"read": ["*/7"]}),
+            "as it appears in the URL": signed(rights={"read": ["1:stream:runs/7"]}),
             "a second token": signed(rights={"write": ["runs/7"]}),
             "without quotes": f'"{signed()}"',
-            "no token yet": "undefined",
+            "before receiving its token": "undefined",
             "Rotate the secret": APP.secret,
             "Give the reader a token": None,
         }

@@ -37,102 +37,119 @@ class Budget(NamedTuple):
     warns_from: float = 0.8
 
 
-OR_DELETE = "or delete what you no longer need: `riverbus channels --sort bytes` shows the largest"
+OR_DELETE = "or delete what you no longer need (`riverbus channels --sort bytes` lists the largest channels)"
 _MORE_MEMORY = "give the nodes more memory, and raise limits.retained if it is set"
 _OTHER_CLUSTER = "move some apps to another cluster"
-_MORE_SESSIONS = "raise limits.sessions and the limit of open files, or add edges"
+_MORE_SESSIONS = "raise limits.sessions and the open-file limit, or add edges"
 
 OF_CLUSTER = (
     Budget(
         "retained",
         "memory for keys",
-        "at the limit, writes that need more memory get -OOM",
+        "at the limit, writes that need more memory are rejected with -OOM",
         f"{_MORE_MEMORY}, or delete what you no longer need",
         is_bytes=True,
     ),
     Budget(
         "stored",
         "streams on disk",
-        "near the limit channels lose their oldest messages, and at the limit XADD is refused",
-        f"raise limits.stored if the disks have room, {OR_DELETE}",
+        "near the limit, channels lose their oldest messages. At the limit, XADD is rejected",
+        f"raise limits.stored if the disks have free space, {OR_DELETE}",
         is_bytes=True,
     ),
     Budget(
         "presence",
         "presence members",
-        "at the limit, nobody can join a presence channel, and users who sign in stay offline",
+        "at the limit, clients cannot join presence channels, and users who sign in still appear offline",
         f"{_MORE_MEMORY}, or {_OTHER_CLUSTER}",
         is_bytes=True,
     ),
     Budget(
         "web_offsets",
-        "browsers' offsets",
-        "at the limit, further browsers can't resume by name",
+        "browser offsets",
+        "at the limit, additional browsers cannot resume by name",
         f"{_MORE_MEMORY}, or {_OTHER_CLUSTER}",
     ),
     Budget(
         "revocations",
-        "revocations",
-        "at the limit, the tokens of further users can't be revoked",
-        f"{_MORE_MEMORY}, or issue tokens that expire sooner instead of revoking them",
+        "token revocations",
+        "at the limit, you cannot revoke the tokens of any more users",
+        f"{_MORE_MEMORY}, or issue short-lived tokens instead of revoking tokens",
     ),
-    Budget("apps", "added apps", "at the limit, no app can be added", "add further apps to another cluster"),
-    Budget("app_ids", "ids of apps", "at the limit, no app can be added", _MORE_MEMORY),
+    Budget("apps", "added apps", "at the limit, you cannot add more apps", "create new apps in another cluster"),
+    Budget("app_ids", "app IDs", "at the limit, you cannot add more apps", _MORE_MEMORY),
     Budget(
         "webhooks",
-        "waiting webhooks",
-        "at the limit, the oldest are dropped",
-        f"repair the receiver or raise its `batch`, or {_MORE_MEMORY}",
+        "queued webhooks",
+        "at the limit, the oldest webhook events are dropped",
+        f"fix the backend that receives the webhooks, raise the webhook's `batch` setting, or {_MORE_MEMORY}",
         is_bytes=True,
     ),
     Budget(
-        "users", "ACL users", "at the limit, ACL SETUSER adds no user", "let clients with equal rights share a user"
+        "users",
+        "ACL users",
+        "at the limit, ACL SETUSER cannot create more users",
+        "use one ACL user for all clients that need the same permissions",
     ),
     Budget(
         "loaded_scripts",
         "loaded scripts",
-        "at the limit, SCRIPT LOAD is refused",
-        "let clients pass values as arguments, and not in the text of a script",
+        "at the limit, SCRIPT LOAD is rejected",
+        "change clients to pass values as script arguments instead of embedding them in the script's source",
         is_bytes=True,
     ),
 )
 OF_PROCESS = (
-    Budget("connections", "Redis connections", "at the limit, it refuses Redis clients", _MORE_SESSIONS),
-    Budget("web_connections", "web connections", "at the limit, it refuses browsers", _MORE_SESSIONS),
+    Budget(
+        "connections",
+        "Redis connections",
+        "at the limit, new connections from Redis clients are refused",
+        _MORE_SESSIONS,
+    ),
+    Budget(
+        "web_connections", "web connections", "at the limit, new connections from browsers are refused", _MORE_SESSIONS
+    ),
     Budget(
         "files",
         "file descriptors",
-        "when there are none left, it takes no clients",
-        "raise the limit (LimitNOFILE= of the service, ulimit -n) and restart it, or add workers or edges",
+        "at the limit, the process cannot accept new connections",
+        "raise the open-file limit (LimitNOFILE= in the systemd service, or ulimit -n) and restart the process, or "
+        "add workers or edges",
     ),
     Budget(
         "client_memory",
         "client memory",
-        "above half of it large clients wait, and at the limit the largest is disconnected",
+        "above half of the limit, clients that use a lot of memory have to wait. At the limit, the client that uses "
+        "the most is disconnected",
         "raise limits.client_memory, or add edges",
         is_bytes=True,
     ),
     Budget(
         "subscriptions",
         "subscriptions",
-        "at the limit, it refuses further subscriptions",
+        "at the limit, new subscriptions are rejected",
         "add edges, or add workers and raise limits.client_memory",
         is_bytes=True,
     ),
-    Budget("gateways", "workers and edges", "at the limit, it takes no further edge", "add learners as further homes"),
+    Budget(
+        "gateways",
+        "workers and edges",
+        "at the limit, the node refuses connections from additional edges",
+        "add learners as upstream nodes for the edges",
+    ),
     Budget(
         "memory",
         "process memory",
-        "the kernel ends a process that needs more than there is",
-        "give it more memory, or fewer workers, or a lower limits.cache. A lower limits.retained would drop history",
+        "if memory runs out, the kernel kills the process",
+        "add memory, run fewer workers, or lower limits.cache. Lowering limits.retained would drop history",
         is_bytes=True,
         warns_from=0.9,  # it includes caches and history
     ),
     Budget(
         "disk",
         "disk space",
-        "when the disk is full, the node takes no writes",
-        f"enlarge the disk, or free it outside the data directory, {OR_DELETE}",
+        "when the disk is full, the node rejects writes",
+        f"enlarge the disk, or free space outside the data directory, {OR_DELETE}",
         is_bytes=True,
     ),
 )
@@ -142,9 +159,12 @@ SHARED_BY_WORKERS = ("connections", "web_connections")  # each worker reports th
 LOOP_WARNS_ABOVE = 0.6  # the share of a node's time for work that grows with the load (core/loop/meter.py)
 LOOP_MINUTES = 5
 LOOP_REMEDIES = {
-    "applying": "move subscribers to workers or edges; if they are there, divide apps or keys among several clusters",
-    "feeding": "add learners as further homes, and spread the edges over them",
-    "scripts": "give the job queues a cluster of their own, or one for each queue",
+    "applying": (
+        "move subscribers to workers or edges. If you have already done that, split the apps or keys across several "
+        "clusters"
+    ),
+    "feeding": "add learners as upstream nodes, and spread the edges across them",
+    "scripts": "move the job queues to a dedicated cluster, or use a separate cluster for each queue",
 }
 
 

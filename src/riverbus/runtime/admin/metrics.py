@@ -41,163 +41,299 @@ class Row(NamedTuple):
 
 
 NODE = (
-    Row("ready", "riverbus_node_ready", "1 if this node can commit now"),
-    Row("disk_full", "riverbus_node_disk_full", "1 if publishes are refused because the disk is full"),
-    Row("replicas_differ", "riverbus_node_replicas_differ", "1 if this node has found replicas whose hashes differ"),
-    Row("backup_at", "riverbus_node_backup_timestamp_seconds", "when it last served a whole backup; 0 after a start"),
-    Row("jwks_failing", "riverbus_node_jwks_failing", "identity providers from which this node gets no keys"),
-    Row("stalls", "riverbus_loop_held_total", "times that something held the event loop for 50 ms or longer"),
-    Row("warning_count", "riverbus_node_warnings", "what `riverbus status` warns of, though the node serves"),
+    Row("ready", "riverbus_node_ready", "1 if this node can currently commit writes"),
+    Row("disk_full", "riverbus_node_disk_full", "1 if this node rejects publishes because its disk is full"),
+    Row(
+        "replicas_differ",
+        "riverbus_node_replicas_differ",
+        "1 if this node has detected replicas that have diverged (their hashes differ)",
+    ),
+    Row(
+        "backup_at",
+        "riverbus_node_backup_timestamp_seconds",
+        "Unix time when this node last served a complete backup, or 0 if it has served none since it started",
+    ),
+    Row("jwks_failing", "riverbus_node_jwks_failing", "Identity providers whose signing keys this node cannot fetch"),
+    Row("stalls", "riverbus_loop_held_total", "Times that the event loop was blocked for 50 ms or longer"),
+    Row(
+        "warning_count",
+        "riverbus_node_warnings",
+        "Active warnings, as shown by `riverbus status`. A node with warnings can still serve clients",
+    ),
     Row(
         "clock_ahead_ms",
         "riverbus_node_clock_ahead_seconds",
-        "how far this machine's clock is ahead of the other nodes' (behind: below 0)",
+        "How far this machine's clock is ahead of the other nodes' clocks. Negative if it is behind",
         1e-3,
     ),
     Row(
         "time_ahead_ms",
         "riverbus_node_time_ahead_seconds",
-        "how far the time of messages and keys is ahead of the nodes' clocks (behind: below 0)",
+        "How far the cluster time used for messages and keys is ahead of the nodes' clocks. Negative if it is behind",
         1e-3,
     ),
 )
 BACKUPS = (
-    Row("good_at", "riverbus_backup_success_timestamp_seconds", "when the last good backup began; 0 if none is known"),
-    Row("every_s", "riverbus_backup_period_seconds", "backup.every; 0 if this node has no schedule"),
+    Row(
+        "good_at",
+        "riverbus_backup_success_timestamp_seconds",
+        "Unix time when the last successful backup started, or 0 if none is known",
+    ),
+    Row(
+        "every_s",
+        "riverbus_backup_period_seconds",
+        "Interval between scheduled backups (backup.every), or 0 if this node has no schedule",
+    ),
 )
 BACKUP_FAILURE = Row(
     "failed_at",
     "riverbus_backup_failure_timestamp_seconds",
-    "when the last try failed; 0 if it did not",
+    "Unix time when the most recent backup attempt failed, or 0 if that attempt did not fail",
     label="reason",
 )
 LEARNER = (
-    Row("learner_lag_s", "riverbus_learner_lag_seconds", "at a learner: it has all acknowledged writes that are older"),
+    Row(
+        "learner_lag_s",
+        "riverbus_learner_lag_seconds",
+        "Upper bound on a learner's replication lag. The learner has every write that was acknowledged longer ago "
+        "than this",
+    ),
 )
 SHARDS = (
-    Row("is_leader", "riverbus_shard_leader", "1 if this node leads the shard"),
-    Row("term", "riverbus_shard_term", "Raft's term"),
-    Row("commit", "riverbus_shard_commit_index", "the last entry known to be committed"),
-    Row("applied", "riverbus_shard_applied_index", "the last entry applied on this node"),
-    Row("first", "riverbus_shard_log_first_index", "the first entry in the log"),
-    Row("last", "riverbus_shard_log_last_index", "the last entry in the log"),
-    Row("snapshot", "riverbus_shard_snapshot_index", "the entry up to which the newest snapshot reaches"),
-    Row("snapshots_taken", "riverbus_shard_snapshots_taken_total", "snapshots written"),
-    Row("snapshots_failed", "riverbus_shard_snapshots_failed_total", "snapshots that could not be written or fetched"),
+    Row("is_leader", "riverbus_shard_leader", "1 if this node is the shard's leader"),
+    Row("term", "riverbus_shard_term", "Current Raft term"),
+    Row("commit", "riverbus_shard_commit_index", "Index of the last log entry known to be committed"),
+    Row("applied", "riverbus_shard_applied_index", "Index of the last log entry applied on this node"),
+    Row("first", "riverbus_shard_log_first_index", "Index of the first entry in the Raft log"),
+    Row("last", "riverbus_shard_log_last_index", "Index of the last entry in the Raft log"),
+    Row("snapshot", "riverbus_shard_snapshot_index", "Index of the last log entry included in the latest snapshot"),
+    Row("snapshots_taken", "riverbus_shard_snapshots_taken_total", "Snapshots written"),
+    Row("snapshots_failed", "riverbus_shard_snapshots_failed_total", "Snapshots that could not be written or fetched"),
     Row(
-        "snapshots_installed", "riverbus_shard_snapshots_installed_total", "snapshots fetched from a peer and installed"
+        "snapshots_installed", "riverbus_shard_snapshots_installed_total", "Snapshots fetched from a peer and installed"
     ),
-    Row("channels", "riverbus_shard_channels", "channels with state"),
-    Row("messages", "riverbus_shard_retained_messages", "messages retained"),
-    Row("bytes", "riverbus_shard_retained_bytes", "payloads of retained messages, in memory or on disk"),
-    Row("pending_bytes", "riverbus_shard_pending_bytes", "publishes of this node's clients that wait to be committed"),
-    Row("unknown_outcomes", "riverbus_shard_unknown_outcomes_total", "publishes answered with -UNKNOWN"),
+    Row("channels", "riverbus_shard_channels", "Channels for which the shard stores state"),
+    Row("messages", "riverbus_shard_retained_messages", "Messages retained in the shard"),
+    Row("bytes", "riverbus_shard_retained_bytes", "Total payload size of retained messages, in memory or on disk"),
+    Row(
+        "pending_bytes",
+        "riverbus_shard_pending_bytes",
+        "Size of the publishes from this node's clients that are waiting to be committed",
+    ),
+    Row(
+        "unknown_outcomes",
+        "riverbus_shard_unknown_outcomes_total",
+        "Publishes that failed with -UNKNOWN, and may or may not have been committed",
+    ),
 )
 SESSIONS = (
-    Row("connected", "riverbus_clients_connected", "client connections"),
-    Row("opened", "riverbus_clients_opened_total", "client connections since the start"),
-    Row("rejected", "riverbus_clients_rejected_total", "client connections refused: too many"),
-    Row("sentinel_connected", "riverbus_clients_sentinel_connected", "connections to the Sentinel port"),
-    Row("sentinel_rejected", "riverbus_clients_sentinel_rejected_total", "connections that the Sentinel port refused"),
-    Row("memory_bytes", "riverbus_clients_memory_bytes", "unfinished commands and unread output of clients"),
-    Row("memory_bytes_max", "riverbus_clients_memory_limit_bytes", "limit of riverbus_clients_memory_bytes"),
-    Row("held_back", "riverbus_clients_held_back", "clients that have to wait because this memory is short"),
-    Row("blocked_reads", "riverbus_clients_blocked_reads", "clients that wait in a blocking read or pop"),
-    Row("published_messages", "riverbus_messages_published_total", "messages acknowledged to clients of this node"),
+    Row("connected", "riverbus_clients_connected", "Open client connections"),
+    Row("opened", "riverbus_clients_opened_total", "Client connections opened since the process started"),
     Row(
-        "delivered_messages", "riverbus_messages_delivered_total", "messages sent to subscribers and HTTP readers here"
+        "rejected",
+        "riverbus_clients_rejected_total",
+        "Client connections refused because there were too many connections",
     ),
-    Row("early_answers", "riverbus_messages_answered_early_total", "messages acknowledged before they were in the log"),
-    Row("lease_reads", "riverbus_lease_reads_total", "batches of reads that this node's lease has spared a round trip"),
-    Row("error_replies", "riverbus_clients_error_replies_total", "errors answered"),
+    Row("sentinel_connected", "riverbus_clients_sentinel_connected", "Open connections to the Sentinel port"),
+    Row("sentinel_rejected", "riverbus_clients_sentinel_rejected_total", "Connections refused on the Sentinel port"),
+    Row(
+        "memory_bytes", "riverbus_clients_memory_bytes", "Memory used by clients' unfinished commands and unread output"
+    ),
+    Row("memory_bytes_max", "riverbus_clients_memory_limit_bytes", "Limit on riverbus_clients_memory_bytes"),
+    Row("held_back", "riverbus_clients_held_back", "Clients that are paused because client memory is running low"),
+    Row("blocked_reads", "riverbus_clients_blocked_reads", "Clients waiting in a blocking read or pop"),
+    Row(
+        "published_messages",
+        "riverbus_messages_published_total",
+        "Published messages acknowledged to this node's clients",
+    ),
+    Row(
+        "delivered_messages",
+        "riverbus_messages_delivered_total",
+        "Messages sent to this node's subscribers and HTTP readers",
+    ),
+    Row(
+        "early_answers",
+        "riverbus_messages_answered_early_total",
+        "Messages with durability memory that were acknowledged before they were committed",
+    ),
+    Row(
+        "lease_reads",
+        "riverbus_lease_reads_total",
+        "Batches of reads that avoided a round trip by using this node's lease",
+    ),
+    Row("error_replies", "riverbus_clients_error_replies_total", "Error replies sent to clients"),
 )
 CACHE = (
-    Row("evicted", "riverbus_keys_evicted_total", "keys that were evicted; every node counts all of them"),
-    Row("hits", "riverbus_keys_hits_total", "reads at this node that found their key"),
-    Row("misses", "riverbus_keys_misses_total", "reads at this node that did not find their key"),
+    Row(
+        "evicted", "riverbus_keys_evicted_total", "Keys evicted in the whole cluster. Every node reports all evictions"
+    ),
+    Row("hits", "riverbus_keys_hits_total", "Reads on this node that found their key"),
+    Row("misses", "riverbus_keys_misses_total", "Reads on this node that did not find their key"),
 )
 GATEWAYS = (
-    Row("workers", "riverbus_workers_linked", "workers of this node that run"),
-    Row("workers_ended", "riverbus_workers_restarts_total", "workers that have ended, and were started again"),
-    Row("edges", "riverbus_edges_linked", "edges whose home this node is"),
-    Row("edges_lost", "riverbus_edges_lost", "edges that this node has lost in the last hour, and that are not back"),
-    Row("lagging", "riverbus_gateways_lagging", "workers and edges that are a second or more behind this node"),
+    Row("workers", "riverbus_workers_linked", "Running worker processes of this node"),
+    Row("workers_ended", "riverbus_workers_restarts_total", "Times that a worker exited and was restarted"),
+    Row("edges", "riverbus_edges_linked", "Edges that use this node as their upstream node"),
+    Row(
+        "edges_lost",
+        "riverbus_edges_lost",
+        "Edges that disconnected unexpectedly from this node in the last hour and have not reconnected",
+    ),
+    Row("lagging", "riverbus_gateways_lagging", "Workers and edges that are at least one second behind this node"),
 )
 EDGE = (
-    Row("ready", "riverbus_edge_ready", "at an edge: 1 if it serves clients now"),
-    Row("has_home", "riverbus_edge_linked", "at an edge: 1 if a node feeds it"),
+    Row("ready", "riverbus_edge_ready", "1 if this edge can currently serve clients. Only edges report this metric"),
+    Row(
+        "has_home",
+        "riverbus_edge_linked",
+        "1 if this edge is connected to an upstream node. Only edges report this metric",
+    ),
 )
 APPS = (
-    Row("connected", "riverbus_app_connected", "the app's WebSockets, event streams and long polls at this node"),
-    Row("opened", "riverbus_app_opened_total", "the app's WebSockets and event streams since the start"),
-    Row("received_messages", "riverbus_app_received_messages_total", "WebSocket messages from the app's clients"),
-    Row("received_bytes", "riverbus_app_received_bytes_total", "bytes from the app's clients"),
-    Row("sent_bytes", "riverbus_app_sent_bytes_total", "bytes to the app's clients"),
-    Row("api_requests", "riverbus_app_api_requests_total", "HTTP API requests with the app's signature"),
-    Row("published_events", "riverbus_app_published_events_total", "events published by the HTTP API, one per channel"),
+    Row(
+        "connected",
+        "riverbus_app_connected",
+        "The app's open WebSockets, server-sent events (SSE) streams and long polls on this node",
+    ),
+    Row(
+        "opened",
+        "riverbus_app_opened_total",
+        "WebSockets and server-sent events (SSE) streams opened for the app since the process started",
+    ),
+    Row(
+        "received_messages",
+        "riverbus_app_received_messages_total",
+        "WebSocket messages received from the app's clients",
+    ),
+    Row("received_bytes", "riverbus_app_received_bytes_total", "Bytes received from the app's clients"),
+    Row("sent_bytes", "riverbus_app_sent_bytes_total", "Bytes sent to the app's clients"),
+    Row("api_requests", "riverbus_app_api_requests_total", "HTTP API requests signed by the app"),
+    Row(
+        "published_events",
+        "riverbus_app_published_events_total",
+        "Events published through the HTTP API, counted once per channel",
+    ),
     Row("stream_reads", "riverbus_app_stream_reads_total", "GET and HEAD requests for the app's streams"),
-    Row("stream_messages", "riverbus_app_stream_messages_total", "messages appended to the app's streams over HTTP"),
+    Row("stream_messages", "riverbus_app_stream_messages_total", "Messages appended to the app's streams over HTTP"),
 )
 BUDGETS = (
-    Row("used", "riverbus_budget_used", "what is used of a budget, and can't be evicted", label="budget"),
-    Row("limit", "riverbus_budget_limit", "limit of riverbus_budget_used", label="budget"),
+    Row(
+        "used",
+        "riverbus_budget_used",
+        "Usage of a limited resource (a budget), excluding data that can be evicted",
+        label="budget",
+    ),
+    Row("limit", "riverbus_budget_limit", "Limit on riverbus_budget_used", label="budget"),
 )
 WEBHOOKS = (
     Row(
-        "oldest_ms", "riverbus_webhook_oldest_seconds", "age of the oldest webhook that waits at this node", 1e-3, "app"
+        "oldest_ms",
+        "riverbus_webhook_oldest_seconds",
+        "Age of the oldest webhook event waiting for delivery on this node",
+        1e-3,
+        "app",
     ),
 )
 OUTBOXES = (
-    Row("silent_ms", "riverbus_outbox_silent_seconds", "time since a relay of the outbox reported", 1e-3, "outbox"),
-    Row("oldest_ms", "riverbus_outbox_oldest_row_seconds", "oldest row's age at the last report", 1e-3, "outbox"),
-    Row("refused", "riverbus_outbox_refused_rows", "refused rows that the outbox's database keeps", label="outbox"),
+    Row(
+        "silent_ms",
+        "riverbus_outbox_silent_seconds",
+        "Time since any relay of the outbox last reported",
+        1e-3,
+        "outbox",
+    ),
+    Row(
+        "oldest_ms",
+        "riverbus_outbox_oldest_row_seconds",
+        "Age of the oldest waiting row in the outbox, as of the last report",
+        1e-3,
+        "outbox",
+    ),
+    Row(
+        "refused",
+        "riverbus_outbox_refused_rows",
+        "Rows that the bus rejected and that are kept in the outbox's database",
+        label="outbox",
+    ),
 )
 HISTORY = (
-    Row("stored_bytes", "riverbus_history_stored_bytes", "history on disk, as limits.stored counts it"),
-    Row("stored_bytes_max", "riverbus_history_stored_limit_bytes", "limits.stored in force; 0: nothing is on disk"),
-    Row("channels", "riverbus_history_channels", "streams and channels on disk"),
-    Row("messages", "riverbus_history_messages", "messages of streams and channels on disk"),
-    Row("file_bytes", "riverbus_history_file_bytes", "size of the history's files"),
-    Row("trees", "riverbus_history_trees", "trees of history: flushes add some, and compactions merge them"),
-    Row("cached_bytes", "riverbus_history_cached_bytes", "memory of history on disk, without cached blocks of files"),
-    Row("cache_bytes_max", "riverbus_history_cache_limit_bytes", "limits.cache in force"),
-    Row("unflushed_bytes", "riverbus_history_unflushed_bytes", "memory that the next flushes will free"),
-    Row("flushes", "riverbus_history_flushes_total", "flushes of history"),
-    Row("compactions", "riverbus_history_compactions_total", "compactions of history"),
-    Row("compacted_bytes", "riverbus_history_compacted_bytes_total", "bytes that compactions have read"),
-    Row("blocking_reads", "riverbus_history_blocking_reads_total", "reads of history that held up the event loop"),
-    Row("damage_count", "riverbus_history_damaged", "damaged trees of history that this node has found"),
+    Row(
+        "stored_bytes", "riverbus_history_stored_bytes", "Size of the history on disk, as counted toward limits.stored"
+    ),
+    Row(
+        "stored_bytes_max",
+        "riverbus_history_stored_limit_bytes",
+        "Effective value of limits.stored, or 0 if no history is stored on disk",
+    ),
+    Row("channels", "riverbus_history_channels", "Streams and channels stored on disk"),
+    Row("messages", "riverbus_history_messages", "Messages in the streams and channels that are stored on disk"),
+    Row("file_bytes", "riverbus_history_file_bytes", "Total size of the history files"),
+    Row(
+        "trees",
+        "riverbus_history_trees",
+        "LSM trees in the history on disk. Flushes add trees, and compactions merge them",
+    ),
+    Row(
+        "cached_bytes",
+        "riverbus_history_cached_bytes",
+        "Memory used by the history on disk, excluding cached file blocks",
+    ),
+    Row("cache_bytes_max", "riverbus_history_cache_limit_bytes", "Effective value of limits.cache"),
+    Row(
+        "unflushed_bytes",
+        "riverbus_history_unflushed_bytes",
+        "Memory used by history that has not been flushed to disk yet",
+    ),
+    Row("flushes", "riverbus_history_flushes_total", "Flushes of history to disk"),
+    Row("compactions", "riverbus_history_compactions_total", "Compactions of the history on disk"),
+    Row("compacted_bytes", "riverbus_history_compacted_bytes_total", "Bytes read by compactions"),
+    Row("blocking_reads", "riverbus_history_blocking_reads_total", "History reads that blocked the event loop"),
+    Row(
+        "damage_count", "riverbus_history_damaged", "Damaged LSM trees that this node has found in its history on disk"
+    ),
 )
 LOG = (
-    Row("batches", "riverbus_log_batches_total", "batches of the log made durable"),
-    Row("writes", "riverbus_log_writes_total", "writes to the log's files"),
-    Row("syncs", "riverbus_log_syncs_total", "fdatasync calls"),
-    Row("sync_ns_total", "riverbus_log_sync_seconds_total", "time in fdatasync", 1e-9),
-    Row("sync_ns_max", "riverbus_log_sync_seconds_max", "the longest fdatasync", 1e-9),
-    Row("bytes_written", "riverbus_log_written_bytes_total", "bytes appended to the log"),
-    Row("queue_depth", "riverbus_log_queue_batches", "batches that wait for the log's thread"),
-    Row("purges", "riverbus_log_purges_total", "times that old files of the log were dropped"),
-    Row("disk_bytes", "riverbus_log_disk_bytes", "size of the log's files"),
+    Row("batches", "riverbus_log_batches_total", "Batches persisted to the Raft log"),
+    Row("writes", "riverbus_log_writes_total", "Writes to the Raft log's files"),
+    Row("syncs", "riverbus_log_syncs_total", "Calls to fdatasync for the Raft log"),
+    Row("sync_ns_total", "riverbus_log_sync_seconds_total", "Time spent in fdatasync for the Raft log", 1e-9),
+    Row(
+        "sync_ns_max", "riverbus_log_sync_seconds_max", "Duration of the longest fdatasync call for the Raft log", 1e-9
+    ),
+    Row("bytes_written", "riverbus_log_written_bytes_total", "Bytes appended to the Raft log"),
+    Row("queue_depth", "riverbus_log_queue_batches", "Batches waiting for the thread that writes the Raft log"),
+    Row("purges", "riverbus_log_purges_total", "Times that old Raft log files were purged"),
+    Row("disk_bytes", "riverbus_log_disk_bytes", "Total size of the Raft log's files"),
 )
 
 
-PEERS = Row("peers_up", "riverbus_peer_up", "1 if there is a link to the node")  # by peer
+PEERS = Row("peers_up", "riverbus_peer_up", "1 if this node is connected to the peer")  # by peer
 HISTOGRAMS = (
-    Row("turns", "riverbus_turn_end_seconds", "time taken by the end of a turn of the loop"),
-    Row("lag", "riverbus_loop_lag_seconds", "how late the loop is with what is due"),
-    Row("flushes", "riverbus_log_flush_seconds", "from handing a batch to the log until it is on disk; one at a time"),
-    Row("applies", "riverbus_apply_seconds", "time taken to learn of a commit, and to apply its entries"),
+    Row("turns", "riverbus_turn_end_seconds", "Time spent on the work that runs at the end of an event loop iteration"),
+    Row("lag", "riverbus_loop_lag_seconds", "How late the event loop runs scheduled work"),
+    Row(
+        "flushes",
+        "riverbus_log_flush_seconds",
+        "Time from submitting a batch to the Raft log until it is on disk, sampled for one batch at a time",
+    ),
+    Row(
+        "applies",
+        "riverbus_apply_seconds",
+        "Time spent processing a commit notification and applying the committed entries",
+    ),
 )
 LATENCIES = (
     Row(
         "acknowledgements",
         "riverbus_publish_acknowledge_seconds",
-        "from the arrival of a publish or an event at this node until it is answered",
+        "Time from the arrival of a publish or an event at this node until the reply",
     ),
     Row(
         "deliveries",
         "riverbus_publish_deliver_seconds",
-        "from the moment when a message is put into the log until this node's subscribers get it; one message a turn",
+        "Time from appending a message to the Raft log until it is delivered to this node's subscribers, sampled for "
+        "one message per event loop iteration",
     ),
 )
 
@@ -206,29 +342,43 @@ LABELLED = (
     Row(
         "loop_work_s",
         "riverbus_loop_work_seconds_total",
-        "the event loop's time for work that grows with the load: applying, feeding, scripts",
+        "Event loop time spent on work that grows with the load: applying entries (applying), serving workers and "
+        "edges (feeding), and running Lua (scripts)",
         label="part",
     ),
-    Row("sessions.subscriptions", "riverbus_subscriptions", "subscriptions of this node's clients", label="space"),
-    Row("sessions.commands", "riverbus_commands_total", "commands carried out, by name", label="command"),
-    Row("sessions.api_answers", "riverbus_api_answers_total", "answers of the HTTP API for backends", label="status"),
-    Row("sessions.dropped", "riverbus_dropped_total", "messages and connections given up, by reason", label="reason"),
+    Row(
+        "sessions.subscriptions", "riverbus_subscriptions", "Active subscriptions of this node's clients", label="space"
+    ),
+    Row("sessions.commands", "riverbus_commands_total", "Commands executed, by command name", label="command"),
+    Row(
+        "sessions.api_answers",
+        "riverbus_api_answers_total",
+        "Responses of the HTTP API for backends, by status code",
+        label="status",
+    ),
+    Row(
+        "sessions.dropped",
+        "riverbus_dropped_total",
+        "Messages and connections that were dropped or rejected, by reason",
+        label="reason",
+    ),
     Row(
         "sessions.slow_path_scripts",
         "riverbus_slow_path_scripts_total",
-        "scripts of this node's clients that took the slow path, by reason",
+        "Scripts from this node's clients that ran on the slow path, by reason",
         label="reason",
     ),
     Row(
         "history_cut",
         "riverbus_history_cut_total",
-        "messages dropped from history: by a channel's rule (count, bytes, age), or for want of memory or disk",
+        "Messages trimmed from history, either by a channel rule (count, bytes, age) or because space ran low "
+        "(memory, disk)",
         label="reason",
     ),
     Row(
         "writes_refused",
         "riverbus_writes_refused_total",
-        "writes of all nodes' clients refused at limits.retained (memory) or limits.stored (disk)",
+        "Writes rejected in the whole cluster because limits.retained (memory) or limits.stored (disk) was reached",
         label="reason",
     ),
 )
@@ -273,14 +423,16 @@ class Metrics(Collector):
 
     def collect(self) -> Iterable[Metric]:
         status = self._status()
-        yield InfoMetricFamily("riverbus_build", "the version that runs", {"version": status.version})
+        yield InfoMetricFamily("riverbus_build", "Riverbus version that this process runs", {"version": status.version})
         if isinstance(status, Status) and status.is_gateway:
             yield from _families(EDGE, {"": status})
         else:
             yield from _of_node(status)
         if isinstance(status, Status):
             if cluster_id := status.cluster_id:
-                yield InfoMetricFamily("riverbus_cluster", "the cluster that this node belongs to", {"id": cluster_id})
+                yield InfoMetricFamily(
+                    "riverbus_cluster", "ID of the cluster that this node belongs to", {"id": cluster_id}
+                )
             yield from _families(SESSIONS, {"": status.sessions})
             yield from _families(APPS, status.apps, "app_id")
             yield from _families(BUDGETS, status.budgets, "budget")
