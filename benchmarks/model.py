@@ -42,25 +42,27 @@ _GIB = 2**30
 _DEPTH_ROWS = {"publishes entry", "publishes message", "tokens entry", "tokens message", "copy"}
 _MACHINE = "{cpu}, at commit {riverbus}"
 _SUMMARY = """\
-| 200 B, to one reader | measured: an entry | measured: a message in it | modelled: messages a second |
+| 200 B, one reader | Cost per entry (measured) | Cost per message (measured) | Messages per second (modeled) |
 |---|---:|---:|---:|
 {rates}
 
-Here each token is an XADD with its EXPIRE, as a plain Redis client sends it.
+Each token is sent as an XADD followed by an EXPIRE, as a plain Redis client would send it.
 
-**{millions:g} million connections need {fleet.edges} edges**, with a core each and {edge_gib} GiB in all.
-Their messages decide how many clusters they need. Here each gets one every {fleet.seconds:g} s.
-The figures in brackets hold if all are signed-in users, who come and go.
+**{millions:g} million connections need {fleet.edges} edges**, with one core each and {edge_gib} GiB of memory in total.
+The number of clusters depends on the message rate. The following table assumes that each connection receives one
+message every {fleet.seconds:g} s. The figures in parentheses apply if all connections belong to signed-in users, who
+connect and disconnect over time.
 
-| modelled | connections of one cluster | clusters for {millions:g} million |
+| Subscribers | Connections per cluster (modeled) | Clusters for {millions:g} million connections |
 |---|---:|---:|
 {audiences}
 
-A million signed-in users or presence members count as {members_gib} GiB on every node, and need a `limits.retained` of
-{retained_gib} GiB.
+One million signed-in users or presence members count as {members_gib} GiB on every node, and need a `limits.retained`
+of {retained_gib} GiB.
 
-The nodes' costs were measured on {costs.node_machine}.
-Those of edges and their frames were measured on {costs.gateway_machine}.
+The costs of nodes were measured on {costs.node_machine}.
+The costs of edges, including their traffic to the nodes, were measured on
+{costs.gateway_machine}.
 """
 
 
