@@ -34,8 +34,8 @@ The *status* column shows the status of the HTTP response or of the rejected sub
 the number in the `pusher:error` event or in the close frame. In the *text* column, `<problem>` is a placeholder for a
 description of what is wrong.
 
-Two rules override the *WebSocket* column. A rejected sign-in or token renewal always has the number 4009. A connection
-that is already open receives 4200 if its token expires or its node loses contact with the quorum.
+The *WebSocket* column has two exceptions. If a sign-in or token renewal is rejected, the Pusher code is always 4009.
+If an open connection's token expires, or its node loses contact with the quorum, the Pusher code is 4200.
 """
 
 
