@@ -80,7 +80,7 @@ class Tour:
         await together(
             self.run("status", *self.admin, shows="leader", forms=FORMS),
             self.run("status", *self.data, shows="worker", forms=[TERMINAL]),
-            self.run("status --admin", f"127.0.0.1:{self.edge.admin_port}", shows="upstream: node 2", forms=[TERMINAL]),
+            self.run("status --admin", f"127.0.0.1:{self.edge.admin_port}", shows="home: node 2", forms=[TERMINAL]),
         )
 
     async def watch(self):

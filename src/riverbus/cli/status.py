@@ -116,7 +116,7 @@ def _panel(address: Endpoint, node: Status) -> Panel:
     lines += [Text(f"  {warning}", style="yellow") for warning in node.warnings]
     clients = node.all_sessions.connected + node.all_sessions.browsers
     if node.is_gateway:
-        lines.append(Text(f"upstream: {f'node {name_of(node.home)}' if node.has_home else 'none'}; clients: {clients}"))
+        lines.append(Text(f"home: {f'node {name_of(node.home)}' if node.has_home else 'none'}; clients: {clients}"))
     elif node.voters:  # a node that starts may not know them yet
         lines.append(Text(f"reachable nodes: {1 + len(node.peers_up)} of {len(node.voters)}; clients: {clients}"))
     lines += map(_gateway, node.gateways.linked)
