@@ -92,7 +92,7 @@ def test_a_violated_invariant_is_never_reported_as_ok():
     assert text.endswith("\nFAILED: 1 of 2 seeds failed (7).")
 
 
-def test_a_failure_shows_the_cause_before_its_effects_and_everything_if_verbose():
+def test_a_failure_shows_the_cause_before_its_effects():
     outcome = failure("C15 : no leader " + "state " * 100, "C13 shard 0: nodes 1 and 2 both led term 6")
     assert list(failure_lines(outcome, is_verbose=False)) == [
         "  fault 3: at 1.500 s, node 2 cut off for 2.00 s",
@@ -100,7 +100,22 @@ def test_a_failure_shows_the_cause_before_its_effects_and_everything_if_verbose(
         "    C13 shard 0: nodes 1 and 2 both led term 6",
         "  Also violated: C15. --verbose shows the details.",
     ]
-    assert list(failure_lines(outcome, is_verbose=True))[1:] == [f"  {problem}" for problem in outcome.problems]
+
+
+def test_verbose_shows_every_violated_invariant_even_if_one_has_many_violations():
+    effects = [f"C15 client {number}: no leader " + "state " * 100 for number in range(25)]
+    cause, loss = "C13 shard 0: nodes 1 and 2 both led term 6", "C1 channel-0: lost"
+    lines = list(failure_lines(failure(*effects, loss, cause, "Traceback"), is_verbose=True))
+    details = [line.removeprefix("    ") for line in lines if line.startswith("    ")]
+    assert details == [cause, loss, *effects[:10], "... and 15 more"]
+    assert sum(line.startswith("  Violated: ") for line in lines) == 3
+    assert lines[-1] == "  Traceback"
+
+
+def test_the_report_says_which_parts_were_slow():
+    fast, slow = short_run(1), short_run(2, slow_flush_s=0.05)
+    assert "Slowed" not in report_of(fast)
+    assert re.findall(r"Slowed.*", report_of(fast, slow)) == ["Slowed down every disk (1 seed)."]
 
 
 def test_a_crash_shows_its_traceback_and_claims_no_invariant():
@@ -126,6 +141,13 @@ def test_the_counters_appear_only_with_verbose_and_equal_those_of_json():
     assert [line.split()[0] for line in printed.splitlines()] == list(counters)
     assert f"{'trace':20} {counters['trace']}" in printed
     assert counters["trace"] not in report
+
+
+@pytest.mark.full
+def test_the_report_says_when_the_time_limit_skipped_seeds():
+    command = "--nodes", "1", "--chaos", "1", "--jobs", "1", "--minutes", "0.000001"
+    assert "skipped the last 2 seeds." in sim(*command, "--seeds", "3").stdout
+    assert "skipped" not in sim(*command).stdout
 
 
 @pytest.mark.full

@@ -153,7 +153,7 @@ def sim(
         if verbose:
             output.say(*(f"{name:20} {value}" for name, value in figures.items()), "")
         if plant is None:
-            output.say(*summary.lines())
+            output.say(*summary.unfinished(len(all_options)), *summary.lines())
         else:
             output.say(summary.verdict_on_planted_bug())
     if figures["failed"]:

@@ -42,6 +42,7 @@ class Outcome:
     struck: list[int]
     cpu_s: float = field(default=0.0, compare=False)
     size: dict[str, int] = field(default_factory=dict)  # the numbers of nodes, shards and gateways at the start
+    slow: list[str] = field(default_factory=list)  # "disk" or "link", if all of them are slow
     injected: list[str] = field(default_factory=list)  # the kinds of the faults
     exercised: list[str] = field(default_factory=list)  # the statements of the invariants
 
@@ -107,6 +108,8 @@ def run_seed(options: Options, inspect: Callable[[World, Report], None] | None =
             outcome = _run_world(world, inspect)
             outcome.cpu_s = time.process_time() - began
             outcome.size = {"node": world.swarm.nodes, "shard": world.swarm.shards, "gateway": world.swarm.gateways}
+            delays = {"disk": world.swarm.slow_flush_s, "link": world.swarm.slow_link_s}
+            outcome.slow = [part for part, delay_s in delays.items() if delay_s]
             outcome.injected, outcome.exercised = world.faults.injected, exercised_by(world)
             return outcome
         finally:

@@ -27,7 +27,7 @@ _FAULT_GROUPS = {
     "gateway fault": FEED_KINDS,
 }
 FAULT_NAMES = {kind: name for name, kinds in _FAULT_GROUPS.items() for kind in kinds}
-_VIOLATIONS_SHOWN = 10
+_VIOLATIONS_SHOWN = 10  # per invariant
 _BRIEF_WIDTH = 110
 _FAILED_SEEDS_SHOWN = 10
 
@@ -49,6 +49,7 @@ class Summary:
         self._failed: list[int] = []
         self._sizes: dict[str, set[int]] = {"node": set(), "shard": set(), "gateway": set()}
         self._faults: Counter[str] = Counter()
+        self._slow: Counter[str] = Counter()
         self._totals: Counter[str] = Counter()
         self._simulated_s = 0.0
         self._exercised: Counter[str] = Counter()
@@ -61,7 +62,8 @@ class Summary:
         for noun, count in outcome.size.items():
             self._sizes[noun].add(count)
         self._faults.update(FAULT_NAMES[kind] for kind in outcome.injected if kind != BACKUP)
-        self._violated.update(_first_violations(outcome).keys())
+        self._slow.update(outcome.slow)
+        self._violated.update(_violations(outcome).keys())
         if (report := outcome.report) is not None:  # a run that crashed has skipped the final checks
             self._exercised.update(outcome.exercised)
             self._simulated_s += report.simulated_s
@@ -70,10 +72,17 @@ class Summary:
 
     def lines(self) -> Iterator[str]:
         yield self._cluster()
+        for part, count in sorted(self._slow.items()):
+            yield f"Slowed down every {part}{self._in_seeds(count)}."
         yield from self._injected()
         yield from self._traffic()
         yield from self._invariants()
         yield self._verdict()
+
+    def unfinished(self, requested: int) -> Iterator[str]:
+        """Yields a notice if the time limit ended the campaign before all `requested` seeds had run."""
+        if skipped := requested - len(self._seeds):
+            yield f"Reached the time limit of --minutes, and skipped the last {counted(skipped, 'seed')}."
 
     def verdict_on_planted_bug(self) -> str:
         seeds = counted(len(self._seeds), "seed")
@@ -116,8 +125,10 @@ class Summary:
         for statement in (invariant.statement for invariant in INVARIANTS):
             violated, exercised = self._violated[statement], self._exercised[statement]
             if violated or exercised:
-                seeds = f" ({counted(violated or exercised, 'seed')})" if len(self._seeds) > 1 else ""
-                yield f"  {'VIOLATED' if violated else 'ok'}  {statement}{seeds}"
+                yield f"  {'VIOLATED' if violated else 'ok'}  {statement}{self._in_seeds(violated or exercised)}"
+
+    def _in_seeds(self, count: int) -> str:
+        return f" ({counted(count, 'seed')})" if len(self._seeds) > 1 else ""
 
     def _verdict(self) -> str:
         if not self._failed:
@@ -131,13 +142,13 @@ def _rule_of(problem: str) -> str:
     return problem.partition(" ")[0]
 
 
-def _first_violations(outcome: Outcome) -> dict[str, str]:
-    """Maps the statement of each violated invariant to its first violation, in the order of `INVARIANTS`."""
-    found: dict[str, str] = {}
+def _violations(outcome: Outcome) -> dict[str, list[str]]:
+    """Maps the statement of each violated invariant to its violations, in the order of `INVARIANTS`."""
+    found: dict[str, list[str]] = {}
     for invariant in INVARIANTS:
         for problem in outcome.problems:
             if _rule_of(problem) in invariant.rules.split():
-                found.setdefault(invariant.statement, problem)
+                found.setdefault(invariant.statement, []).append(problem)
     return found
 
 
@@ -146,16 +157,19 @@ def failure_lines(outcome: Outcome, is_verbose: bool) -> Iterator[str]:
     for line in outcome.fault_log:
         number, seconds, fault = line.split(" ", 2)
         yield f"  fault {number} at {seconds} s, {fault}"
+    violations = list(_violations(outcome).items())
     if is_verbose:
-        yield from (f"  {problem}" for problem in outcome.problems[:_VIOLATIONS_SHOWN])
-        if len(outcome.problems) > _VIOLATIONS_SHOWN:
-            yield f"  ... and {len(outcome.problems) - _VIOLATIONS_SHOWN} more"
-        return
-    if violations := list(_first_violations(outcome).items()):
-        (statement, problem), *others = violations
+        for statement, problems in violations:
+            yield f"  Violated: {statement}"
+            yield from (f"    {problem}" for problem in problems[:_VIOLATIONS_SHOWN])
+            if len(problems) > _VIOLATIONS_SHOWN:
+                yield f"    ... and {len(problems) - _VIOLATIONS_SHOWN} more"
+    elif violations:
+        (statement, problems), *others = violations
         yield f"  Violated: {statement}"
-        yield f"    {textwrap.shorten(problem, _BRIEF_WIDTH, placeholder=' ...')}"
+        yield f"    {textwrap.shorten(problems[0], _BRIEF_WIDTH, placeholder=' ...')}"
         if others:
-            yield f"  Also violated: {', '.join(_rule_of(other) for _, other in others)}. --verbose shows the details."
+            also = ", ".join(_rule_of(other[0]) for _, other in others)
+            yield f"  Also violated: {also}. --verbose shows the details."
     rules = {rule for invariant in INVARIANTS for rule in invariant.rules.split()}
     yield from (f"  {problem}" for problem in outcome.problems if _rule_of(problem) not in rules)
