@@ -40,7 +40,7 @@ LASTING = {
     "certificate": "http.tls.cert of node 3 expires in 20 d",
     "configurations": "the configuration of node 3 differs",
     "releases": "99.0 on node 3",
-    "python": "node 3 runs on a Python",
+    "python": "on node 3 was compiled without optimizations",
     "stolen": "of the CPU time of node 3",
     "disk_soon_full": "the disk of node 3 will be full",
     "loop_held": "hold_the_loop",

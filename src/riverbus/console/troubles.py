@@ -673,7 +673,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
     Trouble(
         "python",
         detectors.each(detectors.slow_python),
-        "node {node} runs on a Python {python} that was compiled without optimizations",
+        "Python {python} on node {node} was compiled without optimizations",
         "the node runs about 25% slower",
         "use your distribution's Python, or compile it with --enable-optimizations --with-lto",
     ),
