@@ -54,8 +54,8 @@ async def test_a_publish_is_followed_over_all_nodes(tmp_path: Path) -> None:
     ways = {(event["pid"], ends[event["id"]]) for event in arrows if event["ph"] == "s"}
     assert any({(leader, node) for node in (1, 2, 3)} <= ways for leader in (1, 2, 3)), ways
     assert "3 nodes, for ui.perfetto.dev" in said
-    assert "the follower's log writes and flushes" in said
-    assert "meanwhile fsync took" in said
+    assert "the follower writes and fsyncs its log" in said
+    assert "In that time, fsync took" in said
 
 
 def node_trace(peer: int, wall_ns: int, *records: tuple[int, int, int, int]) -> NodeTrace:
