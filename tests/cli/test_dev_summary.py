@@ -42,3 +42,16 @@ def test_each_node_is_shown_with_its_role(leaders, roles):
     nodes = [Node(number, address, address, Path("node.log"), [], None, None, {}) for number in (1, 2, 3)]
     shards = [{"shard": shard, "leader": leader} for shard, leader in enumerate(leaders)]
     assert list(dev._roles(nodes, shards).values()) == roles
+
+
+def test_a_pipe_gets_the_node_lines_that_scripts_parse(monkeypatch, capsys):
+    monkeypatch.setattr(Node, "pid", 42)
+    resp, admin = Address("127.0.0.1", 6380), Address("127.0.0.1", 6400)
+    nodes = [Node(number, resp, admin, Path("node.log"), [], None, None, {}) for number in (1, 2)]
+    shards = [{"shard": shard, "leader": 1} for shard in range(2)]
+    dev._introduce(nodes, shards, dev._settings(None), 0, "", "http://127.0.0.1:9601/")
+    addresses = "redis://127.0.0.1:6380  http://127.0.0.1:6400/metrics  process 42"
+    assert capsys.readouterr().out.splitlines()[:2] == [
+        f"node 1: {addresses}  leads shards 0 1  log node.log",
+        f"node 2: {addresses}  leads shards none  log node.log",
+    ]

@@ -241,7 +241,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
             output.complain(*problems)
             return output.FAILED
         try:
-            roles = _roles(nodes, nodes[0].ask("/status")[1]["shards"])
+            shards = nodes[0].ask("/status")[1]["shards"]
         except OSError as error:
             output.complain(*await nodes[0].why_silent(error))
             return output.FAILED
@@ -250,7 +250,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
         url = f"http://{await console.start(console_at)}/{login}"
         record = DevRecord(_url_of(nodes, "rediss" if config.tls.is_on else "redis"), len(nodes))
         with announced(nodes[0].log.parent, record):
-            _introduce(members, roles, config, revive_s, chat, url)
+            _introduce(members, shards, config, revive_s, chat, url)
             return await _watch(members, revive_s, stopping)
     finally:
         if console is not None:
@@ -382,11 +382,15 @@ def suggestions(nodes: list[Node], scheme: str) -> list[tuple[str, str]]:
     return found
 
 
+def _led_shards(node: Node, shards: list[dict[str, Any]]) -> list[str]:
+    return [str(each["shard"]) for each in shards if each["leader"] == node.id]
+
+
 def _roles(nodes: list[Node], shards: list[dict[str, Any]]) -> dict[int, str]:
     """Returns the Raft role of each node by its ID, given the `shards` of a node's /status."""
     roles = {}
     for node in nodes:
-        led = [str(each["shard"]) for each in shards if each["leader"] == node.id]
+        led = _led_shards(node, shards)
         if not led:
             roles[node.id] = "follower"
         elif len(shards) == 1:
@@ -397,9 +401,9 @@ def _roles(nodes: list[Node], shards: list[dict[str, Any]]) -> dict[int, str]:
 
 
 def _introduce(
-    members: list[Node], roles: dict[int, str], config: Config, revive_s: float, chat: str, console_url: str
+    members: list[Node], shards: list[dict[str, Any]], config: Config, revive_s: float, chat: str, console_url: str
 ) -> None:
-    """Prints a table on a terminal, and plain lines in a pipe."""
+    """Prints a table on a terminal, and plain lines in a pipe. Scripts parse those lines, so keep their format."""
     nodes = [member for member in members if member.http is None]
     edges = [member for member in members if member.http is not None]
     redis = "rediss" if config.tls.is_on else "redis"
@@ -409,7 +413,7 @@ def _introduce(
         for node in nodes:
             output.say(
                 f"{node.name}: {redis}://{node.resp}  {admin}://{node.admin}/metrics  process {node.pid}  "
-                f"{roles[node.id]}  log {node.log}"
+                f"leads shards {' '.join(_led_shards(node, shards)) or 'none'}  log {node.log}"
             )
         for edge in edges:
             output.say(
@@ -424,6 +428,7 @@ def _introduce(
             output.say(f"try: {command}  # {shown}")
         output.say("ready")
         return
+    roles = _roles(nodes, shards)
     parts: list[Table | str] = [_table("node", redis, "role", [(it, roles[it.id]) for it in nodes])]
     if edges:
         parts += ["", _table("edge", redis, "for browsers", [(edge, f"{http}://{edge.http}") for edge in edges])]
