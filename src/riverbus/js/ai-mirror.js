@@ -5,6 +5,7 @@
  * end lasts until it is sent. Anything else replaces all, apart from the responses to tool calls.
  */
 
+import { canonicalJson } from './ai-messages.js'
 import { ToolResponses } from './ai-tool-parts.js'
 import { isStub } from './conversation.js'
 
@@ -112,5 +113,5 @@ function areEqual(list, other) {
 
 /** Each GET brings new copies of the stored messages, which must not undo the edit of a question. */
 function isSame(message, other) {
-  return message === other || (message.role === 'user' && JSON.stringify(message) === JSON.stringify(other))
+  return message === other || (message.role === 'user' && canonicalJson(message) === canonicalJson(other))
 }

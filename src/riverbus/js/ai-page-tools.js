@@ -3,14 +3,20 @@
  *
  * A page claims a call through its backend, and reads from the log whether it was first. The page that has asked claims
  * calls as they arrive. Calls that are left over when the answer is complete go to any page.
+ *
+ * An answer that waits for a page's tool is already complete on the bus, so its stream cannot be stopped. A Stop is then
+ * recorded as a claim with a reserved ID, after which no page starts a call of that answer.
  */
 
 import { getToolName } from 'ai'
 import { valueOf } from './ai-backend.js'
 import { CallNames, waitingCalls } from './ai-tool-parts.js'
+import { isStub } from './conversation.js'
 import { randomId } from './platform.js'
 
 const CLAIM_WAIT_MS = 30000 // for the log to show a claim
+const END_WAIT_MS = 3000 // after a Stop, for the page to read how the answer has ended
+const STOP_CLAIM = { toolCallId: 'riverbus:stop' }
 
 export class PageTools {
   follower
@@ -18,6 +24,8 @@ export class PageTools {
   #runsTools
   #safeToRepeat
   #handedOver = new Map() // by a call's name, the id under which the chat got it
+  #usedClaims = new Set() // these identify a call even if the database has changed its input, and therefore its name
+  #stopped = new WeakSet() // the exchanges that this page has stopped
 
   constructor({ runsTools, safeToRepeat }) {
     this.#runsTools = runsTools
@@ -36,8 +44,8 @@ export class PageTools {
       }
       names ??= new CallNames(exchange.base)
       const name = names.next(chunk.toolName, chunk.input)
-      const mayRun = (await claim(chunk)) && !draft.isIncomplete && !this.#handedOver.has(name)
-      if (mayRun) this.#handedOver.set(name, chunk.toolCallId)
+      const mayRun = (await claim(chunk)) && !draft.isIncomplete && !this.isStopped(exchange) && !this.#handedOver.has(name)
+      if (mayRun) this.#noteHandOver(name, chunk, exchange)
       yield* mayRun ? [chunk] : asUnfinishedInput(chunk)
     }
   }
@@ -47,9 +55,10 @@ export class PageTools {
     const waiting = waitingCalls(message)
     if (!waiting.length) return { open: [], unfinished: [] }
     const { byPart } = new CallNames(message)
-    const calls = waiting.filter((part) => this.#handedOver.get(byPart.get(part)) !== part.toolCallId)
+    const isInChat = (part) => this.#handedOver.get(byPart.get(part)) === part.toolCallId || this.#usedClaims.has(claimKeyOf(part, exchange))
+    const calls = waiting.filter((part) => !isInChat(part))
     const isBegun = (part) => this.#handedOver.has(byPart.get(part)) || !exchange || this.#mayRunElsewhere(part, exchange)
-    const canRun = exchange?.end === 'complete' && valueOf(this.#runsTools)
+    const canRun = exchange?.end === 'complete' && valueOf(this.#runsTools) && !this.isStopped(exchange)
     const open = calls.filter((part) => canRun && (this.#isSafe(part) || !isBegun(part)))
     return { open, unfinished: calls.filter((part) => isBegun(part) && !open.includes(part)) }
   }
@@ -66,11 +75,32 @@ export class PageTools {
   }
 
   /** Returns the chunks that make a chat run those of a message's calls that still wait. */
-  handOver(message, toolCallIds) {
+  handOver(message, toolCallIds, exchange) {
     const { byPart } = new CallNames(message)
     const calls = waitingCalls(message).filter(({ toolCallId }) => toolCallIds.includes(toolCallId))
-    for (const part of calls) this.#handedOver.set(byPart.get(part), part.toolCallId)
+    for (const part of calls) this.#noteHandOver(byPart.get(part), part, exchange)
     return calls.map((part) => ({ type: 'tool-input-available', ...callOf(part), dynamic: part.type === 'dynamic-tool' }))
+  }
+
+  /** Returns whether the user has pressed Stop for an answer, in this page or in another. */
+  isStopped(exchange) {
+    return this.#stopped.has(exchange) || this.follower.log.claimant(exchange.turn.id, STOP_CLAIM.toolCallId) !== undefined
+  }
+
+  /** Starts no further call of an answer. If the answer ends with calls that wait, tells the other pages too. */
+  async stop(exchange, request) {
+    const { follower } = this
+    this.#stopped.add(exchange)
+    await follower.until(() => !exchange.isRunning, END_WAIT_MS)
+    if (exchange.end !== 'complete' || exchange.isOld || !follower.backend.ownsHistory) return
+    const message = follower.view.messages.findLast(({ id }) => id === exchange.messageId)
+    const mayHaveCalls = waitingCalls(message).length > 0 || (message && isStub(message))
+    if (mayHaveCalls) await this.#claim(STOP_CLAIM, exchange, request)
+  }
+
+  #noteHandOver(name, call, exchange) {
+    this.#handedOver.set(name, call.toolCallId)
+    if (!call.runsAt) this.#usedClaims.add(claimKeyOf(call, exchange))
   }
 
   /** Returns a function that says whether the chat may get a call. It claims each only once. */
@@ -118,6 +148,10 @@ export class PageTools {
 
 export function callOf(part) {
   return { toolCallId: part.toolCallId, toolName: getToolName(part), input: part.input }
+}
+
+function claimKeyOf({ toolCallId }, exchange) {
+  return `${exchange?.turn.id} ${toolCallId}`
 }
 
 /** Claims calls while the chat is busy with an earlier one. Otherwise two pages might each get half of a step's outputs. */

@@ -115,7 +115,7 @@ export class Recovery {
     this.#follower.notify() // which collects the outputs that the app has added meanwhile
     throwIfAborted(signal)
     const message = this.#lastMessage
-    const chunks = this.#tools.handOver(message, won)
+    const chunks = this.#tools.handOver(message, won, exchange)
     if (chunks.length) await this.#feeder.replay(exchange, message, chunks, this.request)
   }
 

@@ -1,6 +1,7 @@
 /** The tool calls in a page's messages, and the outputs and approvals that the page has given them. */
 
 import { getToolName, isToolUIPart } from 'ai'
+import { canonicalJson } from './ai-messages.js'
 
 const WAITING_STATES = ['input-available', 'approval-requested', 'approval-responded']
 
@@ -31,7 +32,7 @@ export class CallNames {
   }
 
   next(toolName, input) {
-    const call = JSON.stringify([this.#messageId, toolName, input])
+    const call = canonicalJson([this.#messageId, toolName, input])
     this.#counts.set(call, (this.#counts.get(call) ?? 0) + 1)
     return `${call} ${this.#counts.get(call)}`
   }

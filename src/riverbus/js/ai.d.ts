@@ -56,10 +56,10 @@ export class ConversationTransport<Message extends UIMessage = UIMessage> implem
   readonly state: ConversationState
   /** Keeps the conversation in a `Chat`, or in what `useChat` returns, until the returned function is called. */
   follow(
-    chat: Pick<AbstractChat<Message>, 'messages' | 'sendMessage' | 'clearError'>,
+    chat: Pick<AbstractChat<Message>, 'messages' | 'sendMessage' | 'clearError'> & { stop?: () => unknown },
     onState?: (state: ConversationState) => void,
   ): () => void
-  /** Stops the running answers, for all devices. A failure goes to `state.error`. */
+  /** Stops the running answers and further tool calls, for all devices. A failure is reported in `state.error`. */
   stop: () => Promise<void>
   loadEarlier: () => Promise<void>
   clearError: () => void

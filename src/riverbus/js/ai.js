@@ -47,6 +47,7 @@ export class ConversationTransport {
   #reminder
   #timer
   #lastExchange
+  #abortedExchange
   #questionTurnId
   #stopError
   #clearedError
@@ -113,9 +114,13 @@ export class ConversationTransport {
   }
 
   stop = async () => {
-    this.#recovery?.cancel()
+    if (!this.#follower) return
+    const last = this.#exchanges.at(-1)
+    this.#recovery.cancel()
     try {
-      await this.#sender?.stop()
+      const stopping = [this.#sender.stop(), last && this.#tools.stop(last, this.#recovery.request)]
+      this.#abortChat(last)
+      await Promise.all(stopping)
       this.#stopError = undefined
     } catch (error) {
       this.#stopError = error
@@ -132,6 +137,17 @@ export class ConversationTransport {
   /** Those of the history, and then those that the log lacks. */
   get #exchanges() {
     return [...this.#follower.view.exchanges, ...this.#sender.pending.map(({ exchange }) => exchange)]
+  }
+
+  /**
+   * Ends the chat's request, so that the SDK neither runs another tool nor sends the outputs automatically.
+   *
+   * The chat's `stop` waits for a running tool, which may itself be waiting for our `stop`, so nothing awaits it.
+   */
+  #abortChat(exchange) {
+    if (exchange === this.#abortedExchange) return // an app may have replaced the chat's `stop` with one that calls ours
+    this.#abortedExchange = exchange
+    this.#chat?.stop?.()
   }
 
   #reloadAfterFailure() {
@@ -165,6 +181,8 @@ export class ConversationTransport {
       this.#recovery.check()
       this.#reminder.check()
     }
+    const last = this.#follower.view.exchanges.at(-1)
+    if (last && this.#feeder.isFeeding(last) && this.#tools.isStopped(last)) this.#abortChat(last)
     this.#updateState()
   }
 

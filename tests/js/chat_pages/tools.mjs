@@ -3,8 +3,8 @@
 import assert from 'node:assert/strict'
 import { describe, test } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { lastAssistantMessageIsCompleteWithApprovalResponses } from 'ai'
-import { NEVER, call, calling, messageOf, recite, say, shows, site, until } from './site.mjs'
+import { lastAssistantMessageIsCompleteWithApprovalResponses, lastAssistantMessageIsCompleteWithToolCalls } from 'ai'
+import { NEVER, call, calling, database, messageOf, recite, say, shows, site, until } from './site.mjs'
 
 const ASKED_ELSEWHERE = { turn: { id: 'a', question: messageOf('q'), after: null }, messages: [messageOf('q')] }
 const SLOW_NETWORK_MS = 1300 // longer than a page waits for the first claim
@@ -120,4 +120,97 @@ describe('tools of the page', { concurrency: true }, () => {
     await agree(...pages)
     assert.deepEqual([payments, pages.filter(({ chat, states }) => chat.error || states.some(({ error }) => error))], [1, []])
   })
+})
+
+describe('Stop while a tool of the page runs', { concurrency: true }, () => {
+  /** Asks in a new page, and returns when its first tool runs. The tool ends at `release`. */
+  async function holdTool(open, options) {
+    const { promise, resolve: release } = Promise.withResolvers()
+    const finishes = []
+    const page = open({ tool: () => promise, onFinish: ({ isAbort }) => finishes.push(isAbort), options })
+    page.chat.sendMessage({ text: 'q' })
+    await until(() => page.calls.length)
+    return { page, finishes, release: () => release('x') }
+  }
+
+  for (const stopper of ['the same page', 'another device']) {
+    test(`by ${stopper}: no tool and no model follows, and the output goes with the next question`, async (t) => {
+      const { open, ended, agree } = site(t, (job) => (job.body.turn.question.parts[0].text === 'r' ? recite(job) : twoAtOnce(job)))
+      const other = open({ tool })
+      const { page, finishes, release } = await holdTool(open)
+      await until(() => other.transport.state.unfinishedCalls.length === 2)
+      await (stopper === 'the same page' ? page : other).transport.stop()
+      await until(() => page.transport.state.status === 'ready' && page.chat.status === 'ready')
+      release()
+      await shows([page], 'q', 'x')
+      await page.chat.sendMessage({ text: 'r' })
+      await shows([page, other], 'q', 'x', 'r', 'q/x/r')
+      await agree(page, other)
+      assert.deepEqual([page.calls, other.calls, finishes, ended.length], [['c0'], [], [true, false], 2])
+    })
+  }
+
+  test('the output of the last call starts no further step', async (t) => {
+    const { open, ended } = site(t, calling(4))
+    const { page, release } = await holdTool(open)
+    await until(() => ended.length)
+    await page.transport.stop()
+    release()
+    await shows([page], 'q', 'x')
+    await sleep(SLOW_NETWORK_MS)
+    assert.deepEqual([page.calls, ended.length, page.transport.state.status], [['c0'], 1, 'ready'])
+  })
+
+  test('after a reload, not even a call that is safe to repeat runs, but an output continues the answer', async (t) => {
+    const { open, ended } = site(t, calling(1))
+    const options = { safeToRepeat: ['place'] }
+    const { page } = await holdTool(open, options)
+    await until(() => ended.length)
+    await page.transport.stop()
+    page.leave()
+    const reloaded = open({ tool, options })
+    await until(() => reloaded.transport.state.unfinishedCalls.length)
+    await reloaded.chat.addToolOutput({ tool: 'place', toolCallId: 'c0', output: '?' })
+    await shows([reloaded], 'q', '?.')
+    assert.deepEqual(reloaded.calls, [])
+  })
+
+  test('a tool may call stop and wait for it', async (t) => {
+    const { open, ended } = site(t, calling(4))
+    const page = open({ tool: () => page.transport.stop().then(() => 'x') })
+    await page.chat.sendMessage({ text: 'q' })
+    await until(() => ended.length)
+    await sleep(SLOW_NETWORK_MS)
+    assert.deepEqual([page.calls, ended.length], [['c0'], 1])
+  })
+})
+
+describe('a database that changes the input of a running call', { concurrency: true }, () => {
+  const changes = {
+    'reorders keys': ({ b, a }) => ({ a: { c: a.c, d: a.d }, b }),
+    'redacts a value': (input) => ({ ...input, b: '***' }),
+  }
+  for (const [name, change] of Object.entries(changes)) {
+    test(`it ${name}, and is down until the page has asked for the history again`, async (t) => {
+      const { rows, load, save } = database()
+      const changed = (message) => ({ ...message, parts: message.parts.map((part) => (part.input ? { ...part, input: change(part.input) } : part)) })
+      let gets = 0
+      const saveUnlessDown = (messages) => (gets > 1 ? save(messages.map(changed)) : Promise.reject(new Error('down')))
+      const first = [{ type: 'start-step' }, { ...call('c0'), input: { b: 1, a: { d: 2, c: 3 } } }]
+      const generate = ({ body }) => ReadableStream.from(body.turn.question.role === 'user' ? first : say('.'))
+      const { open } = site(t, generate, { load, save: saveUnlessDown })
+      const calls = []
+      const page = open({
+        intercept: (url, init, send) => ((gets += url === '/api/chat/1' && init.method === 'GET'), send()),
+        onToolCall: ({ toolCall }) => void calls.push(toolCall.toolCallId),
+        sendAutomaticallyWhen: lastAssistantMessageIsCompleteWithToolCalls,
+      })
+      await page.chat.sendMessage({ text: 'q' })
+      await until(() => rows.length && JSON.stringify(page.chat.lastMessage) === JSON.stringify(rows.at(-1)))
+      await sleep(SLOW_NETWORK_MS)
+      await page.chat.addToolOutput({ tool: 'place', toolCallId: 'c0', output: 'x' })
+      await shows([page], 'q', 'x.')
+      assert.deepEqual(calls, ['c0'])
+    })
+  }
 })
