@@ -1,6 +1,9 @@
 """`App.trigger` sends its event once, with either kind of bus, however a framework calls it."""
 
 import asyncio
+import inspect
+import pickle
+from unittest import mock
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
@@ -70,3 +73,39 @@ async def test_on_a_loop_nothing_is_sent_before_the_await(bus):
     APP.trigger(bus, *EVENT).close()
     sent = await asyncio.create_task(APP.trigger(bus, *EVENT))
     assert [each.id for each in await bus.history("orders")] == [sent]
+
+
+@pytest.mark.parametrize(
+    "patch",
+    [
+        lambda: mock.patch("riverbus.contrib.pusher.App.trigger"),
+        lambda: mock.patch.object(App, "trigger", autospec=True),
+        lambda: mock.patch.object(APP, "trigger"),
+        lambda: mock.patch(f"{__name__}.APP.trigger"),
+    ],
+    ids=["class", "autospec", "instance", "instance by name"],
+)
+async def test_a_patched_trigger_can_be_awaited(bus, patch):
+    with patch() as trigger:
+        await APP.trigger(bus, *EVENT)
+    trigger.assert_awaited_once()
+    assert await bus.length("orders") == 0
+    await APP.trigger(bus, *EVENT)
+    assert await bus.length("orders") == 1
+
+
+@pytest.mark.parametrize("make", [mock.Mock, mock.MagicMock, lambda kind: mock.create_autospec(kind, instance=True)])
+async def test_a_mock_of_the_class_has_an_async_trigger(make):
+    app = make(App)
+    await app.trigger(None, *EVENT)
+    app.trigger.assert_awaited_once_with(None, *EVENT)
+
+
+def test_the_bound_trigger_behaves_like_a_method():
+    assert inspect.iscoroutinefunction(App.trigger)
+    assert len({APP.trigger, APP.trigger, App("other", "secret", prefix="").trigger}) == 2
+    assert (APP.trigger.__name__, next(iter(inspect.signature(APP.trigger).parameters))) == ("trigger", "bus")
+    with riverbus.sync.embedded() as bus:
+        pickle.loads(pickle.dumps(APP.trigger))(bus, *EVENT)
+        App.trigger(APP, bus, *EVENT)
+        assert bus.length("orders") == 2

@@ -20,7 +20,8 @@ from functools import partial
 from hashlib import sha256
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from ssl import SSLContext
-from typing import Any, Literal, overload
+from types import MethodType
+from typing import TYPE_CHECKING, Any, Literal, overload
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
@@ -29,6 +30,7 @@ import riverbus
 from riverbus.client.stream_json import json_of
 from riverbus.client.streams import PREFIX, TTL_S
 from riverbus.client.web_events import checked_data
+from riverbus.contrib.async_marks import UnmarkedMethod, marked_async
 from riverbus.contrib.thread_pools import start_if_in_worker
 from riverbus.limits import HISTORY_PAGE_EVENTS
 from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
@@ -163,6 +165,13 @@ class _BaseApp:
 class App(_BaseApp):
     """A backend client for one `[[app]]` in the nodes' configuration. If you don't use asyncio, use `SyncApp`."""
 
+    if not TYPE_CHECKING:  # otherwise a type checker would accept any attribute
+
+        def __getattribute__(self, name: str) -> Any:
+            value = super().__getattribute__(name)
+            is_marked = isinstance(value, MethodType) and value.__func__ is _MARKED_TRIGGER
+            return UnmarkedMethod(value) if is_marked else value
+
     @overload
     def trigger(
         self,
@@ -189,6 +198,7 @@ class App(_BaseApp):
         traceparent: str | None = None,
     ) -> MessageId: ...
 
+    @marked_async
     def trigger(
         self,
         bus: riverbus.Bus | riverbus.sync.Bus,
@@ -202,8 +212,8 @@ class App(_BaseApp):
     ) -> Coroutine[Any, Any, MessageId] | MessageId:
         """Send an event to all browsers that subscribe to a channel, except the browser with `socket_id`.
 
-        Await the result, unless `bus` is from `riverbus.sync`. If you call this method from a worker thread, as in a
-        background task, the event is sent without an `await`.
+        Await the result, unless `bus` is from `riverbus.sync`. In a thread, prefer `SyncApp`. If you do call this
+        method from a worker thread, as in a background task, the event is sent without an `await`.
 
         `data` is a string, or any value that `StreamWriter.append` accepts. `traceparent` is passed on to the browsers.
         `key`, the returned ID and the errors are the same as for `Bus.publish`.
@@ -267,6 +277,9 @@ class App(_BaseApp):
         errors.
         """
         return await asyncio.to_thread(self._history, url, channel, limit, direction, cursor, tls)
+
+
+_MARKED_TRIGGER = App.trigger  # remains the same while a test patches the class
 
 
 class SyncApp(_BaseApp):
