@@ -1,17 +1,15 @@
 """Ends the work of a model that closing its iterator would leave running.
 
-Only what the program has handed over is ended: a provider's stream, or the events of an agent's run. Whatever else a
-generator uses may belong to a tool. No generator is resumed, since its next statement may call one.
+Only the generator or provider's stream that the program has passed is ended, through its public interface. Anything
+else that a generator uses may belong to a tool. No generator is resumed, because its next statement may call a tool.
 """
 
 from __future__ import annotations
 
 import asyncio
-import gc
 import socket
 from collections.abc import AsyncGenerator
 from contextlib import suppress
-from types import AsyncGeneratorType
 from typing import Any
 
 from riverbus.client.framework_json import is_instance
@@ -30,25 +28,6 @@ async def cancel_generator(generator: AsyncGenerator[Any, Any]) -> None:
     except asyncio.CancelledError:
         if task.cancelling() > cancellations:  # the caller itself was cancelled meanwhile
             raise
-
-
-def cancel_agent_runs(model: object) -> None:
-    """Cancels the runs of OpenAI Agents whose events the model is, directly or through other generators.
-
-    Such a run is a task of its own. After any exception at a `yield`, its `stream_events` lets it go on to its end.
-    """
-    pending: list[Any] = [model]
-    seen: set[int] = set()
-    while pending:
-        held = pending.pop()
-        if type(held) is not AsyncGeneratorType or held.ag_frame is None or id(held) in seen:
-            continue
-        seen.add(id(held))
-        owner: Any = held.ag_frame.f_locals.get("self")
-        if not is_instance(owner, "agents.result", "RunResultStreaming"):
-            pending += gc.get_referents(held)  # unlike f_locals, these include the iterator of an `async for`
-        elif not owner.is_complete:
-            owner.cancel()
 
 
 def disconnect(stream: Any) -> None:

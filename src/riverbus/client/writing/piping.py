@@ -16,7 +16,8 @@ from queue import SimpleQueue
 from typing import Any, TypeAlias
 
 from riverbus.client.values import logger
-from riverbus.client.writing.cancelling import cancel_agent_runs, cancel_generator, disconnect
+from riverbus.client.writing.agent_runs import cancel_agent_runs
+from riverbus.client.writing.cancelling import cancel_generator, disconnect
 
 Model: TypeAlias = Iterable[Any] | AsyncIterable[Any]
 Append: TypeAlias = Callable[[Any], Awaitable[None]]
