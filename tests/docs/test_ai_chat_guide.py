@@ -98,6 +98,7 @@ def stored(project, chat_id):
 
 async def approve_and_delete(project, tab, site):
     await tab.until("performance.getEntriesByType('resource').some(({ name }) => name.includes('/api/chat'))", 60)
+    await tab.run("delete Crypto.prototype.randomUUID")  # as on plain HTTP, unless the host is localhost
     await tab.run(ASK)
     await tab.until("!!document.querySelector('p button')", 60)
     await tab.run("document.querySelector('p button').click()")
