@@ -53,7 +53,7 @@ export function modelOf(...replies) {
       if (reply instanceof Error) throw reply
       const unified = reply.some(({ type }) => type === 'tool-call') ? 'tool-calls' : 'stop'
       const finish = { type: 'finish', finishReason: { unified }, usage: { inputTokens: {}, outputTokens: {} } }
-      return { stream: ReadableStream.from(reply.includes(BREAK) ? reply : [...reply, finish]) }
+      return { stream: ReadableStream.from(reply.some(({ type }) => type === 'error') ? reply : [...reply, finish]) }
     },
   })
 }

@@ -15,7 +15,7 @@ HERE = Path(__file__).parent
 SMALL_APP = f'[[app]]\nid = "2"\nkey = "small-key"\nsecret = "{SECRET}2"\nstream_bytes = 65536\n'
 
 
-@pytest.mark.parametrize("subject", ["tools", "history"])
+@pytest.mark.parametrize("subject", ["tools", "attempts", "posted", "history"])
 async def test_the_backend_at_a_node(tmp_path, subject):
     link_modules(tmp_path, CHAT_MODULES)
     shutil.copytree(PACKAGE, tmp_path / "second-copy")

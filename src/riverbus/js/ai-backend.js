@@ -1,5 +1,6 @@
 /** A page's requests to its own backend: one for access to the conversation, and one for each turn. */
 
+import { digestOf } from './ai-digest.js'
 import { addressOf, responseError } from './http.js'
 import { throwIfAborted } from './platform.js'
 import { Credential, Retries, StreamError } from './retries.js'
@@ -48,7 +49,9 @@ export class Backend {
 
   /** Posts a turn with the fields of the chat's request. That may be repeated, since the backend knows it by its id. */
   async send(turn, messages, { chatId, trigger, messageId, body, headers }, retryOptions) {
-    const fields = { ...body, id: chatId, messages: this.opening.messages ? [] : messages, trigger, messageId, turn }
+    const posted = this.opening.messages ? [] : messages
+    const digest = this.ownsHistory && posted.length && !turn.claim ? digestOf(posted) : undefined
+    const fields = { ...body, id: chatId, messages: posted, trigger, messageId, turn: { ...turn, digest } }
     const text = JSON.stringify({ ...(await valueOf(this.#options.body)), ...fields })
     await repeat(() => this.#request({ method: 'POST', body: text }, headers), { retryMs: SEND_RETRY_MS, ...retryOptions })
   }

@@ -5,9 +5,11 @@
  */
 
 import { deleteConversation } from './ai-server/deleting.js'
+import { keepResumed } from './ai-server/drafts.js'
 import { report } from './ai-server/failures.js'
 import { Snapshot, wholeMessages, withoutSystem } from './ai-server/history.js'
 import { Job } from './ai-server/job.js'
+import { withDigest } from './ai-server/posted.js'
 import { settle } from './ai-server/records.js'
 import { BadTurn, bodyOf, checkBody } from './ai-server/requests.js'
 import { isSaveDue, saveHistory } from './ai-server/saving.js'
@@ -136,9 +138,13 @@ export class Conversation {
   /** Records a POST. Returns its `turn` and the `log`, unless it is only a claim. */
   async #record(body) {
     await checkBody(body)
-    if (!body.turn.claim) return recordTurn(this.#chat, body.turn)
-    await recordClaim(this.#chat, body.turn)
-    return undefined
+    if (body.turn.claim) {
+      await recordClaim(this.#chat, body.turn)
+      return undefined
+    }
+    const recorded = await recordTurn(this.#chat, withDigest(this.#chat, body))
+    if (recorded.turn.resumes) await keepResumed(this.#chat, recorded)
+    return recorded
   }
 }
 

@@ -2,10 +2,11 @@
 
 import assert from 'node:assert/strict'
 import { describe, test } from 'node:test'
+import { APICallError } from 'ai'
 import { ConversationTransport as OldTransport } from 'riverbus-0.6/ai'
 import { Conversation as OldConversation } from 'riverbus-0.6/ai/server'
 import { Conversation } from 'riverbus/ai/server'
-import { FAILURE, call, calling, echo, messageOf, recite, say, shows, site, until } from './site.mjs'
+import { FAILURE, JSON_TYPE, call, calling, echo, messageOf, recite, say, shows, site, until } from './site.mjs'
 
 const tool = () => 'x'
 
@@ -62,4 +63,77 @@ describe('mixed versions', { concurrency: true }, () => {
     await shows([page, open()], 'hi', 'a', 'hi/a', 'b', 're b')
     await agree(page)
   })
+})
+
+const CARD = '4242 4242'
+const asJson = (value) => JSON.parse(JSON.stringify(value))
+const CHANGES = {
+  masks: [(messages) => JSON.parse(JSON.stringify(messages).replaceAll(CARD, '****')), '****', '****/****/b'],
+  trims: [(messages) => messages.slice(-1), CARD, 'b'],
+  replaces: [(messages) => [messageOf('own'), messages.at(-1)], `own/${CARD}`, 'own/b'],
+}
+
+/** The routes of release 0.6's guide, each with a place at which it changes the messages. */
+const ROUTES = {
+  'before respond': (conversation, body, change) => {
+    const init = { method: 'POST', headers: JSON_TYPE, body: JSON.stringify({ ...body, messages: change(body.messages) }) }
+    return conversation.respond(new Request('http://127.0.0.1/', init), recite)
+  },
+  'before ask': async (conversation, body, change) => {
+    body.messages = change(body.messages)
+    await conversation.ask(body)
+    await conversation.answer(asJson(body), recite)
+  },
+  'in the job': async (conversation, body, change) => {
+    await conversation.ask(body)
+    await conversation.answer({ ...asJson(body), messages: change(body.messages) }, recite)
+  },
+}
+
+describe('programs for release 0.6', { concurrency: 8 }, () => {
+  const combinations = {
+    'the old backend': [OldConversation, OldTransport],
+    'an old page': [Conversation, OldTransport],
+    'a page without digests': [Conversation, undefined, { digest: undefined }],
+    'a new page': [Conversation],
+  }
+  for (const [name, [Backend, Transport, fields]] of Object.entries(combinations)) {
+    for (const [place, route] of Object.entries(ROUTES)) {
+      for (const [verb, [change, first, second]] of Object.entries(CHANGES)) {
+        const looksLikeShortPage = fields && verb === 'trims' && place !== 'in the job'
+        test(`a route ${verb} the messages ${place}, with ${name}`, async (t) => {
+          const { conversation, open } = site(t, recite, { Backend })
+          async function intercept(url, init, send) {
+            if (url !== '/api/chat/1' || init.method !== 'POST') return send()
+            const body = JSON.parse(init.body)
+            return (await route(conversation, { ...body, turn: { ...body.turn, ...fields } }, change)) ?? new Response(null, { status: 202 })
+          }
+          const page = open({ Transport, intercept })
+          await page.chat.sendMessage({ text: CARD })
+          await shows([page], CARD, first)
+          await page.chat.sendMessage({ text: 'b' })
+          await shows([page], CARD, first, 'b', looksLikeShortPage ? `${CARD}/${CARD}/b` : second)
+        })
+      }
+    }
+
+    test(`a fallback provider answers after a 402, with ${name}`, async (t) => {
+      function generate({ attempt }) {
+        if (attempt === 1) throw new APICallError({ message: 'no credit', url: '', requestBodyValues: {}, statusCode: 402 })
+        return ReadableStream.from(say('fallback'))
+      }
+      const page = site(t, generate, { Backend }).open({ Transport })
+      await page.chat.sendMessage({ text: 'q' })
+      await shows([page], 'q', 'fallback')
+    })
+  }
+})
+
+test('pages show half an answer with the error, though the later attempts have said nothing', async (t) => {
+  const { open, agree } = site(t, ({ attempt }) => ReadableStream.from(attempt === 1 ? [...say('half'), FAILURE] : [FAILURE]))
+  const pages = [open(), open()]
+  await pages[0].chat.sendMessage({ text: 'q' })
+  await until(() => pages.every(({ transport }) => transport.state.error?.code === 'failed'))
+  await shows([...pages, open()], 'q', 'half')
+  await agree(...pages)
 })

@@ -2,12 +2,13 @@
 
 import { isToolUIPart } from 'ai'
 import { baseOf } from '../ai-messages.js'
-import { finalFailure, isExhausted, isFinal, isLoss, report } from './failures.js'
+import { finalFailure, isExhausted, isFinal, isLoss, isRefused, report } from './failures.js'
 import { Guard } from './guard.js'
-import { Snapshot, indexOf, promptOf, wholeMessages } from './history.js'
+import { Snapshot, indexOf, promptOf } from './history.js'
 import { Journal, JournalWriter } from './journal.js'
 import { keptChunks } from './kept.js'
 import { Output } from './output.js'
+import { messagesFor } from './posted.js'
 import { readUnrecorded } from './records.js'
 import { isOldTurn } from './requests.js'
 import { telemetry } from './telemetry.js'
@@ -20,6 +21,7 @@ export class AnswerAttempt {
   #answer
   #journalWriter
   #journal = new Journal() // of the earlier attempts
+  #mayVary = false // `generate` has read `attempt`, so the next attempt may send another request
 
   constructor(job, answer) {
     this.#job = job
@@ -63,7 +65,7 @@ export class AnswerAttempt {
     const goesOn = kept.length > 0 || turn.resumes
     const naming = { ...namingOf(snapshot, turn, kept.length ? message : undefined), hasStarted: kept.length > 0 }
     if (goesOn && waitsForPage(message)) return new Output(finishOnly(), this.guard).pipe(naming)
-    await this.#generate(await this.#messagesFor(before, message), naming)
+    await this.#generate(await messagesFor(this.#job, before, message), naming)
   }
 
   /** Reads the journal, and returns the log. Both must be read after the take, unless this is the first attempt. */
@@ -87,35 +89,34 @@ export class AnswerAttempt {
     throw finalFailure('another job has gone on with this answer at the same time')
   }
 
-  #messagesFor(before, message) {
-    const { chat, turn, body } = this.#job
-    const isPagesHistory = isOldTurn(turn) && !chat.load // only the page may have the messages of the app's database
-    const earlier = isPagesHistory ? postedBefore(body.messages, turn.question) : before
-    const current = turn.question.role === 'user' ? [turn.question, message] : [message]
-    return wholeMessages(chat, [...earlier, ...current])
-  }
-
   async #generate(messages, naming) {
     const { guard } = this
     const { generate, body, turn } = this.#job
     const { context, integration } = telemetry()
+    const readNumber = () => {
+      this.#mayVary = true
+      return this.number
+    }
     const given = {
       messages: await promptOf(messages),
       abortSignal: guard.signal,
-      attempt: this.number,
+      get attempt() {
+        return readNumber()
+      },
       body: { ...body, messages, turn: asJson(turn) },
       telemetry: integration,
     }
     await guard.expectApproved()
-    await context.run({ guard }, async () => new Output(await generate(given), guard).pipe(naming))
+    await context.run({ guard }, async () => new Output(await Promise.race([generate(given), guard.whenWithheld]), guard).pipe(naming))
   }
 
   /** Records a failure before the stream ends, so that whoever sees the end finds its wording. */
   async #recordFailure(error) {
-    const final = isFinal(error) || this.guard.isUnguarded
-    this.failure = { isFinal: final, isExhausted: isExhausted(error) }
+    await this.guard.providerCalls.onFailure(error)
+    const final = isFinal(error) || this.guard.isUnguarded || (isRefused(error) && !this.#mayVary)
+    this.failure = { isFinal: final, isExhausted: isExhausted(error) && !this.#mayVary }
     const wording = await report(error, this.#job.onError)
-    const isNews = final || wording !== this.#journal.failure?.error
+    const isNews = final || (wording !== undefined && wording !== this.#journal.errorText)
     if (isNews && !this.#journal.hasFailedForGood) await this.#journalWriter.write({ type: 'failure', final, error: wording })
   }
 }
@@ -139,9 +140,4 @@ function waitsForPage(message) {
 
 async function* finishOnly() {
   yield { type: 'finish', finishReason: 'tool-calls' }
-}
-
-function postedBefore(messages, question) {
-  const index = indexOf(messages, question.id)
-  return index < 0 ? messages : messages.slice(0, index)
 }

@@ -52,7 +52,7 @@ export async function recordOutputs(chat, snapshot, theirs) {
 async function keptMessage(chat, logged, recorded) {
   const turn = { ...logged, question: await chat.store.readMessage(logged.question) }
   const journal = await journalOf(chat, turn, await chat.store.readAnswer(turn.id))
-  if (journal.isUnguarded) throw new BadTurn('this answer must not be resumed, since its tools could run twice', 409)
+  if (journal.isUnsafe) throw new BadTurn('this answer must not be resumed, since its tools could run twice', 409)
   const kept = await messageOf(turn, keptChunks(turn.question, journal, chat.safeToRepeat))
   const hasLostJournal = journal.isEmpty && recorded.parts.filter(hasResult).length > kept.parts.filter(hasResult).length
   return hasLostJournal ? recorded : { ...kept, id: recorded.id }
@@ -80,7 +80,7 @@ function merged(ours, theirs, merge) {
 }
 
 /** Maps our calls to theirs. Those with one id are paired in their order. */
-function counterpartsOf(ours, theirs) {
+export function counterpartsOf(ours, theirs) {
   const unpaired = theirs.parts.filter(isToolUIPart)
   const counterparts = new Map()
   for (const part of ours.parts.filter(isToolUIPart)) {

@@ -1,6 +1,6 @@
 /** Tells the failures of an attempt apart: which may be retried, and what users may read of them. */
 
-import { RetryError } from 'ai'
+import { APICallError, RetryError } from 'ai'
 import { StreamError } from '../retries.js'
 
 export const LOST_TO_OTHERS = ['taken', 'superseded', 'absent']
@@ -24,8 +24,19 @@ export function isLoss(error) {
 
 /** Returns whether every later attempt would fail too. */
 export function isFinal(error) {
+  return causesOf(error).some((cause) => cause.isFinal)
+}
+
+/** Returns whether the provider would refuse the same request again. */
+export function isRefused(error) {
   if (error instanceof StreamError && error.code !== 'failed') return false // its status is the bus's
-  return causesOf(error).some((cause) => cause.isFinal || isFinalStatus(cause.statusCode ?? cause.status))
+  return causesOf(error).some((cause) => isFinalStatus(cause.statusCode ?? cause.status))
+}
+
+/** Returns whether the provider has answered a request, and each of the SDK's repetitions, with an HTTP error status. */
+export function hasErrorStatus(error) {
+  const tries = causesOf(error).find((cause) => RetryError.isInstance(cause))?.errors ?? [error]
+  return tries.every((each) => causesOf(each).some(isErrorResponse))
 }
 
 /** Returns whether the SDK has repeated the request already. */
@@ -44,6 +55,12 @@ export async function report(error, onError) {
   const wording = [returned, error instanceof StreamError && Reflect.get(error, 'wording')].find((text) => typeof text === 'string')
   const isTooLong = wording && wording.length > WORDING_LENGTH_MAX
   return isTooLong ? `${wording.slice(0, WORDING_LENGTH_MAX).toWellFormed()}...` : wording
+}
+
+/** A provider's package may also give a status to an error event, although the response had begun as a stream. */
+function isErrorResponse(error) {
+  if (!APICallError.isInstance(error)) return false
+  return Number(error.statusCode) >= 400 && !error.responseHeaders?.['content-type']?.startsWith('text/event-stream')
 }
 
 function isFinalStatus(status) {

@@ -6,8 +6,10 @@
  * A call that does not pass this way marks the answer as unguarded, and then no attempt follows.
  */
 
+import { ProviderCalls } from './provider-calls.js'
 import { Run } from './run.js'
 import { Transcript, hasResult } from './transcript.js'
+import { handled } from '../outbox.js'
 import { abortError } from '../platform.js'
 import { StreamError, sleep } from '../retries.js'
 
@@ -29,6 +31,7 @@ export class Guard {
   #transcript
   #runs = []
   #aborter = new AbortController()
+  #withheld = Promise.withResolvers()
   #calls = new Map() // for each call that has come here, the resolvers of its end
   #starts = []
   #withOutput = new Set() // the calls whose outputs the journal has
@@ -47,6 +50,7 @@ export class Guard {
     this.#journal = journal
     this.#onLateResult = onLateResult
     this.#transcript = new Transcript(turn.question)
+    this.providerCalls = new ProviderCalls(journal, this.#transcript, (toolName) => this.isSafe(toolName))
     answer.signal.addEventListener('abort', () => this.fail(answer.signal.reason))
     if (answer.signal.aborted) this.fail(answer.signal.reason)
   }
@@ -56,12 +60,17 @@ export class Guard {
     return this.#aborter.signal
   }
 
+  /** Rejects once a request is withheld, for which `generate` may be waiting. */
+  get whenWithheld() {
+    return handled(this.#withheld.promise)
+  }
+
   get isStopped() {
     return this.#isStopped || this.#answer.isStopped
   }
 
   get isUnguarded() {
-    return this.#hasUnguardedCalls || this.#unconfirmed.length > 0
+    return this.#hasUnguardedCalls || this.#unconfirmed.length > 0 || this.providerCalls.mayBeRunning
   }
 
   get hasStreamRun() {
@@ -74,6 +83,13 @@ export class Guard {
 
   fail(reason) {
     this.#aborter.abort(reason)
+  }
+
+  /** Fails, and never resolves. The SDK ignores a callback's error, and may lack our signal, so only waiting withholds a request. */
+  withhold(reason) {
+    this.fail(reason)
+    this.#withheld.reject(this.signal.reason)
+    return new Promise(() => {})
   }
 
   /** Writes the chunks that are kept of earlier attempts, and that make this message. */
@@ -120,6 +136,7 @@ export class Guard {
     const call = this.#transcript.add(chunk)
     this.#isPassing = true
     try {
+      await this.providerCalls.onChunk(chunk, call)
       if (call) await this.#onCallChunk(call, chunk)
       else if (chunk.type === 'finish-step') await this.#onStepEnd()
       await this.#answer.append(chunk)
@@ -158,6 +175,21 @@ export class Guard {
     const { attempt, end } = await this.#chat.store.readAnswerState(this.#turn.id)
     const isBackgroundWork = end === 'complete' && attempt === this.#answer.attempt
     if (!isBackgroundWork) this.#checkState({ attempt, end })
+  }
+
+  /** Records that a request offers tools which the provider runs, and returns its span. Throws if it must not be sent. */
+  async startSpan() {
+    if (this.isStopped || this.#answer.end === 'complete') return undefined // no attempt follows
+    this.signal.throwIfAborted()
+    const span = await this.providerCalls.open()
+    try {
+      const state = await this.#chat.store.readAnswerState(this.#turn.id)
+      if (state.end !== 'complete' || state.attempt !== this.#answer.attempt) this.#checkState(state)
+    } catch (error) {
+      await this.providerCalls.close(span)
+      throw error
+    }
+    return span
   }
 
   /** Records the end of a call, with its `output` or `errorText` if that is known. */

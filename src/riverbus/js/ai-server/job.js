@@ -1,6 +1,7 @@
 /** Answers one recorded turn: decides whether an attempt follows, and records and saves the answer at its end. */
 
 import { AnswerAttempt } from './attempt.js'
+import { keepStreamed } from './drafts.js'
 import { LOST_TO_OTHERS, isLoss, report } from './failures.js'
 import { Snapshot } from './history.js'
 import { journalOf } from './kept.js'
@@ -95,6 +96,7 @@ export class Job {
     /** @type {AnswerAttempt | undefined} */
     let attempt
     try {
+      if (terms.again === 'restart') await keepStreamed(this.chat, this.turn)
       return await this.#writeStream(terms, (answer) => {
         attempt = new AnswerAttempt(this, answer)
         this.#guards.push(attempt.guard)

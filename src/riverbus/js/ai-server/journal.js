@@ -15,7 +15,7 @@ const TTL_S_MIN = 2 * 86400 // it must outlast a tool, and the wait for a retry
 
 export class Journal {
   chunks = []
-  failure // that of the newest attempt that has recorded one
+  errorText // the newest text that the app has worded for a failure
   #calls = new Map() // by a call's key: its result, or else its start
   #results = new Set()
 
@@ -26,11 +26,14 @@ export class Journal {
 
   constructor(entries = []) {
     const ofType = (...types) => entries.filter(({ type }) => types.includes(type)).sort((a, b) => a.attempt - b.attempt)
-    const isLifted = (entry) => entry.provisional && ofType('guarded').some(({ attempt }) => attempt === entry.attempt)
-    this.isEmpty = entries.length === 0
-    this.isUnguarded = !ofType('unguarded').every(isLifted)
+    const lifted = new Set(ofType('guarded').map(({ attempt, span }) => `${attempt} ${span}`))
+    const marks = ofType('unguarded').filter(({ provisional, attempt, span }) => !provisional || !lifted.has(`${attempt} ${span}`))
+    this.isEmpty = entries.every(({ type }) => type === 'draft')
+    this.isUnguarded = marks.some(({ span }) => span === undefined)
+    this.hasOpenSpan = marks.some(({ span }) => span !== undefined) // see provider-calls.js
+    this.drafts = ofType('draft') // see drafts.js
     this.hasFailedForGood = ofType('failure').some(({ final }) => final)
-    this.failure = ofType('failure').at(-1)
+    this.errorText = ofType('failure').findLast(({ error }) => error !== undefined)?.error
     for (const entry of ofType('result', 'skip')) this.#results.add(`${entry.attempt} ${keyOf(entry)}`)
 
     const newest = ofType('chunks').findLast(({ more }) => !more)?.attempt
@@ -42,8 +45,13 @@ export class Journal {
     return this.#results.size
   }
 
+  /** Whether another attempt could repeat a tool's effect. */
+  get isUnsafe() {
+    return this.isUnguarded || this.hasOpenSpan
+  }
+
   get forbidsAttempts() {
-    return this.isUnguarded || this.hasFailedForGood
+    return this.isUnsafe || this.hasFailedForGood
   }
 
   mayHaveRun(call) {
@@ -124,7 +132,7 @@ export function keyOf({ toolCallId, nth }) {
   return `${nth} ${toolCallId}`
 }
 
-function groupsOf(chunks) {
+export function groupsOf(chunks) {
   const groups = []
   let group = []
   let bytes = 0

@@ -1,5 +1,6 @@
 /** Copies ended answers into the log. Their writer does that, or else whichever backend next uses the conversation. */
 
+import { fullest } from './drafts.js'
 import { finalChunks, journalOf } from './kept.js'
 import { BadTurn } from './requests.js'
 import { mapBounded } from './store.js'
@@ -16,8 +17,8 @@ export async function readRecord(chat, logged) {
   const record = { type: 'answer', turn: turn.id, end, attempt, results: 0 }
   if (!end || end === 'complete') return { ...record, message: await messageOf(turn, chunks) }
   const journal = await journalOf(chat, turn, answer) // after the end, so that it has every call that has begun
-  const message = await messageOf(turn, finalChunks(question, journal, chunks))
-  return { ...record, message, results: journal.results, error: end === 'failed' ? journal.failure?.error : undefined }
+  const message = fullest(turn, journal, await messageOf(turn, finalChunks(question, journal, chunks)))
+  return { ...record, message, results: journal.results, error: RESTARTABLE_ENDS.includes(end) ? journal.errorText : undefined }
 }
 
 /** Returns by turn the answers before a turn that the log lacks, as its model gets them. */

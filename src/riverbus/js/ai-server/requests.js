@@ -69,7 +69,8 @@ function checkClaim(claim) {
 }
 
 function checkFields(turn) {
-  const types = { after: 'string', drops: 'string', epoch: 'string', resumes: 'boolean', skipsAnswer: 'boolean', earlier: 'Array', answered: 'Array' }
+  const strings = { after: 'string', digest: 'string', drops: 'string', epoch: 'string' }
+  const types = { ...strings, resumes: 'boolean', skipsAnswer: 'boolean', earlier: 'Array', answered: 'Array' }
   for (const [field, type] of Object.entries(types)) {
     const value = turn[field]
     const given = Array.isArray(value) ? 'Array' : typeof value

@@ -1,7 +1,7 @@
 /** Follows one call of streamText or generateText for a guard, and refuses the tool calls that would repeat an earlier one. */
 
 import { isDeepStrictEqual } from 'node:util'
-import { getToolName, toUIMessageChunk } from 'ai'
+import { getToolName, toUIMessageStream } from 'ai'
 import { UNKNOWN_OUTCOME } from '../ai-messages.js'
 import { finalFailure } from './failures.js'
 import { telemetry } from './telemetry.js'
@@ -17,6 +17,7 @@ export class Run {
   #answeredIds // of the calls whose results its prompt has behind the last question
   #isShown // whether its chunks may reach the answer
   #isForced = false
+  #span // of the current request, if it offers tools that the provider runs
   #started = new Map() // by id
 
   constructor(guard, { operationId, tools, messages }, isInTool) {
@@ -32,10 +33,20 @@ export class Run {
     return this.#guard.confirmApproved()
   }
 
-  onStepStart({ stepNumber, toolChoice }) {
+  async onStepStart({ stepNumber, toolChoice, tools, activeTools }) {
     // A later attempt counts its steps from 0, so an app that forces its first call does so again.
     this.#isForced = stepNumber === 0 && ['tool', 'required'].includes(toolChoice?.type ?? toolChoice)
-    if (!this.#isInTool) this.#guard.modelError = undefined
+    if (this.#isInTool) return // a sub-agent's requests are part of the call that runs it
+    const guard = this.#guard
+    guard.modelError = undefined
+    guard.providerCalls.onRequest()
+    const isOffered = ([name, tool]) => tool?.isProviderExecuted && (activeTools?.includes(name) ?? true) && !guard.isSafe(name)
+    this.#span = Object.entries(tools ?? {}).some(isOffered) ? await this.#startSpan() : undefined
+  }
+
+  async onLanguageModelCallEnd({ content, finishReason, recordOutputs }) {
+    const isKnown = this.#span && finishReason !== 'error' && recordOutputs !== false
+    if (isKnown) await this.#guard.providerCalls.onResponse(this.#span, content)
   }
 
   onError({ error }) {
@@ -53,7 +64,28 @@ export class Run {
     const call = this.#started.get(event.toolCall.toolCallId)
     if (!call) return
     this.#started.delete(call.toolCallId)
-    await this.#guard.finish(call, this.#resultOf(event))
+    await this.#guard.finish(call, await this.#resultOf(event))
+  }
+
+  async #startSpan() {
+    const guard = this.#guard
+    try {
+      this.#checkPrompt()
+      const isForcedAgain = this.#isForced && guard.keptCalls.some((part) => part.providerExecuted && !guard.isSafe(getToolName(part)))
+      if (isForcedAgain) throw finalFailure('toolChoice would make the provider run the tool of an earlier attempt again')
+      return await guard.startSpan()
+    } catch (error) {
+      return guard.isStopped ? undefined : guard.withhold(error)
+    }
+  }
+
+  /** Ends the answer if the model has not received the results of the calls that are kept. */
+  #checkPrompt() {
+    const guard = this.#guard
+    const isKnownToModel = (part) => guard.isSafe(getToolName(part)) || this.#answeredIds.has(part.toolCallId)
+    if (guard.keptCalls.every(isKnownToModel)) return
+    guard.fail(finalFailure('generate must give the model its messages, or the tools of an earlier attempt would run again'))
+    throw guard.signal.reason
   }
 
   async #start({ toolCallId, toolName, input }) {
@@ -71,11 +103,7 @@ export class Run {
 
   #refuseRepeats({ toolCallId, toolName, input, nth }) {
     const guard = this.#guard
-    const isKnownToModel = (part) => guard.isSafe(getToolName(part)) || this.#answeredIds.has(part.toolCallId)
-    if (!guard.keptCalls.every(isKnownToModel)) {
-      guard.fail(finalFailure('generate must give the model its messages, or the tools of an earlier attempt would run again'))
-      throw guard.signal.reason
-    }
+    this.#checkPrompt()
     const isApprovedByUser = nth === 0
     if (isApprovedByUser) return
     const isSame = (part) => getToolName(part) === toolName && isDeepStrictEqual(part.input, asJson(input))
@@ -86,13 +114,19 @@ export class Run {
   }
 
   /** Returns a call's `output` or `errorText`, if it is known. */
-  #resultOf({ toolOutput, recordOutputs }) {
+  async #resultOf({ toolOutput, recordOutputs }) {
     if (recordOutputs === false) return undefined
     if (toolOutput.type === 'tool-result') return { output: toolOutput.output ?? null }
     if (this.#guard.signal.aborted) return undefined // it was cut short, perhaps after its effect
-    const chunk = this.#guard.showsToolErrors ? toUIMessageChunk(toolOutput) : undefined
+    const chunk = this.#guard.showsToolErrors ? await chunkOf(toolOutput) : undefined
     return { errorText: chunk?.type === 'tool-output-error' ? chunk.errorText : HIDDEN_ERROR }
   }
+}
+
+async function chunkOf(part) {
+  // @ts-expect-error: Node.js has ReadableStream.from, and the DOM's types lack it
+  const { value } = await toUIMessageStream({ stream: ReadableStream.from([part]) }).getReader().read()
+  return value
 }
 
 function answeredIdsOf(prompt) {

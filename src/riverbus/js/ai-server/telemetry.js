@@ -33,6 +33,7 @@ function register() {
       return run.onStart()
     },
     onStepStart: (event) => runOf(event)?.onStepStart(event),
+    onLanguageModelCallEnd: (event) => runOf(event)?.onLanguageModelCallEnd(event),
     executeTool: (event) => runOf(event)?.executeTool(event) ?? event.execute(),
     onToolExecutionEnd: (event) => runOf(event)?.onToolExecutionEnd(event),
     onStepError: onError,
