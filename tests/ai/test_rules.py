@@ -10,17 +10,21 @@ import pytest
 import riverbus
 from riverbus.contrib.ai.history import history_of, index_of, without_empty
 from riverbus.contrib.ai.log import Log
+from riverbus.contrib.ai.marks import marks_of_questions, marks_to_await, newest_save_in
 from tests.ai.chats import said
 
 IN_JAVASCRIPT = """
 import { json } from 'node:stream/consumers'
+import { marksToAwait, newestSaveIn } from './ai-server/marks.js'
 import { historyOf } from './conversation-history.js'
 import { Log } from './conversation-log.js'
 console.log(JSON.stringify((await json(process.stdin)).map(([stored, entries]) => {
   const log = new Log(entries)
   const turns = log.turnsSince(log.saved)
   const history = historyOf(stored, turns, ({ id }) => log.answers.get(id)?.message)
-  return [log.saved, log.claimant('t0', 'c'), turns, history]
+  const save = { before: stored, written: history }
+  const marks = [undefined, stored, history.slice(1)].map((after) => marksToAwait(log, { ...save, after }))
+  return [log.saved, log.claimant('t0', 'c'), turns, history, marks, newestSaveIn(log, stored)]
 })))
 """
 
@@ -29,7 +33,8 @@ def in_python(stored, entries):
     log = Log(entries)
     turns = log.turns_since(log.saved)
     history = history_of(stored, turns, lambda turn: log.answers.get(turn["id"], {}).get("message"))
-    return [log.saved, log.claimant("t0", "c"), turns, history]
+    marks = [marks_to_await(log, stored, history, after) for after in (None, stored, history[1:])]
+    return [log.saved, log.claimant("t0", "c"), turns, history, marks, newest_save_in(log, stored)]
 
 
 def any_entry(random):
@@ -40,6 +45,7 @@ def any_entry(random):
 
     def message():
         whole = said(name("m"), random.choice(["user", "assistant"]), name("text"))
+        whole["parts"] += random.choice([[], [{"type": "tool-é", "toolCallId": name("é"), "state": name("state")}]])
         return whole if random.random() < 0.8 else whole | {"parts": []}
 
     optional = {
@@ -50,15 +56,18 @@ def any_entry(random):
         "earlier": [message()],
     }
     version = {"attempt": random.randrange(3), "results": random.randrange(3)}
+    marks = marks_of_questions([said(name("m"))])
     kinds = [
         {"id": name("t"), "question": message(), **dict(random.sample(list(optional.items()), random.randrange(4)))},
         {"type": "answer", "turn": name("t"), "message": message(), **version},
         {"type": "claim", "turn": name("t"), "toolCallId": "c", "page": name("p")},
         {"type": "save-start", "save": name("s"), "time": random.randrange(5) * 300_000},
         {"type": "save-end", "save": name("s"), "failed": random.random() < 0.2},
+        {"type": "save-end", "save": name("s"), "failed": True, "marks": marks},
+        random.choice([{"type": "save-confirmed", "save": name("s")}, {"type": "deleted", "marks": marks}]),
         random.choice([None, 1, [], {"id": "t0"}, {"type": "answer"}, {"id": "a/b", "question": message()}]),
     ]
-    return random.choices(kinds, [3, 4, 1, 1, 3, 1])[0]
+    return random.choices(kinds, [3, 4, 1, 2, 2, 2, 2, 1])[0]
 
 
 @pytest.mark.needs("node")

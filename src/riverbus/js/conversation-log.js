@@ -24,7 +24,10 @@ export function messagesIn(entry) {
 export class Log {
   turns = new Map() // those that count, by id, in their order
   answers = new Map() // the newest entry of the type `answer`, by its turn's id
-  saved // the id of the last save that has ended, and that no other has overlapped
+  saved // the id of the last save that `load` has returned, and that no other has overlapped
+  messageIds = new Set() // of all questions and answers
+  lastAnswer // the `id` of the message that was recorded last, and whether that id `isNew` in the log
+  deletedMarks = [] // identify the versions from before a deletion that `load` may still return
   #length = 0
   #changedAt = new Map() // by a turn's id, the position of its last entry
   #continued = new Set()
@@ -46,6 +49,19 @@ export class Log {
     else if (entry?.type === 'claim') this.#addClaim(entry)
     else if (entry?.type === 'save-start') this.#startSave(entry)
     else if (entry?.type === 'save-end') this.#endSave(entry)
+    else if (entry?.type === 'save-confirmed') this.#confirmSave(entry)
+    else if (entry?.type === 'deleted' && Array.isArray(entry.marks)) this.deletedMarks = this.deletedMarks.concat(entry.marks)
+  }
+
+  /** Whether `load` has yet to return a save or a deletion. */
+  get awaitsDatabase() {
+    return this.deletedMarks.length > 0 || this.unconfirmedSaves().length > 0
+  }
+
+  /** Returns the saves that have succeeded, but that `load` has not returned yet. Each has its `id` and `marks`. */
+  unconfirmedSaves() {
+    const savedAt = this.#positionOf(this.saved)
+    return [...this.#saves.values()].filter(({ marks, position }) => marks && position > savedAt)
   }
 
   /** Returns the page that may run a tool call, if one has asked to. */
@@ -55,7 +71,7 @@ export class Log {
 
   /** Returns the turns to apply to what a save has stored: the first that it lacks in whole or part, and all later ones. */
   turnsSince(saveId) {
-    const savedAt = this.#saves.get(saveId)?.position ?? 0
+    const savedAt = this.#positionOf(saveId)
     const turns = [...this.turns.values()]
     const first = turns.findIndex(({ id }) => !this.answers.has(id) || this.#changedAt.get(id) > savedAt)
     return first < 0 ? [] : turns.slice(first)
@@ -82,6 +98,10 @@ export class Log {
     return [...this.#saves.values()].filter(({ position }) => position > this.#lastChangeAt)
   }
 
+  #positionOf(saveId) {
+    return this.#saves.get(saveId)?.position ?? 0
+  }
+
   #addTurn(turn) {
     if (this.turns.has(turn.id) || !isMessage(turn.question)) return
     if (turn.continues !== undefined) {
@@ -91,6 +111,7 @@ export class Log {
     }
     const drops = turn.drops ?? this.#questionIdOf(turn)
     this.turns.set(turn.id, drops === undefined ? turn : { ...turn, drops })
+    this.messageIds.add(turn.question.id)
     this.#onChange(turn.id)
   }
 
@@ -103,6 +124,8 @@ export class Log {
   #addAnswer(answer) {
     if (!this.isNewer(answer) || !isMessage(answer.message)) return
     this.answers.set(answer.turn, answer)
+    this.lastAnswer = { id: answer.message.id, isNew: !this.messageIds.has(answer.message.id) }
+    this.messageIds.add(answer.message.id)
     this.#onChange(answer.turn)
   }
 
@@ -119,17 +142,30 @@ export class Log {
     if (this.#saves.has(save)) return
     const running = this.#runningSaves(time)
     for (const other of running) other.isOverlapped = true
-    this.#saves.set(save, { position: this.#length, time, isOverlapped: running.length > 0 })
+    this.#saves.set(save, { id: save, position: this.#length, time, isOverlapped: running.length > 0 })
     this.#unended.add(this.#saves.get(save))
   }
 
-  #endSave({ save, failed }) {
+  /** An entry with `marks` also says `failed`, so that version 0.7 keeps applying the turns too. */
+  #endSave({ save, failed, marks }) {
     const started = this.#saves.get(save)
     if (!this.#unended.delete(started)) return
     for (const other of this.#unended) other.isInDoubt = true // this one may have written after it
-    started.isInDoubt ||= failed
+    if (Array.isArray(marks)) started.marks = marks
+    else started.isInDoubt ||= failed
     this.#lastEnded = started
-    if (!failed && !started.isOverlapped) this.saved = save
+    if (!failed) this.#count(started)
+  }
+
+  #confirmSave({ save }) {
+    const ended = this.#saves.get(save)
+    if (ended?.marks && ended.position > this.#positionOf(this.saved)) this.#count(ended)
+  }
+
+  #count({ id, isOverlapped }) {
+    if (isOverlapped) return
+    this.saved = id
+    this.deletedMarks = []
   }
 
   #runningSaves(time) {

@@ -6,6 +6,7 @@ Nobody locks the log. A writer appends, and reads back whether its entry counts.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import copy
 from dataclasses import dataclass
 from typing import Any
 
@@ -21,6 +22,7 @@ class Save:
     time_ms: float
     is_overlapped: bool
     has_ended: bool = False
+    marks: list[str] | None = None  # set if it has succeeded, but `load` did not return it at once
 
 
 class Log:
@@ -28,13 +30,25 @@ class Log:
         self.turns: dict[str, Json] = {}  # those that count, by id, in their order
         self.answers: dict[str, Json] = {}  # the newest entry of the type `answer`, by its turn's id
         self.saves: dict[str, Save] = {}
-        self.saved: str | None = None  # the last save that has ended, and that no other has overlapped
+        self.saved: str | None = None  # the last save that `load` has returned, and that no other has overlapped
+        self.written: str | None = None  # the same, whether or not `load` has returned it
+        self.message_ids: set[str] = set()  # of all questions and answers
+        self.last_answer_id: str | None = None  # of the message that was recorded last
+        self.is_last_answer_new = False  # whether that id was new in the log
+        self.deleted_marks: list[str] = []  # identify the versions from before a deletion that `load` may still return
         self._length = 0
         self._changed_at: dict[str, int] = {}  # by a turn's id, the position of its last entry
         self._continued: set[str] = set()
         self._claims: dict[tuple[str, str], str] = {}
         for entry in entries:
             self.add(entry)
+
+    def copy(self) -> Log:
+        """Returns a log that later entries do not change."""
+        other = Log()
+        vars(other).update({name: copy(value) for name, value in vars(self).items()})
+        other.saves = {save_id: copy(save) for save_id, save in self.saves.items()}
+        return other
 
     def add(self, entry: Any) -> None:
         """Takes the next entry. Skips one of an unknown form."""
@@ -49,7 +63,24 @@ class Log:
             case {"type": "save-start", "save": str(save_id), "time": int(time_ms) | float(time_ms)}:
                 self._start_save(save_id, time_ms)
             case {"type": "save-end", "save": str(save_id)}:
-                self._end_save(save_id, has_failed=bool(entry.get("failed")))
+                self._end_save(save_id, entry.get("marks"), has_failed=bool(entry.get("failed")))
+            case {"type": "save-confirmed", "save": str(save_id)} if save_id in self.unconfirmed_saves():
+                self._count(save_id)
+            case {"type": "deleted", "marks": list(marks)}:
+                self.deleted_marks += marks
+
+    @property
+    def awaits_database(self) -> bool:
+        """Whether `load` has yet to return a save or a deletion."""
+        return bool(self.deleted_marks or self.unconfirmed_saves())
+
+    def unconfirmed_saves(self) -> dict[str, Save]:
+        """Returns by ID the saves that have succeeded, but that `load` has not returned yet."""
+        saved_at = self._position_of(self.saved)
+        return {key: save for key, save in self.saves.items() if save.marks is not None and save.position > saved_at}
+
+    def unconfirmed_marks(self) -> list[str]:
+        return [mark for save in self.unconfirmed_saves().values() for mark in save.marks or ()]
 
     def claimant(self, turn_id: str, call_id: str) -> str | None:
         """Returns the client that may run a tool call, if one has asked to."""
@@ -113,11 +144,15 @@ class Log:
             self._continued.add(version)
         drops = self.dropped_by(turn)
         self.turns[turn["id"]] = turn if drops is None else turn | {"drops": drops}
+        self.message_ids.add(turn["question"]["id"])
         self._changed_at[turn["id"]] = self._length
 
     def _add_answer(self, answer: Json) -> None:
         if self.is_news(answer) and is_message(answer.get("message")):
             self.answers[answer["turn"]] = answer
+            self.last_answer_id = message_id = answer["message"]["id"]
+            self.is_last_answer_new = message_id not in self.message_ids
+            self.message_ids.add(message_id)
             self._changed_at[answer["turn"]] = self._length
 
     def _start_save(self, save_id: str, time_ms: float) -> None:
@@ -128,10 +163,19 @@ class Log:
             other.is_overlapped = True
         self.saves[save_id] = Save(self._length, time_ms, is_overlapped=bool(running))
 
-    def _end_save(self, save_id: str, *, has_failed: bool) -> None:
+    def _end_save(self, save_id: str, marks: object, *, has_failed: bool) -> None:
+        """An entry with `marks` also says `failed`, so that version 0.7 keeps applying the turns too."""
         save = self.saves.get(save_id)
         if save is None or save.has_ended:
             return
         save.has_ended = True
-        if not has_failed and not save.is_overlapped:
+        save.marks = marks if isinstance(marks, list) else None
+        if not save.is_overlapped and (not has_failed or save.marks is not None):
+            self.written = save_id
+        if not has_failed:
+            self._count(save_id)
+
+    def _count(self, save_id: str) -> None:
+        if not self.saves[save_id].is_overlapped:
             self.saved = save_id
+            self.deleted_marks = []

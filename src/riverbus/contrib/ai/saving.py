@@ -1,7 +1,8 @@
 """Brings the app's database up to date with the log, and deletes a conversation from both.
 
 Saves are not locked. Each marks its start and its end in the log, and counts only if no other has overlapped it. Until
-one counts, everybody applies the turns to what `load` gives, so a late or a dead saver loses nothing.
+one counts, everybody applies the turns to what `load` gives, so a late or a dead saver loses nothing. A save also
+counts only once `load` has returned it, because `load` may read a replica that lags (marks.py).
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from copy import deepcopy
 from riverbus.contrib.ai import streams
 from riverbus.contrib.ai.callbacks import call_app
 from riverbus.contrib.ai.chunks import Json
+from riverbus.contrib.ai.marks import marks_of_questions, marks_to_await, unless_deleted
 from riverbus.contrib.ai.view import ChatView, LogGone
 
 _ROUNDS_MAX = 6  # what is unsaved then stays in the log for the next saver
@@ -33,7 +35,7 @@ async def save_changes(view: ChatView) -> None:
             return
         ended_before = _ended_saves(view)
         save_id = await _save_once(view)
-        has_raced = view.log.saved != save_id and _ended_saves(view) > ended_before + 1
+        has_raced = view.log.written != save_id and _ended_saves(view) > ended_before + 1
         if has_raced:
             await asyncio.sleep(random.uniform(0, _JITTER_S * 2**round_number))
             await view.read()
@@ -54,15 +56,26 @@ async def delete_all(view: ChatView) -> None:
     await streams.create_with(view.streams.deletions, {"epoch": secrets.token_urlsafe(12)})
     await view.read()
     await view.remove()
-    await view.load()
-    await _store(view, [])
+    await _note_deleted(view, [*view.log.deleted_marks, *view.log.unconfirmed_marks()])
+    if view.log.awaits_database or await view.call_load():
+        await _store(view, [])
+        await _note_deleted(view, marks_of_questions(await view.call_load()))
+
+
+async def _note_deleted(view: ChatView, marks: list[str]) -> None:
+    """Begins the next log with the marks of deleted versions, which a lagging `load` may still return."""
+    if marks:
+        await view.streams.turns.create()
+        await streams.append(view.streams.turns, {"type": "deleted", "epoch": view.epoch, "marks": sorted(set(marks))})
 
 
 async def _needs_save(view: ChatView) -> bool:
-    if not view.log.has_changed_since(view.log.saved):
+    if not view.log.has_changed_since(view.log.written):
         return False
     if not view.log.running_saves(_now_ms()):
         return True
+    if any(not view.log.has_changed_since(save_id) for save_id in view.log.unconfirmed_saves()):
+        return False
     await view.load()  # this save would not count, so it is only worth a change
     return await _finished_messages(view) != view.stored
 
@@ -72,17 +85,30 @@ async def _save_once(view: ChatView) -> str:
     end = {"type": "save-end", "save": save_id}
     await view.append({"type": "save-start", "save": save_id, "time": _now_ms()})
     try:
-        await view.load()
-        await view.read()  # an overlapping save may have stored later turns
-        await _store(view, await _finished_messages(view))
+        marks = await _store_history(view)
     except LogGone:
         raise
     except Exception:
         with suppress(LogGone):
             await _end_save(view, end | {"failed": True})
         raise
-    await _end_save(view, end)
+    await _end_save(view, end if marks is None else end | {"failed": True, "marks": marks})
     return save_id
+
+
+async def _store_history(view: ChatView) -> list[str] | None:
+    """Returns the marks by which a later `load` confirms the save, unless `load` has returned the save already."""
+    await view.load()
+    await view.read()  # an overlapping save may have stored later turns
+    log, before = view.log.copy(), view.stored
+    written = await _finished_messages(view)
+    if written == before and not log.awaits_database:
+        return None
+    await _store(view, written)
+    after = None
+    with suppress(Exception):  # the save has succeeded, and the next load can confirm it
+        after = unless_deleted(log, await view.call_load())
+    return marks_to_await(log, before, written, after)
 
 
 async def _end_save(view: ChatView, entry: Json) -> None:
@@ -95,13 +121,12 @@ async def _end_save(view: ChatView, entry: Json) -> None:
         if current.epoch is not None:
             is_used_anew = any(turn.get("epoch") == current.epoch for turn in current.log.turns.values())
             messages = await _finished_messages(current) if is_used_anew else []
-            await current.load()
             await _store(current, messages)
         raise
 
 
 async def _store(view: ChatView, messages: list[Json]) -> None:
-    if view.options.save is not None and messages != view.stored:
+    if view.options.save is not None:
         await call_app(view.options.save, deepcopy(messages))
 
 

@@ -24,6 +24,7 @@ from riverbus.contrib.ai.history import history_of, without_empty
 from riverbus.contrib.ai.journal import Journal
 from riverbus.contrib.ai.large_messages import digests_in, is_stub, read_whole, store_large
 from riverbus.contrib.ai.log import Log
+from riverbus.contrib.ai.marks import newest_save_in, unless_deleted
 from riverbus.contrib.ai.outcome import answer_entry
 from riverbus.contrib.ai.turns import is_message, is_turn_id
 from riverbus.messages.http_streams import FAILURES
@@ -121,10 +122,19 @@ class ChatView:
         await streams.for_each(streams.renew, needed)
 
     async def load(self) -> None:
-        if self.options.load is not None:
-            saved = self.log.saved
-            self.stored = _checked_messages(await call_app(self.options.load))
-            self.saved = saved
+        """Loads the stored messages, and notes in the log if they confirm a save."""
+        if self.options.load is None:
+            return
+        before = self.log.copy()  # a concurrent read may add a save that the loaded messages lack
+        stored = unless_deleted(before, await self.call_load())
+        confirmed = newest_save_in(before, stored)
+        self.stored, self.saved = stored, confirmed or before.saved
+        if confirmed is not None:
+            with suppress(LogGone):  # the next read or append raises it again
+                await self.append({"type": "save-confirmed", "save": confirmed})
+
+    async def call_load(self) -> list[Json]:
+        return [] if self.options.load is None else _checked_messages(await call_app(self.options.load))
 
     def history(self, *, with_running: bool = True) -> list[Json]:
         """Returns the messages, with stubs and empty answers."""

@@ -1,6 +1,7 @@
 /** Deletes a conversation. The new epoch comes first, so whoever writes meanwhile sees it afterwards, and undoes that. */
 
 import { Snapshot, loadMessages, wholeMessages } from './history.js'
+import { marksOfQuestions } from './marks.js'
 import { Log, isTurnId, messagesIn } from '../conversation-log.js'
 import { answerUrl, deletionsUrl, journalUrl, turnsUrl } from '../conversation.js'
 import { randomId } from '../platform.js'
@@ -10,10 +11,23 @@ const EPOCH_TTL_S_MIN = 30 * 86400 // a page that has slept must still learn of 
 export async function deleteConversation(chat) {
   const { store } = chat
   await store.create(deletionsUrl(store.url), Math.max(store.ttl, EPOCH_TTL_S_MIN))
-  await store.append(deletionsUrl(store.url), { epoch: randomId() })
+  const epoch = randomId()
+  await store.append(deletionsUrl(store.url), { epoch })
+  const log = await store.readLog()
   await removeLog(store)
-  const isStored = chat.load && (await loadMessages(chat)).length > 0
-  if (isStored) await chat.save([])
+  if (!chat.load) return
+  await noteDeleted(store, epoch, [...log.deletedMarks, ...log.unconfirmedSaves().flatMap(({ marks }) => marks)])
+  const isStored = log.awaitsDatabase || (await loadMessages(chat)).length > 0
+  if (!isStored) return
+  await chat.save([])
+  await noteDeleted(store, epoch, marksOfQuestions(await loadMessages(chat)))
+}
+
+/** Begins the next log with the marks of deleted versions, which a lagging `load` may still return. */
+async function noteDeleted(store, epoch, marks) {
+  if (!marks.length) return
+  await store.createLog()
+  await store.appendToLog({ type: 'deleted', epoch, marks: [...new Set(marks)] })
 }
 
 /** Removes what a turn has written during a deletion. The log stays if the conversation is in use again. */

@@ -2,6 +2,8 @@
 
 import { convertToModelMessages } from 'ai'
 import { baseOf } from '../ai-messages.js'
+import { newestSaveIn, unlessDeleted } from './marks.js'
+import { BadTurn } from './requests.js'
 import { mapBounded } from './store.js'
 import { isApproved, lastStepOf } from './transcript.js'
 import { typeOf } from '../arguments.js'
@@ -12,9 +14,15 @@ import { isStub } from '../conversation.js'
 export class Snapshot {
   #unrecorded
 
-  /** Calls `load`. The log must be read before that, or it could name a save that the loaded messages lack. */
+  /**
+   * Calls `load`. The log must be read before that, or it could name a save that the loaded messages lack.
+   *
+   * If the messages confirm a save, that is added to the log, both on the bus and in the given object.
+   */
   static async take(chat, log, unrecorded) {
-    const stored = chat.load ? await loadMessages(chat) : undefined
+    const stored = chat.load ? unlessDeleted(log, await loadMessages(chat)) : undefined
+    const save = stored && newestSaveIn(log, stored)
+    if (save) await confirmSave(chat, log, save)
     return new Snapshot(log, stored, unrecorded)
   }
 
@@ -59,6 +67,14 @@ export class Snapshot {
   #messageIdOf(turn) {
     return (this.answerOf(turn)?.message ?? baseOf(turn)).id
   }
+}
+
+async function confirmSave({ store }, log, save) {
+  const entry = { type: 'save-confirmed', save }
+  log.add(entry)
+  await store.appendToLog(entry).catch((error) => {
+    if (!(error instanceof BadTurn)) throw error // a full log can still be read
+  })
 }
 
 export async function loadMessages({ load }) {

@@ -3,11 +3,13 @@
  *
  * There is no lock. Each save marks its start and end in the log. Of saves that overlap, either may have written last,
  * so the one that ends last saves again. Until a save has run alone, readers apply the log's turns to what is stored.
+ * They also do so until `load` has returned the save, because `load` may read a replica that lags (marks.js).
  */
 
 import { isDeepStrictEqual } from 'node:util'
 import { undoSave } from './deleting.js'
-import { Snapshot, wholeMessages } from './history.js'
+import { Snapshot, loadMessages, wholeMessages } from './history.js'
+import { marksToAwait, unlessDeleted } from './marks.js'
 import { asJson } from './transcript.js'
 import { randomId } from '../platform.js'
 import { sleep } from '../retries.js'
@@ -53,23 +55,26 @@ async function saveOnce(chat, epoch) {
   const save = randomId()
   const hasStarted = await store.appendToLog({ type: 'save-start', save, time: Date.now() })
   if (!hasStarted) return
-  try {
-    await saveChanges(chat, epoch)
-  } catch (error) {
+  const marks = await saveChanges(chat, epoch).catch(async (error) => {
     await store.appendToLog({ type: 'save-end', save, failed: true })
     throw error
-  }
-  await store.appendToLog({ type: 'save-end', save })
+  })
+  await store.appendToLog({ type: 'save-end', save, ...(marks && { failed: true, marks }) })
 }
 
+/** Returns the marks by which a later `load` confirms the save, unless `load` has returned the save already. */
 async function saveChanges(chat, epoch) {
-  const snapshot = await Snapshot.take(chat, await chat.store.readLog())
+  const log = await chat.store.readLog()
+  const snapshot = await Snapshot.take(chat, log)
   const messages = await wholeMessages(chat, snapshot.messages)
-  if (isDeepStrictEqual(asJson(messages), asJson(snapshot.stored))) return
+  const [before, written] = [asJson(snapshot.stored), asJson(messages)] // copies, since the app may change its lists
+  if (!log.awaitsDatabase && isDeepStrictEqual(written, before)) return undefined
   try {
     await chat.save(messages)
   } finally {
     const newest = await chat.store.readEpoch()
     if (newest !== undefined && newest !== epoch) await undoSave(chat, newest)
   }
+  const loaded = await loadMessages(chat).catch(() => undefined) // the save has succeeded, and the next load can confirm it
+  return marksToAwait(log, { before, written, after: loaded && unlessDeleted(log, loaded) })
 }
