@@ -335,12 +335,10 @@ COPY_PIECE_BYTES = 1 * MIB  # what it aims to read at once: far below the smalle
 COPY_PIECE_ELEMENTS = 1000  # of one read or write, so that it stalls neither server
 COPY_READ_BYTES_MAX = 8 * MIB  # it drops a reply of several elements at this size, and asks for fewer
 COPY_WEIGHED_ELEMENTS_MAX = 100_000  # MEMORY USAGE visits each element, and would stall a Redis for more
-COPY_WATCH_S = 1.2  # it looks for the target's writers for so long: CLIENT LIST counts whole seconds
-COPY_DOUBTED_ITEMS_MIN = 10  # fewer values that only the target has are no sign of swapped URLs
 COPY_LARGE_AT_ONCE = 16  # streams and large keys under way, each with a piece in memory: they share their commits
 COPY_TOLERANCE_MS = 1000  # times that differ by less are equal: they are read and set over a network
 COPY_RETRY_S = 60.0  # for a side that does not answer: several elections, or a restart
-COPY_ATTEMPTS_MAX = 5  # for a large key, which begins anew after each lost connection
+COPY_ATTEMPTS_MAX = 5  # for a key, after a lost connection or another client's write to it
 COPY_NAMED_MAX = 1000  # keys that its report names for each reason; the others are counted
 
 # --- what operators see -----------------------------------------------------------------------------------------------

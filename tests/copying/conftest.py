@@ -5,14 +5,15 @@ from contextlib import AsyncExitStack
 import pytest
 
 from riverbus.client.embedded_cluster import EmbeddedCluster
-from riverbus.copying import guard
 from tests.copying.sides import Side
 from tests.kit.redis_server import redis_server
 
 
 @pytest.fixture(autouse=True)
-def short_watch(monkeypatch):
-    monkeypatch.setattr(guard, "COPY_WATCH_S", 0)
+def undo_directory(monkeypatch, tmp_path):
+    """The default location of undo files."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    return tmp_path / "state/riverbus"
 
 
 @pytest.fixture

@@ -8,6 +8,8 @@ from riverbus.client.dialer import AnyNodeDialer
 from riverbus.copying.copier import Copier
 from riverbus.copying.report import Plan
 from riverbus.copying.server import Server
+from riverbus.copying.undo_file import UndoReader
+from riverbus.copying.undoing import Undoer
 
 READS = {b"string": ["GET"], b"hash": ["HGETALL"], b"list": ["LRANGE", 0, -1], b"zset": ["ZRANGE", 0, -1, "WITHSCORES"]}
 OF_STREAMS = (b"length", b"last-generated-id", b"entries-added", b"max-deleted-entry-id")
@@ -41,6 +43,15 @@ class Side:
                 found[database, name] = await self._value(name), await self("TTL", name) > 0
         return found
 
+    async def everything(self):
+        """The contents with exact expiry times, and the libraries."""
+        contents, times = await self.contents(), {}
+        for database, name in contents:
+            _, times[database, name] = await asyncio.gather(self("SELECT", database), self("PEXPIRETIME", name))
+        await self("SELECT 0")
+        libraries = {each[b"library_name"]: each[b"library_code"] for each in await self("FUNCTION LIST WITHCODE")}
+        return contents, times, libraries
+
     async def _value(self, name):
         type_ = await self("TYPE", name)
         if type_ == b"set":
@@ -61,6 +72,11 @@ class Side:
 
 async def copy(source, target, **options):
     return await Copier(Plan(parse_url(source.url), parse_url(target.url), **options)).run()
+
+
+async def undo(path, target, is_dry=False):
+    with path.open("rb") as file:
+        return await Undoer(UndoReader(path, file), parse_url(target.url), is_dry, is_known=True).run()
 
 
 def named(findings):

@@ -67,6 +67,8 @@ async def test_tls_and_the_permissions_of_the_reference(start_redis, tmp_path):
     assert "refuse" not in await copy("--dry-run", env=urls)
     assert "Both sides are equal" in await copy(env=urls)
     await sides["target"]("SET newer 1")
-    assert "has the newer data" in await copy("--delete", env=urls, code=1)
+    assert "1 deleted" in await copy("--delete", "--undo-file", tmp_path / "undo", env=urls)
+    assert b"s3cr3t" not in (tmp_path / "undo").read_bytes()
+    assert "1 restored" in await copy("--undo", tmp_path / "undo", "--password", "s3cr3t")  # by TLS, as `mover`
     await sides["source"]("ACL SETUSER mover off")
     assert "the password came from COPY_SOURCE_URL" in await copy(env=urls, code=1)

@@ -2,11 +2,12 @@
 
 import asyncio
 
+import msgspec
 import pytest
 
 from riverbus.copying import keys, pieces, server, writing
 from riverbus.copying.report import DIFFERENT
-from tests.copying.sides import after, copy
+from tests.copying.sides import after, copy, undo
 
 pytestmark = pytest.mark.needs("redis-server")
 PIECE_BYTES = 64 * 1024
@@ -65,3 +66,19 @@ async def test_even_data_takes_a_round_trip_for_1000_elements(old, new, monkeypa
     reads = after(monkeypatch, b"LRANGE", None, 0)
     await copy(old, new, is_dry=True)
     assert len(reads) == 4 + 20  # the first ones have 1, 8, 64 and 512
+
+
+async def test_an_undo_saves_and_restores_large_values_in_pieces(old, start_redis, sizes, tmp_path, monkeypatch):
+    def decode(payload, **options):
+        sizes.append(len(payload))
+        return decode_whole(payload, **options)
+
+    new, decode_whole = await start_redis(), msgspec.msgpack.decode
+    await fill(new, (*ORDERED, "SADD set", "APPEND string"), SMALL + LARGE)
+    await old("SET string other")
+    before = await new.everything()
+    monkeypatch.setattr(msgspec.msgpack, "decode", decode)
+    assert (await copy(old, new, replaces=True, deletes=True, undo_file=tmp_path / "undo")).is_ok
+    assert (await undo(tmp_path / "undo", new)).is_ok
+    assert max(sizes) <= READ_BYTES_MAX + SOCKET_READ_BYTES
+    assert await new.everything() == before

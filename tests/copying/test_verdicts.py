@@ -22,7 +22,9 @@ async def test_a_default_redis_gets_no_remark_even_after_a_copy(start_redis, new
     old = await start_redis()
     await old.run("SET a 1", "XADD s * a 1", "HSET h a 1")
     for _ in range(2):
-        assert "Everything can move.\n" in await command(old.url, new.url, "--dry-run")
+        assert "Everything can move.\nA dry run cannot see: the options of commands" in await command(
+            old.url, new.url, "--dry-run"
+        )
         await copy(old, new)
 
 
@@ -106,7 +108,9 @@ async def test_a_part_is_named_and_the_rest_counted(old, new):
     for more in (["--dry-run"], []):
         said = await command(old.url, new.url, "--database", "0", *more)
         assert all(words in said for words in ("(database 0)", "stay behind at the source: 500 in db2."))
-        assert not any(words in said for words in ("Both sides are equal", "Everything"))
+        assert "Everything" not in said
+    assert "Both sides are equal: 3 keys compared. This covers only database 0. Keys that stay behind" in said
+    assert "The copied part (database 0) is equal: 3 keys compared." in said
     assert (await copy(old, new, pattern=b"a:*")).left_behind == {"db0": 2, "db2": 500}
 
 

@@ -10,17 +10,25 @@ _WANTED = "must be a Redis or Valkey with all keys in one shard, or Riverbus"
 
 async def check_sides(source: Server, target: Server) -> None:
     """Raises Stopped unless the sides are two servers, each with all of its keys."""
-    for server in (source, target):
-        if server.mode == "cluster":
-            await _check_one_shard(server)
-        elif server.mode != "standalone":
-            raise Stopped(f"{server} {_WANTED}, not a Redis {server.mode.title()}")
-    if target.is_replica:
-        raise Stopped(f"{target} must be a master, not a replica")
+    await _check_mode(source)
+    await check_target(target)
     if source.facts.get("master_link_status") == "down":
         raise Stopped(f"{source} must have current data, and is a replica that has lost its master")
     if await _are_same(source, target):
         raise Stopped(f"{source} and {target} must be different servers, and are the same")
+
+
+async def check_target(target: Server) -> None:
+    await _check_mode(target)
+    if target.is_replica:
+        raise Stopped(f"{target} must be a master, not a replica")
+
+
+async def _check_mode(server: Server) -> None:
+    if server.mode == "cluster":
+        await _check_one_shard(server)
+    elif server.mode != "standalone":
+        raise Stopped(f"{server} {_WANTED}, not a Redis {server.mode.title()}")
 
 
 async def _check_one_shard(server: Server) -> None:

@@ -1,7 +1,7 @@
-"""The steps of a copy: check its direction, delete what may go, write what differs, and compare both sides.
+"""The steps of a copy: check its limit, delete what may go, write what differs, and compare both sides.
 
-A copy keeps no record of the keys it has done. Each run finds the differences anew, so one that was interrupted can be
-repeated, and memory does not grow with the number of keys. Nothing is ever written at the source.
+Each run finds the differences anew, so one that was interrupted can be repeated, and memory does not grow with the
+number of keys. Every change to the target is first recorded in the undo file. Nothing is ever written at the source.
 """
 
 from __future__ import annotations
@@ -10,76 +10,92 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing, suppress
 from functools import cached_property, partial
+from pathlib import Path
 
 from riverbus.client.values import Refused
 from riverbus.copying import calls, checks, sizing
-from riverbus.copying.comparing import Compared, compare, find_extra, together
+from riverbus.copying.changes import Changes
+from riverbus.copying.comparing import Compared, compare, find_extra
 from riverbus.copying.eviction import Eviction, count_evicted
 from riverbus.copying.functions import copy_libraries
-from riverbus.copying.guard import Guard
-from riverbus.copying.keys import VERBS, Key, NotCopied, describe, problem_of
-from riverbus.copying.lineage import Lineage, Relation
+from riverbus.copying.keys import VERBS, Key, NotCopied, problem_of
 from riverbus.copying.own_streams import find_own
-from riverbus.copying.report import EVICTED, EXTRA, MISSING, OWN, Plan, Progress, Report
-from riverbus.copying.server import Server, Stopped
+from riverbus.copying.report import CONFLICTS, EVICTED, EXTRA, MISSING, OWN, Plan, Progress, Report
+from riverbus.copying.server import SOURCE, TARGET, Server, Stopped
+from riverbus.copying.undo_file import Header, UndoWriter
 from riverbus.copying.usage import check_usage
-from riverbus.copying.writing import STAGING, of_users, write_large, write_small
-from riverbus.quoting import redis_word
+from riverbus.copying.writing import STAGING, of_users
 
-SOURCE, TARGET = "the source", "the target"
 NO_DATABASE = "is not a database of the target"
 _UNNAMED_CACHE = (
     "evicted keys that the source would keep may be jobs or sessions: "
     "name the cache in Riverbus' eviction.databases or eviction.patterns, or leave it behind"
 )
-_NAME_SHOWN_BYTES = 200
 
 
 class Copier:
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: Plan, announce: Callable[[Path], None] = lambda _: None) -> None:
+        """`announce` is called with the path of the undo file, before the first change."""
         self.plan = plan
         self.report = Report()
         self.progress = Progress()
         self._source = Server(SOURCE, plan.source)
         self._target = Server(TARGET, plan.target)
+        self.undo = UndoWriter(plan.undo_file, announce)
+        self._changes = Changes(self._source, self._target, self.undo, self.report, plan.max_delete)
         self._databases: dict[int, int] = {}  # the target's by the source's
         self._totals: dict[Server, int] = {}  # of keys in these
-        self._is_target_empty = False  # in all of its databases
+        self._is_source_empty = False  # in all of its databases
         self._unseen: Counter[int] = Counter()  # the source's keys that no scan has given yet, by database
 
     async def run(self) -> Report:
         """Copies, or only examines in a dry run. Raises Stopped."""
         source, target, report = self._source, self._target, self.report
-        with closing(source), closing(target):
+        with closing(source), closing(target), closing(self._changes):
             await source.open()
             await target.open()
             await checks.check_sides(source, target)
             await self._choose_databases()
-            lineage = Lineage(source, target, self.plan)
-            await lineage.load()
-            is_target_reset = not self._totals[target] and lineage.tallies[target].count("flushall", "flushdb") > 0
-            if not (self.plan.is_forced or is_target_reset):
-                await self._guard(lineage)
+            is_emptying = self.plan.deletes and self._is_source_empty and not self.plan.is_forced
             if self.plan.is_dry:
-                await self._compare_sides(self._examine)
-            elif not report.refusals:
-                await self._copy_and_verify(lineage)
+                await self._compare_sides(partial(self._examine, is_emptying))
+                return report
+            if is_emptying or self.plan.max_delete is not None:
+                self._check_loss(*await self._count_loss(), is_emptying)
+            if not report.refusals:
+                await self._copy_and_verify()
         return report
 
-    async def _guard(self, lineage: Lineage) -> None:
-        self.progress = Progress("checking what the target would lose", total=self._totals[self._target])
-        guard = Guard(self._source, self._target, self.plan, self.report, self._totals[self._source])
-        if self.plan.is_destructive and self._totals[self._target]:
-            await guard.watch_target(lineage)
-        async for _ in self._each_database():
-            await guard.check(lineage, self.progress, self._is_target_empty)
+    async def _count_loss(self) -> tuple[int, int]:
+        """Returns how many keys the copy would delete, and how many it would overwrite."""
+        deleted = replaced = 0
+        if self.plan.deletes:
+            async for keys in self._extra("counting the keys to delete"):
+                deleted += len(keys)
+        if self.plan.replaces:
+            async for group in self._compared("counting the keys to overwrite"):
+                replaced += sum(each.reason in CONFLICTS for each in group)
+        return deleted, replaced
+
+    def _check_loss(self, deleted: int, replaced: int, is_emptying: bool) -> None:
+        limit = self.plan.max_delete
+        if is_emptying and deleted:
+            self.report.refusals.append(
+                f"the source is empty, and of the target's keys {deleted:,} would be deleted: "
+                "add --force if you mean to empty the target"
+            )
+        if limit is not None and deleted + replaced > limit:
+            self.report.refusals.append(
+                f"--max-delete allows {limit:,} deleted or overwritten keys, "
+                f"and {deleted:,} would be deleted and {replaced:,} replaced"
+            )
 
     async def _compare_sides(self, compare_keys: Callable[[], Awaitable[None]]) -> None:
         """Handles the libraries, compares the keys, and gives the verdict."""
         source, plan, report = self._source, self.plan, self.report
         before = await calls.count_writes(source)
         await self._choose_databases()
-        await copy_libraries(source, self._target, plan, report)
+        await copy_libraries(source, self._target, plan, report, self.undo)
         await compare_keys()
         writes = await calls.writes_since(source, before)
         if writes is None:
@@ -116,7 +132,7 @@ class Copier:
         asked = self.plan.databases or {number: number for number in sorted(at_source | at_target)}
         self._databases = {}
         self._unseen = Counter(at_source)
-        self._is_target_empty = not at_target
+        self._is_source_empty = not at_source
         for number, new_number in asked.items():
             if not await self._source.select(number):
                 if number in at_source or self.plan.databases:
@@ -158,34 +174,21 @@ class Copier:
             kept = set() if self.plan.deletes_own else await find_own(self._target, keys)
             for key in keys:
                 if key.name in kept:
-                    self.report.tolerated.add(OWN, _label(self._target, key))
+                    self.report.tolerated.add(OWN, self._target.label(key.name))
             yield [key for key in keys if key.name not in kept]
 
     # --- the copy -----------------------------------------------------------------------------------------------------
 
-    async def _copy_and_verify(self, lineage: Lineage) -> None:
-        holds_only_copies = True
-        async for _ in self._each_database():
-            if await self._is_target_vacant():
-                await lineage.note_vacant()
-            elif await lineage.relation() not in (Relation.FILLED, Relation.RETURNING):
-                holds_only_copies = False
-        await lineage.note_begin()
-        evicted_before = await count_evicted(self._target)
-        await self._copy()
-        await self._compare_sides(partial(self._verify, evicted_before))
-        if self.report.is_equal:
-            async for _ in self._each_database():
-                await lineage.note_equal()
-        await lineage.note_end(holds_only_copies or self.report.is_equal)
-
-    async def _is_target_vacant(self) -> bool:
-        """True if the selected database has no key that a copy could replace or delete."""
-        async for names in self._target.scan(self.plan.pattern):
-            keys = await describe(self._target, of_users(names))
-            if len(await find_own(self._target, keys)) < len(keys):
-                return False
-        return True
+    async def _copy_and_verify(self) -> None:
+        self.undo.header = Header(self.plan.target_url, self._target.identity, list(self._databases.values()))
+        has_finished = False
+        try:
+            evicted_before = await count_evicted(self._target)
+            await self._copy()
+            await self._compare_sides(partial(self._verify, evicted_before))
+            has_finished = True
+        finally:
+            self.undo.close(has_finished)
 
     async def _copy(self) -> None:
         """Deletes first, which makes room, and then writes."""
@@ -193,30 +196,29 @@ class Copier:
             await self._target.unlink(names)
         if self.plan.deletes:
             async for keys in self._extra("deleting"):
-                await self._target.unlink([key.name for key in keys])
-                self.report.deleted += len(keys)
+                await self._changes.delete(keys)
+                for key in keys:
+                    if key.problem:
+                        self.report.failures.add(key.problem, self._target.label(key.name))
+                    else:
+                        self.report.deleted += 1
         async for group in self._compared("copying"):
             await self._write(group)
 
     async def _write(self, group: list[Compared]) -> None:
         self.report.unchanged += sum(not each.reason for each in group)
         due = [each for each in group if self.plan.mends(each.reason)]
-        await write_small(self._target, [each.key for each in due if each.key.is_small], self.plan.replaces)
-        large = [each.key for each in due if not each.key.is_small]
-        await together(self._write_large(key) for key in large if not self._eviction.allows(key))
-        for key in filter(self._eviction.allows, large):  # together they may not fit, or evict each other's pieces
-            await self._write_large(key)
+        await self._changes.write_small([each for each in due if each.key.is_small])
+        large = [each for each in due if not each.key.is_small]
+        await self._changes.write_large([each for each in large if not self._eviction.allows(each.key)])
+        for each in large:
+            if self._eviction.allows(each.key):  # together they may not fit, or evict each other's pieces
+                await self._changes.write_large([each])
         for key, _, reason in due:
             if not key.problem:
                 self._count_write(reason)
             elif not key.is_expiring:
-                self.report.failures.add(key.problem, _label(self._source, key))
-
-    async def _write_large(self, key: Key) -> None:
-        try:
-            await write_large(self._source, key, self._target, self.plan.replaces)
-        except (NotCopied, Refused) as error:
-            key.problem = problem_of(error)
+                self.report.failures.add(key.problem, self._source.label(key.name))
 
     def _count_write(self, reason: str) -> None:
         if reason == MISSING:
@@ -232,9 +234,9 @@ class Copier:
                 if not reason or is_leaving_both:
                     continue
                 if reason == MISSING and self._is_expendable(key):
-                    self.report.tolerated.add(EVICTED, _label(self._source, key))
+                    self.report.tolerated.add(EVICTED, self._source.label(key.name))
                 else:
-                    self.report.differences.add(reason, _label(self._source, key))
+                    self.report.differences.add(reason, self._source.label(key.name))
         self._confirm_evictions(max(0, await count_evicted(self._target) - evicted_before))
         await self._report_extra()
 
@@ -253,11 +255,11 @@ class Copier:
         async for keys in self._extra("checking the target's keys"):
             for key in keys:
                 if not key.is_expiring:
-                    self.report.differences.add(EXTRA, _label(self._target, key))
+                    self.report.differences.add(EXTRA, self._target.label(key.name))
 
     # --- the dry run --------------------------------------------------------------------------------------------------
 
-    async def _examine(self) -> None:
+    async def _examine(self, is_emptying: bool) -> None:
         report = self.report
         await check_usage(self._source, self._target, self.plan, report)
         if "maxmemory" not in self._target.facts:
@@ -271,13 +273,14 @@ class Copier:
             report.compared += len(group)
             for each in group:
                 await self._examine_key(*each)
-        if not self.plan.deletes:
+        if self.plan.deletes:
+            async for keys in self._extra("checking the target's keys"):
+                report.deleted += len(keys)
+                for key in keys:
+                    await self._count_freed(key)
+        else:
             await self._report_extra()
-            return
-        async for keys in self._extra("checking the target's keys"):
-            report.deleted += len(keys)
-            for key in keys:
-                await self._count_freed(key)
+        self._check_loss(report.deleted, report.replaced, is_emptying)
 
     async def _examine_key(self, key: Key, twin: Key, reason: str) -> None:
         if not reason:
@@ -286,12 +289,12 @@ class Copier:
                 self.report.memory_evictable += (await self._held_by(twin)).memory
             return
         if not self.plan.mends(reason):
-            self.report.differences.add(reason, _label(self._source, key))
+            self.report.differences.add(reason, self._source.label(key.name))
             return
         try:
             need = await sizing.measure(self._source, key, self._target)
         except (NotCopied, Refused) as error:
-            self.report.differences.add(problem_of(error), _label(self._source, key))
+            self.report.differences.add(problem_of(error), self._source.label(key.name))
             return
         self._count_write(reason)
         self.report.memory_needed += need.memory
@@ -311,9 +314,3 @@ class Copier:
             with suppress(NotCopied, Refused):
                 return await sizing.measure(self._target, twin, self._target)
         return sizing.Need(0)
-
-
-def _label(server: Server, key: Key) -> str:
-    """Names a key for people, as redis-cli takes it."""
-    rest = "..." if len(key.name) > _NAME_SHOWN_BYTES else ""
-    return f"db{server.database} {redis_word(key.name[:_NAME_SHOWN_BYTES])}{rest}"

@@ -36,9 +36,6 @@ class Eviction:
             return False
         return not self._globs or any(glob.fullmatch(key.name) for glob in self._globs)
 
-    def is_cache(self, key: Key) -> bool:
-        return self.names_cache and self.allows(key)
-
 
 async def count_evicted(server: Server) -> int:
     return int((await server.info(b"stats")).get("evicted_keys", 0))

@@ -25,9 +25,20 @@ async def find_own(server: Server, keys: Sequence[Key]) -> set[bytes]:
     return {key.name for key, state, app in zip(streams, states, apps, strict=True) if _may_be_own(key, state, app)}
 
 
+async def find_with_state(server: Server, keys: Sequence[Key]) -> set[bytes]:
+    """Returns the names of the streams that have had a writer or are closed, which no Redis command can reproduce."""
+    names = [key.name for key in keys if key.type == STREAM and server.is_riverbus]
+    states = await server.ask([(b"BUS.READ", name, b"LAST", b"0") for name in names])
+    return {name for name, state in zip(names, states, strict=True) if isinstance(state, dict) and _has_state(state)}
+
+
+def _has_state(state: dict[bytes, Any]) -> bool:
+    return bool(state[b"attempt"] or state[b"closed"])
+
+
 def _may_be_own(key: Key, state: Any, app: Any) -> bool:
     """A refusal, as by Riverbus 0.6, leaves it in doubt."""
     if app is not None or not isinstance(state, dict):
         return True
     may_be_of_library = key.deadline is not None and _OF_CONVERSATION.search(key.name) is not None
-    return bool(state[b"attempt"] or state[b"closed"] or may_be_of_library)
+    return _has_state(state) or may_be_of_library

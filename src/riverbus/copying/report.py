@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import NamedTuple
 
 from riverbus.client.address import Address
@@ -29,15 +30,14 @@ class Plan(NamedTuple):
     deletes: bool = False
     is_dry: bool = False
     deletes_own: bool = False  # also the streams of own_streams.py
-    is_forced: bool = False  # guard.py is not asked
+    is_forced: bool = False  # it may delete although the source is empty
+    max_delete: int | None = None  # keys that it may delete or overwrite
+    undo_file: Path | None = None  # None: the first default location that is writable
+    target_url: str = ""  # without a password, for the undo file
 
     @property
     def is_whole(self) -> bool:
         return self.databases is None and self.pattern == b"*"
-
-    @property
-    def is_destructive(self) -> bool:
-        return self.replaces or self.deletes
 
     def mends(self, reason: str) -> bool:
         """True if the copy may write an item that differs in this way."""
@@ -61,6 +61,14 @@ class Findings(dict[str, Finding]):
             finding.count += 1
             if len(finding.items) < COPY_NAMED_MAX:
                 finding.items.append(item)
+
+    def discard(self, reason: str, item: str) -> None:
+        """Removes an item, if it is among those that are named."""
+        if reason in self and item in self[reason].items:
+            self[reason].items.remove(item)
+            self[reason].count -= 1
+            if not self[reason].count:
+                del self[reason]
 
     def count(self, reason: str) -> int:
         return self[reason].count if reason in self else 0
@@ -86,6 +94,7 @@ class Report:
     source_writes: list[str] = field(default_factory=list)  # commands that ran there during the comparison
     warnings: list[str] = field(default_factory=list)
     tolerated: Findings = field(default_factory=Findings)  # differences that are no failure: EVICTED and OWN
+    not_undoable: Findings = field(default_factory=Findings)  # changed keys that the undo file does not fully cover
     refusals: list[str] = field(default_factory=list)  # why the copy must not run
     not_checked: dict[str, str] = field(default_factory=dict)  # each with its reason
     left_behind: dict[str, int] = field(default_factory=dict)  # the source's keys outside the plan, by database

@@ -31,15 +31,22 @@ from riverbus.limits import (
     FAILOVER_WAIT_S,
 )
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, OutOfMemory, Overloaded
+from riverbus.quoting import redis_word
 
 Command = tuple[bytes, ...]
+SOURCE, TARGET = "the source", "the target"
 SLOTS = 16_384
+_NAME_SHOWN_BYTES = 200
 _TEMPORARY = (ConnectionError, ConnectionLost, NotAccepted, OutcomeUnknown, Overloaded)
 _TIMINGS_MAX = 4  # tries to read times quickly enough
 
 
 class Stopped(Exception):
     """The copy can't go on. The text names the side and the reason."""
+
+
+class Full(Stopped):
+    """The server has rejected a write for lack of memory or disk space."""
 
 
 class Interrupted(Exception):
@@ -127,6 +134,15 @@ class Server:
         run_id = self.facts.get("run_id", "")
         return run_id if run_id.strip("0") else str(self._dialer)
 
+    @property
+    def is_connected(self) -> bool:
+        return self._connection is not None and self._connection.is_usable
+
+    def label(self, name: bytes) -> str:
+        """Names a key of the selected database for people, as redis-cli takes it."""
+        rest = "..." if len(name) > _NAME_SHOWN_BYTES else ""
+        return f"db{self.database} {redis_word(name[:_NAME_SHOWN_BYTES])}{rest}"
+
     def figure(self, name: str) -> int:
         """Returns a number of INFO at the start, or 0 if it has none."""
         text = self.facts.get(name, "")
@@ -167,7 +183,7 @@ class Server:
             facts = _fields(await connection.call(encode_command(b"INFO")))
             self.facts = self.facts or facts
             if not self.is_riverbus and facts.get("run_id") != self.facts.get("run_id"):
-                raise Stopped(f"{self} has restarted or failed over: check its data, and run the copy again")
+                raise Stopped(f"{self} has restarted or failed over: check its data, and run the command again")
             if self.database:
                 await connection.call(encode_command(b"SELECT", b"%d" % self.database))
         except BaseException:
@@ -209,7 +225,7 @@ class Server:
             raise TooLarge
         for failure in [reply for reply in replies if isinstance(reply, Exception)]:
             if _is_full(failure):
-                raise Stopped(f"{self} is full: make room, and run the copy again ({failure})")
+                raise Full(f"{self} is full: make room, and run the command again ({failure})")
             if isinstance(failure, _TEMPORARY):
                 connection.retire("another node may answer")
                 raise Interrupted(str(failure))
@@ -225,7 +241,7 @@ class Server:
             except Interrupted as error:
                 if monotonic() > gives_up_at:
                     raise Stopped(
-                        f"{self} has not answered for {COPY_RETRY_S:.0f} s: {error}. Run the copy again when it is back"
+                        f"{self} has not answered for {COPY_RETRY_S:.0f} s: {error}. Try again when it is back"
                     ) from None
             await backoff.wait()
 
@@ -261,6 +277,10 @@ class Server:
             raise Stopped(f"{self} must allow TIME, and answers: {reply}")
         seconds, microseconds = map(int, reply)
         return seconds * 1000 + microseconds // 1000 - read_at.earliest
+
+    async def time_ms(self) -> int:
+        seconds, microseconds = map(int, await self.require(b"TIME"))
+        return seconds * 1000 + microseconds // 1000
 
     async def info(self, section: bytes) -> dict[str, str]:
         """Returns the fields of a section of INFO, or none if it is refused."""

@@ -10,11 +10,12 @@ from __future__ import annotations
 import re
 import secrets
 from binascii import crc_hqx
-from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
-from functools import cache
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import cache, partial
 from itertools import chain, count, islice
-from typing import Any
+from typing import Any, ClassVar
 
 from riverbus.client.values import Refused
 from riverbus.copying import pieces, streams
@@ -26,6 +27,17 @@ STAGING = b"riverbus:copy:"  # the names of unfinished keys begin with this
 _OF_TOOLS = (STAGING, b"riverbus:bridge:")  # such keys are no data
 _HASH_TAG = re.compile(rb"[^{]*\{([^}]+)\}")
 _DEADLINE_MS_MAX = 2**63 - 1
+INTERRUPTED = f"was interrupted {COPY_ATTEMPTS_MAX} times: check the connection to the target, and try again"
+
+
+@dataclass
+class Edit:
+    """The commands that change one key. They must run in one transaction."""
+
+    name: bytes
+    commands: list[Command]
+    problem: str = ""  # why the change was not made
+    may_lack_staging: ClassVar[bool] = True  # the staged key may have expired, or have its name from an earlier attempt
 
 
 def of_users(names: list[bytes]) -> list[bytes]:
@@ -50,79 +62,88 @@ def _tags() -> dict[int, int]:
     return tags
 
 
-async def write_small(target: Server, keys: Sequence[Key], replaces: bool) -> None:
-    """Writes loaded keys in one pipeline. A key that is refused gets a `problem`."""
-    clock_offset = await target.clock_offset() if any(key.deadline for key in keys) else 0
-    has_pxat = target.version >= (6, 2)
-    writes = [_small_commands(key, replaces, clock_offset, has_pxat) for key in keys]
-    replies = iter(await target.ask(list(chain.from_iterable(writes))))
-    for key, commands in zip(keys, writes, strict=True):
-        try:
-            _check_write(list(islice(replies, len(commands))))
-        except Refused as error:
-            key.problem = problem_of(error)
+async def write_each(ask: Callable[[list[Command]], Awaitable[list[Any]]], edits: Sequence[Edit]) -> None:
+    """Sends edits in one pipeline, each as its own transaction. An edit that is refused gets a `problem`."""
+    writes = [each.commands if len(each.commands) == 1 else [(b"MULTI",), *each.commands, (b"EXEC",)] for each in edits]
+    replies = iter(await ask(list(chain.from_iterable(writes))))
+    for edit, commands in zip(edits, writes, strict=True):
+        *queued, last = islice(replies, len(commands))
+        check_results(edit, [*queued, *last] if isinstance(last, list) else [*queued, last])
 
 
-def _small_commands(key: Key, replaces: bool, clock_offset: int, has_pxat: bool) -> list[Command]:
-    deadline = _deadline_text(key, clock_offset)
+def check_results(edit: Edit, results: list[Any]) -> None:
+    """Makes the first refusal the edit's `problem`."""
+    refusals = [result for result in results if isinstance(result, Exception)]
+    try:
+        checked([each for each in refusals if not (edit.may_lack_staging and str(each) == "ERR no such key")])
+    except Refused as error:
+        edit.problem = problem_of(error)
+
+
+def small_commands(key: Key, replaces: bool, expires_at: int | None, has_pxat: bool) -> list[Command]:
     if key.type == STRING and has_pxat:
-        expiry = (b"PXAT", deadline) if deadline else ()
+        expiry = () if expires_at is None else (b"PXAT", b"%d" % expires_at)
         condition = () if replaces else (b"NX",)
         return [(b"SET", key.name, key.value, *expiry, *condition)]
     staging = staging_name(key.name)
     fill = (VERBS[key.type].add, staging, *arguments(key.type, key.value))
-    return [(b"MULTI",), fill, *_naming_commands(staging, key.name, deadline, replaces), (b"EXEC",)]
+    return [fill, *naming_commands(staging, key.name, expires_at, replaces)]
 
 
-def _naming_commands(staging: bytes, name: bytes, deadline: bytes, replaces: bool) -> list[Command]:
-    expiry: list[Command] = [(b"PEXPIREAT", staging, deadline)] if deadline else []
+def naming_commands(staging: bytes, name: bytes, expires_at: int | None, replaces: bool) -> list[Command]:
+    expiry: list[Command] = [] if expires_at is None else [(b"PEXPIREAT", staging, b"%d" % expires_at)]
     if replaces:
         return [*expiry, (b"RENAME", staging, name)]
     return [*expiry, (b"RENAMENX", staging, name), (b"UNLINK", staging)]
 
 
-def _deadline_text(key: Key, clock_offset: int) -> bytes:
-    return b"" if key.deadline is None else b"%d" % min(key.deadline.latest + clock_offset, _DEADLINE_MS_MAX)
+def expiry_time(key: Key, clock_offset: int) -> int | None:
+    """Returns when a key of the source is to expire, by the target's clock."""
+    return None if key.deadline is None else min(key.deadline.latest + clock_offset, _DEADLINE_MS_MAX)
 
 
-def _check_write(replies: list[Any]) -> None:
-    """Raises the first refusal, also from inside EXEC. A staged key may be gone: it has expired, or has its name."""
-    last = checked(replies)[-1]
-    if isinstance(last, list):
-        checked([reply for reply in last if str(reply) != "ERR no such key"])
+@asynccontextmanager
+async def staged(target: Server) -> AsyncIterator[list[bytes]]:
+    """Yields a list for staging names, and afterwards removes the keys that still have those names."""
+    names: list[bytes] = []
+    try:
+        yield names
+    except Stopped:
+        with suppress(Interrupted):
+            await target.ask_once([(b"UNLINK", name) for name in names])
+        raise
+    await target.ask([(b"UNLINK", name) for name in names])
 
 
-async def write_large(source: Server, key: Key, target: Server, replaces: bool) -> None:
-    """Copies a key in pieces. Raises NotCopied or Refused.
+async def stage(
+    target: Server, name: bytes, build: Callable[[bytes], AsyncIterator[list[Command]]], names: list[bytes]
+) -> bytes:
+    """Builds a key in pieces under a staging name, which it adds to `names` and returns. Raises NotCopied or Refused.
 
     A piece must not be added twice, so after an interruption the key begins anew, under another staging name.
     """
     for _ in range(COPY_ATTEMPTS_MAX):
-        staging = staging_name(key.name)
+        names.append(staging := staging_name(name))
         try:
-            await _stage(source, key, target, staging)
-            deadline = _deadline_text(key, await target.clock_offset())
-            naming = _naming_commands(staging, key.name, deadline, replaces)
-            _check_write(await target.ask([(b"MULTI",), *naming, (b"EXEC",)]))
-            return
+            async for commands in build(staging):
+                checked(await target.ask_once(commands))
+            return staging
         except Interrupted:
             await target.ask([(b"UNLINK", staging)])
-        except (NotCopied, Refused, Stopped):
-            with suppress(Interrupted):
-                await target.ask_once([(b"UNLINK", staging)])
-            raise
-    raise NotCopied(
-        f"was interrupted {COPY_ATTEMPTS_MAX} times: check the connection to the target, and run the copy again"
-    )
+    raise NotCopied(INTERRUPTED)
 
 
-async def _stage(source: Server, key: Key, target: Server, staging: bytes) -> None:
-    is_stream = key.type == STREAM
-    pipelines = streams.rebuild(source, key.name, target, staging) if is_stream else _additions(source, key, staging)
-    async for commands in pipelines:
-        checked(await target.ask_once(commands))
+async def stage_copy(source: Server, key: Key, target: Server, names: list[bytes]) -> bytes:
+    """Like `stage`, for a key of the source."""
+    staging = await stage(target, key.name, partial(pipelines, source, key, target), names)
     if not await are_large_equal(source, key, target, staging):
         raise NotCopied(CHANGED)
+    return staging
+
+
+def pipelines(source: Server, key: Key, target: Server, name: bytes) -> AsyncIterator[list[Command]]:
+    """Yields the pipelines that build a large key of the source at the target, under a name that is free."""
+    return streams.rebuild(source, key.name, target, name) if key.type == STREAM else _additions(source, key, name)
 
 
 async def _additions(source: Server, key: Key, staging: bytes) -> AsyncIterator[list[Command]]:
