@@ -1,4 +1,4 @@
-"""A stand-in for OpenAI's chat completions, on loopback. It plays one script, or an HTTP status, for each request."""
+"""A stand-in for OpenAI's APIs, on loopback. It plays one script, or an HTTP status, for each request."""
 
 import json
 import threading
@@ -24,6 +24,31 @@ def text(words):
 END = chunk({}, "stop")
 _WEATHER = {"name": "weather", "arguments": '{"city":"Oslo"}'}
 CALL = chunk({"tool_calls": [{"index": 0, "id": "call", "type": "function", "function": _WEATHER}]}, "tool_calls")
+
+
+def paying(*amounts):
+    functions = [{"name": "pay", "arguments": json.dumps({"euros": euros})} for euros in amounts]
+    calls = [{"index": n, "id": f"c{n}", "type": "function", "function": it} for n, it in enumerate(functions)]
+    return [chunk({"tool_calls": calls}, "tool_calls")]
+
+
+# The events of the Responses API, in which the provider can run a tool of an MCP server.
+_RESPONSE = {"id": "r", "object": "response", "created_at": 1, "model": "m", "output": []}
+CREATED = {"type": "response.created", "response": _RESPONSE | {"status": "in_progress"}}
+COMPLETED = {"type": "response.completed", "response": _RESPONSE | {"status": "completed"}}
+_MAIL = {"type": "mcp_call", "id": "mail", "server_label": "mail", "name": "send", "arguments": ""}
+MAILING = [
+    {"type": "response.output_item.added", "output_index": 0, "item": _MAIL},
+    {"type": "response.mcp_call_arguments.delta", "output_index": 0, "item_id": "mail", "delta": "{}"},
+    {"type": "response.mcp_call_arguments.done", "output_index": 0, "item_id": "mail", "arguments": "{}"},
+    {"type": "response.output_item.done", "output_index": 0, "item": _MAIL | {"arguments": "{}", "output": "sent"}},
+]
+_PAYMENT = {"type": "function_call", "id": "f", "call_id": "c0", "name": "pay", "arguments": '{"euros":5}'}
+PAYING = [{"type": f"response.output_item.{it}", "output_index": 1, "item": _PAYMENT} for it in ("added", "done")]
+
+
+def response_text(words):
+    return {"type": "response.output_text.delta", "item_id": "t", "output_index": 2, "content_index": 0, "delta": words}
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -38,8 +38,8 @@ async def approved_turn(chat):
     return asking("t2", approving(await exchange(chat, T1, lambda: APPROVAL)))
 
 
-async def running(chat, turn, model):
-    job = asyncio.create_task(exchange(chat, turn, model))
+async def running(chat, turn, model, **options):
+    job = asyncio.create_task(exchange(chat, turn, model, **options))
     await advance(0.5)
     return job
 

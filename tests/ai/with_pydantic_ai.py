@@ -9,9 +9,22 @@ from pydantic_ai import Agent, DeferredToolRequests, ExternalToolset, RunContext
 from pydantic_ai.exceptions import ApprovalRequired, ToolFailed
 
 from riverbus.contrib.ai import UNKNOWN_OUTCOME, BadTurn, Conversation, ModelFailed, pydantic_ai_model
-from tests.ai.chats import Database, approving, asking, exchange, forever, kill, log_of, results_in, said, with_output
-from tests.ai.provider import CUT, END, FAILURE, chunk, text
+from tests.ai.chats import (
+    Database,
+    approving,
+    asking,
+    calls_in,
+    exchange,
+    forever,
+    kill,
+    log_of,
+    results_in,
+    said,
+    with_output,
+)
+from tests.ai.provider import COMPLETED, CREATED, CUT, END, FAILURE, MAILING, PAYING, paying, response_text, text
 from tests.ai.test_conversation import APP, text_of
+from tests.ai.with_any_pydantic_ai import CARD, body_of, mailer, masked
 from tests.client.test_streams import payloads
 from tests.kit.deadlines import deadline
 from tests.kit.waiting import until
@@ -19,12 +32,6 @@ from tests.kit.waiting import until
 pytest_plugins = ["tests.ai.framework_fixtures"]
 T1 = asking("t1")
 DONE, BROKEN = [text("Done"), END], [text("Wrong"), FAILURE]
-
-
-def paying(*amounts):
-    functions = [{"name": "pay", "arguments": json.dumps({"euros": euros})} for euros in amounts]
-    calls = [{"index": n, "id": f"c{n}", "type": "function", "function": it} for n, it in enumerate(functions)]
-    return [chunk({"tool_calls": calls}, "tool_calls")]
 
 
 class Shop:
@@ -120,6 +127,7 @@ async def test_a_shutdown_cancels_an_async_tool_once_and_the_next_job_goes_on(sh
     assert (shop.payments, results_in(message), text_of(message)) == ([5, "cleaned up"], [UNKNOWN_OUTCOME], "Done")
 
 
+@pytest.mark.skipif(not hasattr(ToolDefinition, "ui_visibility"), reason="this version hides no tools")
 @pytest.mark.parametrize("visibility", ["private", "redacted"])
 @pytest.mark.filterwarnings("ignore:.*ui_visibility")
 async def test_a_hidden_tool_stays_hidden_and_ends_the_attempts(shop, visibility):
@@ -151,14 +159,6 @@ async def test_a_tool_of_the_page_gives_its_output_or_is_left_out(shop):
     assert (text_of(await exchange(shop.chat, asking("t3"), model)), shop.last_prompt("tool")) == ("Done", ["paid"])
 
 
-@pytest.mark.parametrize(("status", "requests"), [(400, 1), (429, 3), (503, 3)])
-async def test_a_refusal_costs_only_the_sdks_own_requests(bus, shop, status, requests):
-    with pytest.raises(ModelFailed, match="secret"):
-        await exchange(shop.chat, T1, shop.model(*[status] * 9), on_error=lambda error: f"Got {error.status_code}.")
-    assert len(shop.provider.requests) == requests
-    assert [entry["error"] for entry in await log_of(bus) if "error" in entry] == [f"Got {status}."]
-
-
 async def test_the_messages_of_a_given_body_count_only_without_load(bus, shop):
     body = {"id": "7", "trigger": "submit-message", "messages": [said("Enriched")]}
     for chat, expected in (Conversation(bus, APP, "chat/8"), "Enriched"), (shop.chat, "t1?"):
@@ -175,3 +175,32 @@ async def test_the_agent_gets_system_messages_and_no_part_that_it_cannot_read(sh
     shop.database.messages = [said("Be brief", "system"), said("q"), odd]
     await exchange(shop.chat, T1, shop.model(DONE))
     assert [it["content"] for it in shop.provider.requests[0]["messages"]] == ["Be brief", "q", "a", "t1?"]
+
+
+@pytest.mark.parametrize("failure", [[500] * 3, [[CREATED, CUT]]], ids=["refused", "broken"])
+async def test_a_finished_step_of_the_provider_is_kept_but_a_broken_one_is_final(shop, failure):
+    shop.provider.scripts += [[CREATED, *MAILING, *PAYING, COMPLETED], *failure]
+    shop.provider.scripts.append([CREATED, response_text("Done"), COMPLETED])
+    model = pydantic_ai_model(mailer(tools=[shop.pay], model_settings={"openai_send_reasoning_ids": True}))
+    with pytest.raises(ModelFailed):
+        await exchange(shop.chat, T1, model)
+    message = await shop.chat.answer(T1, model, again="restart")
+    is_refused = len(failure) == 3
+    assert (shop.payments, len(results_in(message)), text_of(message)) == ([5], 2, "Done" if is_refused else "")
+    assert "mcp_call" in [item.get("type") for item in shop.provider.requests[-1]["input"]]
+
+
+async def test_the_routes_masking_holds_after_an_approval_and_on_every_attempt(bus, shop):
+    async def post(turn, *messages):
+        agent = Agent("openai-chat:m", tools=[tool], output_type=[str, DeferredToolRequests])
+        return await exchange(chat, turn, pydantic_ai_model(agent, masked(body_of(turn, *messages))))
+
+    chat, tool = Conversation(bus, APP, "chat/8"), Tool(shop.pay, requires_approval=True)
+    shop.provider.scripts += [[text(f"Charging {CARD}"), *paying(5)], BROKEN, DONE]
+    question = said("q", text=CARD)
+    approved = approving(await post(asking("t1", question), question))
+    calls_in(approved)[0]["input"] = {"euros": 5000}
+    message = await post(asking("t2", approved), question, approved)
+    assert (shop.payments, text_of(message), shop.last_prompt("tool")) == ([5], f"Charging {CARD}Done", ["5"])
+    assert shop.last_prompt("assistant") == ["Charging ****"]
+    assert CARD not in json.dumps(shop.provider.requests)

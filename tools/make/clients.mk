@@ -4,7 +4,7 @@
 NPM_CI := npm ci --no-audit --no-fund --ignore-scripts --loglevel=error
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python queues ai node programs site vite axe chat go asynq mobile php ruby suites)  ## Install the third-party clients and applications that the full tier runs
+clients: $(addprefix $(CLIENTS)/., python queues ai ai-oldest ai-oldest-guarded node programs site vite axe chat go asynq mobile php ruby suites)  ## Install the third-party clients and applications that the full tier runs
 
 $(CLIENTS)/.python: tests/clients/requirements.lock
 	$(PYTHON) -m venv $(CLIENTS)
@@ -18,9 +18,12 @@ $(CLIENTS)/.queues: tests/programs/requirements.lock | $(CLIENTS)/.python
 	$(CLIENTS)/queues/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
 	@touch $@
 
-$(CLIENTS)/.ai: tests/ai/requirements.lock | $(VENV)/.python
-	rm -rf $(CLIENTS)/ai
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --requirement $< --target $(CLIENTS)/ai
+$(CLIENTS)/.ai: tests/ai/requirements.lock
+$(CLIENTS)/.ai-oldest: tests/ai/oldest/requirements.lock
+$(CLIENTS)/.ai-oldest-guarded: tests/ai/oldest_guarded/requirements.lock
+$(addprefix $(CLIENTS)/., ai ai-oldest ai-oldest-guarded): $(CLIENTS)/.%: | $(VENV)/.python
+	rm -rf $(CLIENTS)/$*
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --requirement $^ --target $(CLIENTS)/$*
 	@touch $@
 
 $(CLIENTS)/.node: $(wildcard tests/clients/node/package*.json)

@@ -20,6 +20,7 @@ from riverbus.client.writing.piping import Model
 from riverbus.contrib.ai import calls, failures, streams
 from riverbus.contrib.ai.callbacks import call_app, check_functions
 from riverbus.contrib.ai.chunks import Json, ModelFailed
+from riverbus.contrib.ai.drafts import keep_draft
 from riverbus.contrib.ai.history import index_of
 from riverbus.contrib.ai.job import GuardedModel, Job, ModelFunction, takes_job
 from riverbus.contrib.ai.journal import Journal
@@ -76,6 +77,7 @@ class Answering:
         self._stream = view.streams.answer(turn["id"])
         self._has_history = False
         self._has_written = False
+        self._last_job: Job | None = None
         self._is_given_up = False  # by this job
         self._is_final = False  # for all jobs
 
@@ -119,6 +121,8 @@ class Answering:
             wait_s = max(options.retry_within, _RETRY_WITHIN_S) if attempts_left else options.retry_within
             writer = self._stream.writer(again=again, lease=options.lease, retry_within=wait_s, create=False)
             try:
+                if again is not None:
+                    await keep_draft(self._view, self._turn)
                 async with writer:
                     if writer.end is None:
                         await self._attempt(writer, is_last=not attempts_left)
@@ -139,6 +143,7 @@ class Answering:
 
     async def _attempt(self, writer: StreamWriter, *, is_last: bool) -> None:
         self._has_written = True
+        self._last_job = None
         recorder = AttemptRecorder(self._view, self._turn, writer, self._record_late_result)
         try:
             await self._prepare(recorder)
@@ -193,18 +198,15 @@ class Answering:
 
     async def _run_model(self, writer: StreamWriter, recorder: AttemptRecorder) -> None:
         function = self._options.model
-        is_guarded = isinstance(function, GuardedModel)
-        if not is_guarded and recorder.has_kept_calls:
-            raise failures.UnsafeToRepeat("a model must be guarded to go on after the tools of an earlier attempt")
-        if not is_guarded and calls.has_approved_call(recorder.builder.message):
-            await recorder.mark_unguarded()
-        job = await self._job(recorder) if takes_job(function) else None
+        if not isinstance(function, GuardedModel):
+            await recorder.expect_unguarded_model()
+        job = self._last_job = await self._job(recorder) if takes_job(function) else None
         arguments = () if job is None else (job,)
         if not self.begun.done():
             self.begun.set_result(None)
         model = await self._call(partial(function, *arguments))
         on_stop = None if job is None else partial(job._stop, model)
-        await writer._pipe(model, partial(recorder.write, is_guarded=is_guarded), on_stop)
+        await writer._pipe(model, recorder.write, on_stop)
 
     async def _job(self, recorder: AttemptRecorder) -> Job:
         question = self._turn["question"]
@@ -216,11 +218,15 @@ class Answering:
 
     async def _note_failure(self, recorder: AttemptRecorder, error: Exception, *, is_last: bool) -> None:
         """Decides whether an attempt follows. The journal has that before readers see the failure."""
-        self._is_final = recorder.is_unguarded or failures.is_final(error)
-        self._is_given_up = self._is_final or is_last or failures.was_retried(error)
+        if failures.is_refusal(error):
+            await recorder.withdraw_request()
+        is_same_request = self._last_job is None or not self._last_job._has_given_attempt
+        is_unsafe = recorder.is_unguarded or failures.is_unsafe(error)
+        self._is_final = is_unsafe or (is_same_request and failures.is_permanent(error))
+        self._is_given_up = self._is_final or is_last or (is_same_request and failures.was_retried(error))
         text = await self._notify("on_error", self._options.on_error, failures.original(error))
         worded = {"error": text[:CHAT_ERROR_CHARACTERS_MAX]} if isinstance(text, str) else {}
-        if self._is_final or (self._is_given_up and worded):
+        if self._is_final or worded:
             await recorder.append("failure", {"final": self._is_final, **worded})
 
     async def _fail(self, *, retry_within: float) -> None:

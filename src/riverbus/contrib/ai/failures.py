@@ -1,12 +1,18 @@
-"""Decides whether a model's failure is worth another attempt. Errors are known by their public attributes."""
+"""Decides whether a model's failure is worth another attempt.
+
+Errors are recognized by the classes and attributes that their libraries export. No library is imported here, because a
+library that is not loaded cannot have raised the error.
+"""
 
 from __future__ import annotations
 
-from riverbus.client.framework_json import is_instance
+import sys
+
 from riverbus.contrib.ai.chunks import ModelFailed
 
 _TRANSIENT_STATUSES = (408, 409, 429)
 _RETRYING_SDKS = ("openai", "anthropic", "groq")
+_HTTP_CLIENTS = ("httpx", "httpx2")
 _FINAL_IN_PYDANTIC_AI = ("UsageLimitExceeded", "ToolRetriesExceeded", "ModelRequestRejectedError", "UserError")
 
 
@@ -19,28 +25,56 @@ def original(error: BaseException) -> BaseException:
     return (error.__cause__ or error) if isinstance(error, ModelFailed) else error
 
 
-def is_final(error: BaseException) -> bool:
-    """Returns whether no job may try again."""
-    cause = original(error)
-    if isinstance(cause, BaseExceptionGroup):  # of fallback models
-        return all(map(is_final, cause.exceptions))
-    status = getattr(cause, "status_code", None) or getattr(getattr(cause, "response", None), "status_code", None)
-    if isinstance(status, int):
-        return 400 <= status < 500 and status not in _TRANSIENT_STATUSES
-    is_refused = any(is_instance(cause, "pydantic_ai.exceptions", name) for name in _FINAL_IN_PYDANTIC_AI)
-    return is_refused or isinstance(cause, UnsafeToRepeat)
+def is_unsafe(error: BaseException) -> bool:
+    """Returns whether any further attempt could run a tool twice."""
+    return any(isinstance(cause, UnsafeToRepeat) for cause in _causes(error))
+
+
+def is_permanent(error: BaseException) -> bool:
+    """Returns whether the same request would fail again."""
+    return all(map(_is_permanent, _causes(error)))
 
 
 def was_retried(error: BaseException) -> bool:
     """Returns whether the provider's SDK has already repeated the request. None repeats a stream that has begun."""
+    return all(not _is_in_stream(it) and any(map(_is_failed_request, (it, it.__cause__))) for it in _causes(error))
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Returns whether the provider responded with an HTTP error status instead of a stream."""
+    return all(_status_of(cause) >= 400 and not _is_in_stream(cause) for cause in _causes(error))
+
+
+def _causes(error: BaseException) -> list[BaseException]:
+    """Returns the original exception, or one exception for each model that a fallback model has tried."""
     cause = original(error)
     if isinstance(cause, BaseExceptionGroup):
-        return all(map(was_retried, cause.exceptions))
-    return not getattr(cause, "in_stream", False) and any(map(_is_failed_request, (cause, cause.__cause__)))
+        return [each for member in cause.exceptions for each in _causes(member)]
+    return [cause]
+
+
+def _is_permanent(error: BaseException) -> bool:
+    if status := _status_of(error):
+        return 400 <= status < 500 and status not in _TRANSIENT_STATUSES
+    return _is_exported(error, ("pydantic_ai.exceptions",), _FINAL_IN_PYDANTIC_AI)
+
+
+def _status_of(error: BaseException) -> int:
+    status = getattr(error, "status_code", None) or getattr(getattr(error, "response", None), "status_code", None)
+    return status if isinstance(status, int) else 0
+
+
+def _is_in_stream(error: BaseException) -> bool:
+    """Pydantic AI gives an error inside a stream the status that the error would have had before the stream."""
+    return bool(getattr(error, "in_stream", False))
 
 
 def _is_failed_request(error: BaseException | None) -> bool:
-    if error is None or type(error).__module__.partition(".")[0] not in _RETRYING_SDKS:
+    if error is None or not _is_exported(error, _RETRYING_SDKS, ("APIError",)):
         return False
-    never_connected = type(error.__cause__).__name__ in ("ConnectError", "ConnectTimeout")
-    return never_connected or getattr(error, "status_code", 0) >= 400
+    return _status_of(error) >= 400 or _is_exported(error.__cause__, _HTTP_CLIENTS, ("ConnectError", "ConnectTimeout"))
+
+
+def _is_exported(error: BaseException | None, modules: tuple[str, ...], names: tuple[str, ...]) -> bool:
+    """Does what `isinstance` does, for classes that the installed version of a module may lack."""
+    return any(isinstance(error, getattr(sys.modules.get(module), name, ())) for module in modules for name in names)

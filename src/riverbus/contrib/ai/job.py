@@ -14,6 +14,7 @@ from riverbus.contrib.ai.calls import for_model, result_chunk
 from riverbus.contrib.ai.chunks import Json
 from riverbus.contrib.ai.failures import UnsafeToRepeat
 from riverbus.contrib.ai.recorder import AttemptRecorder, CallRefused
+from riverbus.contrib.ai.route_messages import with_backend_calls
 
 
 class Job:
@@ -22,14 +23,21 @@ class Job:
     def __init__(self, recorder: AttemptRecorder, history: list[Json], has_load: bool) -> None:
         self._recorder = recorder
         self._has_load = has_load
+        self._history = history
         self._messages = for_model([*history, recorder.builder.message])
+        self._has_given_attempt = False
         self._has_given_messages = False
         self._stop_functions: list[Callable[[], object]] = []
         self._loop = asyncio.get_running_loop()
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, counting from 1."""
+        """The number of this attempt, counting from 1.
+
+        A model function that reads this number may choose another provider, so the function is called again even if
+        the provider has rejected the request.
+        """
+        self._has_given_attempt = True
         return self._recorder.number
 
     @property
@@ -82,10 +90,10 @@ class Job:
         await asyncio.shield(detach(recorder.end_call(key, result)))
         return result_chunk(call_id, result)
 
-    def _messages_after(self, posted: list[Json]) -> list[Json]:
-        """Returns a request's own messages, with the backend's version of the answer so far."""
-        answer = self._recorder.builder.message
-        return for_model([*(message for message in posted if message["id"] != answer["id"]), answer])
+    def _messages_after(self, given: list[Json], posted_question: Json | None) -> list[Json]:
+        """Returns a route's own messages, with the backend's tool calls and the answer so far."""
+        turn, answer = self._recorder.turn, self._recorder.builder.message
+        return for_model(with_backend_calls(given, self._history, turn, answer, posted_question))
 
     async def _stop(self, model: Model) -> None:
         for function in self._stop_functions:

@@ -5,12 +5,15 @@ Each entry names its `attempt`, and may be stored twice.
     chunks      `messageId`, and the model's `chunks` from the index `from`, without those of earlier attempts
     start       a `call` is about to run: its `step` in that attempt, `toolCallId` and `toolName`
     result      that `call` has an `output` or an `errorText`, or is `withdrawn`: it has not run
-    unguarded   tools may run without a record, so no attempt may follow
-    failure     a job has given up: whether that is `final`, and the `error` as the app has worded it
+    unguarded   tools may run without a record, so no attempt may follow. With a `span`, the provider runs those tools
+    guarded     that `span` has ended, and the journal has the chunks of the provider's calls
+    failure     an attempt has failed: whether that is `final`, and the `error` as the app has worded it
+    draft       a piece of the fullest message before a restart (drafts.py). Its `attempt` is 0
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterable
 
 from riverbus.contrib.ai.calls import UNKNOWN_OUTCOME, result_chunk
@@ -25,13 +28,26 @@ class Journal:
         self.message_id: str | None = None
         self.starts: dict[str, Json] = {}
         self.results: dict[str, Json] = {}
-        self.is_unguarded = False
-        self.is_final = False  # no attempt may follow
-        self.error: str | None = None
+        self.error: str | None = None  # the last that the app has worded
+        self.draft: Json | None = None
+        self._has_failed_for_good = False
+        self._open_spans: set[str | None] = set()  # None never ends
+        self._ended_spans: set[str] = set()
+        self._draft_pieces: dict[str, dict[int, str]] = {}
         self._chunks: dict[int, list[Json]] = {}
         self._safe_to_repeat = safe_to_repeat
         for entry in entries:
             self._add(entry)
+
+    @property
+    def is_unguarded(self) -> bool:
+        """True if a tool may have run without a record."""
+        return bool(self._open_spans - self._ended_spans)
+
+    @property
+    def is_final(self) -> bool:
+        """True if no attempt may follow."""
+        return self.is_unguarded or self._has_failed_for_good
 
     def kept_chunks(self) -> list[Json]:
         """Returns what the next attempt begins with: all steps up to the last call that has begun, with results."""
@@ -42,6 +58,8 @@ class Journal:
         match entry:
             case {"type": "result", "call": call}:
                 self.results[call] = entry
+            case {"type": "draft"}:
+                self._add_draft_piece(entry)
             case _ if entry["attempt"] < self.attempt:
                 pass  # that attempt had lost the answer, so it has started nothing
             case {"type": "chunks", "from": first, "chunks": chunks, "messageId": message_id}:
@@ -51,10 +69,18 @@ class Journal:
                 self._chunks.setdefault(self.attempt, [])
                 self.starts[call] = entry
             case {"type": "unguarded" | "start"}:  # such a start is of a backend in another language
-                self.is_unguarded = self.is_final = True
+                self._open_spans.add(entry.get("span"))
+            case {"type": "guarded", "span": span}:
+                self._ended_spans.add(span)
             case {"type": "failure"}:
-                self.is_final = self.is_final or entry["final"]
-                self.error = entry.get("error")
+                self._has_failed_for_good = self._has_failed_for_good or entry["final"]
+                self.error = entry.get("error") or self.error
+
+    def _add_draft_piece(self, piece: Json) -> None:
+        pieces = self._draft_pieces.setdefault(piece["draft"], {})
+        pieces[piece["index"]] = piece["text"]
+        if len(pieces) == piece["count"]:
+            self.draft = json.loads("".join(pieces[index] for index in sorted(pieces)))
 
     def _kept_of(self, attempt: int) -> list[Json]:
         steps: list[list[Json]] = [[]]  # step 0 has the calls that were approved before

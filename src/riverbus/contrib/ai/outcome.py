@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import deepcopy
 from typing import Any
 
+from riverbus.client.stream_json import json_of
 from riverbus.contrib.ai import calls
-from riverbus.contrib.ai.chunks import Json, MessageBuilder
+from riverbus.contrib.ai.chunks import Json, MessageBuilder, pick
 from riverbus.contrib.ai.journal import Journal
 from riverbus.contrib.ai.streams import Contents
 from riverbus.contrib.ai.turns import first_message, is_of_old_backend, may_choose_id
+
+_CALL_IDENTITY = ("type", "toolName", "input")
 
 
 def answer_entry(turn: Json, stream: Contents | None, journal: Journal) -> Json:
     """Returns the entry for an answer. Its `end` is None while the stream is open."""
     end = stream.end if stream else "expired"
-    message = _message_of(turn, stream.payloads if stream else ())
-    if end not in (None, "complete"):
-        kept = _message_of(turn, [{"type": "start", "messageId": journal.message_id}, *journal.kept_chunks()])
-        message = _with_results(message, kept)
+    if end in (None, "complete"):
+        message = _message_of(turn, stream.payloads if stream else ())
+    else:
+        message = fullest_message(turn, stream.payloads if stream else (), journal)
         lacks_record = not journal.attempt and (stream is None or is_of_old_backend(turn))
         _close_calls(message, may_have_run=journal.is_unguarded or lacks_record)
     entry = {
@@ -30,6 +34,36 @@ def answer_entry(turn: Json, stream: Contents | None, journal: Journal) -> Json:
         "results": len(journal.results),
     }
     return entry | {"error": journal.error} if end == "failed" and journal.error else entry
+
+
+def fullest_message(turn: Json, chunks: Iterable[Any], journal: Journal) -> Json:
+    """Returns an interrupted answer: that of the last attempt, unless an earlier attempt got further."""
+    streamed = _with_results(_message_of(turn, chunks), kept_message(turn, journal))
+    if journal.draft is None or not _shows_calls_of(journal.draft, streamed):
+        return streamed
+    return max(streamed, _with_results(deepcopy(journal.draft), kept_message(turn, journal)), key=_progress)
+
+
+def kept_message(turn: Json, journal: Journal) -> Json:
+    """Returns the message with which the next attempt begins."""
+    return _message_of(turn, [{"type": "start", "messageId": journal.message_id}, *journal.kept_chunks()])
+
+
+def _shows_calls_of(draft: Json, streamed: Json) -> bool:
+    """Returns whether a draft has every call of a later attempt. Otherwise, the draft could hide a tool's effect."""
+    shown = calls.calls_of(draft)
+    return all(
+        key in shown and pick(shown[key], *_CALL_IDENTITY) == pick(call, *_CALL_IDENTITY)
+        for key, call in calls.calls_of(streamed).items()
+        if call.get("state") != "input-streaming"
+    )
+
+
+def _progress(message: Json) -> tuple[int, int, int]:
+    """Ranks messages by their tool results, then by the length of their text, and then by their size."""
+    parts = message["parts"]
+    text_length = sum(len(part.get("text", "")) for part in parts if part["type"] == "text")
+    return sum(map(calls.has_result, parts)), text_length, len(json_of(parts))
 
 
 def _message_of(turn: Json, chunks: Iterable[Any]) -> Json:

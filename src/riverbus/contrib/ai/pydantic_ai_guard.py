@@ -1,4 +1,4 @@
-"""A capability of Pydantic AI that records each tool call before it runs. This module needs that package."""
+"""Capabilities of Pydantic AI that record each tool call before it runs. This module needs version 2.16 or later."""
 
 from __future__ import annotations
 
@@ -16,11 +16,30 @@ from pydantic_core import to_jsonable_python
 
 from riverbus.contrib.ai.callbacks import detach
 from riverbus.contrib.ai.chunks import Json
+from riverbus.contrib.ai.pydantic_ai_run import provider_tool_names
 from riverbus.contrib.ai.recorder import AttemptRecorder, CallRefused
 
 _ANNOUNCEMENT_S = 5.0  # another capability may hold a call's event back. Then the call runs unguarded
 _NOT_RUN = (exceptions.ApprovalRequired, exceptions.CallDeferred, exceptions.SkipToolExecution)
-_WORDED = (exceptions.ModelRetry, exceptions.ToolFailed, exceptions.ToolRetryError, exceptions.ToolFailedError)
+_WORDED = (exceptions.ModelRetry, exceptions.ToolFailed)
+
+
+class RequestGuard(AbstractCapability[Any]):  # type: ignore[misc]
+    """Records each model request that offers tools which the provider runs itself."""
+
+    def __init__(self, recorder: AttemptRecorder) -> None:
+        super().__init__()
+        self._recorder = recorder
+
+    def get_ordering(self) -> Any:
+        return CapabilityOrdering(position="innermost")  # so it sees the tools that other capabilities add
+
+    async def before_model_request(self, ctx: Any, request_context: Any) -> Any:
+        tools = request_context.model_request_parameters.native_tools
+        await self._recorder.begin_request(provider_tool_names(tools))
+        return request_context
+
+    prepare_model_request = before_model_request  # newer versions may also add tools in this later hook
 
 
 class ToolGuard(AbstractCapability[Any]):  # type: ignore[misc]
@@ -29,6 +48,10 @@ class ToolGuard(AbstractCapability[Any]):  # type: ignore[misc]
         self.tools_with_approval: set[str] = set()
         self._recorder = recorder
         self._announced: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
+
+    async def run_options(self, agent: Any, options: Json) -> Json:
+        """Returns the options of a run that this guard watches."""
+        return options | {"capabilities": [*(options.get("capabilities") or ()), self, RequestGuard(self._recorder)]}
 
     def on_written(self, event: Any) -> None:
         """Notes that an event's chunks are written. The agent runs in another task, and may be ahead of them."""
@@ -45,7 +68,7 @@ class ToolGuard(AbstractCapability[Any]):  # type: ignore[misc]
         return tool_defs
 
     async def before_output_process(self, ctx: Any, *, output_context: Any, output: Any) -> Any:
-        if output_context.has_function and not self._recorder.is_unguarded:  # it may have effects, as a tool does
+        if output_context.has_function:  # it may have effects, as a tool does
             await self._recorder.mark_unguarded()
         return output
 
@@ -56,6 +79,7 @@ class ToolGuard(AbstractCapability[Any]):  # type: ignore[misc]
         with suppress(TimeoutError):
             async with asyncio.timeout(_ANNOUNCEMENT_S):
                 await self._announced[call.tool_call_id].wait()
+            await self._recorder.end_request()  # calls are announced after the response's last chunk
         execution = _Execution(partial(handler, args))
         try:
             return await asyncio.shield(detach(self._run(call.tool_call_id, execution)))
@@ -77,8 +101,10 @@ class ToolGuard(AbstractCapability[Any]):  # type: ignore[misc]
         except _NOT_RUN:
             await self._recorder.end_call(key, {"withdrawn": True})
             raise
-        except _WORDED as error:
-            await self._recorder.end_call(key, {"errorText": str(error)})
+        except Exception as error:
+            worded = error if isinstance(error, _WORDED) else error.__cause__  # Pydantic AI may have wrapped it
+            if isinstance(worded, _WORDED):
+                await self._recorder.end_call(key, {"errorText": str(worded)})
             raise
         await self._recorder.end_call(key, _result_of(result))
         return result
@@ -108,7 +134,8 @@ def _is_shown(ctx: Any, call: Any, tool: Any) -> bool:
     """Returns whether clients get a call and its result: it is the model's own, and neither private nor redacted."""
     responses = [message for message in ctx.messages if isinstance(message, messages.ModelResponse)]
     asked = [each.tool_call_id for response in responses[-1:] for each in response.tool_calls]
-    return call.tool_call_id in asked and {call.ui_visibility, tool.ui_visibility} <= {None, "public"}
+    visibilities = {getattr(each, "ui_visibility", None) for each in (call, tool)}  # older versions hide no tool
+    return call.tool_call_id in asked and visibilities <= {None, "public"}
 
 
 def _result_of(returned: Any) -> Json:

@@ -2,13 +2,17 @@
 
 A call's start is appended first. Then the attempt checks that it still has the stream, and only then the tool runs. A
 later attempt takes the stream first, and then reads the journal. So it sees every call that can have begun.
+
+A tool that the provider runs can't be recorded before it starts. The journal has a *span* instead, during which no
+attempt may follow. A span begins with a request that offers such a tool, or with the first chunk of such a call. It
+ends once the journal has the provider's complete response.
 """
 
 from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from riverbus.client.framework_json import is_terminator
@@ -17,6 +21,7 @@ from riverbus.client.streams import StreamWriter
 from riverbus.contrib.ai import calls, streams
 from riverbus.contrib.ai.callbacks import detach
 from riverbus.contrib.ai.chunks import Json, MessageBuilder, checked_chunk, join_deltas, pick
+from riverbus.contrib.ai.failures import UnsafeToRepeat
 from riverbus.contrib.ai.history import index_of
 from riverbus.contrib.ai.journal import Journal
 from riverbus.contrib.ai.turns import first_message, may_choose_id
@@ -41,10 +46,13 @@ class AttemptRecorder:
         self.number = writer.attempt
         self.builder = MessageBuilder(first_message(turn))
         self.has_kept_calls = False
-        self.is_unguarded = False
         self.is_over = False
+        self._is_model_guarded = True
+        self._has_unrecorded_calls = False
+        self._spans: dict[str, str] = {}  # the IDs of the open spans, by their cause: a "request" or a "call"
+        self._awaits_response = False  # nothing has arrived since the span of the request began
         self._view = view
-        self._turn = turn
+        self.turn = turn
         self._writer = writer
         self._on_late_result = on_late_result
         self._answer = view.streams.answer(turn["id"])
@@ -58,6 +66,11 @@ class AttemptRecorder:
         self._journaled_count = 0
         self._journaling = asyncio.Lock()
 
+    @property
+    def is_unguarded(self) -> bool:
+        """True if a tool may have run without a record."""
+        return self._has_unrecorded_calls or bool(self._spans)
+
     async def write_kept(self, journal: Journal) -> None:
         """Begins the stream with what earlier attempts have done."""
         if kept := journal.kept_chunks():
@@ -67,7 +80,15 @@ class AttemptRecorder:
             self.builder.add(chunk)
             await self._writer.append(chunk)
 
-    async def write(self, item: Any, *, is_guarded: bool) -> None:
+    async def expect_unguarded_model(self) -> None:
+        """Prepares for a model that runs its tools without a record. Raises UnsafeToRepeat and AnswerLost."""
+        self._is_model_guarded = False
+        if self.has_kept_calls:
+            raise UnsafeToRepeat("a model must be guarded to go on after the tools of an earlier attempt")
+        if calls.has_approved_call(self.builder.message):
+            await self.mark_unguarded()
+
+    async def write(self, item: Any) -> None:
         """Passes an item of the model on. Raises ModelFailed if it reports a failure."""
         if is_terminator(item):
             return
@@ -79,15 +100,33 @@ class AttemptRecorder:
             await self._write_start({"type": "start"})
         if self._would_duplicate_approval(chunk):
             return
-        is_unguarded_call = "toolCallId" in chunk and not is_guarded
-        if is_unguarded_call and not self.is_unguarded:
+        is_unguarded_call = "toolCallId" in chunk and not self._is_model_guarded
+        if is_unguarded_call and not self._has_unrecorded_calls:
             await self.mark_unguarded()
+        elif chunk.get("providerExecuted") and "toolName" in chunk and not self.is_safe_to_repeat(chunk):
+            await self._begin_span("call")
         await self._writer.append(chunk)
         self._note(chunk)
-        if is_unguarded_call and chunk["type"] != "tool-input-delta":
+        if (is_unguarded_call or chunk.get("providerExecuted")) and chunk["type"] != "tool-input-delta":
             await self._writer.flush()  # the stream is the only record of this call
         elif chunk["type"] == "finish-step" and self._step_has_calls:
             await self._journal_chunks()
+            await self._end_spans("call")
+
+    async def begin_request(self, provider_tools: Iterable[str]) -> None:
+        """Records that a model request will offer tools that the provider runs itself. Raises AnswerLost."""
+        if "request" not in self._spans and not self._view.options.safe_to_repeat.issuperset(provider_tools):
+            await self._begin_span("request")
+            self._awaits_response = True
+
+    async def end_request(self) -> None:
+        """Records that the provider's response is complete. All chunks of the response must have been written."""
+        await self._end_spans("request", "call")
+
+    async def withdraw_request(self) -> None:
+        """Records that the provider has refused the request, unless a part of a response shows otherwise."""
+        if self._awaits_response:
+            await self._end_spans("request")
 
     async def begin_call(self, call_id: str) -> str | None:
         """Records that a call is about to run, and returns its key for `end_call`. Raises CallRefused and AnswerLost.
@@ -119,8 +158,9 @@ class AttemptRecorder:
 
     async def mark_unguarded(self) -> None:
         """Rules out another attempt, since tools may run without a record. Raises AnswerLost."""
-        await self.append("unguarded", {})
-        self.is_unguarded = True
+        if not self._has_unrecorded_calls:
+            await self.append("unguarded", {})
+            self._has_unrecorded_calls = True
         if not await self.has_stream():
             raise AnswerLost
 
@@ -134,7 +174,7 @@ class AttemptRecorder:
         if state.attempt:
             return state.attempt == self.number
         # Without the right to BUS.TAKE nothing fences a second job, so the first to start a call wins.
-        first_call = next(iter((await self._view.journal(self._turn["id"])).starts), None)
+        first_call = next(iter((await self._view.journal(self.turn["id"])).starts), None)
         return first_call is None or first_call in self._started_calls
 
     async def append(self, kind: str, fields: Json) -> None:
@@ -143,15 +183,30 @@ class AttemptRecorder:
         if self._has_journal:
             if await streams.append(self._journal, entry) is None:
                 raise AnswerLost
+        elif await create_journal(self._view, self.turn["id"], entry):
+            self._has_journal = True
         else:
-            await asyncio.shield(detach(self._create_journal(entry)))
-
-    async def _create_journal(self, entry: Json) -> None:
-        await streams.create_with(self._journal, entry)
-        self._has_journal = True
-        if await streams.read_state(self._answer) is None:
-            await streams.remove(self._journal)
             raise AnswerLost
+
+    async def _begin_span(self, cause: str) -> None:
+        if cause not in self._spans:
+            self._spans[cause] = secrets.token_urlsafe(9)
+            await self.append("unguarded", {"span": self._spans[cause]})
+            if not await self.has_stream():
+                raise AnswerLost
+
+    async def _end_spans(self, *causes: str) -> None:
+        """Ends spans, unless the provider still owes a result. The next attempt would not show the model that call."""
+        ending = pick(self._spans, *causes)
+        if not ending or any(map(self._is_running_at_provider, self.builder.message["parts"])):
+            return
+        await self._journal_chunks()
+        for cause, span in ending.items():
+            await self.append("guarded", {"span": span})
+            self._spans.pop(cause, None)
+
+    def _is_running_at_provider(self, part: Json) -> bool:
+        return bool(part.get("providerExecuted")) and calls.may_run(part) and not self.is_safe_to_repeat(part)
 
     async def _journal_chunks(self) -> None:
         async with self._journaling:
@@ -181,16 +236,18 @@ class AttemptRecorder:
 
     def _message_id(self, wanted: object) -> str:
         """Returns the model's id for the answer if it may have that, or else the turn's."""
-        recorded = self._view.log.answers.get(self._turn["id"])
+        recorded = self._view.log.answers.get(self.turn["id"])
         if recorded is not None and recorded["message"]["parts"]:  # the database may have it under this id
             return str(recorded["message"]["id"])
         is_free = isinstance(wanted, str) and wanted != "" and index_of(self._view.history(), wanted) is None
-        if is_free and may_choose_id(self._turn):
+        if is_free and may_choose_id(self.turn):
             return str(wanted)
         return str(self.builder.message["id"])
 
     def _note(self, chunk: Json) -> None:
         self.builder.add(chunk)
+        if chunk["type"].startswith(("text-", "reasoning-", "tool-input-")):
+            self._awaits_response = False
         if not chunk.get("transient"):
             self._pending.append(chunk)
         if chunk["type"] == "start-step":
@@ -211,6 +268,19 @@ class AttemptRecorder:
             return False
         unknown = filter(calls.is_unknown, self.builder.message["parts"])
         return (calls.tool_name(call), call.get("input")) in [(calls.tool_name(it), it.get("input")) for it in unknown]
+
+
+async def create_journal(view: ChatView, turn_id: str, entry: Json) -> bool:
+    """Appends to a journal that may not exist yet. Returns False, and leaves no journal, if the answer was deleted."""
+
+    async def create() -> bool:
+        await streams.create_with(view.streams.journal(turn_id), entry)
+        if await streams.read_state(view.streams.answer(turn_id)) is not None:
+            return True
+        await streams.remove(view.streams.journal(turn_id))
+        return False
+
+    return await asyncio.shield(detach(create()))
 
 
 def _batches(chunks: list[Json]) -> list[list[Json]]:

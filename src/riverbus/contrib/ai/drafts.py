@@ -1,0 +1,42 @@
+"""Keeps what an answer has shown before another attempt replaces it.
+
+A restart removes the earlier attempt's chunks from the stream. If the new attempt then fails or is stopped sooner, the
+user would be left with less than a single attempt gives. The fullest message so far, the *draft*, is therefore copied
+to the journal before each restart, and outcome.py chooses between the draft and the stream.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+from contextlib import suppress
+
+from riverbus.client.values import StreamGone
+from riverbus.contrib.ai import streams
+from riverbus.contrib.ai.chunks import Json
+from riverbus.contrib.ai.outcome import fullest_message, kept_message
+from riverbus.contrib.ai.recorder import create_journal
+from riverbus.contrib.ai.view import ChatView
+from riverbus.limits import MIB
+
+_PIECE_CHARACTERS = MIB
+
+
+async def keep_draft(view: ChatView, turn: Json) -> None:
+    """Copies a turn's message to the journal, unless the journal already has as much."""
+    stream = None
+    with suppress(StreamGone):  # a trimmed answer has no message to keep
+        stream = await streams.read_contents(view.streams.answer(turn["id"]))
+    if stream is None or not stream.payloads or stream.end in ("complete", "stopped"):
+        return
+    journal = await view.journal(turn["id"])
+    message = fullest_message(turn, stream.payloads, journal)
+    if message == journal.draft or message["parts"] == kept_message(turn, journal)["parts"]:
+        return
+    text = json.dumps(message)
+    starts = range(0, len(text), _PIECE_CHARACTERS)
+    shared = {"type": "draft", "attempt": 0, "draft": secrets.token_urlsafe(9), "count": len(starts)}
+    for index, start in enumerate(starts):
+        piece = shared | {"index": index, "text": text[start : start + _PIECE_CHARACTERS]}
+        if not await create_journal(view, turn["id"], piece):
+            return
