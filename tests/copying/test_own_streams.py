@@ -3,6 +3,7 @@
 import pytest
 
 from riverbus.client.values import Refused
+from riverbus.copying.changes import LOST_STATE
 from riverbus.copying.report import OWN
 from tests.copying.sides import Side, copy, named, rewrite
 from tests.copying.test_command import copy as command
@@ -35,5 +36,8 @@ async def test_streams_of_apps_are_kept_and_all_where_the_target_does_not_say(ol
         await old("SET a 1")
         await new.run("XADD runs/1 * data 1", "XADD plain * data 1")
         assert named((await copy(old, new, is_dry=True, **LAST)).tolerated) == {OWN: ["db0 runs/1"]}
+        emptied = await copy(old, new, pattern=b"runs/*", deletes_own=True, **LAST)
+        assert named(emptied.not_undoable) == {LOST_STATE: ["db0 runs/1"]}
+        await new("XADD runs/1 * data 1")
         rewrite(monkeypatch, lambda _, words, reply: Refused("ERR", "arity") if words[0] == b"BUS.APP" else reply)
         assert named((await copy(old, new, **LAST)).tolerated) == {OWN: ["db0 plain", "db0 runs/1"]}

@@ -5,6 +5,7 @@ Each stage leaves jobs that the next one must run, and runs jobs of which the ot
 
 import asyncio
 import random
+import re
 import shlex
 from contextlib import asynccontextmanager
 
@@ -121,7 +122,8 @@ async def hearing_each_order(shop, cluster, node):
         assert await bus.length("orders") == len(orders)
 
 
-async def test_a_site_moves_in_overfills_its_cache_across_a_failover_and_moves_back(tmp_path):
+async def test_a_site_moves_in_overfills_its_cache_across_a_failover_and_moves_back(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))  # for the undo files
     config = block("moving-from-redis", "[history]") + block("moving-from-redis", "[eviction]")
     config += f'[limits]\nretained = "{BUDGET}"\n'
     shop = Shop(tmp_path)
@@ -145,6 +147,9 @@ async def test_a_site_moves_in_overfills_its_cache_across_a_failover_and_moves_b
             await leader.wait_ready()
             await cluster.wait_converged()
             assert (await follower.status())["cache"]["evicted"] > 0
+            mistake = await move.copy(block("moving-from-redis", "6380 --replace"))
+            file = re.search(r"undo file: (\S+)", mistake)[1]
+            assert "The copy is undone" in await move.copy(re.sub(r"~\S+", file, block("moving-from-redis", "--undo")))
             assert "Both sides are equal" in await move.copy(block("moving-from-redis", "6379 --replace"))
 
         async with move.stage(redis_port):

@@ -23,7 +23,7 @@ from riverbus.limits import COPY_LARGE_AT_ONCE
 
 LOST_VALUE = "had a value that the undo file lacks: it cannot be read with ordinary commands, or with DUMP"
 LOST_CHANNEL = "was a channel with messages, which the undo file lacks"
-LOST_STATE = "was a stream with a writer or an end: the undo file has its entries and groups, but not that state"
+LOST_STATE = "was a stream of a writer or an app, or closed: the undo file has only its entries, groups and expiry time"
 
 
 @dataclass

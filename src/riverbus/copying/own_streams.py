@@ -19,17 +19,27 @@ _OF_CONVERSATION = re.compile(rb"/(turns|deletions|(answers|messages|journals)/[
 
 async def find_own(server: Server, keys: Sequence[Key]) -> set[bytes]:
     """Returns the names of the keys that are such streams, or may be."""
-    streams = [key for key in keys if key.type == STREAM and server.is_riverbus]
-    states = await server.ask([(b"BUS.READ", key.name, b"LAST", b"0") for key in streams])
-    apps = await server.ask([(b"BUS.APP", b"STREAM", key.name) for key in streams])
-    return {key.name for key, state, app in zip(streams, states, apps, strict=True) if _may_be_own(key, state, app)}
+    return {key.name for key, state, app in await _examine(server, keys) if _may_be_own(key, state, app)}
 
 
 async def find_with_state(server: Server, keys: Sequence[Key]) -> set[bytes]:
-    """Returns the names of the streams that have had a writer or are closed, which no Redis command can reproduce."""
-    names = [key.name for key in keys if key.type == STREAM and server.is_riverbus]
-    states = await server.ask([(b"BUS.READ", name, b"LAST", b"0") for name in names])
-    return {name for name, state in zip(names, states, strict=True) if isinstance(state, dict) and _has_state(state)}
+    """Returns the names of the streams with state that no Redis command can reproduce.
+
+    No command shows a content type, but only the streams of apps can have one.
+    """
+    return {
+        key.name
+        for key, state, app in await _examine(server, keys)
+        if (isinstance(state, dict) and _has_state(state)) or not (app is None or isinstance(app, Exception))
+    }
+
+
+async def _examine(server: Server, keys: Sequence[Key]) -> list[tuple[Key, Any, Any]]:
+    """Returns each stream at a Riverbus with its state and its app."""
+    streams = [key for key in keys if key.type == STREAM and server.is_riverbus]
+    states = await server.ask([(b"BUS.READ", key.name, b"LAST", b"0") for key in streams])
+    apps = await server.ask([(b"BUS.APP", b"STREAM", key.name) for key in streams])
+    return list(zip(streams, states, apps, strict=True))
 
 
 def _has_state(state: dict[bytes, Any]) -> bool:
