@@ -70,11 +70,13 @@ describe("a route's messages", { concurrency: 16 }, () => {
     }
   })
 
-  test('still count once the masked message is too old for a page to post it', async () => {
-    const chat = site()
-    assert.deepEqual(await received(chat, posting([card])), ['****'])
-    assert.deepEqual(await received(chat, posting([message('next')])), ['next'])
-  })
+  for (const [version, fields] of Object.entries({ 0.8: {}, 0.7: { digest: undefined }, 0.6: { digest: undefined, after: undefined } })) {
+    test(`still count once the masked question of a ${version} page is too old for a page to post it`, async () => {
+      const chat = site()
+      assert.deepEqual(await received(chat, posting([card], masked, fields)), ['****'])
+      assert.deepEqual(await received(chat, posting([message('next')])), ['next'])
+    })
+  }
 
   const unchanged = {
     'leaves them alone': (messages) => messages,

@@ -239,6 +239,13 @@ describe('tools', { concurrency: 16 }, () => {
     assert.doesNotMatch(JSON.stringify(await chat.read(`journals/${body.turn.id}`)), /secret/)
   })
 
+  test("a tool's error is recorded as the answer shows it", async () => {
+    const [chat, body, pay] = [site(), question(), counted(() => Promise.reject(new Error('declined')))]
+    await chat.post(body, agent(modelOf([call('pay')], []), { pay }))
+    const { errorText } = (await chat.read(`journals/${body.turn.id}`)).find(({ type }) => type === 'result')
+    assert.deepEqual(await chat.history(), ['q', errorText])
+  })
+
   test('with a second copy of the module, a call is recorded once, and before it runs', async () => {
     const chat = site()
     const body = await chat.enqueue()

@@ -25,7 +25,7 @@ export interface ConversationOptions<Message extends UIMessage = UIMessage> exte
   save?: (messages: Message[]) => unknown
   /** Returns the id of a new answer. */
   generateMessageId?: () => string | PromiseLike<string>
-  /** The names of the tools that may run again if a call was interrupted. */
+  /** The names of the tools that may run again if a call was interrupted, including those that the provider runs. */
   safeToRepeat?: readonly string[]
 }
 
@@ -43,11 +43,16 @@ export interface Turn<Message extends UIMessage = UIMessage> {
   resumes?: boolean
   /** The answer's id, from `generateMessageId`. */
   messageId?: string
+  /** A checksum of the posted `messages`, by which the backend knows whether your route has changed them. */
+  digest?: string
   /** With this, the POST only asks to run a tool in a page, and needs no answer. */
   claim?: { toolCallId: string; page: string }
 }
 
-/** What a page posts. `generate` gets it with the recorded turn, and with the backend's history as `messages`. */
+/**
+ * What a page posts. `generate` gets it with the recorded turn, and with the model's history as `messages`.
+ * Without `load`, a route may mask, trim or replace the posted `messages`, and the model then receives those.
+ */
 export interface TurnRequest<Message extends UIMessage = UIMessage> {
   turn: Turn<Message>
   messages: Message[]
@@ -61,6 +66,7 @@ export type Generate<Message extends UIMessage = UIMessage> = (job: {
   /** The history, and the steps that are kept of earlier attempts. */
   messages: ModelMessage[]
   abortSignal: AbortSignal
+  /** Counts from 1. If you read it, as for a fallback provider, another attempt follows even a provider's refusal. */
   attempt: number
   body: TurnRequest<Message>
   /** Records tool calls. If you pass `telemetry.integrations` to the SDK, add it there. */
@@ -89,7 +95,7 @@ export interface RespondOptions<Message extends UIMessage = UIMessage> extends P
   onEnd?: (result: { turn: Turn<Message>; message: Message; end: 'complete' | 'stopped' | 'failed' }) => unknown
   /**
    * Gets the error of each attempt, of `save` and of `onEnd`. The default is `console.error`.
-   * If it returns a string for the last attempt, pages show that.
+   * If the answer fails, pages show the last string that it has returned for an attempt.
    */
   onError?: (error: unknown) => unknown
   /** Gets the work that goes on after the response, as Next.js's `after` does. */

@@ -28,7 +28,7 @@ export async function messagesFor({ chat, turn, body }, before, message) {
   const history = await wholeMessages(chat, [...asked, message])
   const posted = body.messages
   const mayCount = !chat.load && Array.isArray(posted) && posted.length > 0 // a route may leave them out of its queue
-  if (!mayCount || !(isOldTurn(turn) || (await routeChangesMessages(chat, turn, posted, history)))) return history
+  if (!mayCount || !(await usesPosted(chat, turn, posted, history))) return history
 
   const known = new Map(history.map((each) => [each.id, each]))
   const isUnreadStub = (each) => isStub(each) && isOldTurn(turn) && isDeepStrictEqual(each, before[indexOf(before, each.id)])
@@ -39,14 +39,17 @@ export async function messagesFor({ chat, turn, body }, before, message) {
 }
 
 /**
- * Returns whether the route has changed the messages of this turn or of an earlier one. The log remembers the first
- * change, or else a masked message would reach the model as soon as it is too old for a page to post it.
+ * Returns whether the posted messages count, as they do once the route has changed those of any turn. The log remembers
+ * the first change, or else a masked message would reach the model as soon as it is too old for a page to post it.
  */
-async function routeChangesMessages({ store }, turn, posted, history) {
+async function usesPosted({ store }, turn, posted, history) {
   const digest = turn.digest ?? turn.receivedDigest
-  const isChanged = digest !== undefined && digest !== digestOf(posted)
+  const question = turn.question.role === 'user' ? posted[indexOf(posted, turn.question.id)] : undefined
+  const hasOtherQuestion = question && contentOf(question) !== contentOf(turn.question) // a page posts its question twice
+  const isChanged = hasOtherQuestion || (digest !== undefined && digest !== digestOf(posted))
   const isKnown = (await store.readEntries()).some((entry) => entry?.type === ROUTE_CHANGES)
   if (isChanged && !isKnown) await store.appendToLog({ type: ROUTE_CHANGES })
+  if (isOldTurn(turn)) return true // only a page of version 0.6 may have the messages of the app's database
   return isChanged || isKnown || (turn.digest === undefined && differsFromHistory(turn, posted, history))
 }
 
