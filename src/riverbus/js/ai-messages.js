@@ -46,7 +46,7 @@ export function joinDeltas(chunks) {
 
 /** Returns a value's JSON with sorted keys. A database or a queue may reorder the keys of what it stores, as jsonb does. */
 export function canonicalJson(value) {
-  const byKey = ([a], [b]) => (a < b ? -1 : 1)
+  const byKey = (a, b) => (a[0] < b[0] ? -1 : 1)
   const isObject = (each) => typeof each === 'object' && each !== null && !Array.isArray(each)
   return JSON.stringify(value, (_, each) => (isObject(each) ? Object.fromEntries(Object.entries(each).sort(byKey)) : each))
 }
