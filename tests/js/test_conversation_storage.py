@@ -11,7 +11,7 @@ from tests.kit.js import CHAT_MODULES, NODE_22
 pytestmark = pytest.mark.needs(NODE_22, CHAT_MODULES)
 
 
-@pytest.mark.parametrize("subject", ["lag"])
+@pytest.mark.parametrize("subject", ["lag", "versions"])
 async def test_the_backend_at_a_node(tmp_path, subject):
     for name in ("kit", subject):
         shutil.copy(Path(__file__).with_name(f"conversation_backend_{name}.mjs"), tmp_path)

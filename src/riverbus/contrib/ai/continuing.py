@@ -10,7 +10,7 @@ import asyncio
 from riverbus.contrib.ai import calls
 from riverbus.contrib.ai.chunks import Json
 from riverbus.contrib.ai.history import index_of
-from riverbus.contrib.ai.large_messages import read_whole
+from riverbus.contrib.ai.large_messages import read_version, read_whole
 from riverbus.contrib.ai.turns import first_message, stale
 from riverbus.contrib.ai.view import ChatView
 from riverbus.messages.http_streams import FAILURES
@@ -92,8 +92,8 @@ async def _earlier_claimant(view: ChatView, turn: Json, call_id: str) -> str | N
     for earlier in reversed(list(view.log.turns.values())):
         if earlier["id"] != turn.get("continues"):
             continue
-        question = await read_whole(view.streams, turn["question"])
-        if not any(part.get("toolCallId") == call_id and calls.may_run(part) for part in question["parts"]):
+        question = await read_version(view.streams, turn["question"])  # if it is removed, the call may have waited
+        if question and not any(it.get("toolCallId") == call_id and calls.may_run(it) for it in question["parts"]):
             return None
         if client := view.log.claimant(earlier["id"], call_id):
             return client

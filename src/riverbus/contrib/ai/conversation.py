@@ -22,7 +22,6 @@ from riverbus.contrib.ai.answering import Answering, AnswerOptions, OnEnd, OnErr
 from riverbus.contrib.ai.asking import record_turn
 from riverbus.contrib.ai.callbacks import check_functions, detach
 from riverbus.contrib.ai.job import ModelFunction
-from riverbus.contrib.ai.large_messages import read_whole
 from riverbus.contrib.ai.saving import delete_all, is_futile, save_changes
 from riverbus.contrib.ai.streams import ChatStreams
 from riverbus.contrib.ai.turns import Turn, check_id, check_name, check_posted_turn, check_turn
@@ -208,7 +207,7 @@ class Conversation:
         entry = await view.outcome(view.log.turns.get(turn["id"], dict(turn)))
         if not view.log.is_news(entry):
             entry = view.log.answers[turn["id"]]
-        return None if entry["end"] == "expired" else await read_whole(self._streams, entry["message"])
+        return None if entry["end"] == "expired" else await view.read_newest(entry["message"])
 
     async def messages(self, *, last: int | None = QUESTIONS_DEFAULT) -> list[dict[str, Any]]:
         """Return the history, starting with the `last` most recent questions. Pass `None` for the whole history.

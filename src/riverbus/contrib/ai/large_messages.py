@@ -17,13 +17,13 @@ _PIECE_CHARACTERS = 500_000  # JavaScript counts some characters twice
 _PREVIEW_CHARACTERS = 200
 
 
-async def store_large(streams: ChatStreams, entry: Json) -> Json:
-    """Stores the large messages of an entry of the log, and returns it with stubs. Raises BadTurn."""
+async def store_large(streams: ChatStreams, entry: Json, inline_bytes_max: int) -> Json:
+    """Stores an entry's large messages, and returns it with stubs. The limit excludes `earlier`. Raises BadTurn."""
     texts: dict[str, str] = {}
 
-    def shortened(message: Json) -> Json:
+    def shortened(message: Json, bytes_max: int = CHAT_INLINE_BYTES_MAX) -> Json:
         body = json_of(message)
-        if len(body) <= CHAT_INLINE_BYTES_MAX:
+        if len(body) <= bytes_max:
             return message
         digest = sha256(body).hexdigest()
         texts[digest] = body.decode()
@@ -33,7 +33,7 @@ async def store_large(streams: ChatStreams, entry: Json) -> Json:
     if is_old_turn and len(json_of(entry)) <= MESSAGE_BYTES_MAX:  # its client knows no stubs
         return entry
     name = _message_field(entry)
-    short = entry | {name: shortened(entry[name])} if name in entry else entry
+    short = entry | {name: shortened(entry[name], inline_bytes_max)} if name in entry else entry
     if "earlier" in entry:
         short = short | {"earlier": list(map(shortened, entry["earlier"]))}
     if (size := len(json_of(short))) > MESSAGE_BYTES_MAX:
@@ -47,10 +47,15 @@ async def store_large(streams: ChatStreams, entry: Json) -> Json:
 
 async def read_whole(streams: ChatStreams, message: Json) -> Json:
     """Returns the message that a stub stands for, or its preview if that is lost. Other messages pass through."""
+    return await read_version(streams, message) or omit(message, "stored")
+
+
+async def read_version(streams: ChatStreams, message: Json) -> Json | None:
+    """Returns a message in full, or None if its stream is gone."""
     if not is_stub(message):
         return message
     text = await _read_text(streams.message(message["stored"]))
-    return omit(message, "stored") if text is None else dict(loads(text))
+    return None if text is None else dict(loads(text))
 
 
 async def _write_text(stream: Stream, text: str) -> None:

@@ -12,21 +12,21 @@ import reprlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, TypeAlias
 
 from riverbus.client.stream_json import json_of
 from riverbus.client.values import StreamGone
 from riverbus.contrib.ai import streams
 from riverbus.contrib.ai.callbacks import call_app
-from riverbus.contrib.ai.chunks import Json
+from riverbus.contrib.ai.chunks import Json, omit
 from riverbus.contrib.ai.history import history_of, without_empty
 from riverbus.contrib.ai.journal import Journal
-from riverbus.contrib.ai.large_messages import digests_in, is_stub, read_whole, store_large
+from riverbus.contrib.ai.large_messages import digests_in, is_stub, read_version, read_whole, store_large
 from riverbus.contrib.ai.log import Log
 from riverbus.contrib.ai.marks import newest_save_in, unless_deleted
 from riverbus.contrib.ai.outcome import answer_entry
 from riverbus.contrib.ai.turns import is_message, is_turn_id
+from riverbus.contrib.ai.versions import StoredMessages, inline_bytes_max, newest_version, replaced_turns
 from riverbus.messages.http_streams import FAILURES
 
 Load: TypeAlias = Callable[[], Sequence[Any] | Awaitable[Sequence[Any]]]
@@ -53,7 +53,7 @@ class ChatView:
         self.log_bytes = 0
         self.epoch: str | None = None
         self.turn_ids: list[str] = []  # also of turns that don't count
-        self.digests: set[str] = set()  # of large messages
+        self.large = StoredMessages()
         self.running: dict[str, Json] = {}  # by their turn's id, the messages that were being written
         self.stored: list[Json] = []
         self.saved: str | None = None  # the last save before `stored` was loaded
@@ -94,7 +94,7 @@ class ChatView:
 
     async def append(self, entry: Json) -> None:
         """Appends an entry, renews the ttl, and reads the log up to there. Raises LogGone."""
-        entry = await store_large(self.streams, entry)
+        entry = await store_large(self.streams, entry, inline_bytes_max(self.log, entry))
         entry_id, _ = await asyncio.gather(streams.append(self.streams.turns, entry, key=entry.get("id")), self.renew())
         try:
             await self.read()
@@ -106,17 +106,24 @@ class ChatView:
             if entry_id is not None and has_message:
                 await self.anew()._remove_unless_in_use()
             raise
+        if (
+            "id" not in entry
+            and "message" in entry
+            and (previous := self.log.turns.get(entry["turn"], {}).get("continues"))
+        ):
+            obsolete = sorted(self.large.obsolete(self.log, previous))
+            await streams.for_each(streams.remove, list(map(self.streams.message, obsolete)))
 
     async def remove(self) -> None:
         """Deletes the streams. The log goes after those that it names, so that a repeat finds what is left."""
         await streams.for_each(streams.remove, list(map(self.streams.answer, self.turn_ids)))
         await streams.for_each(streams.remove, list(map(self.streams.journal, self.turn_ids)))
-        await streams.for_each(streams.remove, list(map(self.streams.message, sorted(self.digests))))
+        await streams.for_each(streams.remove, list(map(self.streams.message, sorted(self.large.owners))))
         await streams.remove(self.streams.turns)
 
     async def renew(self) -> None:
         """Postpones the expiry of the log, and of all that it needs."""
-        needed = [self.streams.turns, *map(self.streams.message, sorted(self.digests))]
+        needed = [self.streams.turns, *map(self.streams.message, sorted(self.large.needed(self.log)))]
         if self.epoch is not None:
             needed.append(self.streams.deletions)
         await streams.for_each(streams.renew, needed)
@@ -145,8 +152,18 @@ class ChatView:
 
     async def whole(self, messages: list[Json]) -> list[Json]:
         """Returns the messages without empty answers, and with large ones in place of their stubs."""
-        large = iter(await streams.for_each(partial(read_whole, self.streams), list(filter(is_stub, messages))))
+        large = iter(await streams.for_each(self.read_newest, list(filter(is_stub, messages))))
         return [next(large) if is_stub(message) else message for message in without_empty(messages)]
+
+    async def read_newest(self, message: Json) -> Json:
+        """Returns a message in full. If this version has been removed, returns the version that has replaced it."""
+        while (whole := await read_version(self.streams, message)) is None:
+            with suppress(LogGone):
+                await self.read()
+            if (newest := newest_version(self.log, message)) == message:
+                return omit(message, "stored")
+            message = newest
+        return whole
 
     async def journal(self, turn_id: str) -> Journal:
         contents = await streams.read_contents(self.streams.journal(turn_id))
@@ -154,6 +171,10 @@ class ChatView:
 
     async def outcome(self, turn: Json) -> Json:
         """Returns the entry that a turn's answer would get now."""
+        is_removed = turn["id"] in replaced_turns(self.log) and is_stub(self.log.turns[turn["id"]]["question"])
+        if is_removed:  # without its question, the chunks make no message
+            known = self.log.answers[turn["id"]]
+            return known | {"message": await self.read_newest(known["message"])}
         if turn["question"]["role"] == "assistant":
             turn = turn | {"question": await read_whole(self.streams, turn["question"])}
         stream = None
@@ -198,7 +219,7 @@ class ChatView:
         for entry in contents.payloads:
             self.log.add(entry)
             if isinstance(entry, dict):
-                self.digests.update(digests_in(entry))
+                self.large.add(entry)
                 if is_turn_id(entry.get("id")):
                     self.turn_ids.append(entry["id"])
 

@@ -6,6 +6,7 @@ import { newestSaveIn, unlessDeleted } from './marks.js'
 import { BadTurn } from './requests.js'
 import { mapBounded } from './store.js'
 import { isApproved, lastStepOf } from './transcript.js'
+import { readNewest } from './versions.js'
 import { typeOf } from '../arguments.js'
 import { historyOf } from '../conversation-history.js'
 import { isMessage } from '../conversation-log.js'
@@ -88,7 +89,7 @@ export async function loadMessages({ load }) {
 /** Returns the messages that have parts, each in full. They are copies, so the app may change them. */
 export async function wholeMessages({ store }, messages) {
   const stubs = messages.filter(isStub)
-  const large = new Map(await mapBounded(stubs, async (stub) => [stub, await store.readMessage(stub)]))
+  const large = new Map(await mapBounded(stubs, async (stub) => [stub, await readNewest(store, stub)]))
   return messages.filter(({ parts }) => parts.length).map((message) => large.get(message) ?? copyOf(message))
 }
 

@@ -5,6 +5,8 @@ import { finalChunks, journalOf } from './kept.js'
 import { BadTurn } from './requests.js'
 import { mapBounded } from './store.js'
 import { isApproved, messageOf } from './transcript.js'
+import { readNewest, removeVersions, replacedTurns, writeVersion } from './versions.js'
+import { isStub } from '../conversation.js'
 
 export const RESTARTABLE_ENDS = ['failed', 'cancelled', 'abandoned']
 const STILL_RUNNING = 'This call is still running, and may take effect. Do not repeat it.'
@@ -12,6 +14,8 @@ const STILL_RUNNING = 'This call is still running, and may take effect. Do not r
 /** Returns a turn's answer as it is now, in the form of a log's entry. It has no `end` while its stream is open. */
 export async function readRecord(chat, logged) {
   const [question, answer] = await Promise.all([chat.store.readMessage(logged.question), chat.store.readAnswer(logged.id)])
+  const replaced = question.role === 'assistant' && (await replacedRecord(chat, logged.id))
+  if (replaced) return replaced
   const turn = { ...logged, question }
   const { end, attempt, chunks } = answer
   const record = { type: 'answer', turn: turn.id, end, attempt, results: 0 }
@@ -19,6 +23,14 @@ export async function readRecord(chat, logged) {
   const journal = await journalOf(chat, turn, answer) // after the end, so that it has every call that has begun
   const message = fullest(turn, journal, await messageOf(turn, finalChunks(question, journal, chunks)))
   return { ...record, message, results: journal.results, error: RESTARTABLE_ENDS.includes(end) ? journal.errorText : undefined }
+}
+
+/** Returns the log's record of a turn whose question may have been removed, since the chunks alone make no message. */
+async function replacedRecord({ store }, turnId) {
+  const log = await store.readLog()
+  if (!replacedTurns(log).has(turnId) || !isStub(log.turns.get(turnId).question)) return undefined
+  const record = log.answers.get(turnId)
+  return { ...record, message: await readNewest(store, record.message) }
 }
 
 /** Returns by turn the answers before a turn that the log lacks, as its model gets them. */
@@ -41,11 +53,12 @@ function withRunningCalls(record) {
 /** Appends the record of an ended answer, unless the log has it. */
 export async function appendRecord({ store }, log, record) {
   if (!record.end || !log.turns.has(record.turn) || !log.isNewer(record)) return
-  const message = await store.writeMessage(record.message)
+  const message = await writeVersion(store, log, record.message)
   const isStored = await store.appendToLog({ ...record, message })
   if (message === record.message) return
   const isDeleted = !isStored || (await store.readEpoch()) !== log.turns.get(record.turn).epoch
   if (isDeleted && (await store.readAnswerState(record.turn)).end === 'expired') await store.remove(store.urlsOf([message]))
+  await removeVersions(store, log.turns.get(record.turn).continues)
 }
 
 /** Records the ended answers that the log lacks. Returns the `log`, and by turn the answers that are still `unrecorded`. */

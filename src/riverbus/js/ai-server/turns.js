@@ -7,6 +7,7 @@ import { settle } from './records.js'
 import { BadTurn, isOldTurn, stale } from './requests.js'
 import { ENTRY_BYTES_MAX, bytesOf, mapBounded } from './store.js'
 import { asJson } from './transcript.js'
+import { readVersion, writeVersion } from './versions.js'
 import { quoted } from '../arguments.js'
 import { historyOf } from '../conversation-history.js'
 import { messagesIn } from '../conversation-log.js'
@@ -30,7 +31,7 @@ export async function recordTurn(chat, posted) {
   const turn = asJson({ ...(await fitted(chat, snapshot, posted)), epoch })
   checkResume(posted, turn)
   await mapBounded(posted.answered ?? [], (message) => recordOutputs(chat, snapshot, message))
-  const [logWithTurn] = await Promise.all([append(chat, turn), store.renewMessages(snapshot.messages)])
+  const [logWithTurn] = await Promise.all([append(chat, log, turn), store.renewMessages(snapshot.messages)])
   await stopDropped(store, new Snapshot(logWithTurn, undefined, unrecorded), snapshot, logWithTurn.turns.get(turn.id))
   return { log: logWithTurn, turn }
 }
@@ -48,8 +49,8 @@ export async function recordClaim({ store }, { id, claim: { toolCallId, page } }
 async function inheritedClaimant(store, log, turn, toolCallId) {
   const previous = log.turns.get(turn.continues)
   if (!previous) return undefined
-  const { parts } = await store.readMessage(turn.question)
-  const isInherited = parts.some((part) => part.toolCallId === toolCallId && part.state === 'input-available')
+  const question = await readVersion(store, turn.question) // if it has been removed, the call may have waited in it
+  const isInherited = !question || question.parts.some((part) => part.toolCallId === toolCallId && part.state === 'input-available')
   if (!isInherited) return undefined
   return log.claimant(previous.id, toolCallId) ?? inheritedClaimant(store, log, previous, toolCallId)
 }
@@ -114,9 +115,9 @@ function predecessorOf(history, question) {
 }
 
 /** Creates a turn's streams, appends it, and returns the log. Throws if another turn or a deletion has come first. */
-async function append(chat, turn) {
+async function append(chat, logBefore, turn) {
   const { store } = chat
-  const entry = await entryOf(store, turn)
+  const entry = await entryOf(store, logBefore, turn)
   await Promise.all([store.createLog(), store.create(answerUrl(store.url, turn.id))])
   if (turn.skipsAnswer) await store.stopAnswer(turn.id)
   await store.appendToLog(entry)
@@ -131,10 +132,10 @@ async function append(chat, turn) {
 }
 
 /** Returns a turn as the log holds it, and writes its large messages. */
-async function entryOf(store, turn) {
+async function entryOf(store, log, turn) {
   const fits = (entry) => bytesOf(entry) <= ENTRY_BYTES_MAX
   if (isOldTurn(turn) && fits(turn)) return turn // a page of version 0.6 can't read a stub's message
-  const question = await store.writeMessage(turn.question)
+  const question = await writeVersion(store, log, turn.question)
   for (const inlineBytesMax of [undefined, CROWDED_INLINE_BYTES_MAX]) {
     const earlier = turn.earlier && (await mapBounded(turn.earlier, (message) => store.writeMessage(message, inlineBytesMax)))
     const entry = { ...turn, question, earlier }
