@@ -152,6 +152,17 @@ async def test_a_job_that_fails_or_dies_leaves_the_text_of_a_dead_backend(bus, c
     assert await streams_of(bus) == ["deletions"]
 
 
+async def test_a_resumed_answer_that_fails_sooner_keeps_its_text(chat):
+    turn = T1
+    for number, chunks in enumerate([HALF, [*saying("Less"), ERROR], [ERROR]]):
+        with pytest.raises(ModelFailed):
+            await exchange(chat, turn, Mock(return_value=chunks), attempts=1)
+        message = (await chat.messages())[-1]
+        assert text_of(message) == "Half an answer"
+        turn = asking(f"n{number}", message, resumes=True)
+    assert text_of(await exchange(chat, turn, lambda: saying("Done"))) == "Done"
+
+
 async def test_a_short_complete_attempt_replaces_a_longer_one(chat):
     assert text_of(await exchange(chat, T1, Mock(side_effect=[HALF, saying("Yes")]))) == "Yes"
 

@@ -49,6 +49,11 @@ def test_a_resumed_message_loses_its_interrupted_step():
     assert continued([answer(MASKED, done, TEXT)], answer(TEXT, done), resumes=True) == [answer(MASKED, done)]
 
 
+def test_a_routes_copy_of_a_failed_attempt_is_not_continued():
+    given = [QUESTION, answer(TEXT)]
+    assert with_backend_calls(given, [QUESTION], asking("t", QUESTION), answer(), QUESTION) == [QUESTION, answer()]
+
+
 def test_an_earlier_message_receives_the_result_that_the_browser_lacks():
     history, turn = [answer(TEXT, call("c", output=1))], asking("t", QUESTION)
     given = [answer(MASKED, call("c", "input-available")), QUESTION]

@@ -177,17 +177,19 @@ async def test_the_agent_gets_system_messages_and_no_part_that_it_cannot_read(sh
     assert [it["content"] for it in shop.provider.requests[0]["messages"]] == ["Be brief", "q", "a", "t1?"]
 
 
-@pytest.mark.parametrize("failure", [[500] * 3, [[CREATED, CUT]]], ids=["refused", "broken"])
-async def test_a_finished_step_of_the_provider_is_kept_but_a_broken_one_is_final(shop, failure):
-    shop.provider.scripts += [[CREATED, *MAILING, *PAYING, COMPLETED], *failure]
+@pytest.mark.parametrize(
+    ("mails", "failure", "said_last"),
+    [([], [500] * 3, "Done"), ([], [[CREATED, CUT]], ""), (MAILING, [500] * 3, "")],
+    ids=["refused", "broken", "has mailed"],
+)
+async def test_a_job_continues_after_a_complete_response_only_if_no_mail_can_be_sent(shop, mails, failure, said_last):
+    shop.provider.scripts += [[CREATED, *mails, *PAYING, COMPLETED], *failure]
     shop.provider.scripts.append([CREATED, response_text("Done"), COMPLETED])
-    model = pydantic_ai_model(mailer(tools=[shop.pay], model_settings={"openai_send_reasoning_ids": True}))
+    model = pydantic_ai_model(mailer(tools=[shop.pay]))
     with pytest.raises(ModelFailed):
         await exchange(shop.chat, T1, model)
     message = await shop.chat.answer(T1, model, again="restart")
-    is_refused = len(failure) == 3
-    assert (shop.payments, len(results_in(message)), text_of(message)) == ([5], 2, "Done" if is_refused else "")
-    assert "mcp_call" in [item.get("type") for item in shop.provider.requests[-1]["input"]]
+    assert (shop.payments, results_in(message)[-1], text_of(message)) == ([5], 5, said_last)
 
 
 async def test_the_routes_masking_holds_after_an_approval_and_on_every_attempt(bus, shop):

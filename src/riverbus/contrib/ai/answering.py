@@ -20,7 +20,7 @@ from riverbus.client.writing.piping import Model
 from riverbus.contrib.ai import calls, failures, streams
 from riverbus.contrib.ai.callbacks import call_app, check_functions
 from riverbus.contrib.ai.chunks import Json, ModelFailed
-from riverbus.contrib.ai.drafts import keep_draft
+from riverbus.contrib.ai.drafts import keep_draft, keep_resumed
 from riverbus.contrib.ai.history import index_of
 from riverbus.contrib.ai.job import GuardedModel, Job, ModelFunction, takes_job
 from riverbus.contrib.ai.journal import Journal
@@ -121,6 +121,8 @@ class Answering:
             wait_s = max(options.retry_within, _RETRY_WITHIN_S) if attempts_left else options.retry_within
             writer = self._stream.writer(again=again, lease=options.lease, retry_within=wait_s, create=False)
             try:
+                if self._turn.get("resumes") and self._turn["id"] not in self._view.log.answers:
+                    await keep_resumed(self._view, self._turn)
                 if again is not None:
                     await keep_draft(self._view, self._turn)
                 async with writer:

@@ -2,7 +2,8 @@
 
 A restart removes the earlier attempt's chunks from the stream. If the new attempt then fails or is stopped sooner, the
 user would be left with less than a single attempt gives. The fullest message so far, the *draft*, is therefore copied
-to the journal before each restart, and outcome.py chooses between the draft and the stream.
+to the journal before each restart, and outcome.py chooses between the draft and the stream. A turn that resumes an
+answer drops the unfinished step too, so its first draft is the message that it resumes.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from contextlib import suppress
 from riverbus.client.values import StreamGone
 from riverbus.contrib.ai import streams
 from riverbus.contrib.ai.chunks import Json
+from riverbus.contrib.ai.large_messages import read_whole
 from riverbus.contrib.ai.outcome import fullest_message, kept_message
 from riverbus.contrib.ai.recorder import create_journal
 from riverbus.contrib.ai.view import ChatView
@@ -33,6 +35,17 @@ async def keep_draft(view: ChatView, turn: Json) -> None:
     message = fullest_message(turn, stream.payloads, journal)
     if message == journal.draft or message["parts"] == kept_message(turn, journal)["parts"]:
         return
+    await _write(view, turn, message)
+
+
+async def keep_resumed(view: ChatView, turn: Json) -> None:
+    """Copies the message that a turn resumes to the journal, unless the journal already has a draft."""
+    resumed = view.log.answers.get(turn.get("continues", ""))
+    if resumed is not None and (await view.journal(turn["id"])).draft is None:
+        await _write(view, turn, await read_whole(view.streams, resumed["message"]))
+
+
+async def _write(view: ChatView, turn: Json, message: Json) -> None:
     text = json.dumps(message)
     starts = range(0, len(text), _PIECE_CHARACTERS)
     shared = {"type": "draft", "attempt": 0, "draft": secrets.token_urlsafe(9), "count": len(starts)}

@@ -27,6 +27,7 @@ class GuardedRun:
         """`guard` is a ToolGuard or a LegacyGuard. `question` is that of the request's turn."""
         self._agent = agent
         self._guard = guard
+        self._recorder = job._recorder
         self._options = dict(options)
         self._may_defer = _allows_deferring(options.get("output_type") or agent.output_type)
         self._error: BaseException | None = None
@@ -51,6 +52,8 @@ class GuardedRun:
                 if is_terminator(item):
                     continue
                 chunk = self._marked(dump_model(item))
+                if self._recorder.shows_provider_call(chunk):  # the adapter would hide it from the next attempt's model
+                    await self._recorder.mark_unguarded()
                 if self._error is None:
                     yield chunk
                 else:

@@ -103,7 +103,7 @@ class AttemptRecorder:
         is_unguarded_call = "toolCallId" in chunk and not self._is_model_guarded
         if is_unguarded_call and not self._has_unrecorded_calls:
             await self.mark_unguarded()
-        elif chunk.get("providerExecuted") and "toolName" in chunk and not self.is_safe_to_repeat(chunk):
+        elif self.shows_provider_call(chunk):
             await self._begin_span("call")
         await self._writer.append(chunk)
         self._note(chunk)
@@ -111,7 +111,7 @@ class AttemptRecorder:
             await self._writer.flush()  # the stream is the only record of this call
         elif chunk["type"] == "finish-step" and self._step_has_calls:
             await self._journal_chunks()
-            await self._end_spans("call")
+            await self._end_span("call")
 
     async def begin_request(self, provider_tools: Iterable[str]) -> None:
         """Records that a model request will offer tools that the provider runs itself. Raises AnswerLost."""
@@ -121,12 +121,12 @@ class AttemptRecorder:
 
     async def end_request(self) -> None:
         """Records that the provider's response is complete. All chunks of the response must have been written."""
-        await self._end_spans("request", "call")
+        await self._end_span("request")
 
     async def withdraw_request(self) -> None:
         """Records that the provider has refused the request, unless a part of a response shows otherwise."""
         if self._awaits_response:
-            await self._end_spans("request")
+            await self._end_span("request")
 
     async def begin_call(self, call_id: str) -> str | None:
         """Records that a call is about to run, and returns its key for `end_call`. Raises CallRefused and AnswerLost.
@@ -167,6 +167,10 @@ class AttemptRecorder:
     def is_safe_to_repeat(self, call: Json | None) -> bool:
         return call is not None and calls.tool_name(call) in self._view.options.safe_to_repeat
 
+    def shows_provider_call(self, chunk: Json) -> bool:
+        """Returns whether a chunk names a call that the provider runs, and that must not be repeated."""
+        return bool(chunk.get("providerExecuted")) and "toolName" in chunk and not self.is_safe_to_repeat(chunk)
+
     async def has_stream(self) -> bool:
         state = await streams.read_state(self._answer)
         if state is None or state.end is not None:
@@ -195,15 +199,14 @@ class AttemptRecorder:
             if not await self.has_stream():
                 raise AnswerLost
 
-    async def _end_spans(self, *causes: str) -> None:
-        """Ends spans, unless the provider still owes a result. The next attempt would not show the model that call."""
-        ending = pick(self._spans, *causes)
-        if not ending or any(map(self._is_running_at_provider, self.builder.message["parts"])):
+    async def _end_span(self, cause: str) -> None:
+        """Ends a span, unless the provider still owes a result. The next attempt would not show the model that call."""
+        span = self._spans.get(cause)
+        if span is None or any(map(self._is_running_at_provider, self.builder.message["parts"])):
             return
         await self._journal_chunks()
-        for cause, span in ending.items():
-            await self.append("guarded", {"span": span})
-            self._spans.pop(cause, None)
+        await self.append("guarded", {"span": span})
+        self._spans.pop(cause, None)
 
     def _is_running_at_provider(self, part: Json) -> bool:
         return bool(part.get("providerExecuted")) and calls.may_run(part) and not self.is_safe_to_repeat(part)

@@ -30,7 +30,7 @@ def with_backend_calls(
     for message in given:
         _update_calls(message, known.get(message["id"], message))
     seen = calls.calls_of(posted_question) if posted_question and index is not None else {}
-    parts = _continued_parts(continued, base, seen, resumes=bool(turn.get("resumes")))
+    parts = _continued_parts(continued, base, seen, resumes=bool(turn.get("resumes"))) if base["parts"] else []
     return [*given, answer | {"parts": parts + answer["parts"][len(base["parts"]) :]}]
 
 
