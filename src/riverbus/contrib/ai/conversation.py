@@ -171,12 +171,14 @@ class Conversation:
         `Job`. An exception or an error chunk fails the attempt, and the answer is tried up to `attempts` times. If the
         model is `guarded`, the next attempt keeps the steps that called tools.
 
-        A failed attempt is not retried if the provider rejected the request permanently, if the provider's SDK has
-        already retried it, or if a model that is not `guarded` has called a tool. When the last attempt fails, this
-        method raises the model's exception or `ModelFailed`. If `save` fails three times, its exception is raised.
+        A failed attempt is not retried if a model that is not `guarded` has called a tool, or if the provider may have
+        run a tool itself. Unless the model has read `Job.attempt`, it is also not retried if the provider rejected the
+        request permanently, or if the provider's SDK has already retried it. When the last attempt fails, the fullest
+        attempt is saved, and this method raises the model's exception or `ModelFailed`. If `save` fails three times,
+        its exception is raised.
 
-        `on_error(error)` is called with the exception of each failed attempt, and clients display the string that it
-        returns for the last attempt. `on_end(message, end)` is called after the answer is saved.
+        `on_error(error)` is called with the exception of each failed attempt, and clients display the last string that
+        it returns. `on_end(message, end)` is called after the answer is saved.
 
         If a job queue may run this call again, pass `again="restart"` so that the repeated job takes over the answer.
         If the answer has already failed permanently, the repeated job returns the failed answer's message. `lease` and
