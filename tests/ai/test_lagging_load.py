@@ -135,6 +135,16 @@ async def test_a_deleted_chat_does_not_come_back_from_the_replica(bus, form, ste
         replica.catch_up(1)
 
 
+async def test_messages_that_load_always_returns_outlast_a_deletion(bus):
+    example = [said("Example?"), said("Example!", "assistant")]
+    replica = Replica(lambda messages: [*example, *messages[2:]])
+    replica.before_load = replica.catch_up
+    replica.write(example)
+    await exchange(chat := replica.chat(bus), T1)
+    await chat.delete()
+    assert (await chat.open("/"))["messages"] == example
+
+
 async def random_step(random, chat, name, history):
     """Asks, edits, regenerates, continues or deletes. Returns the history that must result."""
     action = random.choice(["ask", "ask", "edit", "output", "output", "delete"])

@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from hashlib import sha256
 from pathlib import Path
 from random import Random
 
@@ -10,7 +11,7 @@ import pytest
 import riverbus
 from riverbus.contrib.ai.history import history_of, index_of, without_empty
 from riverbus.contrib.ai.log import Log
-from riverbus.contrib.ai.marks import marks_of_questions, marks_to_await, newest_save_in
+from riverbus.contrib.ai.marks import marks_to_await, newest_save_in
 from tests.ai.chats import said
 
 IN_JAVASCRIPT = """
@@ -56,7 +57,7 @@ def any_entry(random):
         "earlier": [message()],
     }
     version = {"attempt": random.randrange(3), "results": random.randrange(3)}
-    marks = marks_of_questions([said(name("m"))])
+    marks = [sha256(f"id\n{name('m')}".encode()).hexdigest()[:16]]
     kinds = [
         {"id": name("t"), "question": message(), **dict(random.sample(list(optional.items()), random.randrange(4)))},
         {"type": "answer", "turn": name("t"), "message": message(), **version},

@@ -129,6 +129,16 @@ describe('a lagging load', { concurrency: 4 }, () => {
     assert.deepEqual(replica.rows.map(shown), TWO_TURNS)
   })
 
+  test('messages that load always returns outlast a deletion', async () => {
+    const example = [message('example?'), message('example!', 'example!', 'assistant')]
+    const replica = new Replica((messages) => [...example, ...messages.slice(2)])
+    replica.beforeLoad = () => replica.catchUp()
+    replica.write(example)
+    await replica.ask(1)
+    await replica.chat.backend().delete()
+    assert.deepEqual((await replica.chat.backend().open()).messages, example)
+  })
+
   test('a load that fails right after a save causes no error and no second save', async () => {
     const replica = new Replica()
     replica.beforeLoad = () => assert.equal(replica.saves, 0)

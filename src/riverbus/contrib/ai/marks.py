@@ -44,9 +44,10 @@ def marks_to_await(log: Log, before: list[Json], written: list[Json], after: lis
     return None if has_changed or _outline_of(after) == _outline_of(written) else marks
 
 
-def marks_of_questions(messages: list[Json]) -> list[str]:
-    """Returns marks for the versions that contain one of these questions. `load` may add others, such as a greeting."""
-    return [_id_mark(message) for message in messages if message["role"] == "user"]
+def marks_of_undeleted(before: list[Json], after: list[Json]) -> list[str]:
+    """Returns marks for the version that `load` still returns after a deletion. An added greeting does not count."""
+    has_question = any(message["role"] == "user" for message in after)
+    return [_end_mark(after, "")] if has_question and _end_mark(after, "") == _end_mark(before, "") else []
 
 
 def _marks_of_save(log: Log, before: list[Json], written: list[Json]) -> list[str]:

@@ -17,7 +17,7 @@ from copy import deepcopy
 from riverbus.contrib.ai import streams
 from riverbus.contrib.ai.callbacks import call_app
 from riverbus.contrib.ai.chunks import Json
-from riverbus.contrib.ai.marks import marks_of_questions, marks_to_await, unless_deleted
+from riverbus.contrib.ai.marks import marks_of_undeleted, marks_to_await, unless_deleted
 from riverbus.contrib.ai.view import ChatView, LogGone
 
 _ROUNDS_MAX = 6  # what is unsaved then stays in the log for the next saver
@@ -57,9 +57,10 @@ async def delete_all(view: ChatView) -> None:
     await view.read()
     await view.remove()
     await _note_deleted(view, [*view.log.deleted_marks, *view.log.unconfirmed_marks()])
-    if view.log.awaits_database or await view.call_load():
+    before = await view.call_load()
+    if before or view.log.awaits_database:
         await _store(view, [])
-        await _note_deleted(view, marks_of_questions(await view.call_load()))
+        await _note_deleted(view, marks_of_undeleted(before, await view.call_load()))
 
 
 async def _note_deleted(view: ChatView, marks: list[str]) -> None:

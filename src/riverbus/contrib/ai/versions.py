@@ -45,7 +45,7 @@ class StoredMessages:
         self.owners: dict[str, set[str | None]] = {}  # the turns that have this version. None if no turn replaces it
 
     def add(self, entry: Json) -> None:
-        for message in filter(is_stub, [entry.get("question"), entry.get("message")]):
+        for message in filter(is_stub, [entry.get("question", {}), entry.get("message", {})]):
             owner = entry.get("id", entry.get("turn")) if message["role"] == "assistant" else None
             self.owners.setdefault(message["stored"], set()).add(owner)
         for message in filter(is_stub, entry.get("earlier", ())):

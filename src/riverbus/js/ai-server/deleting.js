@@ -1,7 +1,7 @@
 /** Deletes a conversation. The new epoch comes first, so whoever writes meanwhile sees it afterwards, and undoes that. */
 
 import { Snapshot, loadMessages, wholeMessages } from './history.js'
-import { marksOfQuestions } from './marks.js'
+import { marksOfUndeleted } from './marks.js'
 import { Log, isTurnId, messagesIn } from '../conversation-log.js'
 import { answerUrl, deletionsUrl, journalUrl, turnsUrl } from '../conversation.js'
 import { randomId } from '../platform.js'
@@ -17,10 +17,10 @@ export async function deleteConversation(chat) {
   await removeLog(store)
   if (!chat.load) return
   await noteDeleted(store, epoch, [...log.deletedMarks, ...log.unconfirmedSaves().flatMap(({ marks }) => marks)])
-  const isStored = log.awaitsDatabase || (await loadMessages(chat)).length > 0
-  if (!isStored) return
+  const before = [...(await loadMessages(chat))] // a copy, since `save` may empty the app's list
+  if (!before.length && !log.awaitsDatabase) return
   await chat.save([])
-  await noteDeleted(store, epoch, marksOfQuestions(await loadMessages(chat)))
+  await noteDeleted(store, epoch, marksOfUndeleted(before, await loadMessages(chat)))
 }
 
 /** Begins the next log with the marks of deleted versions, which a lagging `load` may still return. */

@@ -41,9 +41,10 @@ export function marksToAwait(log, { before, written, after }) {
   return hasChanged || outlineOf(after) === outlineOf(written) ? undefined : marks
 }
 
-/** Returns marks for the versions that contain one of these questions. `load` may add other messages, such as a greeting. */
-export function marksOfQuestions(messages) {
-  return messages.filter(({ role }) => role === 'user').map(idMark)
+/** Returns marks for the version that `load` still returns after a deletion. A greeting that `load` adds does not count. */
+export function marksOfUndeleted(before, after) {
+  const isUndeleted = after.some(({ role }) => role === 'user') && endMark(after, '') === endMark(before, '')
+  return isUndeleted ? [endMark(after, '')] : []
 }
 
 /** A version with the answer that was recorded last also has all earlier changes, so that answer identifies a save. */
