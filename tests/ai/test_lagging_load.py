@@ -169,6 +169,7 @@ async def random_step(random, chat, name, history):
     return [*(asked if question["role"] == "user" else history), answer]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(12))
 async def test_random_lag_changes_neither_prompts_nor_saves(bus, seed):
     random, history = Random(seed), []

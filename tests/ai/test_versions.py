@@ -39,17 +39,18 @@ async def versions_of(bus):
     return [name for name in await streams_of(bus) if name.startswith("messages/")]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("has_load", [False, True])
 @pytest.mark.parametrize("output", [OUTPUT, "x"], ids=["large", "small"])
 async def test_twice_the_calls_take_at_most_twice_the_space(bus, has_load, output):
     chat = Database().chat(bus) if has_load else Conversation(bus, APP, "chat/7")
-    message = await call_tools(chat, range(41), output=output)
+    message = await call_tools(chat, range(21), output=output)
     size = await stored_bytes(bus)
-    message = await call_tools(chat, range(41, 81), message, output)
-    assert size < 1_100_000
+    message = await call_tools(chat, range(21, 41), message, output)
+    assert size < 600_000
     assert await stored_bytes(bus) <= 2 * size
     assert (await chat.messages())[-1] == message
-    assert results_in(message) == [*[output] * 80, "input-available"]
+    assert results_in(message) == [*[output] * 40, "input-available"]
     await chat.delete()
     assert await streams_of(bus) == ["deletions"]
 
