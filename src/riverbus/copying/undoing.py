@@ -162,7 +162,7 @@ class Undoer:
     async def _is_channel(self, name: bytes) -> bool:
         """True if the name is a channel with messages, which a stream of that name would replace."""
         exists, length = await self._target.ask([(b"EXISTS", name), (b"XLEN", name)])
-        return exists == 0 and length != 0
+        return bool(exists == 0 and length != 0)
 
     def _count(self, reversal: _Reversal) -> None:
         report, label = self.report, partial(self._target.label, reversal.name)
