@@ -28,3 +28,9 @@ def _stop_at_draft_errors():
 
     with patch("riverbus.runtime.driver.DraftErrorLog", lambda _: SimpleNamespace(report=report)):
         yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _keep_undo_files_out_of_home(tmp_path_factory):
+    with patch.dict(os.environ, XDG_STATE_HOME=str(tmp_path_factory.mktemp("state"))):
+        yield

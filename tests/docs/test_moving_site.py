@@ -122,8 +122,7 @@ async def hearing_each_order(shop, cluster, node):
         assert await bus.length("orders") == len(orders)
 
 
-async def test_a_site_moves_in_overfills_its_cache_across_a_failover_and_moves_back(tmp_path, monkeypatch):
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))  # for the undo files
+async def test_a_site_moves_in_overfills_its_cache_across_a_failover_and_moves_back(tmp_path):
     config = block("moving-from-redis", "[history]") + block("moving-from-redis", "[eviction]")
     config += f'[limits]\nretained = "{BUDGET}"\n'
     shop = Shop(tmp_path)
