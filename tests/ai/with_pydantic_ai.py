@@ -179,8 +179,8 @@ async def test_the_agent_gets_system_messages_and_no_part_that_it_cannot_read(sh
 
 @pytest.mark.parametrize(
     ("mails", "failure", "said_last"),
-    [([], [500] * 3, "Done"), ([], [[CREATED, CUT]], ""), (MAILING, [500] * 3, "")],
-    ids=["refused", "broken", "has mailed"],
+    [([], [503] * 3, "Done"), ([], [504] * 3, ""), ([], [[CREATED, CUT]], ""), (MAILING, [503] * 3, "")],
+    ids=["refused", "timed out", "broken", "has mailed"],
 )
 async def test_a_job_continues_after_a_complete_response_only_if_no_mail_can_be_sent(shop, mails, failure, said_last):
     shop.provider.scripts += [[CREATED, *mails, *PAYING, COMPLETED], *failure]

@@ -164,6 +164,19 @@ async def test_keys_that_have_changed_since_are_skipped_and_reported(sides, file
     assert await target("MGET value added deleted expiry removed quiet") == [b"2", b"2", b"2", b"1", None, b"0"]
 
 
+async def test_a_skipped_key_can_be_recovered_at_another_server_or_in_place(old, new, start_redis, file):
+    await asyncio.gather(old("SET value 1"), new.run("MSET value 0 deleted 0", "XADD orders 2-1 order paid"))
+    before, scratch = await new.everything(), await start_redis()
+    saved = await new.contents()
+    await command(old.url, new.url, "--replace", "--delete", "--undo-file", file)
+    await new.run("MSET value 2 deleted 2", "XADD orders 3-1 order new")
+    assert "only in part" in await command("--undo", file, code=1)
+    assert "3 restored" in await command("--undo", file, scratch.url, "--replace", "--force")
+    assert await scratch.contents() == saved
+    assert "3 restored" in await command("--undo", file, "--replace")
+    assert await new.everything() == before
+
+
 async def test_a_write_between_the_check_and_the_change_is_never_lost(sides, file, monkeypatch):
     source, target = sides
     await asyncio.gather(source("MSET a new b new c new"), target("MSET a old b old c old"))

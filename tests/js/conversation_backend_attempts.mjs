@@ -34,6 +34,7 @@ describe('tools that the provider runs', { concurrency: 16 }, () => {
     'is offered, and the connection fails': [{ mail }, new Error('socket hang up'), ''],
     'is offered, and the stream reports a status': [{ mail }, [...say('I send it'), { ...BREAK, error: refusal(500) }], 'I send it'],
     'is offered, and an early event has a status': [{ mail }, Object.assign(refusal(400), { responseHeaders: EVENTS }), ''],
+    'is offered, and a gateway times out': [{ mail }, Object.assign(refusal(504), { isRetryable: false }), ''],
     'is not declared, and runs': [{}, [MAILING, BREAK], 'unknown'],
     'is not declared, and has run': [{}, [...MAILED, BREAK], 'sent'],
   }

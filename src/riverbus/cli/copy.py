@@ -43,7 +43,7 @@ UNSEEN = (
 _TLS_FILES = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 _NOT_WITH_UNDO = (
     "--undo reverses a whole run, so it must not be combined with "
-    "--replace, --delete, --delete-all, --max-delete, --database, --match or --undo-file"
+    "--delete, --delete-all, --max-delete, --database, --match or --undo-file"
 )
 _REMEDIES = {
     **dict.fromkeys(CONFLICTS, "--replace overwrites it"),
@@ -115,7 +115,8 @@ _UndoOption = Annotated[
     Path | None,
     typer.Option(
         metavar="FILE",
-        help="Reverse the copy that wrote this undo file. Keys that have changed since the copy are skipped.",
+        help="Reverse the copy that wrote this undo file. "
+        "Keys that have changed since are skipped, unless you add --replace.",
     ),
 ]
 _DatabaseOption = Annotated[
@@ -158,10 +159,10 @@ def copy(
     The exit code is 0 if both sides are equal or a dry run finds no obstacle, and 1 otherwise.
     """
     if undo is not None:
-        if replace or delete or delete_all or database or match != "*" or undo_file or max_delete is not None:
+        if delete or delete_all or database or match != "*" or undo_file or max_delete is not None:
             output.fail(_NOT_WITH_UNDO, code=output.USAGE)
         is_only_url = _is_typed(context, "source") and not _is_typed(context, "target")
-        _start_undo(login, undo, source if is_only_url else target, dry_run, force, json)
+        _start_undo(login, undo, source if is_only_url else target, dry_run, force, replace, json)
         return
     if source is None or target is None:
         context.fail(f"Missing argument '{'SOURCE' if source is None else 'TARGET'}'.")
@@ -310,7 +311,9 @@ def _undo_lines(copier: Copier) -> Iterator[str]:
         yield f"to reverse this run: {_undo_command(path)}"
 
 
-def _start_undo(login: Login, path: Path, url: str | None, is_dry: bool, is_forced: bool, json: bool) -> None:
+def _start_undo(
+    login: Login, path: Path, url: str | None, is_dry: bool, is_forced: bool, replaces: bool, json: bool
+) -> None:
     with ExitStack() as stack:
         try:
             file = UndoReader(path, stack.enter_context(path.open("rb")))
@@ -324,7 +327,7 @@ def _start_undo(login: Login, path: Path, url: str | None, is_dry: bool, is_forc
             address = _address(target.url)
             recorded, _ = parse_redis(file.header.url.partition("?")[0])
         is_known = is_forced or not set(address.hosts).isdisjoint(recorded.hosts)
-        run(target, _undo(Undoer(file, address, is_dry, is_known), target, is_dry, json))
+        run(target, _undo(Undoer(file, address, is_dry, is_known, replaces), target, is_dry, json))
 
 
 async def _undo(undoer: Undoer, target: Target, is_dry: bool, json: bool) -> None:

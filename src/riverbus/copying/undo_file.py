@@ -130,7 +130,7 @@ class UndoWriter:
                 return
         raise Stopped(
             f"the undo file must be writable, and cannot be created ({'; '.join(problems)}). "
-            "Nothing was changed. Choose another location with --undo-file"
+            "Nothing was changed. Choose another location with --undo-file, or pass --undo-file /dev/null to do without"
         )
 
     def _create(self, path: Path) -> None:

@@ -2,7 +2,7 @@
 
 A key is restored only if it still holds what the copy wrote. A key that already has its previous state needs nothing,
 which is why an undo also works after an interrupted copy, and can be repeated. Any other key has been changed by
-another client, so it is skipped and reported.
+another client, so it is skipped and reported, unless the user asks to replace it.
 """
 
 from __future__ import annotations
@@ -60,13 +60,19 @@ class _Reversal(Edit):
 
 
 class Undoer:
-    def __init__(self, file: UndoReader, address: Address, is_dry: bool, is_known: bool) -> None:
-        """`is_known`: the user or the address says that this server was the copy's target."""
+    def __init__(
+        self, file: UndoReader, address: Address, is_dry: bool, is_known: bool, replaces: bool = False
+    ) -> None:
+        """`is_known`: the user or the address says that this server was the copy's target.
+
+        With `replaces`, keys that have changed since the copy are restored too.
+        """
         self.report = UndoReport()
         self.progress = Progress()
         self._file = file
         self._is_dry = is_dry
         self._is_known = is_known
+        self._replaces = replaces
         self._target = Server(TARGET, address)
         self._transactions = Transactions(self._target, self.report.warnings)
 
@@ -124,6 +130,7 @@ class Undoer:
         for reversal, found in zip(reversals, states, strict=True):
             before, after = reversal.change.before, reversal.change.after
             has_previous, has_copied = found.holds(before, now), found.holds(after, now)
+            has_copied |= self._replaces and not has_previous
             reversal.commands, reversal.problem = [], ""
             reversal.is_changed = not (has_previous or has_copied or found.state == before == UNREADABLE)
             reversal.is_removal = before == ABSENT or has_expired(before, now)
@@ -191,7 +198,7 @@ class Undoer:
         code = libraries.get(change.name)
         if code == change.before:
             return
-        if code != change.after:
+        if code != change.after and not self._replaces:
             self.report.skipped.add(CHANGED_SINCE, label)
             return
         words = (b"DELETE", change.name) if change.before is None else (b"LOAD", b"REPLACE", change.before)

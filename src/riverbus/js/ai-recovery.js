@@ -2,6 +2,8 @@
 
 import { valueOf } from './ai-backend.js'
 import { callOf } from './ai-page-tools.js'
+import { hasOutput } from './ai-tool-parts.js'
+import { isStub } from './conversation.js'
 import { throwIfAborted } from './platform.js'
 
 const ASKER_WAIT_MS = 1000 // for the page that has asked to claim its calls
@@ -80,6 +82,16 @@ export class Recovery {
     this.#follower.notify()
   }
 
+  /** Records the outputs of tools that have outlasted a Stop, by a turn that gets no answer. */
+  async keepOutputs(exchange) {
+    const { backend, view } = this.#follower
+    const question = this.#lastMessage
+    const hasOutputs = exchange === this.#last && question !== view.messages.at(-1) && question?.parts.some(hasOutput)
+    if (!hasOutputs || !backend.ownsHistory || this.#sender.isSending) return
+    const request = { ...this.request, trigger: 'submit-message', messageId: question.id }
+    await this.#sender.ask({ question, skipsAnswer: true, request }).catch(() => {}) // the sender keeps the error
+  }
+
   get #last() {
     return this.#follower.view.exchanges.at(-1)
   }
@@ -115,6 +127,7 @@ export class Recovery {
     this.#follower.notify() // which collects the outputs that the app has added meanwhile
     throwIfAborted(signal)
     const message = this.#lastMessage
+    if (isStub(message)) this.#task = undefined // its calls are unknown until it has been fetched, so begin again then
     const chunks = this.#tools.handOver(message, won, exchange)
     if (chunks.length) await this.#feeder.replay(exchange, message, chunks, this.request)
   }

@@ -142,12 +142,15 @@ export class ConversationTransport {
   /**
    * Ends the chat's request, so that the SDK neither runs another tool nor sends the outputs automatically.
    *
-   * The chat's `stop` waits for a running tool, which may itself be waiting for our `stop`, so nothing awaits it.
+   * The chat's `stop` waits for a running tool, which may itself be waiting for our `stop`, so no caller awaits this.
    */
-  #abortChat(exchange) {
+  async #abortChat(exchange) {
     if (exchange === this.#abortedExchange) return // an app may have replaced the chat's `stop` with one that calls ours
     this.#abortedExchange = exchange
-    this.#chat?.stop?.()
+    const mayRunTool = this.#feeder.isFeeding(exchange)
+    await this.#chat?.stop?.()
+    this.#update() // which collects the tool's output
+    if (this.#chat && mayRunTool) await this.#recovery.keepOutputs(exchange)
   }
 
   #reloadAfterFailure() {

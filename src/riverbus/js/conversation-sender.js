@@ -50,12 +50,12 @@ export class Sender {
    *
    * `dropped` has the ids of the messages that the chat has taken from its end.
    */
-  async ask({ question, dropped = [], resumes = undefined, request }) {
+  async ask({ question, dropped = [], resumes = undefined, skipsAnswer = undefined, request }) {
     const droppedBefore = this.unsent?.question.id === question.id ? this.unsent.dropped : []
     for (const undelivered of this.#undeliveredBefore(question, dropped)) {
       this.#enqueue({ question: undelivered, dropped: [], skipsAnswer: true, request })
     }
-    const { exchange, posted } = this.#enqueue({ question, dropped: [...droppedBefore, ...dropped], resumes, request })
+    const { exchange, posted } = this.#enqueue({ question, dropped: [...droppedBefore, ...dropped], resumes, skipsAnswer, request })
     this.#follower.notify()
     await posted
     this.#follower.read(exchange)

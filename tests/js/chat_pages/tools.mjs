@@ -134,19 +134,23 @@ describe('Stop while a tool of the page runs', { concurrency: true }, () => {
   }
 
   for (const stopper of ['the same page', 'another device']) {
-    test(`by ${stopper}: no tool and no model follows, and the output goes with the next question`, async (t) => {
-      const { open, ended, agree } = site(t, (job) => (job.body.turn.question.parts[0].text === 'r' ? recite(job) : twoAtOnce(job)))
+    test(`by ${stopper}: no tool and no model follows, and all devices get the output`, async (t) => {
+      const asked = []
+      const { open, agree } = site(t, (job) => {
+        asked.push(job.body.turn.question.parts[0].text)
+        return asked.at(-1) === 'r' ? recite(job) : twoAtOnce(job)
+      })
       const other = open({ tool })
       const { page, finishes, release } = await holdTool(open)
       await until(() => other.transport.state.unfinishedCalls.length === 2)
       await (stopper === 'the same page' ? page : other).transport.stop()
       await until(() => page.transport.state.status === 'ready' && page.chat.status === 'ready')
       release()
-      await shows([page], 'q', 'x')
-      await page.chat.sendMessage({ text: 'r' })
+      await shows([page, other, open()], 'q', 'x')
+      await other.chat.sendMessage({ text: 'r' })
       await shows([page, other], 'q', 'x', 'r', 'q/x/r')
       await agree(page, other)
-      assert.deepEqual([page.calls, other.calls, finishes, ended.length], [['c0'], [], [true, false], 2])
+      assert.deepEqual([page.calls, other.calls, finishes, asked], [['c0'], [], [true], ['q', 'r']])
     })
   }
 
@@ -156,9 +160,9 @@ describe('Stop while a tool of the page runs', { concurrency: true }, () => {
     await until(() => ended.length)
     await page.transport.stop()
     release()
-    await shows([page], 'q', 'x')
+    await shows([page, open()], 'q', 'x')
     await sleep(SLOW_NETWORK_MS)
-    assert.deepEqual([page.calls, ended.length, page.transport.state.status], [['c0'], 1, 'ready'])
+    assert.deepEqual([page.calls, page.texts(), page.transport.state.status], [['c0'], ['q', 'x'], 'ready'])
   })
 
   test('after a reload, not even a call that is safe to repeat runs, but an output continues the answer', async (t) => {
@@ -181,7 +185,7 @@ describe('Stop while a tool of the page runs', { concurrency: true }, () => {
     await page.chat.sendMessage({ text: 'q' })
     await until(() => ended.length)
     await sleep(SLOW_NETWORK_MS)
-    assert.deepEqual([page.calls, ended.length], [['c0'], 1])
+    assert.deepEqual([page.calls, page.chat.lastMessage.parts.filter(({ toolCallId }) => toolCallId).length], [['c0'], 1])
   })
 })
 
@@ -213,4 +217,22 @@ describe('a database that changes the input of a running call', { concurrency: t
       assert.deepEqual(calls, ['c0'])
     })
   }
+})
+
+test('a page that has not asked runs a call whose large message it has to fetch first', async (t) => {
+  const [answering, fetching] = [Promise.withResolvers(), Promise.withResolvers()]
+  const { open, post, ended } = site(t, async function* ({ body }) {
+    if (body.turn.question.role === 'assistant') return yield* say('.')
+    await answering.promise
+    yield* [...say('x'.repeat(300000)), call('c0')]
+  })
+  const intercept = (url, init, send) => (String(url).includes('/messages/') ? fetching.promise.then(send) : send())
+  await post(ASKED_ELSEWHERE)
+  const page = open({ tool, intercept })
+  await until(() => !page.transport.state.isLoading)
+  answering.resolve()
+  await until(() => ended.length)
+  await sleep(SLOW_NETWORK_MS)
+  fetching.resolve()
+  await until(() => page.calls.length)
 })

@@ -11,6 +11,7 @@ import sys
 from riverbus.contrib.ai.chunks import ModelFailed
 
 _TRANSIENT_STATUSES = (408, 409, 429)
+_UNAVAILABLE_STATUSES = (503, 529)  # after any other 5xx, such as a gateway's timeout, the model may have run
 _RETRYING_SDKS = ("openai", "anthropic", "groq")
 _HTTP_CLIENTS = ("httpx", "httpx2")
 _FINAL_IN_PYDANTIC_AI = ("UsageLimitExceeded", "ToolRetriesExceeded", "ModelRequestRejectedError", "UserError")
@@ -41,8 +42,12 @@ def was_retried(error: BaseException) -> bool:
 
 
 def is_refusal(error: BaseException) -> bool:
-    """Returns whether the provider responded with an HTTP error status instead of a stream."""
-    return all(_status_of(cause) >= 400 and not _is_in_stream(cause) for cause in _causes(error))
+    """Returns whether the provider rejected the request without running the model."""
+    return all(_is_rejection(_status_of(cause)) and not _is_in_stream(cause) for cause in _causes(error))
+
+
+def _is_rejection(status: int) -> bool:
+    return (400 <= status < 500 and status != 408) or status in _UNAVAILABLE_STATUSES
 
 
 def _causes(error: BaseException) -> list[BaseException]:

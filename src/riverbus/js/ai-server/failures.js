@@ -5,6 +5,7 @@ import { StreamError } from '../retries.js'
 
 export const LOST_TO_OTHERS = ['taken', 'superseded', 'absent']
 const TEMPORARY_STATUSES = [408, 409, 429]
+const UNAVAILABLE_STATUSES = [503, 529] // after any other 5xx, such as a gateway's timeout, the model may have run
 const CAUSES_MAX = 8
 const WORDING_LENGTH_MAX = 10000
 
@@ -33,7 +34,7 @@ export function isRefused(error) {
   return causesOf(error).some((cause) => isFinalStatus(cause.statusCode ?? cause.status))
 }
 
-/** Returns whether the provider has answered a request, and each of the SDK's repetitions, with an HTTP error status. */
+/** Returns whether the provider has rejected a request, and each of the SDK's repetitions, without running the model. */
 export function hasErrorStatus(error) {
   const tries = causesOf(error).find((cause) => RetryError.isInstance(cause))?.errors ?? [error]
   return tries.every((each) => causesOf(each).some(isErrorResponse))
@@ -60,7 +61,9 @@ export async function report(error, onError) {
 /** A provider's package may also give a status to an error event, although the response had begun as a stream. */
 function isErrorResponse(error) {
   if (!APICallError.isInstance(error)) return false
-  return Number(error.statusCode) >= 400 && !error.responseHeaders?.['content-type']?.startsWith('text/event-stream')
+  const status = Number(error.statusCode)
+  const isRejection = (status >= 400 && status < 500 && status !== 408) || UNAVAILABLE_STATUSES.includes(status)
+  return isRejection && !error.responseHeaders?.['content-type']?.startsWith('text/event-stream')
 }
 
 function isFinalStatus(status) {
