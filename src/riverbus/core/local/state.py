@@ -329,6 +329,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
         machine.keyspace.tables.hooks.after(query.after, query.most),
         machine.keyspace.tables.hooks.dropped,
     ),
+    queries.HooksByNumber: lambda machine, query, _: machine.keyspace.tables.hooks.find(query.numbers),
     queries.EvictedHooks: lambda machine, query, _: machine.keyspace.tables.hooks.last_evicted(query.count),
     queries.SubscriberLag: _subscriber_lag,
     queries.ChangedChannels: _changed_channels,

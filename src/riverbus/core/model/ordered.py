@@ -60,6 +60,20 @@ class SortedKeys(Mapping[_Key, int]):
         """Returns the keys of these ranks."""
         return list(map(self._decode, self._numbers.names(start, stop)))
 
+    def with_numbers(self, run: range) -> list[_Key]:
+        """Returns the keys whose numbers are in a range."""
+        return list(map(self._decode, self._names_in(run)))
+
+    def pop_numbers(self, run: range) -> list[_Key]:
+        """Removes the keys whose numbers are in a range, and returns them."""
+        names = self._names_in(run)
+        self._numbers.remove(tuple(names))
+        return list(map(self._decode, names))
+
+    def _names_in(self, run: range) -> list[bytes]:
+        rank = self._numbers.rank_of_score
+        return self._numbers.names(rank(float(run.start), False), rank(float(run.stop), False))
+
     def count_up_to(self, number: int) -> int:
         """Counts the keys with this number or a lower one."""
         return self._numbers.rank_of_score(float(number), True)

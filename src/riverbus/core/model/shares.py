@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from riverbus.core.model.ordered import SortedKeys
-from riverbus.core.model.packed_rows import PackedRows
+from riverbus.core.model.runs import NumberRuns
 
 
 def is_within_share(held: float, free: int, multiple: float) -> bool:
@@ -63,33 +63,38 @@ class EvictionOrder:
     """The rows of a table by app, to choose which one goes. Each has a number, and older rows have lower ones."""
 
     def __init__(self) -> None:
-        self._numbers: dict[str, PackedRows[tuple[int]]] = {}
+        self._numbers: dict[str, NumberRuns] = {}
         self._sizes = SortedKeys(str)  # negative, so that the largest is first
         self.count = 0
         self.memory = 0
 
-    def add(self, app: str, number: int, size: int) -> None:
+    def add(self, app: str, run: range, size: int) -> None:
+        """Adds the newest rows. `size` is their total."""
         if app not in self._numbers:
-            self._numbers[app] = PackedRows("Q")
-        self._numbers[app].add((number,))
+            self._numbers[app] = NumberRuns()
+        self._numbers[app].add(run)
         self._sizes.put(app, (self._sizes.find(app) or 0) - size)
-        self.count += 1
+        self.count += len(run)
         self.memory += size
 
-    def remove(self, app: str, number: int, size: int) -> None:
-        self._numbers[app].remove((number,))
+    def remove(self, app: str, run: range, size: int) -> None:
+        self._numbers[app].remove(run)
         if self._numbers[app]:
             self._sizes.put(app, self._sizes[app] + size)
         else:
             del self._numbers[app]
             self._sizes.discard(app)
-        self.count -= 1
+        self.count -= len(run)
         self.memory -= size
+
+    def oldest(self) -> int:
+        """Returns the number of the oldest row. There must be one."""
+        return min(map(NumberRuns.first, self._numbers.values()))
 
     def oldest_of(self, app: str) -> int | None:
         """Returns the number of an app's oldest row, or None."""
-        return self._numbers[app].first()[0] if app in self._numbers else None
+        return self._numbers[app].first() if app in self._numbers else None
 
     def oldest_of_largest(self) -> int:
         """Returns the number of the oldest row of the app that holds the most. There must be one."""
-        return self._numbers[self._sizes.first()].first()[0]
+        return self._numbers[self._sizes.first()].first()

@@ -152,8 +152,14 @@ class QueuedHooks(Query[tuple[list[tuple[int, Hook]], int]]):
     most: int = TABLE_ROWS_PER_STEP
 
 
-class EvictedHooks(Query[list[int]]):
-    """The numbers of the last `count` webhook events that made room for newer ones."""
+class HooksByNumber(Query[list[tuple[int, Hook]]]):
+    """Those of the webhook events with these ascending numbers that are still waiting."""
+
+    numbers: list[int]
+
+
+class EvictedHooks(Query[list[tuple[int, bytes]]]):
+    """The numbers and channels of the last `count` webhook events that made room for newer ones."""
 
     count: int
 

@@ -1,53 +1,37 @@
-"""Posts pending webhook events (`hooks` in the code) to one webhook URL.
+"""Posts the queued events (`hooks` in the code) to one webhook, and abandons those whose `retry` period has passed.
 
-Each webhook has its own pool of request slots, so a slow webhook does not delay the others. Events of one channel are
-posted in order, while different channels are posted concurrently. A rejected event is retried for as long as the app's
-settings allow, and it delays only its own channel.
+hook_backlog.py holds the events' numbers, hook_schedule.py chooses the events of each request, and hook_request.py
+encodes them. Each webhook has its own sender and request slots, so a slow webhook does not delay the others.
 
-A request carries one event or, with the `batch` setting, up to that many events that are ready. A batch is sent once
-its oldest event has waited for HOOK_FILL_S, and includes newer events too, so a backlog drains without pauses. A
-rejected event is retried in a request of its own, so that an event that always fails does not block the rest of its
-batch.
-
-The sender protects itself and the webhook from two kinds of failure:
-
-- A webhook may hang for some channels while it serves the rest. Channels whose last request hung therefore share a
-  small, separate pool of request slots, and cannot use up the slots of healthy channels.
-- A webhook that rejects requests immediately could be flooded with retries. Each immediate rejection therefore removes
-  one request slot, until only one is left. The next accepted event restores all slots.
-
-When requests hang, most queued events are never attempted at all, so events are also abandoned because of their age.
-The age limit applies to the events of hung channels, or to all events if the webhook accepts nothing. A webhook that is
-merely slow loses no events.
+An event's `retry` period counts only the time that the event spends behind failures: its own, those of its channel, or
+those of a receiver that accepts nothing. A receiver that is merely slow therefore loses no events.
 """
 
 from __future__ import annotations
 
-import hmac
 from collections.abc import Sequence
 from functools import partial
-from hashlib import sha256
+from http import HTTPStatus
 from math import inf
-from typing import NamedTuple, Protocol
-
-import msgspec
+from typing import Protocol
 
 from riverbus import limits
 from riverbus.commands import Hook
 from riverbus.core.model.counters import HOOK_REFUSED
 from riverbus.core.model.status import WebhookStatus
-from riverbus.core.ports.queries import QueuedHooks
+from riverbus.core.ports.queries import HooksByNumber
 from riverbus.core.pusher.debug_log import DebugLog
-from riverbus.core.pusher.hook_backlog import HUNG, LANES, READY, HookBacklog, WaitingHook
+from riverbus.core.pusher.hook_backlog import Backlog, Channel, Row, Rows
+from riverbus.core.pusher.hook_request import EVENT_BYTES, Events, log_request, signed_request
+from riverbus.core.pusher.hook_schedule import Request, Schedule
 from riverbus.core.pusher.ports import HookAnswer, Poster
-from riverbus.core.pusher.redaction import redacted_answer, redacted_url
-from riverbus.core.pusher.watches import WEBHOOK, Subject
+from riverbus.core.pusher.redaction import redacted_url
 from riverbus.core.sessions.registry import Registry
-from riverbus.messages.http_streams import END_HOOKS
 from riverbus.messages.pusher import App, Webhook
 
+_STEP = limits.TABLE_ROWS_PER_STEP
 STEP_S = 0.002  # between the steps of a long queue
-_SWEEP_S = 1.0  # between two searches for hooks whose `retry` is over. A last try has so long to get a slot
+_SWEEP_S = 1.0  # between two searches for overdue events. A last attempt has so long to get a slot
 _OVERDUE = HookAnswer(error="its retry ended while it waited behind requests that failed")
 
 
@@ -56,246 +40,218 @@ class HookSource(Protocol):
 
     poster: Poster | None
 
-    def on_finished(self, sender: HookSender, shard: int, number: int) -> None: ...
-
-
-class _Job(NamedTuple):
-    """A hook in a request."""
-
-    backlog: HookBacklog
-    hook: WaitingHook
-    event: bytes
-
-
-class _Posted(msgspec.Struct):
-    """The fields of `_Job.event` by which the debug log is filtered."""
-
-    name: str
-    channel: str
-    socket_id: str = ""
-    user_id: int | str = ""
-
-
-_posted = msgspec.json.Decoder(_Posted)
+    def on_finished(self, shard: int, events: Sequence[tuple[int, Hook]], sender: HookSender) -> None: ...
 
 
 class HookSender:
-    def __init__(
-        self, source: HookSource, registry: Registry, debug: DebugLog, serial: int, app: App, webhook: Webhook
-    ) -> None:
-        self.serial = serial
-        self.backlogs: dict[int, HookBacklog] = {}  # by shard. If one is taken away, its requests are void
+    def __init__(self, source: HookSource, registry: Registry, debug: DebugLog, app: App, webhook: Webhook) -> None:
+        self.app = app
+        self.webhook = webhook
+        self.backlogs: dict[int, Backlog] = {}  # by shard
         self._source = source
         self._backend = registry.backend
         self._counters = registry.counters
         self._debug = debug
-        self._active = dict.fromkeys(LANES, 0)  # requests
-        self._refusals = 0  # in a row, without the requests that hung
-        self._taken_at = self._failed_at = -inf
-        self._wakes: set[float] = set()  # the times for which `pump` is scheduled
-        self._is_sweeping = False
-        self.configure(app, webhook)
+        self._schedule = Schedule(webhook)
+        self._wakes: set[float] = set()  # the times for which `_pump` is scheduled
+        self._unswept: list[Channel] | None = None  # the rest of the current sweep, or None if none is scheduled
 
     def configure(self, app: App, webhook: Webhook) -> None:
-        """Takes new settings for the next requests. Those in flight go on, and their channels wait for them."""
-        self.app = app
-        self.webhook = webhook
-        self._slots = {READY: webhook.concurrency, HUNG: min(webhook.concurrency, limits.HOOKS_HUNG_AT_ONCE)}
-        self._fill_s = limits.HOOK_FILL_S if webhook.batch > 1 else 0.0
-        for backlog in self.backlogs.values():
-            backlog.fill_s = self._fill_s
+        """Applies new settings to the next requests. Requests in flight continue, and their channels wait for them."""
+        if webhook != self.webhook:
+            self._schedule.configure(webhook)
+            self._wake_at(self._backend.time())
+        self.app, self.webhook = app, webhook
 
-    def add(self, shard: int, number: int, channel: bytes) -> None:
-        """Queues a hook for the next `pump`."""
+    def add(self, shard: int, numbers: list[int]) -> list[int]:
+        """Queues the events that were never added before, and returns their numbers. `numbers` must be ascending."""
         if shard not in self.backlogs:
-            self.backlogs[shard] = HookBacklog(shard, self._fill_s)
-        self.backlogs[shard].add(number, channel, self._backend.time())
+            self.backlogs[shard] = Backlog(shard)
+        backlog, now = self.backlogs[shard], self._backend.time()
+        new = [number for number in numbers if number > backlog.last_number]
+        if new:
+            backlog.unread.add_numbers(new, now)
+            backlog.last_number = new[-1]
+        return new
+
+    def send_soon(self) -> None:
+        """Posts the added events, once they have waited for others to join their batch."""
+        if self._schedule.fill_s:
+            self._wake_at(self._backend.time() + self._schedule.fill_s)
+        else:
+            self._pump()
+
+    def forget(self, shard: int) -> None:
+        """Drops a shard's events. Answers to requests in flight no longer affect them."""
+        if self.backlogs.pop(shard, None) is not None:
+            self._schedule.forget(shard)
 
     def status(self) -> WebhookStatus:
         now = self._backend.time()
-        began_at = min([now, *(backlog.oldest_began_at() for backlog in self.backlogs.values())])
-        is_failing = now - self._failed_at <= limits.HOOK_RETRY_S_MAX + limits.HOOK_ANSWER_S
-        return WebhookStatus(round((now - began_at) * 1000), redacted_url(self.webhook.url), is_failing)
-
-    def _finish(self, shard: int, number: int) -> None:
-        """Stops posting a hook."""
-        self.backlogs[shard].remove(number)
-        self._source.on_finished(self, shard, number)
+        oldest_at = min([now, *(backlog.oldest_at() for backlog in self.backlogs.values())])
+        is_failing = now - self._schedule.failed_at <= limits.HOOK_RETRY_S_MAX + limits.HOOK_ANSWER_S
+        return WebhookStatus(round((now - oldest_at) * 1000), redacted_url(self.webhook.url), is_failing)
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
-    def pump(self) -> None:
-        """Posts waiting hooks for as long as there are free request slots."""
-        now = self._backend.time()
-        for lane in LANES:
-            while self._active[lane] < max(self._slots[lane] - self._refusals, 1):
-                _, turn_at = self._next_backlog(lane)
-                jobs = self._gather(lane) if turn_at <= now else []
-                if not jobs:
-                    self._wake_at(max(turn_at, now + STEP_S))
-                    break
-                self._post(lane, jobs)
-
-    def _next_backlog(self, lane: int) -> tuple[HookBacklog | None, float]:
-        """Returns the backlog with the lane's next turn, and the time of that."""
-        first, first_at = None, inf
-        for backlog in self.backlogs.values():
-            if (at := backlog.next_turn_at(lane)) < first_at:
-                first, first_at = backlog, at
-        return first, first_at
+    def _pump(self) -> None:
+        """Posts the requests that are due. One call handles a bounded number of events."""
+        now, handled = self._backend.time(), 0
+        has_more = self._read_ahead()
+        while (due_at := self._schedule.next_request_at()) <= now and handled < _STEP:
+            request = self._schedule.next_request(now)
+            handled += max(request.count, len(request.channels))
+            self._post(request)
+        if has_more or due_at <= now:
+            due_at = now + STEP_S
+        self._wake_at(due_at)
 
     def _wake_at(self, at: float) -> None:
-        """Schedules `pump` for this time, unless it runs sooner anyway."""
+        """Schedules `_pump` for this time, unless it runs sooner anyway."""
         if at < min(self._wakes, default=inf):
             self._wakes.add(at)
             self._backend.schedule(at, partial(self._wake, at))
 
     def _wake(self, at: float) -> None:
         self._wakes.remove(at)
-        self.pump()
+        self._pump()
 
-    def _gather(self, lane: int) -> list[_Job]:
-        """Gathers the hooks of one request, in order for each channel. Their channels wait until the request ends."""
-        jobs: list[_Job] = []
-        most = 1 if lane == HUNG else self.webhook.batch
-        size = examined = 0
-        now = self._backend.time()
-        while len(jobs) < most and size < limits.HOOK_BODY_BYTES_MAX and examined < limits.TABLE_ROWS_PER_STEP:
-            backlog, turn_at = self._next_backlog(lane)
-            due_by = now + self._fill_s if jobs else now
-            if backlog is None or turn_at > due_by:
-                break
-            hooks = backlog.next_hooks(lane, most - len(jobs))
-            if hooks[0].tries:  # it was refused: it comes alone
-                if jobs:
-                    break
-                most = 1
-            for hook in hooks[:most]:
-                examined += 1
-                if (job := self._job_of(backlog, hook)) is None:
-                    self._finish(backlog.shard, hook.number)
-                    continue
-                backlog.begin_request(hook, lane)
-                jobs.append(job)
-                size += len(job.event)
-                if size >= limits.HOOK_BODY_BYTES_MAX:
-                    break
-        return jobs
+    def _read_ahead(self) -> bool:
+        """Moves the oldest unread events to their channels, if there is room. Returns whether more may follow."""
+        tracked = sum([len(backlog.channels) for backlog in self.backlogs.values()])
+        unread = [backlog for backlog in self.backlogs.values() if backlog.unread]
+        if not unread or len(self._schedule.fresh) >= limits.HOOK_CHANNELS_AHEAD or tracked >= limits.HOOK_CHANNELS_MAX:
+            return False
+        backlog = min(unread, key=Backlog.oldest_unread_at)
+        queued_at = {number: at for number, at, _ in backlog.unread.first(_STEP)}
+        backlog.unread.discard(0, max(queued_at))
+        for number, (_, name, more) in self._backend.query(backlog.shard, HooksByNumber(list(queued_at))):
+            at = queued_at[number]
+            if name not in backlog.channels:
+                backlog.channels[name] = Channel(backlog.shard, name, Rows(), at)
+                self._schedule.add(backlog.channels[name], at)
+            backlog.channels[name].add((number, at, EVENT_BYTES + 2 * len(name) + len(more)))
+        return len(unread) > 1 or bool(backlog.unread)
 
-    def _job_of(self, backlog: HookBacklog, hook: WaitingHook) -> _Job | None:
-        """Reads a hook from its shard's queue. Returns None if it was evicted, or another leader has posted it."""
-        following, _ = self._backend.query(backlog.shard, QueuedHooks(hook.number - 1, most=1))
-        stored = dict(following).get(hook.number)
-        return None if stored is None else _Job(backlog, hook, _event_of(self.app, stored))
-
-    def _post(self, lane: int, jobs: Sequence[_Job]) -> None:
-        """Signs and sends one request with these hooks."""
-        events = b",".join([job.event for job in jobs])
-        body = b'{"time_ms":%d,"events":[%b]}' % (self._backend.wall_ms(), events)
-        secrets = self.app.secrets  # while the secret changes, some backends know only one: each has its turn
-        secret = secrets[jobs[0].hook.tries % len(secrets)]
-        headers = {
-            "Content-Type": "application/json",
-            "X-Pusher-Key": self.app.key,
-            "X-Pusher-Signature": hmac.new(secret.encode(), body, sha256).hexdigest(),
-            "X-Riverbus-Hook": ",".join([f"{job.backlog.shard}-{job.hook.number}" for job in jobs]),
+    def _post(self, request: Request) -> None:
+        # An event is missing from the replicated queue if an earlier leader has posted it.
+        events = {
+            shard: self._backend.query(shard, HooksByNumber(sorted(numbers)))
+            for shard, numbers in request.numbers.items()
         }
+        if not any(events.values()):
+            self._schedule.release(request)
+            self._continue_after(request)
+            return
+        tries = request.channels[0].tries
+        headers, body = signed_request(self.app, events, self._backend.wall_ms(), tries)
         assert self._source.poster is not None
-        self._active[lane] += 1
-        done = partial(self._on_answer, lane, jobs, self._backend.time())
-        self._source.poster.post(self.webhook.url, headers, body, done)
+        self._source.poster.post(self.webhook.url, headers, body, partial(self._on_answer, request, events, tries))
 
     # --- answers ------------------------------------------------------------------------------------------------------
 
-    def _on_answer(self, lane: int, jobs: Sequence[_Job], posted_at: float, answer: HookAnswer) -> None:
-        """Handles the end of a request: finishes its hooks or schedules their retry, and posts the next ones."""
+    def _on_answer(self, request: Request, events: Events, tries: int, answer: HookAnswer) -> None:
         now = self._backend.time()
-        if self._debug.is_watched(self.app):
-            self._note(jobs, now - posted_at, answer)
-        self._active[lane] -= 1
-        has_hung = len(jobs) == 1 and now - posted_at >= limits.HOOK_HUNG_S
+        self._schedule.release(request)
         if answer.is_taken:
-            self._refusals = 0
-            self._taken_at = now
-            lane = READY
-        elif has_hung:
-            lane = HUNG
+            what = "taken"
+            self._schedule.on_accepted(request, now)
+            self._continue_after(request)
+            for shard, some in events.items():
+                self._source.on_finished(shard, some, self)
         else:
-            self._refusals += 1
-        if not answer.is_taken:
-            self._failed_at = now
-            self._sweep_after(STEP_S)
-        ours = [job for job in jobs if self.backlogs.get(job.backlog.shard) is job.backlog]
-        self._end_request(lane, ours, answer.is_taken, now)
-        self.pump()
+            self._schedule.on_failed(request, now, is_too_large=answer.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
+            abandoned = [self._retry(channel, request, now) for channel in filter(self._is_current, request.channels)]
+            what = "given_up" if any(abandoned) else "failed"
+            self._start_sweeping()
+        if self._debug.is_watched(self.app):
+            took_s = now - request.posted_at
+            log_request(self._debug, self.app, self.webhook.url, events, what, answer, took_s, tries + 1)
+        self._pump()
 
-    def _end_request(self, lane: int, jobs: Sequence[_Job], is_taken: bool, now: float) -> None:
-        """Finishes the hooks of a request that need no retry, and gives their channels the next turn in `lane`."""
-        retries: dict[tuple[HookBacklog, int], float] = {}  # by channel: when its first hook is tried again
-        for backlog, hook, _ in jobs:
-            if backlog.find(hook.number) is None:  # it was evicted
-                continue
-            last_try_at = hook.began_at + self.webhook.retry_s
-            if is_taken:
-                self._finish(backlog.shard, hook.number)
-            elif now >= last_try_at:
-                self._give_up(backlog, hook)
+    def _is_current(self, channel: Channel) -> bool:
+        """Returns False for a channel of a shard whose leadership has changed since the channel was read."""
+        return channel.shard in self.backlogs and self.backlogs[channel.shard].channels.get(channel.name) is channel
+
+    def _continue_after(self, request: Request) -> None:
+        """Removes a request's events from their channels, and queues the channels that have more."""
+        now = self._backend.time()
+        for channel in filter(self._is_current, request.channels):
+            channel.discard(0, channel.sending_until)
+            channel.sending_until = 0
+            if channel.rows:
+                self._schedule.add(channel, now)
             else:
-                backlog.count_try(hook)
-                pause_s = min(1 << hook.tries, limits.HOOK_RETRY_S_MAX)  # a float would overflow within a day
-                retries.setdefault((backlog, hook.channel), min(now + pause_s, last_try_at))
-        for backlog, channel in dict.fromkeys([(job.backlog, job.hook.channel) for job in jobs]):
-            backlog.end_request(channel, lane, retries.get((backlog, channel), now))
+                del self.backlogs[channel.shard].channels[channel.name]
 
-    def _give_up(self, backlog: HookBacklog, hook: WaitingHook) -> None:
-        self._finish(backlog.shard, hook.number)
-        self._counters.drop(HOOK_REFUSED, redacted_url(self.webhook.url))
+    def _retry(self, channel: Channel, request: Request, now: float) -> bool:
+        """Queues a channel of a failed request again. Returns whether any of its events were abandoned."""
+        retry_s = self.webhook.retry_s
+        sent = [row for row in channel.rows.first(request.count) if row[0] <= channel.sending_until]
+        overdue = [row for row in sent if max(row[1], channel.failing_since) + retry_s <= now]
+        channel.sending_until = 0
+        if overdue:
+            self._abandon(channel.shard, channel, overdue)
+            channel.tries, channel.pause_s = 0, 0.0
+        if channel.rows:
+            last_try_at = max(channel.oldest_at, channel.failing_since) + retry_s
+            self._schedule.retry(channel, request, max(now, min(now + channel.pause_s, last_try_at)))
+        else:
+            del self.backlogs[channel.shard].channels[channel.name]
+        return bool(overdue)
 
-    def _sweep_after(self, pause_s: float) -> None:
-        if not self._is_sweeping and any(self.backlogs.values()):
-            self._is_sweeping = True
-            self._backend.schedule(self._backend.time() + pause_s, self._sweep)
+    def _abandon(self, shard: int, holder: Channel | Rows, rows: list[Row]) -> Sequence[tuple[int, Hook]]:
+        """Drops adjacent events of a channel, or unread ones, and returns them."""
+        holder.discard(rows[0][0], rows[-1][0])
+        events = self._backend.query(shard, HooksByNumber([number for number, _, _ in rows]))
+        url = redacted_url(self.webhook.url)
+        for _ in events:
+            self._counters.drop(HOOK_REFUSED, url)
+        self._source.on_finished(shard, events, self)
+        return events
+
+    # --- events that get no attempt -----------------------------------------------------------------------------------
+
+    def _start_sweeping(self) -> None:
+        if self._unswept is None:
+            self._unswept = []
+            self._backend.schedule(self._backend.time() + _SWEEP_S, self._begin_sweep)
+
+    def _begin_sweep(self) -> None:
+        """Looks for overdue events in hung channels, or everywhere if the receiver accepts nothing."""
+        channels = [channel for backlog in self.backlogs.values() for channel in backlog.channels.values()]
+        is_down = self._schedule.failing_since < inf
+        self._unswept = channels if is_down else [channel for channel in channels if channel.is_hung]
+        if self._unswept:
+            self._sweep()
+        else:
+            self._unswept = None
 
     def _sweep(self) -> None:
-        """Gives up some hooks whose `retry` has ended while they waited behind requests that failed."""
-        self._is_sweeping = False
-        now = self._backend.time()
-        is_down = self._failed_at > self._taken_at and now - self._taken_at >= limits.HOOK_ANSWER_S
-        patience_s = max(self.webhook.retry_s + _SWEEP_S, limits.HOOK_ANSWER_S)
-        for backlog in self.backlogs.values():
-            if overdue := backlog.overdue(now - patience_s, only_hung=not is_down):
-                for hook in overdue:
-                    if self._debug.is_watched(self.app) and (job := self._job_of(backlog, hook)):
-                        self._note([job], 0.0, _OVERDUE)
-                    self._give_up(backlog, hook)
-                self._sweep_after(STEP_S)
-                return
-        self._sweep_after(_SWEEP_S)
+        """Abandons one step's worth of the events that have waited behind failures for their whole `retry` period."""
+        now, unswept = self._backend.time(), self._unswept
+        assert unswept is not None
+        cutoff = now - max(self.webhook.retry_s + _SWEEP_S, limits.HOOK_ANSWER_S)
+        is_down = self._schedule.failing_since <= cutoff
+        work = 0
+        for backlog in self.backlogs.values() if is_down else ():
+            work += self._abandon_until(cutoff, backlog.shard, backlog.unread, backlog.unread.first(_STEP))
+        while unswept and work < _STEP:
+            channel, dropped = unswept[-1], 0
+            if channel.oldest_at <= cutoff and (is_down or (channel.is_hung and channel.failing_since <= cutoff)):
+                rows = channel.rows.first(_STEP, after=channel.sending_until) if self._is_current(channel) else []
+                dropped = self._abandon_until(cutoff, channel.shard, channel, rows)
+            if not dropped:
+                unswept.pop()
+            work += 1 + dropped
+        is_done = not unswept and work < _STEP
+        self._backend.schedule(now + (_SWEEP_S if is_done else STEP_S), self._begin_sweep if is_done else self._sweep)
 
-    def _note(self, jobs: Sequence[_Job], took_s: float, answer: HookAnswer) -> None:
-        """Records a finished webhook request in the app's debug log, with its events, response and duration."""
-        app, webhook = self.app, self.webhook
-        is_late = self._backend.time() >= jobs[0].hook.began_at + webhook.retry_s
-        what = "taken" if answer.is_taken else "given_up" if is_late else "failed"
-        events = [_posted.decode(job.event) for job in jobs]
-        body = redacted_answer(answer.body.decode(errors="replace"), app, webhook.url)
-        details = {
-            "url": redacted_url(webhook.url),
-            "names": list(dict.fromkeys([event.name for event in events])),
-            "status": answer.status,
-            "error": redacted_answer(answer.error, app, webhook.url),
-            "body": body.encode()[: limits.DEBUG_HOOK_BODY_BYTES].decode(errors="ignore"),
-            "duration_ms": round(took_s * 1000),
-            "attempt": jobs[0].hook.tries + 1,
-        }
-        subjects = [Subject(event.channel, event.socket_id, member=str(event.user_id)) for event in events]
-        self._debug.offer(app.id, WEBHOOK, what, subjects, details, b"[%b]" % b",".join([job.event for job in jobs]))
-
-
-def _event_of(app: App, hook: Hook) -> bytes:
-    """Returns a hook as the JSON object that a webhook gets."""
-    name = msgspec.json.encode(hook.channel[len(app.prefix) :].decode(errors="replace"))
-    event = b'{"name":%b,"channel":%b' % (msgspec.json.encode(hook.name), name)
-    if hook.name in END_HOOKS.values():  # it has a channel too, which handlers of all events expect
-        event += b',"stream":%b' % name
-    return event + b"," * (len(hook.more) > 2) + hook.more[1:]
+    def _abandon_until(self, cutoff: float, shard: int, holder: Channel | Rows, rows: list[Row]) -> int:
+        """Abandons those of the rows that were queued by `cutoff`, and returns their count."""
+        if not (overdue := [row for row in rows if row[1] <= cutoff]):
+            return 0
+        events = self._abandon(shard, holder, overdue)
+        for event in events if self._debug.is_watched(self.app) else ():
+            log_request(self._debug, self.app, self.webhook.url, {shard: [event]}, "given_up", _OVERDUE, 0.0, 1)
+        return len(overdue)

@@ -14,7 +14,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Sequence
 from functools import lru_cache, partial
-from itertools import chain, count
+from itertools import takewhile
+from typing import TypeAlias
+
+from msgspec import Struct
 
 from riverbus import limits
 from riverbus._native import GlobIndex
@@ -22,7 +25,6 @@ from riverbus.commands import COUNTS, MEMBERS, OCCUPANCY, Hook, HooksSent
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import HOOK_REFUSED
 from riverbus.core.model.glob import Glob, literal
-from riverbus.core.model.packed_rows import PackedRows
 from riverbus.core.model.status import WebhookStatus
 from riverbus.core.ports.interfaces import Done
 from riverbus.core.ports.queries import EvictedHooks, QueuedHooks
@@ -48,11 +50,22 @@ EVENTS = (
 _ONLY_BY_NAME = frozenset(END_HOOKS[end] for end in OWN_ENDS)  # each answer has one, so no wildcard brings them
 _POLL_S = 1.0
 _SENT_S = 0.25  # the time between two entries that say which hooks have arrived
-_SENT_BACKLOG_S = 0.025  # the same if the first had no room for all
+
+_Route: TypeAlias = tuple[HookSender, frozenset[str]]  # a sender, and the names of the events that it wants
 
 
 def _identity(app: App, webhook: Webhook) -> Hashable:
     return app.prefix, webhook.url, webhook.events, webhook.channels
+
+
+class _LedShard(Struct):
+    """This node's progress in the queue of a shard that it leads."""
+
+    dropped: int  # how many hooks the queue had no room for, as last counted
+    seen: int = 0  # the number of the last hook that was offered to the webhooks
+    finished: list[int] = []  # hooks that no webhook needs any more, until the log has removed them
+    skipped: frozenset[int] = frozenset()  # those that were finished when the webhooks last changed
+    is_flushing: bool = False
 
 
 class Hooks:
@@ -69,54 +82,43 @@ class Hooks:
         self._backend = registry.backend
         self._registry = registry
         self._counters = registry.counters
-        self._senders: dict[int, HookSender] = {}  # by serial
-        self._serials = count()
-        self._by_prefix = GlobIndex[list[HookSender]]()
-        self._due: dict[HookSender, None] = {}  # those that have got hooks or settings since the last poll
+        self._senders: list[HookSender] = []
+        self._by_prefix = GlobIndex[list[_Route]]()
         self._checked: dict[int, int] = {}  # by shard: this node knows the apps of all hooks up to this number
         self._checking: set[int] = set()
-        self._seen: dict[int, int] = {}  # by shard that this node leads: the number of the last hook read
-        # By shard: the number of each unfinished hook, with the serial of each sender that has it.
-        self._open = defaultdict[int, PackedRows[tuple[int, int]]](lambda: PackedRows("QI"))
-        self._handed: dict[int, int] = {}  # by shard, after a change of webhooks: the last hook that is handed over
-        self._new: list[HookSender] = []  # the webhooks that get those hooks
-        self._sent: dict[int, list[int]] = {}  # by shard: finished hooks that the log still has
-        self._dropped: dict[int, int] = {}  # by shard: how many hooks its log had no room for, as last counted
-        self._is_polling = self._is_watching = self._is_flush_due = self._is_step_due = False
+        self._led: dict[int, _LedShard] = {}
+        self._is_polling = self._is_watching = self._is_step_due = False
 
     def configure(self, apps: Sequence[App]) -> None:
         """Replaces the webhooks by those of these apps.
 
-        A webhook keeps its queue while its URL and filters stay. New ones get the hooks that others have not finished.
+        A webhook keeps its backlog while its URL and filters stay the same. After any other change, the queues are read
+        again, so that new webhooks get the unfinished hooks, and hooks that only removed webhooks wanted are dropped.
         """
-        before = self._senders
-        known = {_identity(each.app, each.webhook): each for each in before.values()}
-        self._senders, new = {}, []
-        by_prefix: dict[bytes, list[HookSender]] = {}
+        before, self._senders = self._senders, []
+        known = {_identity(each.app, each.webhook): each for each in before}
+        by_prefix = defaultdict[bytes, list[_Route]](list)
         for app, webhook in [(each, webhook) for each in apps for webhook in each.webhooks]:
             if (sender := known.pop(_identity(app, webhook), None)) is None:
-                sender = HookSender(self, self._registry, self._debug, next(self._serials), app, webhook)
-                new.append(sender)
+                sender = HookSender(self, self._registry, self._debug, app, webhook)
             sender.configure(app, webhook)
-            self._due[sender] = None
-            self._senders[sender.serial] = sender
-            by_prefix.setdefault(app.prefix, []).append(sender)
+            self._senders.append(sender)
+            by_prefix[app.prefix].append((sender, _names_of(webhook.events)))
         self._by_prefix = GlobIndex((literal(prefix) + b"*", some) for prefix, some in by_prefix.items())
-        removed = before.keys() - self._senders.keys()
-        for serial in removed:
-            before[serial].backlogs.clear()
-        if new or removed:
-            self._new = [*self._new, *new] if self._handed else new
-            self._handed = dict.fromkeys(self._seen, 0)
-            for shard in self._seen:
-                self._hand_over(shard)
+        if (current := set(self._senders)) != set(before):
+            for shard, led in self._led.items():
+                led.seen, led.skipped = 0, frozenset(led.finished)
+                for removed in [sender for sender in before if sender not in current]:
+                    removed.forget(shard)
+            if self._led:
+                self._poll_soon()
         if self._senders and not self._is_polling:
             self._poll_again()
 
     def status(self) -> dict[str, WebhookStatus]:
         """Returns the webhook that is furthest behind, for each app that has webhooks."""
         slowest: dict[str, WebhookStatus] = {}
-        for sender in self._senders.values():
+        for sender in self._senders:
             app_id, status = sender.app.id, sender.status()
             if app_id not in slowest or status.oldest_ms > slowest[app_id].oldest_ms:
                 slowest[app_id] = status
@@ -145,18 +147,6 @@ class Hooks:
         else:
             self._find_unwanted_later(has_hooks)
 
-    def _hand_over(self, shard: int) -> None:
-        """Takes some unfinished hooks from removed webhooks, and gives them to new ones. Later hooks wait for this."""
-        hooks, _ = self._backend.query(shard, QueuedHooks(self._handed.pop(shard)))
-        for number, hook in hooks:
-            if serials := self._serials_of(shard, number):
-                for serial in [each for each in serials if each not in self._senders]:
-                    self._open[shard].remove((number, serial))
-                self._take(shard, number, hook, self._new)
-        if hooks and hooks[-1][0] < self._seen[shard]:
-            self._handed[shard] = hooks[-1][0]
-            self._poll_soon()
-
     # --- what is to be posted -----------------------------------------------------------------------------------------
 
     def _poll_again(self) -> None:
@@ -181,49 +171,58 @@ class Hooks:
         if not self._is_polling or lacks_poster or self._is_step_due:
             return
         for shard in self._backend.view.shards:
-            if not self._backend.leads(shard):
-                self._forget(shard)
-                continue
-            hooks, dropped = self._backend.query(shard, QueuedHooks(self._seen.get(shard, 0)))
-            if (more := dropped - self._dropped.get(shard, dropped)) > 0:
-                self._on_dropped(shard, more)
-            self._dropped[shard] = dropped
-            if shard in self._handed:
-                self._hand_over(shard)
-                self._poll_soon()
-                continue
-            if len(hooks) >= limits.TABLE_ROWS_PER_STEP and shard not in self._checking:
-                self._poll_soon()
-            for number, hook in hooks:
-                if self._may_lack_app(shard, number, hook):
-                    self._check(shard, hooks[-1][0])
-                    break
-                self._seen[shard] = number
-                self._take(shard, number, hook)
-        due, self._due = self._due, {}
-        for sender in due:
-            sender.pump()
+            if self._backend.leads(shard):
+                self._poll_shard(shard)
+            elif self._led.pop(shard, None) is not None:  # another node posts its hooks now
+                for sender in self._senders:
+                    sender.forget(shard)
 
-    def _on_dropped(self, shard: int, dropped: int) -> None:
-        """Counts the webhook events for which the shard's queue had no room, and stops trying to post them.
+    def _poll_shard(self, shard: int) -> None:
+        led = self._led.get(shard)
+        hooks, dropped = self._backend.query(shard, QueuedHooks(0 if led is None else led.seen))
+        if led is None:
+            led = self._led[shard] = _LedShard(dropped)
+        if dropped > led.dropped:
+            self._on_evicted(shard, dropped - led.dropped)
+        led.dropped = dropped
+        known = hooks if shard == USERS_SHARD else list(takewhile(partial(self._knows_app, shard), hooks))
+        if known:
+            led.seen = known[-1][0]
+            self._offer(shard, [row for row in known if row[0] not in led.skipped])
+        if len(known) < len(hooks):
+            self._check(shard, hooks[-1][0])
+        elif len(hooks) >= limits.TABLE_ROWS_PER_STEP:
+            self._poll_soon()
 
-        So that queue's limits hold for this node's queues too.
-        """
-        self._counters.dropped[HOOK_REFUSED] += dropped
-        for number in self._backend.query(shard, EvictedHooks(dropped)):
-            for serial in self._serials_of(shard, number):
-                self._open[shard].remove((number, serial))
-                if (sender := self._senders.get(serial)) is not None:
-                    self._counters.last_dropped[HOOK_REFUSED] = redacted_url(sender.webhook.url)
-                    sender.backlogs[shard].remove(number)
+    def _offer(self, shard: int, hooks: Sequence[tuple[int, Hook]]) -> None:
+        """Adds hooks to the backlogs of the webhooks that want them."""
+        wanted = defaultdict[HookSender, list[int]](list)
+        for number, (name, channel, _) in hooks:
+            for routes in self._by_prefix.matching(channel):
+                for sender, names in routes:
+                    webhook = sender.webhook
+                    if name in names and (webhook.channels == "*" or is_for(sender.app, webhook, channel)):
+                        wanted[sender].append(number)
+        added = {number for sender, numbers in wanted.items() for number in sender.add(shard, numbers)}
+        if others := [row for row in hooks if row[0] not in added]:
+            self.on_finished(shard, others)
+        for sender in wanted:
+            sender.send_soon()
 
-    def _may_lack_app(self, shard: int, number: int, hook: Hook) -> bool:
-        """True if the hook may belong to an app that this node does not know yet.
+    def _on_evicted(self, shard: int, count: int) -> None:
+        """Counts the hooks for which the shard's queue had no room, and removes them from the backlogs."""
+        self._counters.dropped[HOOK_REFUSED] += count
+        for number, channel in self._backend.query(shard, EvictedHooks(count)):
+            for sender in self._holders(shard, number, channel):
+                self._counters.last_dropped[HOOK_REFUSED] = redacted_url(sender.webhook.url)
+                sender.backlogs[shard].discard(number, channel)
+
+    def _knows_app(self, shard: int, row: tuple[int, Hook]) -> bool:
+        """False if the hook may belong to an app that this node does not know yet.
 
         A hook without a webhook is dropped. But this node may lead its shard, and be behind in the one with apps.
         """
-        is_unchecked = shard != USERS_SHARD and number > self._checked.get(shard, 0)
-        return is_unchecked and not self._by_prefix.matching(hook.channel)
+        return row[0] <= self._checked.get(shard, 0) or bool(self._by_prefix.matching(row[1].channel))
 
     def _check(self, shard: int, number: int) -> None:
         """Catches up with the table of apps, and then goes on with the shard's hooks up to `number`."""
@@ -238,67 +237,41 @@ class Hooks:
             self._checking.add(shard)
             self._catch_up(on_caught_up)
 
-    def _forget(self, shard: int) -> None:
-        """Drops this node's pending webhook events of a shard, because another node posts them now."""
-        if self._seen.pop(shard, None) is not None:
-            self._sent.pop(shard, None)
-            self._dropped.pop(shard, None)
-            self._handed.pop(shard, None)
-            self._open.pop(shard, None)
-            for sender in self._senders.values():
-                sender.backlogs.pop(shard, None)
-
-    def _serials_of(self, shard: int, number: int) -> list[int]:
-        """Returns the serials of the senders that have not finished a hook. Some may have been removed."""
-        return [serial for _, serial in self._open[shard].matching(number)]
-
-    def _take(self, shard: int, number: int, hook: Hook, some: Sequence[HookSender] | None = None) -> None:
-        """Queues a new hook for all webhooks that want it, or a known one only for those in `some`."""
-        serials = [] if some is None else self._serials_of(shard, number)
-        for sender in chain.from_iterable(self._by_prefix.matching(hook.channel)):
-            app, webhook = sender.app, sender.webhook
-            is_offered = (some is None or sender in some) and sender.serial not in serials
-            if is_offered and is_for(app, webhook, hook.channel) and webhook in webhooks_of(app, hook.name):
-                sender.add(shard, number, hook.channel)
-                self._open[shard].add((number, sender.serial))
-                self._due[sender] = None
-                serials.append(sender.serial)
-        if not serials:
-            self._maybe_settle(shard, number)
-
     # --- what need not be posted any more -----------------------------------------------------------------------------
 
-    def on_finished(self, sender: HookSender, shard: int, number: int) -> None:
-        """Notes that a webhook has taken a hook, or that its sender has given up."""
-        self._open[shard].remove((number, sender.serial))
-        self._maybe_settle(shard, number)
+    def on_finished(self, shard: int, events: Sequence[tuple[int, Hook]], sender: HookSender | None = None) -> None:
+        """Removes the hooks that a sender has delivered or abandoned from the log, unless another sender has them."""
+        if (led := self._led.get(shard)) is not None:
+            led.finished += [number for number, hook in events if not self._holders(shard, number, hook.channel, sender)]
+            self._flush_later(shard, led, _SENT_S)
 
-    def _maybe_settle(self, shard: int, number: int) -> None:
-        """Lets the log remove a hook, unless a webhook still wants it."""
-        if self._open[shard].find(number) is not None:
-            return
-        self._sent.setdefault(shard, []).append(number)
-        self._flush_later()
+    def _holders(self, shard: int, number: int, channel: bytes, excluded: HookSender | None = None) -> list[HookSender]:
+        """Returns the senders whose backlogs have a hook."""
+        holders = []
+        for routes in self._by_prefix.matching(channel):
+            for sender, _ in routes:
+                if sender is not excluded and shard in sender.backlogs and sender.backlogs[shard].has(number, channel):
+                    holders.append(sender)  # noqa: PERF401 - a comprehension would add a call for every event
+        return holders
 
-    def _flush_later(self, pause_s: float = _SENT_S) -> None:
-        if not self._is_flush_due:
-            self._is_flush_due = True
-            self._backend.schedule(self._backend.time() + pause_s, self._flush_sent)
+    def _flush_later(self, shard: int, led: _LedShard, pause_s: float) -> None:
+        if led.finished and not led.is_flushing:
+            led.is_flushing = True
+            self._backend.schedule(self._backend.time() + pause_s, partial(self._flush, shard, led))
 
-    def _flush_sent(self) -> None:
-        """Submits the removal of some finished hooks from each shard's queue."""
-        self._is_flush_due = False
-        for shard, numbers in self._sent.items():
-            if some := tuple(numbers[: limits.TABLE_ROWS_PER_STEP]):
-                del numbers[: len(some)]
-                write(self._backend, shard, HooksSent(some), partial(self._on_flushed, shard, some))
-        if any(self._sent.values()):
-            self._flush_later(_SENT_BACKLOG_S)
+    def _flush(self, shard: int, led: _LedShard) -> None:
+        """Submits the removal of some finished hooks from a shard's queue."""
+        numbers = tuple(led.finished[: limits.TABLE_ROWS_PER_STEP])
 
-    def _on_flushed(self, shard: int, numbers: Sequence[int], error: BusError | None) -> None:
-        if error is not None and shard in self._seen:
-            self._sent.setdefault(shard, []).extend(numbers)
-            self._flush_later()
+        def on_flushed(error: BusError | None) -> None:
+            if error is None:
+                del led.finished[: len(numbers)]
+            led.is_flushing = False
+            is_behind = error is None and len(led.finished) >= limits.TABLE_ROWS_PER_STEP
+            self._flush_later(shard, led, STEP_S if is_behind else _SENT_S)
+
+        if self._led.get(shard) is led:
+            write(self._backend, shard, HooksSent(numbers), on_flushed)
 
 
 # --- which webhooks want an event -------------------------------------------------------------------------------------
@@ -331,6 +304,11 @@ def is_for(app: App, webhook: Webhook, channel: bytes) -> bool:
 @lru_cache(2 * limits.APPS_MAX)
 def _glob(pattern: str) -> Glob:
     return Glob(pattern.encode())
+
+
+@lru_cache(2 * limits.APPS_MAX)
+def _names_of(patterns: tuple[str, ...]) -> frozenset[str]:
+    return frozenset([name for name in EVENTS if _matches(patterns, name)])
 
 
 def is_event(pattern: str) -> bool:

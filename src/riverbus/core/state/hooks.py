@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
 import msgspec
@@ -12,12 +12,13 @@ from riverbus import limits
 from riverbus.commands import Hook, HooksSeen
 from riverbus.core.model.levels import APP_SHARES, LEVEL, NEWEST_HOOKS
 from riverbus.core.model.ordered import SortedKeys
-from riverbus.core.model.packed_rows import PackedRows
+from riverbus.core.model.runs import runs_of
 from riverbus.core.model.shares import EvictionOrder, owner_of
 
 HOOK_COST = 300  # the memory of a hook without its texts: here, and in the leader's index for one webhook
 SIGHTINGS = frozenset({"client_event", "cache_miss"})  # the hooks of `HooksSeen`
 SHRINK_BYTES = 32 * limits.KIB  # a queue above its budget loses so much with each write
+_EVICTED_MAX = 16_384  # the leader reads these after each write. If it misses one, it skips that event when it is due
 ORIGINS_MAX = 64  # boot ids whose last number is remembered; a node repeats a number for some seconds only
 
 
@@ -40,8 +41,7 @@ class HookQueue:
         self.sequences: dict[int, int] = {}  # the last `HooksSeen` number of each boot id, the latest last
         self._by_app = EvictionOrder()
         self._sightings = EvictionOrder()
-        self._sighting_numbers = PackedRows[tuple[int]]("Q")  # of all apps
-        self._evicted = deque[int](maxlen=limits.HOOKS_MIN)  # numbers; like `dropped`, they are in no snapshot
+        self._evicted = deque[tuple[int, bytes]](maxlen=_EVICTED_MAX)  # like `dropped`, these are in no snapshot
 
     def add_seen(self, command: HooksSeen, level: int, budget: int) -> int:
         """Queues the hooks that a node reports, unless the report is a repeat. Returns how many were queued."""
@@ -58,7 +58,7 @@ class HookQueue:
         self._append(command.hooks)
         sightings = self._sightings
         while level >= NEWEST_HOOKS and _is_above_half(sightings.count, sightings.memory):
-            self._evict(sightings.oldest_of_largest() if level >= APP_SHARES else self._sighting_numbers.first()[0])
+            self._evict(sightings.oldest_of_largest() if level >= APP_SHARES else sightings.oldest())
         self._trim(bytes_max, level)
         return len(command.hooks)
 
@@ -69,18 +69,29 @@ class HookQueue:
         self._trim(bytes_max, level)
 
     def _append(self, hooks: Iterable[Hook]) -> None:
-        for hook in hooks:
-            self._put(self.next_number, hook)
+        if rows := list(enumerate(hooks, self.next_number)):
+            self._put(rows)
+            self.next_number = rows[-1][0] + 1
 
-    def _put(self, number: int, hook: Hook) -> None:
-        self.waiting.put((number, hook), number)
-        self.next_number = number + 1
-        app, size = owner_of(hook.channel), _size(hook)
-        self.memory += size
-        self._by_app.add(app, number, size)
-        if hook.name in SIGHTINGS:
-            self._sightings.add(app, number, size)
-            self._sighting_numbers.add((number,))
+    def _put(self, rows: Sequence[tuple[int, Hook]]) -> None:
+        for row in rows:
+            self.waiting.put(row, row[0])
+        for order, app, run, size in self._index_changes(rows):
+            order.add(app, run, size)
+        self.memory = self._by_app.memory
+
+    def _pop(self, runs: Iterable[range]) -> list[tuple[int, Hook]]:
+        rows = [row for run in runs for row in self.waiting.pop_numbers(run)]
+        for order, app, run, size in self._index_changes(rows):
+            order.remove(app, run, size)
+        self.memory = self._by_app.memory
+        return rows
+
+    def _index_changes(self, rows: Sequence[tuple[int, Hook]]) -> list[tuple[EvictionOrder, str, range, int]]:
+        changes = [(self._by_app, *run) for run in _runs_by_app(rows)]
+        if sightings := [row for row in rows if row[1].name in SIGHTINGS]:
+            changes += [(self._sightings, *run) for run in _runs_by_app(sightings)]
+        return changes
 
     def capacity(self, budget: int) -> int:
         """Returns the memory at which the queue is full, if further hooks are of the average size."""
@@ -99,32 +110,21 @@ class HookQueue:
             self._evict(self._by_app.oldest_of_largest() if level >= APP_SHARES else self.waiting.first()[0])
 
     def _evict(self, number: int) -> None:
-        [(_, hook)] = self.after(number - 1, 1)
-        self._remove(number, hook)
-        self._evicted.append(number)
+        [(_, hook)] = self._pop([range(number, number + 1)])
+        self._evicted.append((number, hook.channel))
         self.dropped += 1
 
-    def last_evicted(self, count: int) -> list[int]:
-        """Returns the numbers of the last hooks that made room for newer ones."""
+    def last_evicted(self, count: int) -> list[tuple[int, bytes]]:
+        """Returns the numbers and channels of the last hooks that made room for newer ones."""
         return list(islice(reversed(self._evicted), count))[::-1]
 
     def remove(self, numbers: Sequence[int]) -> int:
         """Removes the hooks with these numbers. Returns how many of them were there."""
-        before = len(self.waiting)
-        for number in numbers:
-            for found, hook in self.after(number - 1, 1):
-                if found == number:
-                    self._remove(number, hook)
-        return before - len(self.waiting)
+        return len(self._pop(runs_of(sorted({number for number in numbers if number < self.next_number}))))
 
-    def _remove(self, number: int, hook: Hook) -> None:
-        self.waiting.discard((number, hook))
-        app, size = owner_of(hook.channel), _size(hook)
-        self.memory -= size
-        self._by_app.remove(app, number, size)
-        if hook.name in SIGHTINGS:
-            self._sightings.remove(app, number, size)
-            self._sighting_numbers.remove((number,))
+    def find(self, numbers: Sequence[int]) -> list[tuple[int, Hook]]:
+        """Returns those of the hooks with these ascending numbers that are waiting."""
+        return [row for run in runs_of(numbers) for row in self.waiting.with_numbers(run)]
 
     def after(self, number: int, most: int = limits.TABLE_ROWS_PER_STEP) -> list[tuple[int, Hook]]:
         """Returns the first hooks that were queued after the one with this number."""
@@ -133,11 +133,12 @@ class HookQueue:
 
     def restore(self, next_number: int, hooks: Sequence[tuple[int, Hook]]) -> None:
         """Takes a part from a snapshot, in order. Raises ValueError."""
-        for number, hook in hooks:
-            is_newest = self.waiting.count_up_to(number - 1) == len(self.waiting)
-            if not (is_newest and 0 < number < next_number):
+        previous = self.waiting.between(len(self.waiting) - 1, len(self.waiting))[0][0] if self.waiting else 0
+        for number, _ in hooks:
+            if not previous < number < next_number:
                 raise ValueError(f"hook {number} is out of place")
-            self._put(number, hook)
+            previous = number
+        self._put(hooks)
         self.next_number = next_number
 
     def invariants(self) -> None:
@@ -147,8 +148,9 @@ class HookQueue:
         assert self.memory == sum(map(_size, waiting.values()))
         assert len(waiting) == len(self.waiting)
         assert (self._by_app.count, self._by_app.memory) == (len(waiting), self.memory)
-        sightings = [number for (number,) in self._sighting_numbers.starting_at(0)]
-        assert sightings == [number for number, hook in waiting.items() if hook.name in SIGHTINGS]
+        sightings = [number for number, hook in waiting.items() if hook.name in SIGHTINGS]
+        assert self._sightings.count == len(sightings)
+        assert not sightings or self._sightings.oldest() == sightings[0]
         assert self._sightings.memory == sum(_size(waiting[number]) for number in sightings)
 
 
@@ -161,6 +163,21 @@ def member_hooks(names: Iterable[str], channel: bytes, member: bytes) -> list[Ho
 
 def count_of(subscribers: int) -> bytes:
     return b'{"subscription_count":%d}' % subscribers
+
+
+def _runs_by_app(rows: Sequence[tuple[int, Hook]]) -> Iterator[tuple[str, range, int]]:
+    """Yields each run of consecutive hooks that belong to one app: the app, their numbers and their memory."""
+    app, start, stop, size = "", 0, 0, 0
+    for number, hook in rows:
+        owner = owner_of(hook.channel)
+        if number != stop or owner != app:
+            if size:
+                yield app, range(start, stop), size
+            app, start, size = owner, number, 0
+        stop = number + 1
+        size += _size(hook)
+    if size:
+        yield app, range(start, stop), size
 
 
 def _is_above_half(count: int, memory: int) -> bool:

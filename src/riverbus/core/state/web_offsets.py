@@ -173,7 +173,7 @@ class WebOffsets:
         self.memory += size
         self._shares.add(app, size)
         if not offset.origin:
-            self._away_by_app.add(app, self._changes, size)
+            self._away_by_app.add(app, range(self._changes, self._changes + 1), size)
 
     def _remove(self, web_client: bytes, offset: WebOffset) -> None:
         self.offsets.remove(web_client)
@@ -185,7 +185,8 @@ class WebOffsets:
         self.memory -= size
         self._shares.add(app, -size)
         if not offset.origin:
-            self._away_by_app.remove(app, self.away[web_client], size)
+            number = self.away[web_client]
+            self._away_by_app.remove(app, range(number, number + 1), size)
             self.away.discard(web_client)
             return
         self.held[offset.origin].discard(web_client)
