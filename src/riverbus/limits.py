@@ -515,6 +515,16 @@ S3_PROBE_ATTEMPTS = 2  # so that is reported within 20 s
 SNAPSHOT_SYNC_BYTES = 1 * MIB  # written between two fdatasyncs: the log's own wait behind one of them
 SNAPSHOT_BACKLOG_BYTES_MAX = 8 * MIB  # fetched and not yet written; then the socket is not read
 
+# --- outgoing connections (runtime/outgoing.py, runtime/pusher/http_client.py) ----------------------------------------
+
+NAME_CACHE_S = 5.0  # a host's addresses are reused for so long, unless connecting to them fails
+REQUESTS_OUT_MAX = 4096  # requests to all webhooks at once. Each needs a file, and a thread while its host is resolved
+REQUEST_WAIT_S = 30.0  # a request waits so long for a file. It then fails, since another node may be the leader by now
+REQUEST_URLS_MAX = 16 * 1024  # the URLs whose route and last outcome are remembered
+ANSWER_HEAD_BYTES_MAX = 64 * KIB  # of a response's headers. A site's security policy can exceed 8 KiB
+ANSWER_LINES_MAX = 128  # ... their number, and the number of 1xx responses before them. Each takes time on the loop
+HOOK_BODY_S = 0.25  # a webhook's response may continue so long after its status. The connection is then closed
+
 # --- windows ----------------------------------------------------------------------------------------------------------
 HISTORY_COUNT_DEFAULT = 10_000
 HISTORY_AGE_MS_DEFAULT = 5 * 60 * 1000
@@ -651,7 +661,9 @@ HOOK_HUNG_S = 1.0  # a refusal that took longer has held up others
 HOOK_BATCH_MAX = 100  # events in one request
 HOOK_FILL_S = 0.05  # with `batch`, an event waits so long for others: a request costs as much as several events
 HOOK_BODY_BYTES_MAX = 96_000  # the events of a request, unless it has only one. Express accepts 100 kB by default
-HOOK_PROBE_AFTER = 3  # after so many failed requests in a row, each request has one event, and a failure splits no batch
+HOOK_PROBE_AFTER = (
+    3  # after so many failed requests in a row, each request has one event, and a failure splits no batch
+)
 HOOK_DOWN_AFTER = 100  # after so many, requests are also paced. Even if 19 of 20 events are rejected, that is rare
 HOOK_PROBE_S = 0.1  # the pause between those requests, and so the longest delay after the receiver has recovered
 HOOK_CHANNELS_AHEAD = 1024  # a sender reads no more events while so many channels wait for their first attempt
