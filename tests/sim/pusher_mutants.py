@@ -7,13 +7,14 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from riverbus.commands import Hook
+from riverbus.commands import Hook, HooksSent
 from riverbus.core.cluster.dead_processes import DeadProcessCleanup
 from riverbus.core.pusher import subscribing
 from riverbus.core.pusher.client_events import ClientWebhookEvents
 from riverbus.core.pusher.hooks import Hooks
 from riverbus.core.pusher.member_lists import MemberList, _answer_of
 from riverbus.core.pusher.members import Presence
+from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.resuming import NamedSession, NamedSessions
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.messages.pusher import SparingFrames
@@ -64,14 +65,13 @@ def no_grace() -> Iterator[None]:
 @contextmanager
 def told_as_posted_too_soon() -> Iterator[None]:
     """The log forgets a hook when its leader begins to post it."""
-    take = Hooks._take
+    offer = Hooks._offer
 
-    def hasty(hooks: Hooks, shard: int, number: int, hook: Hook) -> None:
-        take(hooks, shard, number, hook)
-        hooks._sent.setdefault(shard, []).append(number)
-        hooks._flush_sent()
+    def hasty(hooks: Hooks, shard: int, rows: list[tuple[int, Hook]]) -> None:
+        offer(hooks, shard, rows)
+        write(hooks._backend, shard, HooksSent(tuple([number for number, _ in rows])))
 
-    with patch.object(Hooks, "_take", hasty):
+    with patch.object(Hooks, "_offer", hasty):
         yield
 
 

@@ -57,7 +57,7 @@ def let(node: FakeNode, seconds: float) -> None:
 def test_hooks_that_never_get_a_try_end_with_their_retry(channels) -> None:
     site = Site()
     queue(site.node, b"1:hangs", 300, channels)
-    let(site.node, 19)
+    let(site.node, limits.HOOK_ANSWER_S + 19)  # the period begins when the first request fails
     assert waiting(site.node) == 300
     let(site.node, 4 + limits.HOOK_ANSWER_S)
     assert (waiting(site.node), site.dropped) == (0, 300)
@@ -69,7 +69,7 @@ def test_a_hung_channel_loses_its_hooks_in_time_and_a_slow_one_loses_none(retry_
     queue(site.node, b"1:hangs", 50)
     queue(site.node, b"1:slow", 60)
     let(site.node, 22)
-    assert site.dropped == 50
+    assert site.dropped >= 49  # all but one that is in a request
     let(site.node, 12)
     assert (waiting(site.node), site.dropped, site.taken) == (0, 50, 60)
 
@@ -85,18 +85,19 @@ def test_an_app_whose_webhook_hangs_takes_no_room_and_no_request_from_another(mo
 
 
 def test_a_leader_needs_less_than_half_of_what_a_hook_counts() -> None:
-    site, count = Site(), 1200
+    site, count = Site(), 8 * limits.HOOK_CHANNELS_AHEAD
     site.node.is_leader = False
-    queue(site.node, b"1:hangs", count, channels=count)
+    for part in range(8):
+        queue(site.node, b"1:hangs-%d" % part, count // 8, channels=count)
     site.node.is_leader = True
     tracemalloc.start()
     try:
-        for _ in range(7):
-            site.node.advance(0.5)
+        for _ in range(4 + count // limits.TABLE_ROWS_PER_STEP):
+            site.node.advance(0.25)
         held, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert site.pusher.hooks._seen[0] == count
+    assert site.pusher.hooks._led[0].seen == count
     assert held < count * HOOK_COST // 2
 
 

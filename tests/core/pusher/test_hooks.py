@@ -180,7 +180,7 @@ def test_hooks_of_a_channel_come_in_order_and_a_refused_one_holds_up_only_its_ch
     assert not waiting(node)
 
 
-def test_hooks_that_are_ready_share_a_request_and_refused_ones_come_alone(node: FakeNode) -> None:
+def test_hooks_that_are_ready_share_a_request_and_refused_ones_come_in_smaller_ones(node: FakeNode) -> None:
     pusher, poster, app = edge_with(node, Webhook(url=URL, events=("member_*",), batch=5))
     pages = [Page(pusher, app) for _ in range(9)]
     for at, page in enumerate(pages):
@@ -194,7 +194,8 @@ def test_hooks_that_are_ready_share_a_request_and_refused_ones_come_alone(node: 
     poster.requests.clear()
     poster.answer(is_taken=False)
     node.advance(1.0)
-    assert [len(msgspec.json.decode(body)["events"]) for _, _, body in poster.requests] == [1, 1, 1]
+    again = [headers["X-Riverbus-Hook"].split(",") for _, headers, _ in poster.requests]
+    assert 0 < max(len(each) for each in again if names[0][0] in each) < len(names[0])
     users = [event["user_id"] for event in settle_all(node, poster)]
     for _ in range(8):
         node.advance(1.0)
@@ -393,15 +394,10 @@ def test_a_hook_is_still_tried_after_most_of_a_day(node: FakeNode) -> None:
     pusher, poster, app = edge_with(node, Webhook(url=URL, retry_s=86_400.0))
     Page(pusher, app).join("chat", "ann")
     node.settle()
-    poster.answer(is_taken=False)
-    [backlog] = pusher.hooks._senders[0].backlogs.values()
     for _ in range(1200):
-        backlog.count_try(backlog.find(1))
-    poster.take()
-    node.advance(1.0)
-    poster.answer(is_taken=False)
-    node.advance(limits.HOOK_RETRY_S_MAX)
-    assert len(poster.take()) == 2
+        poster.answer(is_taken=False)
+        node.advance(limits.HOOK_RETRY_S_MAX)
+    assert len(poster.take()) == 1201
 
 
 def test_a_cache_miss_beyond_the_rate_of_hooks_is_counted(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -418,7 +414,7 @@ def test_a_long_queue_is_read_and_handed_over_in_steps_and_keeps_its_order(node:
     hooks = tuple(Hook("member_added", b"1:chat", b'{"user_id":%d}' % number) for number in range(700))
     submit_one(node, 0, QueueHooks(hooks[:600]))
     node.settle()
-    assert len(list(pusher.hooks._open[0].starting_at(0))) == limits.TABLE_ROWS_PER_STEP
+    assert pusher.hooks._led[0].seen == limits.TABLE_ROWS_PER_STEP
     node.advance(0.1)
     node.advance(0.1)
     for url in ("https://wrong.example", OTHER):

@@ -192,6 +192,7 @@ class HookSender:
         channel.sending_until = 0
         if overdue:
             self._abandon(channel.shard, channel, overdue)
+        if len(overdue) == len(sent):  # all were abandoned or evicted, so the next event has not failed yet
             channel.tries, channel.pause_s = 0, 0.0
         if channel.rows:
             last_try_at = max(channel.oldest_at, channel.failing_since) + retry_s

@@ -242,7 +242,9 @@ class Hooks:
     def on_finished(self, shard: int, events: Sequence[tuple[int, Hook]], sender: HookSender | None = None) -> None:
         """Removes the hooks that a sender has delivered or abandoned from the log, unless another sender has them."""
         if (led := self._led.get(shard)) is not None:
-            led.finished += [number for number, hook in events if not self._holders(shard, number, hook.channel, sender)]
+            led.finished += [
+                number for number, hook in events if not self._holders(shard, number, hook.channel, sender)
+            ]
             self._flush_later(shard, led, _SENT_S)
 
     def _holders(self, shard: int, number: int, channel: bytes, excluded: HookSender | None = None) -> list[HookSender]:
@@ -251,7 +253,7 @@ class Hooks:
         for routes in self._by_prefix.matching(channel):
             for sender, _ in routes:
                 if sender is not excluded and shard in sender.backlogs and sender.backlogs[shard].has(number, channel):
-                    holders.append(sender)  # noqa: PERF401 - a comprehension would add a call for every event
+                    holders.append(sender)
         return holders
 
     def _flush_later(self, shard: int, led: _LedShard, pause_s: float) -> None:

@@ -145,13 +145,14 @@ class HookQueue:
         waiting = dict(iter(self.waiting))
         assert list(waiting) == sorted(waiting)
         assert all(number < self.next_number for number in waiting)
-        assert self.memory == sum(map(_size, waiting.values()))
+        sizes = {number: HOOK_COST + len(hook.channel) + len(hook.more) for number, hook in waiting.items()}
+        assert self.memory == sum(sizes.values())
         assert len(waiting) == len(self.waiting)
         assert (self._by_app.count, self._by_app.memory) == (len(waiting), self.memory)
         sightings = [number for number, hook in waiting.items() if hook.name in SIGHTINGS]
         assert self._sightings.count == len(sightings)
         assert not sightings or self._sightings.oldest() == sightings[0]
-        assert self._sightings.memory == sum(_size(waiting[number]) for number in sightings)
+        assert self._sightings.memory == sum(sizes[number] for number in sightings)
 
 
 def member_hooks(names: Iterable[str], channel: bytes, member: bytes) -> list[Hook]:
@@ -167,22 +168,18 @@ def count_of(subscribers: int) -> bytes:
 
 def _runs_by_app(rows: Sequence[tuple[int, Hook]]) -> Iterator[tuple[str, range, int]]:
     """Yields each run of consecutive hooks that belong to one app: the app, their numbers and their memory."""
-    app, start, stop, size = "", 0, 0, 0
-    for number, hook in rows:
-        owner = owner_of(hook.channel)
-        if number != stop or owner != app:
+    prefix, start, stop, size = b"", 0, 0, 0
+    for number, (_, channel, more) in rows:
+        own_prefix = channel[: channel.find(b":") + 1]  # all that `owner_of` reads
+        if number != stop or own_prefix != prefix:
             if size:
-                yield app, range(start, stop), size
-            app, start, size = owner, number, 0
+                yield owner_of(prefix), range(start, stop), size
+            prefix, start, size = own_prefix, number, 0
         stop = number + 1
-        size += _size(hook)
+        size += HOOK_COST + len(channel) + len(more)
     if size:
-        yield app, range(start, stop), size
+        yield owner_of(prefix), range(start, stop), size
 
 
 def _is_above_half(count: int, memory: int) -> bool:
     return count > limits.HOOKS_MIN // 2 or memory > limits.HOOKS_BYTES_MIN // 2
-
-
-def _size(hook: Hook) -> int:
-    return HOOK_COST + len(hook.channel) + len(hook.more)
