@@ -1,0 +1,198 @@
+"""Receivers that are slow, down, or reject some events, in virtual time."""
+
+from collections import defaultdict
+from functools import partial
+from random import Random
+
+import msgspec
+import pytest
+
+from riverbus import limits
+from riverbus.commands import Hook, QueueHooks
+from riverbus.core.model.counters import HOOK_REFUSED
+from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher.ports import HookAnswer
+from riverbus.messages.pusher import Webhook
+from tests.core.fakes import FakeNode
+from tests.core.pusher.test_hooks import OTHER, URL, edge_with, waiting
+
+
+class Receiver:
+    """A node and its webhooks. `respond` gets a request's events, and returns the status and the time that it takes."""
+
+    def __init__(self, respond, urls=(URL,), shards=1, **settings):
+        self.node = FakeNode(None, shards)
+        self.pusher, _, _ = edge_with(self.node, *[Webhook(url=url, **settings) for url in urls])
+        self.pusher.hooks.poster = self
+        self.respond = respond
+        self.start = self.node.time()
+        self.queued = []  # the channel and the time of each event, whose index is its ID
+        self.accepted = defaultdict(dict)  # by URL and ID: when it was first accepted
+        self.requests = []  # the time, the number of events, the status and the body's size
+
+    @property
+    def now(self):
+        return self.node.time() - self.start
+
+    @property
+    def dropped(self):
+        return self.node.registry.counters.dropped[HOOK_REFUSED]
+
+    def post(self, url, headers, body, done):
+        events = msgspec.json.decode(body)["events"]
+        status, took_s = self.respond(events)
+        self.requests.append((self.now, len(events), status, len(body)))
+        for event in events if status == 200 else ():
+            self.accepted[url].setdefault(event["id"], self.now)
+        self.node.schedule(self.node.time() + took_s, partial(done, HookAnswer(status)))
+
+    def queue(self, *channels, padding=0):
+        by_shard = defaultdict(list)
+        for channel in channels:
+            more = msgspec.json.encode({"id": len(self.queued), "padding": "x" * padding})
+            name = f"1:{channel}".encode()
+            by_shard[self.node.shard_of(name)].append(Hook("member_added", name, more))
+            self.queued.append((channel, self.now))
+        for shard, hooks in by_shard.items():
+            submit_one(self.node, shard, QueueHooks(tuple(hooks)))
+        self.node.settle()
+
+    def run(self, seconds, each_step=lambda: None, step_s=0.05):
+        for _ in range(round(seconds / step_s)):
+            each_step()
+            self.node.now += step_s
+            self.node.settle()
+
+    def new_channels(self, count, name="visitor"):
+        self.queue(*[f"{name}-{len(self.queued) + at}" for at in range(count)])
+
+    def delays(self, name="", since=0.0):
+        """Returns how long each matching event took to be accepted. It raises KeyError for one that was not."""
+        events = [(id_, at) for id_, (channel, at) in enumerate(self.queued) if name in channel and at >= since]
+        return [self.accepted[URL][id_] - at for id_, at in events]
+
+
+def has_bad(events):
+    return any("bad" in event["channel"] for event in events)
+
+
+@pytest.mark.parametrize("batch", [1, 100])
+@pytest.mark.parametrize("failure", [(502, 0.5), (0, limits.HOOK_ANSWER_S)], ids=["502", "timeout"])
+@pytest.mark.parametrize("channels", [1, 1000])
+def test_a_slow_receiver_that_is_far_behind_loses_nothing_by_one_failure(batch, failure, channels):
+    site = Receiver(
+        lambda _: failure if len(site.requests) == 25 else (200, 0.5), batch=batch, concurrency=1, retry_s=3
+    )
+    site.queue(*[f"room-{number % channels}" for number in range(30 * batch)])
+    site.run(90, step_s=0.25)
+    assert (len(site.delays()), site.dropped, waiting(site.node)) == (30 * batch, 0, 0)
+
+
+@pytest.mark.parametrize("failure", [(502, 0.001), (502, 0.2), (500, 0.2), (0, 0.001)])
+def test_the_backlog_of_an_outage_drains_in_full_batches(failure):
+    site = Receiver(lambda _: failure if 2 <= site.now < 22 else (200, 0.2), batch=100)
+    site.run(26, partial(site.new_channels, 10))
+    site.run(1)
+    assert max(at for id_, at in site.accepted[URL].items() if site.queued[id_][1] < 22) < 24
+    assert max(site.delays(since=24)) < 0.2
+    assert sum(22 <= at < 24 for at, *_ in site.requests) < 110  # 40 for the backlog, and 40 for new events
+    assert sum(status != 200 for _, _, status, _ in site.requests) < 400
+    assert (len(site.delays()), site.dropped) == (5200, 0)
+
+
+def test_a_receiver_that_is_down_loses_only_events_whose_period_has_passed():
+    site = Receiver(lambda _: (502 if site.now < 30 else 200, 0.01), batch=100, retry_s=20)
+    site.run(32, partial(site.new_channels, 10))
+    site.run(2)
+    assert max(site.delays(since=10.5)) < 22
+    assert 1500 < site.dropped == len(site.queued) - len(site.accepted[URL])
+
+
+@pytest.mark.parametrize("has_traffic", [False, True])
+@pytest.mark.parametrize("position", [0, 37, 99])
+def test_a_rejected_event_is_isolated_from_its_batch(position, has_traffic):
+    site = Receiver(lambda events: (500 if has_bad(events) else 200, 0.05), batch=100, retry_s=10)
+    site.queue(*["bad" if number == position else f"visitor-{number}" for number in range(100)])
+    site.run(12, partial(site.new_channels, 2) if has_traffic else lambda: None)
+    site.run(1)
+    assert max(site.delays("visitor")) < 3
+    assert (site.dropped, waiting(site.node)) == (1, 0)
+
+
+def test_only_the_rejected_event_of_a_channel_is_dropped():
+    site = Receiver(
+        lambda events: (500 if any(each["id"] in (60, 70) for each in events) else 200, 0.05), batch=100, retry_s=5
+    )
+    site.queue(*["room"] * 300)
+    site.run(20)
+    assert list(site.accepted[URL]) == [id_ for id_ in range(300) if id_ not in (60, 70)]
+
+
+@pytest.mark.parametrize("batch", [1, 100])
+@pytest.mark.parametrize("took_s", [0.01, limits.HOOK_ANSWER_S], ids=["rejects", "hangs"])
+def test_a_busy_channel_that_always_fails_delays_no_other(batch, took_s):
+    site = Receiver(lambda events: (500, took_s) if has_bad(events) else (200, 0.01), batch=batch, retry_s=5)
+    site.run(60, lambda: (site.queue(*["bad"] * 5), site.new_channels(1)))
+    site.run(1)
+    assert max(site.delays("visitor", since=25)) < 0.2
+    assert len(site.delays("visitor")) == 1200
+
+
+@pytest.mark.parametrize("batch", [1, 100])
+def test_very_many_failing_channels_do_not_block_the_others(batch):
+    site = Receiver(lambda events: (500 if has_bad(events) else 200, 0.005), batch=batch)
+    site.run(7.5, lambda: (site.new_channels(1, "bad"), site.new_channels(1)), step_s=0.005)
+    site.run(2, step_s=0.005)
+    assert len(site.delays("visitor")) == 1500 > limits.HOOK_CHANNELS_AHEAD
+    assert max(site.delays("visitor")) < 2
+
+
+def test_a_request_fits_the_default_limit_of_express():
+    site = Receiver(lambda _: (200, 0.01), batch=100)
+    site.queue(*["a" * 150] * 100, padding=2000)
+    site.queue("large", padding=100_000)
+    site.run(1)
+    assert all(size < 100_000 or count == 1 for _, count, _, size in site.requests)
+    assert (len(site.delays()), len(site.requests)) == (101, 4)
+
+
+def test_after_a_413_later_requests_are_smaller():
+    site = Receiver(lambda events: (413 if len(events) > 20 else 200, 0.01), batch=100)
+    site.run(10, partial(site.new_channels, 50))
+    site.run(1)
+    assert max(at for at, _, status, _ in site.requests if status == 413) < 2
+    assert (len(site.delays()), site.dropped) == (10_000, 0)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_random_failures_and_leader_changes_keep_order_and_lose_nothing(seed):
+    random = Random(seed)
+    failure_rate, is_down = random.choice([0, 0.05, 0.3]), False
+
+    def respond(events):
+        if is_down or has_bad(events) or random.random() < failure_rate:
+            return random.choice([0, 413, 500, 502]), random.choice(
+                [0.001] * 20 + [0.3] * 8 + [1.5, limits.HOOK_ANSWER_S]
+            )
+        return 200, random.choice([0.001, 0.05, 0.3])
+
+    def step():
+        nonlocal is_down
+        site.queue(*random.choices([*rooms, "bad", f"visitor-{len(site.queued)}"], k=random.choice([0, 1, 1, 1, 30])))
+        is_down ^= random.random() < (0.05 if is_down else 0.01)
+        site.node.is_leader ^= random.random() < (0.01 if site.node.is_leader else 0.1)
+
+    urls, rooms = (URL, OTHER)[: random.randint(1, 2)], [f"room-{number}" for number in range(random.choice([3, 50]))]
+    settings = {"batch": random.choice([1, 3, 100]), "concurrency": random.choice([2, 16]), "retry_s": 86_400}
+    site = Receiver(respond, urls, shards=random.randint(1, 2), **settings)
+    site.run(30, step, step_s=0.2)
+    site.node.is_leader, is_down = True, False
+    bad = sum(channel == "bad" for channel, _ in site.queued)
+    while waiting(site.node) > bad and site.now < 3600:
+        site.run(10, step_s=0.2)
+
+    assert (waiting(site.node), site.dropped) == (bad, 0)
+    for url in urls:
+        by_channel = sorted(site.accepted[url], key=lambda id_: site.queued[id_][0])  # keeps the order of arrival
+        good = [id_ for id_, (channel, _) in enumerate(site.queued) if channel != "bad"]
+        assert by_channel == sorted(good, key=lambda id_: site.queued[id_][0])
