@@ -261,6 +261,7 @@ SENDERS_MAX = 65_536  # nodes and gateways whose last batch a leader remembers, 
 RAFT_UNCOMMITTED_BYTES_MAX = OPERATION_BYTES_MAX + 32 * MIB  # other writes go on beside the largest one
 RAFT_COMMITTED_BYTES_PER_READY = 4 * MIB
 PEER_FRAME_BYTES_MAX = 144 * MIB  # a raft message may carry the largest entry, twice framed
+COUNTS_PAUSE_S = 0.02  # the subscriptions of web clients wake each peer at most so often
 COUNTS_FRAME_COST = 256 * KIB  # the subscriber counts of one frame take so much memory: some 1,700 names, 2 ms
 COUNTS_FRAME_BYTES_MAX = COUNTS_FRAME_COST + CHANNEL_BYTES_MAX + PATTERN_BYTES_MAX  # the last name may pass that
 COUNTS_WATCH_S = 1.0  # a node checks so often that it has missed none of a peer's subscriber counts

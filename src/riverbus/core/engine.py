@@ -380,7 +380,7 @@ class Engine(CoreBase):
             self.feeds.end_turn()
 
         if self.fanout.changed:
-            self.count_sender.flush()  # links are written before clients, so counts precede SUBSCRIBE confirmations
+            self.count_sender.end_turn(self.timers)  # links are written first, so counts precede confirmations
         if self.relayer.unsent:
             self.relayer.flush()  # ephemeral publishes from commands that `end_turn` has just resumed
         if host.work or host.waiting:

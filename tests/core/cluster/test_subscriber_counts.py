@@ -13,6 +13,7 @@ from msgspec import msgpack
 
 from riverbus import limits
 from riverbus._native import BadMessage, Connection
+from riverbus.commands import Subscribe
 from riverbus.core.cluster.subscriber_counts import CountSender, CountWatcher
 from riverbus.core.delivery.remote import cost_of
 from riverbus.core.delivery.subscriber import SPACES, Delivery
@@ -179,6 +180,23 @@ def test_a_browser_is_told_to_the_watchers_before_it_is_confirmed(make_node):
     node.settle()
     assert confirmed == [([["bus", b"1:news", 1]], False)]
     assert browser.output.data
+
+
+def test_further_browsers_are_told_together_after_a_pause_and_redis_clients_at_once(make_node):
+    node, links, sent = make_node(), FakeLinks(2), []
+    node.engine.count_sender = CountSender(links, node.fanout)
+    node.inbox.on_messages(2, [WatchCounts(Watch.RESYNC)])
+    links.send = lambda _, frame: sent.append([name for _, name, _ in msgpack.decode(frame.counts)])
+    browser = Browser(edge_of(node))
+    for channel in "abc":
+        browser.subscribe(channel)
+        node.settle()
+    assert sent == [[b"1:a"]]
+    node.advance(limits.COUNTS_PAUSE_S)
+    assert sent[1:] == [[b"1:b", b"1:c"]]
+    browser.subscribe("d")
+    node.connect().do(Subscribe("channel", (b"e",)))
+    assert sent[2:] == [[b"1:d", b"e"]]
 
 
 def test_a_resync_has_one_bounded_piece_in_flight_and_never_counts_0():

@@ -4,6 +4,9 @@ A node (the watcher) sends `WatchCounts` to each peer, and a peer sends counts o
 peer pushes the counts of the channels and patterns that changed in each event loop iteration. It pushes them before it
 confirms the subscriptions to its clients.
 
+Each push wakes every watcher, and a busy site has thousands of subscriptions per second. Changes by web clients
+therefore cause at most one push per COUNTS_PAUSE_S.
+
 The peer also answers each `WatchCounts` with the next piece of its full table, so the watcher controls the pace of a
 resync. Pieces and pushed changes may safely interleave, because counts are absolute values that are read at the moment
 of sending.
@@ -31,6 +34,7 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.remote import Count, cost_of
 from riverbus.core.delivery.subscriber import Delivery
+from riverbus.core.loop.timers import Timers
 from riverbus.core.ports.interfaces import Links
 from riverbus.messages.peer import Piece, SubscriberCounts, Watch, WatchCounts
 
@@ -47,6 +51,8 @@ class CountSender:
         self._fanout = fanout
         self._watchers: dict[int, Iterator[tuple[str, bytes]]] = {}  # by peer: what is left of its resync
         self._sent = Counter[int]()  # by peer; a resync goes on counting, or it could hide a gap
+        self._paused_until = 0.0
+        self._is_waiting = False  # for the end of that pause
 
     def on_watch(self, peer: int, watch: WatchCounts) -> None:
         """Sends a peer the next piece of this node's subscriber counts, or stops sending them if it asks for that."""
@@ -63,12 +69,24 @@ class CountSender:
         counts, has_more = self._take(self._watchers[peer])
         self._send(peer, (Piece.FIRST if is_first else 0) | (Piece.MORE if has_more else Piece.LAST), counts)
 
+    def end_turn(self, timers: Timers) -> None:
+        """Sends the changed counts, unless they can wait for the end of the current pause."""
+        if self._fanout.is_change_urgent or timers.now >= self._paused_until:
+            self._paused_until = timers.now + limits.COUNTS_PAUSE_S
+            self.flush()
+        elif not self._is_waiting:
+            self._is_waiting = True
+            timers.schedule(self._paused_until, self._on_pause_over)
+
+    def _on_pause_over(self) -> None:
+        self._is_waiting = False  # the timer's turn ends with a call of `end_turn`
+
     def flush(self) -> None:
         """Sends the changed subscriber counts of channels and patterns to the peers that watch them."""
         if not self._fanout.changed:
             return
         changed = iter(self._fanout.changed)
-        self._fanout.changed = {}
+        self._fanout.changed, self._fanout.is_change_urgent = {}, False
         for peer in list(filter(self._is_congested, self._watchers)):
             self.forget(peer)
         has_more = bool(self._watchers)

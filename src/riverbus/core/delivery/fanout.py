@@ -63,6 +63,7 @@ class Fanout(FanoutBase):
         self._fed = 0  # the number of subscriptions at this node's gateways
         # Names whose counts must be sent to other nodes; None if no node is watching.
         self.changed: dict[tuple[str, bytes], None] | None = None
+        self.is_change_urgent = False  # not all of those changes are by web clients
         self.has_receivers = False  # there may be a subscriber somewhere in the cluster
         self._channels, self._shards, self._bus, self._patterns = self.tables
         self._tables = {"channel": self._channels, "pattern": self._patterns, "shard": self._shards, "bus": self._bus}
@@ -73,27 +74,30 @@ class Fanout(FanoutBase):
 
     # --- subscriptions ----------------------------------------------------------------------------------------------
 
-    def subscribe(self, space: str, name: bytes, session: Subscriber) -> None:
-        """Subscribes a session to future messages for a channel or pattern. The session must not be subscribed yet."""
+    def subscribe(self, space: str, name: bytes, session: Subscriber, is_urgent: bool = True) -> None:
+        """Subscribes a session to future messages for a channel or pattern. The session must not be subscribed yet.
+
+        Unless `is_urgent`, other nodes may learn the new count a little later (core/cluster/subscriber_counts.py).
+        """
         self.spill()
         subscribers = self._subscribers(space, name)
         subscribers.add(session)
         self.held_bytes += _cost(space, name)
-        self._note_change(space, name, subscribers)
+        self._note_change(space, name, subscribers, is_urgent)
 
-    def unsubscribe(self, space: str, name: bytes, session: Subscriber) -> None:
+    def unsubscribe(self, space: str, name: bytes, session: Subscriber, is_urgent: bool = True) -> None:
         self.spill()
         subscribers = self._tables[space][name]
         subscribers.remove(session)
         self.held_bytes -= _cost(space, name)
-        self._note_change(space, name, subscribers)
+        self._note_change(space, name, subscribers, is_urgent)
 
     def count_fed(self, space: str, name: bytes, more: int) -> None:
         """Adds `more`, which may be negative, to the number of subscribers that a name has at this node's gateways."""
         subscribers = self._subscribers(space, name)
         subscribers.fed += more
         self._fed += more
-        self._note_change(space, name, subscribers)
+        self._note_change(space, name, subscribers, is_urgent=True)
 
     def _subscribers(self, space: str, name: bytes) -> Subscribers:
         table = self._tables[space]
@@ -103,7 +107,7 @@ class Fanout(FanoutBase):
                 self._globs.add(name, subscribers)
         return subscribers
 
-    def _note_change(self, space: str, name: bytes, subscribers: Subscribers) -> None:
+    def _note_change(self, space: str, name: bytes, subscribers: Subscribers, is_urgent: bool) -> None:
         """Removes a name that has no subscribers left, and marks the name's count to be sent to other nodes."""
         if not subscribers.count and not subscribers.fed:
             del self._tables[space][name]
@@ -111,6 +115,7 @@ class Fanout(FanoutBase):
                 self._globs.remove(name)
         if self.changed is not None:
             self.changed[space, name] = None
+            self.is_change_urgent |= is_urgent
         self._on_receivers_changed()
 
     def on_counts_changed(self) -> None:

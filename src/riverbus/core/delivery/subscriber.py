@@ -108,6 +108,7 @@ class DurableName(Protocol):
 class Subscriber(Connection):
     """The half of a connection that receives messages. `registry` is the state shared with the other subscribers."""
 
+    is_counted_at_once = True  # whether other nodes learn of a subscription before the client does
     __slots__ = (
         "_has_task",
         "_party",
@@ -213,12 +214,12 @@ class Subscriber(Connection):
 
     def subscribe(self, space: str, name: bytes) -> None:
         if name not in self.subscribed[space]:
-            self.registry.fanout.subscribe(space, name, self)
+            self.registry.fanout.subscribe(space, name, self, self.is_counted_at_once)
             self.subscribed[space][name] = self.registry.journal.moment
 
     def unsubscribe(self, space: str, name: bytes) -> None:
         if name in self.subscribed[space]:
-            self.registry.fanout.unsubscribe(space, name, self)
+            self.registry.fanout.unsubscribe(space, name, self, self.is_counted_at_once)
             self._note_left(space, name, self.subscribed[space].pop(name))
             if self.durable is not None and not self.durable.is_ended:
                 self.durable.forget(space, name)
@@ -237,10 +238,10 @@ class Subscriber(Connection):
             return
         held = [(space, name) for space, names in self.subscribed.items() for name in names]
         for space, name in held:
-            fanout.unsubscribe(space, name, self)
+            fanout.unsubscribe(space, name, self, self.is_counted_at_once)
         self.encoder = encoder
         for space, name in held:
-            fanout.subscribe(space, name, self)
+            fanout.subscribe(space, name, self, self.is_counted_at_once)
 
     def unsubscribe_all(self) -> bool:
         """Ends subscriptions without confirming them. Returns False if some remain, because the work per call is
@@ -266,7 +267,7 @@ class Subscriber(Connection):
         for space, names in self.subscribed.items():
             while names:
                 name, since = names.popitem()
-                self.registry.fanout.unsubscribe(space, name, self)
+                self.registry.fanout.unsubscribe(space, name, self, self.is_counted_at_once)
                 self._note_left(space, name, since)
                 yield SUBSCRIPTION_US[space]
 

@@ -38,6 +38,7 @@ class WebSession(Subscriber):
 
     encoder: WebEncoder
     traffic: AppTraffic
+    is_counted_at_once = False
     __slots__ = (
         "access_stamp",
         "app",
