@@ -685,6 +685,7 @@ PROXY_PATIENCE_S = 50  # HAProxy in Debian cuts a connection that is silent for 
 WEB_ACTIVITY_S = 30  # a client that hears nothing for so long sends a ping
 WEB_SILENT_S = 30  # the node pings a client that is silent for so long: some have their own timeout, or none
 WEB_ANSWER_S = 60  # the node waits so long for the answer to its ping
+WEB_PING_SPACING_BYTES = 128 * KIB  # output between ping frames: a client that reads 1.5 kB/s answers one in time
 DRAIN_MS_DEFAULT = 5000  # all clients at once would be a storm of handshakes for the other nodes
 WEB_HIGH_BYTES = 64 * KIB  # a client's socket buffer, above which it is served from its cursor
 WEB_LOW_BYTES = 16 * KIB  # below this the client is served again
