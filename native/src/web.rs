@@ -4,6 +4,7 @@ mod connection;
 mod head;
 mod http;
 mod input;
+pub mod pings;
 mod query;
 mod request;
 mod service;

@@ -10,6 +10,7 @@ use super::flight::Flight;
 use super::line::Line;
 use super::turn::{Connections, Queue};
 use crate::values::add_to;
+use crate::web::pings::with_pings;
 
 #[pyclass(subclass, module = "riverbus._native")]
 #[derive(Default)]
@@ -17,6 +18,7 @@ pub struct Connection {
     pub line: Line<Py<PyBytes>>,
     pub flight: Flight,
     shared: Option<Py<Connections>>,
+    bytes_since_ping: usize,
     #[pyo3(get)]
     pub is_dirty: bool,
     #[pyo3(get)]
@@ -43,6 +45,8 @@ pub struct Connection {
     pub published_bytes: usize,
     #[pyo3(get)]
     taken_bytes: usize,
+    #[pyo3(get, set)]
+    ping_spacing_bytes: usize,
     #[pyo3(get, set)]
     pub is_direct: bool,
     #[pyo3(get, set)]
@@ -72,6 +76,15 @@ fn hashes_of(names: &Bound<'_, PyAny>) -> PyResult<Vec<isize>> {
 #[derive(Default)]
 pub struct Joiner<'py> {
     last: Option<(Vec<Bound<'py, PyBytes>>, Bound<'py, PyBytes>)>,
+    last_pinged: Option<Pinged<'py>>,
+}
+
+/// The arguments and the result of a call of `with_pings`.
+struct Pinged<'py> {
+    frames: Bound<'py, PyBytes>,
+    spacing: usize,
+    output: Bound<'py, PyBytes>,
+    bytes_since_ping: usize,
 }
 
 impl<'py> Joiner<'py> {
@@ -87,6 +100,15 @@ impl<'py> Joiner<'py> {
                 Ok(self.last.insert((pieces, joined)).1.clone())
             }
         }
+    }
+
+    /// Calls `with_pings`, unless the previous connection had the same frames, whose result is then shared.
+    fn add_pings(&mut self, frames: Bound<'py, PyBytes>, spacing: usize) -> &Pinged<'py> {
+        self.last_pinged.take_if(|last| !last.frames.is(&frames) || last.spacing != spacing);
+        self.last_pinged.get_or_insert_with(|| {
+            let (output, bytes_since_ping) = with_pings(frames.as_bytes(), spacing);
+            Pinged { output: PyBytes::new(frames.py(), &output), frames, spacing, bytes_since_ping }
+        })
     }
 }
 
@@ -108,6 +130,20 @@ impl Connection {
         }
     }
 
+    /// Returns the output with the ping frames that `ping_spacing_bytes` requires. Most writes need none.
+    fn space_pings<'py>(&mut self, data: Bound<'py, PyBytes>, joiner: &mut Joiner<'py>) -> Bound<'py, PyBytes> {
+        if self.ping_spacing_bytes == 0 || self.is_closing || data.as_bytes().is_empty() {
+            return data;
+        }
+        self.bytes_since_ping += data.as_bytes().len();
+        if self.bytes_since_ping <= self.ping_spacing_bytes {
+            return data;
+        }
+        let pinged = joiner.add_pings(data, self.ping_spacing_bytes);
+        self.bytes_since_ping = pinged.bytes_since_ping;
+        pinged.output.clone()
+    }
+
     /// All that can be written now, as one piece.
     pub fn take_with<'py>(this: &Bound<'py, Self>, joiner: &mut Joiner<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let (py, mut connection) = (this.py(), this.borrow_mut());
@@ -120,6 +156,7 @@ impl Connection {
             shared => Ok(this.call_method1(intern!(py, "own_part"), (shared,))?.cast_into()?),
         });
         let data = joiner.join(py, own.collect::<PyResult<_>>()?)?;
+        let data = this.borrow_mut().space_pings(data, joiner);
         let size = data.as_bytes().len();
         this.borrow_mut().taken_bytes += size;
         let traffic = this.borrow().traffic.as_ref().map(|traffic| traffic.bind(py).clone());

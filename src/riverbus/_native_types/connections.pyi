@@ -26,6 +26,7 @@ class Connection:
     rights_changed_at: float
     published: int  # all its messages that were accepted so far
     published_bytes: int
+    ping_spacing_bytes: int  # unless 0, the output is WebSocket frames, and `take` adds a ping frame at this spacing
     is_direct: bool  # its plain writes and its reads need not pass its pipeline. Else `on_answered` is called
     is_alone: bool  # all later commands wait for one that is under way
     is_lagging: bool  # fan-out gives its messages to `Fanout.settle`

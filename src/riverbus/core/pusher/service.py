@@ -133,6 +133,7 @@ class PusherService:
         self.event_rates = Rates(self.tally, EVENTS)  # of events and writes of streams, by the app's id
         self._arrivals = Rates(self.tally, ARRIVALS)  # by key and address
         self._queue: deque[WebSession] = deque()  # the clients, in the order in which they are polled
+        self._queue_lengths: deque[int] = deque(maxlen=limits.WEB_POLL_S)  # at the latest polls
         self._is_polling = False
         self._failed_reads = 0  # consecutive. Counted and not timed, because a paused process has asked nobody.
 
@@ -446,7 +447,9 @@ class PusherService:
             staying = [session for session in self.sessions.values() if not session.is_closing]
             for session in staying[: len(self.sessions) // limits.WEB_LEAVE_S + 1]:
                 session.fail(Failure(4200, Cause.NO_MAJORITY()))  # it may try another node at once
-        for _ in range(len(queue) // limits.WEB_POLL_S + 1 if queue else 0):
+        # The share must not shrink as closed sessions leave the queue, or the clients behind them are checked late.
+        self._queue_lengths.append(len(queue))
+        for _ in range(min(len(queue), max(self._queue_lengths) // limits.WEB_POLL_S + 1)):
             session = queue.popleft()
             if session.is_closed or session.is_closing or (session.grants and grants.has_lapsed(session)):
                 continue

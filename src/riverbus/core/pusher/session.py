@@ -2,16 +2,22 @@
 
 Like a Redis session, a `WebSession` is a subscriber (core/delivery/subscriber.py) and receives events through the same
 fan-out. If the client reads too slowly, it catches up from the retained history of its channels.
+
+Only input proves that a WebSocket client is alive, because a kernel or proxy also accepts output for a dead client. A
+silent client is therefore pinged. Since that ping may wait behind megabytes in a proxy's buffer, the output itself also
+contains a ping frame every WEB_PING_SPACING_BYTES, which a slow client answers as it reads (native/src/web/pings.rs).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from riverbus import limits
 from riverbus.core.access.tokens import Grant
-from riverbus.core.delivery.subscriber import Subscriber
+from riverbus.core.delivery.subscriber import LAST_WORDS_S, Subscriber
 from riverbus.core.journal.journal import Party
+from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import WEB_SILENT
 from riverbus.core.ports.interfaces import Output
 from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
@@ -26,6 +32,7 @@ from riverbus.messages.revocations import EVERYTHING
 FAILED = "pusher:subscription_error"
 PRIVATE = ("private-", "presence-")
 _POSTPONED_MAX = 4  # further client events don't wait for a subscription
+_TIME_OUT_US = 50  # the approximate CPU cost of disconnecting a silent client
 _REFUSED = {4001: "connection", 4003: "connection", 4100: "connection", 4301: "client_event", 4302: "message"}
 _BAD_FRAMES = {it.socket_code: it for it in (Cause.FRAME_INVALID, Cause.MESSAGE_DAMAGED, Cause.MESSAGE_TOO_LARGE)}
 
@@ -97,6 +104,7 @@ class WebSession(Subscriber):
         self.is_joining = False  # a task works on them
         self.postponed: tuple[ClientEvent, ...] = ()  # these wait for that task
         self.is_mute = is_mute
+        self.ping_spacing_bytes = 0 if is_mute else limits.WEB_PING_SPACING_BYTES
         self.is_pinged = False  # it was pinged, and has not answered yet
         self.signed_in: tuple[bytes, bytes] | None = None  # the id and info of its user, as a member has them
         self.watched: tuple[str, ...] = ()  # the client is notified when these users come and go
@@ -191,9 +199,25 @@ class WebSession(Subscriber):
         elif silent_s >= limits.WEB_SILENT_S and not self.is_pinged:
             self.is_pinged = True
             self.ping()
-        elif silent_s >= limits.WEB_SILENT_S + limits.WEB_ANSWER_S:
+        elif self.is_pinged:
+            deadline = self.heard_at + limits.WEB_SILENT_S + limits.WEB_ANSWER_S
+            if deadline <= now + limits.WEB_POLL_S:  # the next poll may be too late
+                self.backend.schedule(deadline, partial(self.registry.spawn, self._time_out(self.heard_at)))
+
+    def _time_out(self, heard_at: float) -> Task[None]:
+        """Disconnects the client unless it has sent something since `heard_at`.
+
+        This is a task because all clients behind a failed proxy can reach their deadline in the same turn.
+        """
+        if self.heard_at == heard_at and not self.is_closed and not self.is_closing:
             self.count_drop(WEB_SILENT)
             self.fail(failure_of(Cause.PING_UNANSWERED()))
+            # End the session now. Otherwise the client would remain a member while its full socket fails to drain.
+            self.output.write(self.take())
+            self.on_closed()
+            self.output.close()
+            self.backend.schedule(self.backend.time() + LAST_WORDS_S, self.output.abort)
+            yield _TIME_OUT_US
 
     # --- withdrawals of access (user_connections.py) ------------------------------------------------------------------
 
