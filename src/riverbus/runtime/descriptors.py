@@ -9,7 +9,7 @@ from __future__ import annotations
 import resource
 import time
 from collections.abc import Iterator
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 from riverbus import limits, system
 
@@ -20,6 +20,8 @@ _OWN = 40  # about so many files a node has open itself
 NEWCOMERS_RESERVED = 8  # connections without a login that each port may have then
 SESSIONS_USUAL = 1000
 _STRANGERS = limits.LINGERING_MAX + limits.API_REQUESTS_MAX + limits.TLS_HANDSHAKES_MAX
+_REQUESTS_PART = 4  # requests to webhooks may use a quarter of the files for connections
+_FOR_REQUESTS = _REQUESTS_PART * limits.REQUESTS_OUT_MAX  # with so many files, that quarter is not the tighter limit
 _COUNT_S = 0.02  # the time between two counts while there is no room: older kernels take milliseconds
 _COUNT_AGAIN_S = 1.0
 _WAYS_TO_RAISE = "ulimit -n, or LimitNOFILE in systemd, or --ulimit nofile in Docker"
@@ -28,9 +30,9 @@ _WAYS_TO_RAISE = "ulimit -n, or LimitNOFILE in systemd, or --ulimit nofile in Do
 def descriptor_budget(sessions_wanted: int, processes: int = 1) -> int:
     """Raise this process' limit of open files, and return how many sessions so many processes like it allow.
 
-    The budget leaves room for as many web clients, and for connections that are opening or closing.
+    The budget leaves room for as many web clients, for connections that are opening or closing, and for requests.
     """
-    system.allow_open_files(2 * sessions_wanted + _STRANGERS + _OWN + for_history() + RESERVED)
+    system.allow_open_files(2 * sessions_wanted + _STRANGERS + _FOR_REQUESTS + _OWN + for_history() + RESERVED)
     return min(sessions_wanted, processes * max(0, _for_connections() - _OWN))
 
 
@@ -38,6 +40,24 @@ def for_history() -> int:
     """How many tables may stay open: a quarter of the reserved files. Others are opened when they are read."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return _reserved(soft) // 4
+
+
+class RequestQuota(NamedTuple):
+    """How many outgoing HTTP requests may be in progress. Idle connections count toward the same numbers."""
+
+    most: int
+    reserved: int  # the limit while clients use all other files. These come from the reserved files
+
+    @classmethod
+    def for_webhooks(cls) -> RequestQuota:
+        soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        return cls(min(limits.REQUESTS_OUT_MAX, _for_connections() // _REQUESTS_PART), _reserved(soft) // 8)
+
+    @classmethod
+    def for_providers(cls) -> RequestQuota:
+        """Identity providers have a separate quota, so that no login waits for a webhook."""
+        most, reserved = cls.for_webhooks()
+        return cls(max(2, most // 4), max(2, reserved // 4))
 
 
 def shortage(sessions_wanted: int, is_stated: bool, workers: int = 0) -> dict[str, str]:

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import gzip
+import socket
 import ssl
 import subprocess
 import threading
@@ -12,10 +13,12 @@ from contextlib import closing, suppress
 
 import pytest
 
+from riverbus.runtime import outgoing
 from riverbus.runtime.pusher.http_client import client_factory
 from tests.kit.deadlines import deadline
 from tests.kit.ports import free_ports
 from tests.kit.waiting import until
+from tests.runtime.certificates import Authority
 from tests.runtime.pusher.test_webhooks import answering
 
 EMPTY = b"HTTP/1.1 204 No Content\r\n\r\n"
@@ -65,6 +68,21 @@ async def test_a_self_signed_certificate_needs_trust_and_the_right_name(
         assert "mismatch" in (await post(url.replace("127.0.0.1", "localhost"))).error
 
 
+@pytest.mark.uvloop
+async def test_a_host_with_several_addresses_is_verified_by_its_name(tmp_path, monkeypatch):
+    authority, tls = Authority(tmp_path), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(*authority.issue("server"))
+    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, 0)) for host in ("::1", "127.0.0.1", "::1")]
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.ca))
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+    outgoing.lookups.forget("localhost")
+    async with answering(EMPTY, [], tls=tls) as plain:
+        url = plain.replace("http:", "https:")
+        assert await post(url.replace("127.0.0.1", "localhost")) == (204, b"", "")
+        assert "mismatch" in (await post(url.replace("127.0.0.1", "other.test"))).error
+    outgoing.lookups.forget("localhost")
+
+
 @pytest.mark.parametrize("variable", ["https_proxy", "ALL_PROXY"])
 async def test_a_tunnel_keeps_the_logins_of_proxy_and_webhook_apart(variable, self_signed, tmp_path, monkeypatch):
     heads = []
@@ -98,6 +116,31 @@ async def test_a_tunnel_keeps_the_logins_of_proxy_and_webhook_apart(variable, se
     assert b"proxy-authorization" not in inner.lower()
 
 
+@pytest.mark.uvloop
+async def test_a_tunnel_can_pass_through_a_proxy_with_tls(self_signed, tmp_path, monkeypatch):
+    async def forward(reader, writer):
+        with closing(writer), suppress(OSError):
+            while part := await reader.read(65536):
+                writer.write(part)
+
+    async def tunnel(reader, writer):
+        port = (await reader.readuntil(b"\r\n\r\n")).split()[1].rpartition(b":")[2]
+        from_target, to_target = await asyncio.open_connection("127.0.0.1", int(port))
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+        await asyncio.gather(forward(reader, to_target), forward(from_target, writer))
+        ended.set()
+
+    ended = asyncio.Event()
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "trusted/cert.pem"))
+    async with (
+        await asyncio.start_server(tunnel, "127.0.0.1", 0, ssl=self_signed) as proxy,
+        answering(EMPTY, [], tls=self_signed) as url,
+    ):
+        monkeypatch.setenv("https_proxy", f"https://127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
+        assert await post(url.replace("http:", "https:")) == (204, b"", "")
+        await ended.wait()
+
+
 async def test_a_url_keeps_its_escapes_and_its_login_is_utf8():
     requests = []
     async with answering(EMPTY, requests) as url:
@@ -120,10 +163,10 @@ async def test_a_long_body_is_not_read_to_its_end():
     assert 65536 < len(answer.body) < 2_000_000
 
 
-@pytest.mark.parametrize(("size", "status"), [(30_000, 204), (200_000, 0)])
-async def test_a_header_may_be_long_but_is_bounded(size, status):
+@pytest.mark.parametrize(("size", "error"), [(30_000, ""), (200_000, "its answer is not valid HTTP")])
+async def test_a_header_may_be_long_but_is_bounded(size, error):
     async with answering(b"HTTP/1.1 204 No Content\r\nlink: %b\r\n\r\n" % (b"a" * size), []) as url:
-        assert (await post(url)).status == status
+        assert await post(url) == (204, b"", error)
 
 
 async def test_an_error_quotes_neither_url_nor_answer():
@@ -138,7 +181,7 @@ async def test_many_requests_run_at_once_without_threads():
     requests, writers = [], []
     threads = set(threading.enumerate())
     async with answering(b"", requests, writers) as url:
-        posting = asyncio.create_task(post(url, times=110))  # aiohttp's default limit is 100
+        posting = asyncio.create_task(post(url, times=110))
         await until(lambda: len(requests) == 110, "all have arrived")
         assert set(threading.enumerate()) <= threads
         for writer in writers:

@@ -9,7 +9,7 @@ from base64 import b64encode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from pydantic import ValidationError
@@ -104,7 +104,7 @@ async def test_connections_are_kept_and_cookies_are_not() -> None:
     async with answering(b"HTTP/1.1 204 No Content\r\nset-cookie: a=b; path=/\r\n\r\n", requests, peers) as url:
         for path in ("", "", "", "/of-another-app"):
             done = asyncio.get_running_loop().create_future()
-            named = url.replace("127.0.0.1", "localhost")  # aiohttp never keeps the cookies of an address
+            named = url.replace("127.0.0.1", "localhost")  # some clients never keep the cookies of an address
             poster.post(named + path, {}, b"body", done.set_result)
             assert (await done).is_taken
         await poster.close()
@@ -158,7 +158,7 @@ async def test_the_log_says_once_why_a_webhook_takes_nothing(tmp_path: Path, mon
 
 async def test_a_webhook_that_nobody_serves_is_refused_and_a_stop_waits_for_none(monkeypatch) -> None:
     unknown = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-    monkeypatch.setattr("aiohttp.ThreadedResolver.resolve", AsyncMock(side_effect=unknown))
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=unknown))
     monkeypatch.setenv("no_proxy", "*")
     poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
     for url in (

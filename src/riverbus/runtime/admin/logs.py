@@ -1,8 +1,8 @@
 """Sets up the node's log: one line for each event on which an operator would act, and none for a message.
 
 Lines are text on a terminal and JSON elsewhere. They go to standard error. Values whose names sound like secrets are
-masked, and tracebacks have no local variables, which may contain passwords. Libraries that use `logging` (asyncio,
-aiohttp) have their warnings and errors in the same log.
+masked, and tracebacks have no local variables, which may contain passwords. Libraries that use `logging` (such as
+asyncio) have their warnings and errors in the same log.
 """
 
 from __future__ import annotations

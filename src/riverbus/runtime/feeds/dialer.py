@@ -19,6 +19,7 @@ import structlog
 
 from riverbus import limits
 from riverbus.messages.feed import VERSION
+from riverbus.runtime import outgoing
 from riverbus.runtime.config.units import Address, words_of
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, EdgeLogin, Hello, LoginError, Unfinished
@@ -144,7 +145,7 @@ class Dialer:
         secret, tls = self._secret, self._tls(address)
         link = Link(lambda send: EdgeLogin(hello, secret, send), on_end)
         async with asyncio.timeout(limits.HANDSHAKE_DEADLINE_S):
-            await self._loop.create_connection(lambda: link, *address, ssl=tls)
+            await outgoing.connect(link, *address, tls)
         try:
             error = await ended
         except asyncio.CancelledError:

@@ -26,6 +26,7 @@ from riverbus.core.access.logins import host_of
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.membership import Membership, fault_of, from_bytes, name_of, node_of, to_bytes
 from riverbus.messages.peer import PeerMessage
+from riverbus.runtime import outgoing
 from riverbus.runtime.config.units import Address, cannot_listen, words_of
 from riverbus.runtime.descriptors import Newcomers
 from riverbus.runtime.disk.identity import Identity, IdentityError, cluster_id_of
@@ -326,7 +327,7 @@ class PeerLinks(Owner):
         try:
             async with asyncio.timeout(limits.PEER_CONNECT_S):
                 tls = None if self._certificates is None else self._certificates.dialing
-                await self._loop.create_connection(lambda: connection, *address, ssl=tls)
+                await outgoing.connect(connection, *address, tls)
         except BaseException:
             connection.drop("given up")
             raise

@@ -11,6 +11,8 @@ from pathlib import Path
 
 from riverbus import limits
 from riverbus.messages.tokens import FetchedKeys
+from riverbus.runtime.blocking import SharedCalls
+from riverbus.runtime.descriptors import RequestQuota
 from riverbus.runtime.pusher.webhooks import LazyClient
 from riverbus.runtime.turn import Turn
 from riverbus.text_files import decode_text
@@ -21,7 +23,8 @@ _HEADERS = {"Accept": "application/jwk-set+json, application/json"}
 class JwksFetcher:
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
-        self._client = LazyClient()
+        self._client = LazyClient(RequestQuota.for_providers)
+        self._files = SharedCalls(_read_file, "riverbus jwks")  # a network file system can hang
         self._fetches: set[asyncio.Task[None]] = set()
         self._is_closed = False
 
@@ -47,7 +50,7 @@ class JwksFetcher:
 
     async def _read(self, source: str) -> bytes:
         if source.startswith("/"):
-            document = await asyncio.wait_for(asyncio.to_thread(_read_file, Path(source)), limits.JWKS_ANSWER_S)
+            document = await asyncio.wait_for(self._files.call(source), limits.JWKS_ANSWER_S)
         else:
             document = await self._get(source)
         if len(document) > limits.JWKS_BYTES_MAX:
@@ -75,7 +78,8 @@ class JwksFetcher:
         await self._client.close()
 
 
-def _read_file(path: Path) -> bytes:
+def _read_file(source: str) -> bytes:
+    path = Path(source)
     if not path.is_file():  # a pipe would hold its thread for ever
         raise ValueError("there is no such file: tokens.jwks must name a regular file or a URL")
     with path.open("rb") as file:

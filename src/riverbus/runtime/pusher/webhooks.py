@@ -1,7 +1,7 @@
 """Posts to webhooks (`Poster` of core/pusher/ports.py).
 
-aiohttp and the trusted certificates take megabytes, and some tenths of a second to load. So only a node with webhooks
-loads them, in a thread, and its first requests wait for that.
+The HTTP client and the trusted certificates take megabytes, and a tenth of a second to load. So only a node with
+webhooks loads them, in a thread, and its first requests wait for that.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ import structlog
 
 from riverbus.core.pusher.ports import HookAnswer
 from riverbus.core.pusher.redaction import redacted_url
-from riverbus.limits import DEBUG_HOOK_BODY_BYTES, HOOK_ANSWER_BYTES_MAX, HOOK_ANSWER_S
+from riverbus.limits import DEBUG_HOOK_BODY_BYTES, HOOK_ANSWER_BYTES_MAX, HOOK_ANSWER_S, HOOK_BODY_S
+from riverbus.runtime.descriptors import RequestQuota
 from riverbus.runtime.turn import Turn
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ _WARN_S = 60.0  # the time between two log lines about one webhook, if there is 
 _WARN_AGAIN_S = 3600.0  # the time between them if the reason is the same
 
 
-def _load() -> Callable[[], HttpClient]:
+def _load() -> Callable[[RequestQuota], HttpClient]:
     """Returns the function that makes a client. It blocks."""
     from riverbus.runtime.pusher.http_client import client_factory
 
@@ -37,7 +38,8 @@ def _load() -> Callable[[], HttpClient]:
 
 
 class LazyClient:
-    def __init__(self) -> None:
+    def __init__(self, quota: Callable[[], RequestQuota] = RequestQuota.for_webhooks) -> None:
+        self._quota = quota
         self._client: HttpClient | None = None
         self._loading = asyncio.Lock()
 
@@ -48,7 +50,7 @@ class LazyClient:
         async with self._loading:
             if self._client is None:
                 make_client = await asyncio.to_thread(_load)
-                self._client = make_client()
+                self._client = make_client(self._quota())
             return self._client
 
     async def close(self) -> None:
@@ -78,7 +80,7 @@ class HttpPoster:
             outcome = HookAnswer(error=str(error))
         else:
             status, received, reason = await client.request(
-                "POST", url, headers, body, timeout_s=HOOK_ANSWER_S, bytes_max=HOOK_ANSWER_BYTES_MAX
+                "POST", url, headers, body, timeout_s=HOOK_ANSWER_S, bytes_max=HOOK_ANSWER_BYTES_MAX, body_s=HOOK_BODY_S
             )
             outcome = HookAnswer(status, received[:_START_BYTES]) if status else HookAnswer(error=reason)
         if not outcome.is_taken:

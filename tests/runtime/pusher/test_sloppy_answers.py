@@ -1,0 +1,156 @@
+"""The status line decides whether a webhook has accepted a request, whatever the receiver sends after it."""
+
+import asyncio
+from contextlib import asynccontextmanager, closing, suppress
+
+import pytest
+
+from riverbus.runtime.pusher import webhooks
+from riverbus.runtime.pusher.http_client import client_factory
+from riverbus.runtime.pusher.webhooks import HttpPoster
+from riverbus.runtime.turn import Turn
+from tests.kit.deadlines import deadline, within
+from tests.kit.waiting import until
+
+pytestmark = pytest.mark.uvloop
+
+OK = b"HTTP/1.1 200 OK\r\n"
+CHUNKED = OK + b"transfer-encoding: chunked\r\n\r\n"
+EMPTY = OK + b"content-length: 0\r\n\r\n"
+SLOPPY = {
+    "longer than announced": OK + b"content-length: 2\r\n\r\nokay then",
+    "204 with content": b"HTTP/1.1 204 No Content\r\ncontent-length: 2\r\n\r\nok",
+    "204 with content to come": b"HTTP/1.1 204 No Content\r\ncontent-length: 2\r\n\r\n",
+    "two responses": EMPTY + b"HTTP/1.1 500 Oops\r\ncontent-length: 0\r\n\r\n",
+    "bad header": OK + b"no colon\x00\r\n\r\n",
+    "two lengths": OK + b"content-length: 1\r\ncontent-length: 2\r\n\r\nok",
+    "bad chunk": CHUNKED + b"zz\r\nok\r\n",
+    "unknown encoding": OK + b"transfer-encoding: gzip\r\n\r\nok",
+    "only a status line": OK,
+    "unfinished body": OK + b"content-length: 9\r\n\r\nok",
+    "many headers": OK + b"a: b\r\n" * 5000 + b"content-length: 0\r\n\r\n",
+    "many trailers": CHUNKED + b"0\r\n" + b"a: b\r\n" * 5000 + b"\r\n",
+    "many chunks": CHUNKED + b"1\r\na\r\n" * 5000 + b"0\r\n\r\n",
+    "after 1xx": b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Hints\r\nlink: a\r\n\r\n" + OK + b"bad\r\n\r\n",
+    "no reason": b"HTTP/1.0 202\n\n",
+}
+
+
+@pytest.fixture(autouse=True)
+def _no_proxy_and_no_timeout(monkeypatch):
+    monkeypatch.setenv("no_proxy", "*")
+    monkeypatch.setattr(webhooks, "HOOK_ANSWER_S", 3600)
+
+
+@asynccontextmanager
+async def receiver(respond):
+    """Yields a URL, and the number of requests on each connection. `respond` receives a writer and that number."""
+    counts, tasks = [], []
+
+    async def serve(reader, writer):
+        tasks.append(asyncio.current_task())
+        index = len(counts)
+        counts.append(0)
+        with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
+            while not writer.is_closing():
+                await reader.readuntil(b"\r\n\r\nbody")
+                counts[index] += 1
+                await respond(writer, counts[index])
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/", counts
+        await until(lambda: all(task.done() for task in tasks), "the node has closed its connections")
+
+
+async def post_in_turn(url, times):
+    poster = HttpPoster(Turn(asyncio.get_running_loop(), lambda: None, lambda: None))
+    answers = asyncio.Queue()
+    outcomes = []
+    async with within(30):
+        for _ in range(times):
+            poster.post(url, {}, b"body", answers.put_nowait)
+            outcomes.append(await answers.get())
+    await poster.close()
+    return outcomes
+
+
+@pytest.mark.parametrize("ending", ["stays", "close", "abort"])
+@pytest.mark.parametrize("name", SLOPPY)
+async def test_a_sloppy_success_counts_once_and_its_connection_is_not_reused(name, ending):
+    async def respond(writer, _):
+        writer.write(SLOPPY[name])
+        if ending != "stays":
+            getattr(writer.transport, ending)()
+
+    async with receiver(respond) as (url, counts):
+        assert [answer.is_taken for answer in await post_in_turn(url, 2)] == [True, True]
+    assert counts == [1, 1]
+
+
+@pytest.mark.parametrize(
+    ("start", "part", "pause_s", "status"),
+    [
+        (OK + b"\r\n", bytes(65536), 0, 200),
+        (CHUNKED, b"1\r\na\r\n", 0.05, 200),
+        (OK, b"a", 0.05, 200),
+        (OK, b"a: b\r\n" * 1000, 0, 200),
+        (b"", b"HTTP/1.1 102 Processing\r\n\r\n" * 1000, 0, 0),
+        (b"HTTP/1.1 103 Hints\r\n", b"a: b\r\n" * 1000, 0, 0),
+    ],
+    ids=["body", "slow body", "slow header", "headers", "1xx responses", "1xx headers"],
+)
+async def test_an_endless_response_is_cut_off_without_waiting_for_the_timeout(start, part, pause_s, status):
+    async def respond(writer, _):
+        writer.write(start)
+        for _ in range(100_000):
+            if writer.is_closing():
+                return
+            writer.write(part)
+            await writer.drain()
+            await asyncio.sleep(pause_s)
+
+    async with receiver(respond) as (url, _):
+        [answer] = await post_in_turn(url, 1)
+    assert (answer.status, bool(answer.error)) == (status, not status)
+
+
+async def test_a_status_line_may_arrive_byte_by_byte():
+    async def respond(writer, _):
+        for byte in b"\r\nHTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 201 ":
+            writer.write(bytes([byte]))
+            await asyncio.sleep(0.001)
+
+    async with receiver(respond) as (url, _):
+        assert [answer.status for answer in await post_in_turn(url, 1)] == [201]
+
+
+async def test_excess_that_arrives_after_the_next_request_does_not_hide_its_status():
+    async def respond(writer, count):
+        writer.write(EMPTY if count == 1 else b"late body" + b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n")
+
+    async with receiver(respond) as (url, counts):
+        assert [answer.status for answer in await post_in_turn(url, 3)] == [200, 202, 200]
+    assert counts == [2, 1]
+
+
+async def test_a_request_is_repeated_if_the_receiver_closes_a_reused_connection():
+    async def respond(writer, count):
+        if count == 1:
+            writer.write(EMPTY)
+        else:
+            writer.close()
+
+    async with receiver(respond) as (url, counts):
+        assert [answer.status for answer in await post_in_turn(url, 2)] == [200, 200]
+    assert counts == [2, 1]
+
+
+async def test_a_body_that_is_needed_may_have_many_chunks():
+    async def respond(writer, _):
+        writer.write(SLOPPY["many chunks"])
+
+    client = client_factory()()
+    async with receiver(respond) as (url, _):
+        answer = await client.request("POST", url, {}, b"body", timeout_s=deadline(20), bytes_max=65536)
+        await client.close()
+    assert answer == (200, b"a" * 5000, "")
