@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+from contextlib import AsyncExitStack
 
 import pytest
 from websockets.asyncio.client import connect
@@ -47,8 +48,9 @@ async def test_a_client_answers_pings_within_a_burst_as_it_reads(has_tls, compre
 async def test_a_dead_client_with_a_full_socket_does_not_linger(has_tls, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(limits, "CLOSE_LINGER_S", 3600)
     certificates, tls = certificates_of(tmp_path) if has_tls else (None, None)
-    async with within(60), serving(certificates=certificates) as front:
+    async with within(60), serving(certificates=certificates) as front, AsyncExitStack() as stack:
         page = await connect(f"{'wss' if has_tls else 'ws'}://{front.address}/app/app-key", ssl=tls, ping_interval=None)
+        stack.callback(page.transport.abort)
         await subscribe(page)
         page.transport.pause_reading()
         [session] = front.server.pusher.sessions.values()
@@ -59,4 +61,3 @@ async def test_a_dead_client_with_a_full_socket_does_not_linger(has_tls, tmp_pat
         output = session.output
         await until(lambda: session.is_closed and not output.unsent_bytes(), "the end of the connection", 10)
         assert session.ended_by[0] == 4201
-        page.transport.abort()
