@@ -12,6 +12,7 @@ from riverbus import limits
 from riverbus.commands import Hook, HooksSeen
 from riverbus.core.model.levels import APP_SHARES, LEVEL, NEWEST_HOOKS
 from riverbus.core.model.ordered import SortedKeys
+from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.runs import runs_of
 from riverbus.core.model.shares import EvictionOrder, owner_of
 
@@ -155,11 +156,17 @@ class HookQueue:
         assert self._sightings.memory == sum(sizes[number] for number in sightings)
 
 
-def member_hooks(names: Iterable[str], channel: bytes, member: bytes) -> list[Hook]:
-    """Returns the hooks of these names for a member that has joined or left a channel."""
-    user = msgspec.json.encode({"user_id": member.decode(errors="replace")})
-    more = {"member_added": user, "member_removed": user, "subscription_count": count_of(0)}
-    return [Hook(name, channel, more.get(name, b"{}")) for name in names]
+def member_hooks(changes: Iterable[MemberChange]) -> list[Hook]:
+    """Returns the hooks for members that have joined or left their channels."""
+    hooks = []
+    for change in changes:
+        for name in change.hooks:
+            if name in ("member_added", "member_removed"):
+                more = msgspec.json.encode({"user_id": change.member.decode(errors="replace")})
+            else:
+                more = count_of(0) if name == "subscription_count" else b"{}"
+            hooks.append(Hook(name, change.channel, more))
+    return hooks
 
 
 def count_of(subscribers: int) -> bytes:

@@ -112,7 +112,7 @@ def update_presence(space: Keyspace, command: commands.PresenceUpdate) -> Reply:
     tables = space.tables
     space.work += limits.MEMBER_WORK * (len(command.come) + len(command.gone))
     changes = tables.presence.change(command, space.level, tables.presence_budget)
-    hooks = [hook for each in changes for hook in member_hooks(each.hooks, each.channel, each.member)]
+    hooks = member_hooks(changes)
     space.work += len(hooks)
     tables.hooks.add(hooks, tables.hooks_budget, space.level)
     return _charged(space, changes)
