@@ -50,6 +50,7 @@ async def main(path):
         members = ",".join(f"{node.id}=node{node.id}.works.test:{node.peer_port}" for node in nodes)
         for node in nodes:
             node.arguments[node.arguments.index("--cluster") + 1] = members
+            node.environment["RIVERBUS_NODE_LEAVE"] = "1s"  # how long a stopping node waits for a quorum without it
         async with supervised(Cluster(nodes)), clients_of(nodes[0]) as clients:
             for number in range(2, 2 + HUNG_APPS):
                 await join(await clients.page(number), "room")

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import Generic, NamedTuple, TypeVar
 
 from riverbus import limits, system
+from riverbus.runtime.config.machine import memory_bytes
 
 T = TypeVar("T")
 
@@ -22,6 +23,7 @@ SESSIONS_USUAL = 1000
 _STRANGERS = limits.LINGERING_MAX + limits.API_REQUESTS_MAX + limits.TLS_HANDSHAKES_MAX
 _REQUESTS_PART = 4  # requests to webhooks may use a quarter of the files for connections
 _FOR_REQUESTS = _REQUESTS_PART * limits.REQUESTS_OUT_MAX  # with so many files, that quarter is not the tighter limit
+_MEMORY_PER_REQUEST = limits.MIB  # a TLS connection takes 100 KiB, so requests can use a tenth of the memory
 _COUNT_S = 0.02  # the time between two counts while there is no room: older kernels take milliseconds
 _COUNT_AGAIN_S = 1.0
 _WAYS_TO_RAISE = "ulimit -n, or LimitNOFILE in systemd, or --ulimit nofile in Docker"
@@ -51,7 +53,8 @@ class RequestQuota(NamedTuple):
     @classmethod
     def for_webhooks(cls) -> RequestQuota:
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        return cls(min(limits.REQUESTS_OUT_MAX, _for_connections() // _REQUESTS_PART), _reserved(soft) // 8)
+        most = min(limits.REQUESTS_OUT_MAX, _for_connections() // _REQUESTS_PART, memory_bytes() // _MEMORY_PER_REQUEST)
+        return cls(most, _reserved(soft) // 8)
 
     @classmethod
     def for_providers(cls) -> RequestQuota:

@@ -149,6 +149,15 @@ async def test_a_url_keeps_its_escapes_and_its_login_is_utf8():
     assert b64encode("ann:€".encode()) in requests[0]
 
 
+@pytest.mark.parametrize(("path", "key"), [("", "key\r\nX-Other: 1"), ("", "key\0"), ("/a\x01b", "key")])
+async def test_a_control_character_is_never_sent(path, key):
+    client, requests = client_factory()(), []
+    async with answering(EMPTY, requests) as url:
+        answer = await client.request("POST", url + path, {"X-Key": key}, b"body", timeout_s=deadline(20), bytes_max=1)
+        await client.close()
+    assert (answer.error, requests) == ("its URL or the app's key contains a character that HTTP does not allow", [])
+
+
 async def test_nothing_is_decompressed():
     packed = gzip.compress(bytes(10_000_000))
     head = b"HTTP/1.1 200 OK\r\ncontent-encoding: gzip\r\ncontent-length: %d\r\n\r\n" % len(packed)

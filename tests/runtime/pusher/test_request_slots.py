@@ -8,13 +8,14 @@ from contextlib import AsyncExitStack
 import pytest
 
 from riverbus import limits, system
+from riverbus.runtime import descriptors
 from riverbus.runtime.descriptors import RequestQuota
 from riverbus.runtime.pusher import request_slots
 from riverbus.runtime.pusher.http_client import client_factory
 from riverbus.runtime.pusher.request_slots import RequestSlots
 from tests.kit.cluster import KEEP_EVERYTHING, make_cluster, supervised
 from tests.kit.deadlines import deadline
-from tests.kit.waiting import until
+from tests.kit.waiting import keep_up, until
 from tests.runtime.pusher.test_webhooks import answering
 from tests.runtime.workers.servers import app, clients_of, join
 
@@ -39,6 +40,11 @@ async def granted(slots, urls):
         task.cancel()
     await asyncio.gather(*waiting, return_exceptions=True)
     return Counter(tasks[task] for task in done)
+
+
+def test_a_small_machine_has_fewer_slots(monkeypatch):
+    monkeypatch.setattr(descriptors, "memory_bytes", lambda: 24 * limits.MIB)
+    assert (RequestQuota.for_webhooks().most, RequestQuota.for_providers().most) == (24, 6)
 
 
 @pytest.mark.virtual_time
@@ -75,7 +81,7 @@ async def test_waiting_urls_take_turns_and_the_wait_is_limited():
     async def use(url):
         assert await slots.acquire(url)
         served.append(url)
-        await asyncio.sleep(1)
+        await keep_up("the request", 1)
         slots.release(url)
 
     await asyncio.gather(*map(use, "aaabbcc"))

@@ -10,7 +10,7 @@ from riverbus.runtime.pusher.http_client import client_factory
 from riverbus.runtime.pusher.webhooks import HttpPoster
 from riverbus.runtime.turn import Turn
 from tests.kit.deadlines import deadline, within
-from tests.kit.waiting import until
+from tests.kit.waiting import pace, until
 
 pytestmark = pytest.mark.uvloop
 
@@ -107,7 +107,7 @@ async def test_an_endless_response_is_cut_off_without_waiting_for_the_timeout(st
                 return
             writer.write(part)
             await writer.drain()
-            await asyncio.sleep(pause_s)
+            await pace(pause_s)
 
     async with receiver(respond) as (url, _):
         [answer] = await post_in_turn(url, 1)
@@ -118,7 +118,7 @@ async def test_a_status_line_may_arrive_byte_by_byte():
     async def respond(writer, _):
         for byte in b"\r\nHTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 201 ":
             writer.write(bytes([byte]))
-            await asyncio.sleep(0.001)
+            await pace(0.001)
 
     async with receiver(respond) as (url, _):
         assert [answer.status for answer in await post_in_turn(url, 1)] == [201]

@@ -23,13 +23,12 @@ from typing import NamedTuple
 from urllib.request import getproxies, proxy_bypass
 
 import certifi
-import h11
 from yarl import URL
 
 from riverbus import limits
 from riverbus.runtime import outgoing
 from riverbus.runtime.descriptors import RequestQuota, are_short
-from riverbus.runtime.pusher.http_connection import BadAnswer, HttpConnection
+from riverbus.runtime.pusher.http_connection import BadAnswer, BadRequest, HttpConnection
 from riverbus.runtime.pusher.request_slots import RequestSlots
 
 _IMPORTED_ON_USE = ("encodings.idna", "idna.uts46data")
@@ -297,10 +296,8 @@ def _reason_of(error: BaseException, proxy: _Server | None) -> str:
         case OSError():
             cause = f": {os.strerror(error.errno)}" if error.errno else ""
             return f"the node could not connect to {'the proxy' if proxy else 'it'}{cause}"
-        case BadAnswer() | _BadProxy():
+        case BadAnswer() | BadRequest() | _BadProxy():
             return str(error)
-        case h11.LocalProtocolError():
-            return "its URL or the app's key contains a character that HTTP does not allow"
         case ValueError():
             return "its URL, or that of the proxy, is not valid"
     return type(error).__name__

@@ -12,12 +12,15 @@ import asyncio
 import re
 import ssl
 from collections.abc import Mapping
+from functools import cache
 from typing import cast
 
 import h11
 
 from riverbus import limits
 
+_TARGET = re.compile(r"[!-~]+")
+_CONTROL = re.compile(r"[\x00-\x08\n-\x1f\x7f]")
 _STATUS_LINE = re.compile(rb"HTTP/\d(?:\.\d)? {1,8}([1-9]\d\d)[ \t\r\n]")
 _STATUS_LINE_BYTES = 20  # the longest match
 _HEAD_END = re.compile(rb"\n\r?\n")
@@ -25,6 +28,10 @@ _SLICE_BYTES = 2048  # h11 needs up to a millisecond for a slice that consists o
 _EVENTS_PER_TURN = 64  # chunks or slices of a body
 _ENDED = "the connection ended before the answer was complete"
 _INVALID = "its answer is not valid HTTP"
+
+
+class BadRequest(Exception):
+    """A request cannot be expressed in HTTP. The message quotes nothing from the request."""
 
 
 class BadAnswer(Exception):
@@ -88,15 +95,18 @@ class HttpConnection(asyncio.Protocol):
         self._transport = await loop.start_tls(self._transport, self, tls, server_hostname=host.rstrip("."))
 
     def send(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None) -> None:
-        """Writes a request. Raises h11.LocalProtocolError if HTTP does not allow its target or a header."""
+        """Writes a request. Raises BadRequest.
+
+        The parser needs to know only the method. Letting h11 encode the request would add a fifth to its CPU time.
+        """
+        if not _TARGET.fullmatch(target) or _CONTROL.search("".join(headers.values())):
+            raise BadRequest("its URL or the app's key contains a character that HTTP does not allow")
         self._is_reused, self.is_reusable, self._bytes_received = self.is_reusable, False, 0
-        encoded = [(name.encode(), value.encode()) for name, value in headers.items()]
-        parts = [self._parser.send(h11.Request(method=method, target=target, headers=encoded))]
-        if body:
-            parts.append(self._parser.send(h11.Data(body)))
+        self._parser.send(_request_for(method))
         self._parser.send(h11.EndOfMessage())
+        lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
         if self._transport is not None:
-            self._transport.write(b"".join(parts))
+            self._transport.write(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode() + (body or b""))
 
     async def read_status(self) -> int:
         """Returns the status of the final response, as soon as it has arrived. Raises BadAnswer."""
@@ -193,3 +203,8 @@ class HttpConnection(asyncio.Protocol):
 
 def _new_parser() -> h11.Connection:
     return h11.Connection(h11.CLIENT, max_incomplete_event_size=limits.ANSWER_HEAD_BYTES_MAX)
+
+
+@cache
+def _request_for(method: str) -> h11.Request:
+    return h11.Request(method=method, target="/", headers=[("Host", "")])
