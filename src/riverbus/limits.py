@@ -662,9 +662,7 @@ HOOK_HUNG_S = 1.0  # a refusal that took longer has held up others
 HOOK_BATCH_MAX = 100  # events in one request
 HOOK_FILL_S = 0.05  # with `batch`, an event waits so long for others: a request costs as much as several events
 HOOK_BODY_BYTES_MAX = 96_000  # the events of a request, unless it has only one. Express accepts 100 kB by default
-HOOK_PROBE_AFTER = (
-    3  # after so many failures in a row, each request has one event, and a failure splits no batch
-)
+HOOK_PROBE_AFTER = 3  # after so many failures in a row, each request has one event, and a failure splits no batch
 HOOK_DOWN_AFTER = 100  # after so many, requests are also paced. Even if 19 of 20 events are rejected, that is rare
 HOOK_PROBE_S = 0.1  # the pause between those requests, and so the longest delay after the receiver has recovered
 HOOK_CHANNELS_AHEAD = 1024  # a sender reads no more events while so many channels wait for their first attempt

@@ -60,7 +60,7 @@ class Poster(Protocol):
     """Sends requests to webhooks."""
 
     def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]) -> None:
-        """Sends a POST request to a webhook. `done` is called once, in a turn and within HOOK_ANSWER_S."""
+        """Sends a POST request to a webhook. `done` is always called once, in a later turn."""
 
 
 class AppTraffic(Struct):
