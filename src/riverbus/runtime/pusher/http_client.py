@@ -28,7 +28,7 @@ from yarl import URL
 from riverbus import limits
 from riverbus.runtime import outgoing
 from riverbus.runtime.descriptors import RequestQuota, are_short
-from riverbus.runtime.pusher.http_connection import BadAnswer, BadRequest, HttpConnection
+from riverbus.runtime.pusher.http_connection import BadAnswer, HttpConnection, UnsendableRequest
 from riverbus.runtime.pusher.request_slots import RequestSlots
 
 _IMPORTED_ON_USE = ("encodings.idna", "idna.uts46data")
@@ -296,7 +296,7 @@ def _reason_of(error: BaseException, proxy: _Server | None) -> str:
         case OSError():
             cause = f": {os.strerror(error.errno)}" if error.errno else ""
             return f"the node could not connect to {'the proxy' if proxy else 'it'}{cause}"
-        case BadAnswer() | BadRequest() | _BadProxy():
+        case BadAnswer() | UnsendableRequest() | _BadProxy():
             return str(error)
         case ValueError():
             return "its URL, or that of the proxy, is not valid"

@@ -30,7 +30,7 @@ _ENDED = "the connection ended before the answer was complete"
 _INVALID = "its answer is not valid HTTP"
 
 
-class BadRequest(Exception):
+class UnsendableRequest(Exception):
     """A request cannot be expressed in HTTP. The message quotes nothing from the request."""
 
 
@@ -95,12 +95,12 @@ class HttpConnection(asyncio.Protocol):
         self._transport = await loop.start_tls(self._transport, self, tls, server_hostname=host.rstrip("."))
 
     def send(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None) -> None:
-        """Writes a request. Raises BadRequest.
+        """Writes a request. Raises UnsendableRequest.
 
         The parser needs to know only the method. Letting h11 encode the request would add a fifth to its CPU time.
         """
         if not _TARGET.fullmatch(target) or _CONTROL.search("".join(headers.values())):
-            raise BadRequest("its URL or the app's key contains a character that HTTP does not allow")
+            raise UnsendableRequest("its URL or the app's key contains a character that HTTP does not allow")
         self._is_reused, self.is_reusable, self._bytes_received = self.is_reusable, False, 0
         self._parser.send(_request_for(method))
         self._parser.send(h11.EndOfMessage())
