@@ -7,7 +7,7 @@ from tests.contrib.background_poller import background_poller  # noqa: F401 - a 
 from tests.kit.databases import database_server, kinds
 
 
-@pytest.fixture(scope="module", params=kinds("sqlite", "postgresql", "mariadb"))
+@pytest.fixture(scope="module", params=kinds("sqlite", "postgresql", "mariadb", "mysql"))
 def server(request):
     with database_server(request.param) as server:
         yield server

@@ -92,6 +92,13 @@ $(PEERS)/helm/bin/helm $(PEERS)/actionlint/bin/actionlint $(PEERS)/docker-compos
 
 helm: $(PEERS)/helm/bin/helm  ## Install Helm, for the chart's tests and `python -m tools.manifests`
 
+mysql: $(PEERS)/mysql/bin/mysqld  ## Install MySQL, for the outbox's tests. Without it, they use the other databases
+
+$(PEERS)/mysql/bin/mysqld:
+	@if [ -n "$(MAMBA)" ]; \
+		then $(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(PEERS)/mysql 'mysql-server=8.4' >/dev/null; \
+		else echo "MySQL is not installed, because that needs micromamba, mamba or conda: its tests will be skipped" >&2; fi
+
 $(PEERS)/kube-apiserver/bin/kube-apiserver:
 	@test -n "$(MAMBA)" || { echo "$(@F) comes from conda-forge: install micromamba, mamba or conda" >&2; exit 1; }
 	$(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(PEERS)/$(@F) \
