@@ -6,7 +6,7 @@ See docs/use/live-pages.md.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +15,7 @@ from sqlalchemy.event import listen, remove
 from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.orm import Session, scoped_session
 
-from riverbus.contrib.snapshots import begin_snapshot, steady_position
+from riverbus.contrib.snapshots import REPEATABLE_READ, Savepoints, begin_snapshot, steady_position
 from riverbus.outbox.events import NewRow, row_of
 from riverbus.outbox.positions import Position, SnapshotError
 from riverbus.outbox.schema import TABLES, dialect_of, schema_of
@@ -71,7 +71,8 @@ def snapshot(db: Database, channel: str) -> Iterator[Position]:
     they keep the snapshot's values.
 
     Raises `SnapshotError` if a transaction is already open, if the connection uses AUTOCOMMIT, if the database is a
-    replica, or if the session queries a different database.
+    replica, or if the session queries a different database. On PostgreSQL, also raises `SnapshotError` if a migration
+    has rewritten or replaced a table that the block reads.
     """
     db = _sync(db)
     bind = db.get_bind(clause=_INSERT) if isinstance(db, Session) else db
@@ -80,9 +81,16 @@ def snapshot(db: Database, channel: str) -> Iterator[Position]:
         raise SnapshotError(_HAS_BEGUN)
     with ExitStack() as stack:
         if not has_begun:
-            stack.enter_context(_session_transaction(db) if isinstance(db, Session) else db.begin())
+            prepared = None
+            if bind.dialect.name == "postgresql" and not (isinstance(db, Session) and db.twophase):
+                prepared = stack.enter_context(bind.connect()) if isinstance(bind, Engine) else bind
+                _isolate_before_hooks(prepared)
+            stack.enter_context(_session_transaction(db, prepared) if isinstance(db, Session) else db.begin())
             _begin(_connection_of(db))
-        yield stack.enter_context(steady_position(partial(_query, _connection_of(db)), channel))
+        connection = _connection_of(db)
+        savepoints = stack.enter_context(_watching_savepoints(connection))
+        dialect = dialect_of(connection.dialect.name)
+        yield stack.enter_context(steady_position(partial(_query, connection), channel, dialect, savepoints))
 
 
 @asynccontextmanager
@@ -166,6 +174,25 @@ def _is_autocommit(connection: Connection) -> bool:
     return connection.dialect.detect_autocommit_setting(dbapi) and not _has_sqlite_begun(connection)
 
 
+def _isolate_before_hooks(connection: Connection) -> None:
+    """Sets the isolation level through the driver, because PostgreSQL refuses it once a hook has run a query.
+
+    SQLAlchemy's `isolation_level` option would outlast the transaction, and would hide that AUTOCOMMIT is on.
+    """
+    pooled = connection.connection
+    try:
+        with closing(pooled.cursor()) as cursor:
+            cursor.execute(REPEATABLE_READ)
+    except connection.dialect.loaded_dbapi.Error as error:
+        if connection.dialect.is_disconnect(error, pooled, None):
+            return  # at the next statement, SQLAlchemy raises its usual error and renews the pool
+        pooled.rollback()
+        raise SnapshotError(
+            "snapshot must begin its own transaction, but the driver has one open. "
+            "If a pool's connect or checkout hook runs a query, commit in that hook, or use a begin hook"
+        ) from error
+
+
 def _begin(connection: Connection) -> None:
     if _is_autocommit(connection):
         raise SnapshotError("snapshot must have a transaction, got AUTOCOMMIT: use another isolation_level for it")
@@ -174,7 +201,21 @@ def _begin(connection: Connection) -> None:
 
 
 @contextmanager
-def _session_transaction(session: Session) -> Iterator[None]:
+def _watching_savepoints(connection: Connection) -> Iterator[Savepoints]:
+    savepoints = Savepoints()
+
+    def observe(connection: Connection, cursor: object, statement: str, *_: object) -> None:
+        savepoints.observe(statement)
+
+    listen(connection, "before_cursor_execute", observe)
+    try:
+        yield savepoints
+    finally:
+        remove(connection, "before_cursor_execute", observe)
+
+
+@contextmanager
+def _session_transaction(session: Session, prepared: Connection | None) -> Iterator[None]:
     """Runs the block in a transaction of one connection. Its objects have no older values, and get no newer ones."""
     known = {inspect(each) for each in session}
     session.expire_all()
@@ -182,6 +223,9 @@ def _session_transaction(session: Session) -> Iterator[None]:
         stack.callback(setattr, session, "expire_on_commit", session.expire_on_commit)
         session.expire_on_commit = False
         stack.enter_context(session.begin())
+        if prepared is not None:
+            with suppress(InvalidRequestError):  # an after_transaction_create hook has taken another connection
+                session.connection(bind_arguments={"bind": prepared})
         check = partial(_check_connection, _connection_of(session))
         listen(session, "after_begin", check)
         stack.callback(remove, session, "after_begin", check)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from datetime import datetime, time, timedelta
 from functools import partial
 from typing import Any
@@ -15,7 +15,7 @@ from django.db import connections, transaction
 
 from riverbus.client.stream_json import to_builtin
 from riverbus.contrib.django.relays import start_relay
-from riverbus.contrib.snapshots import begin_snapshot, steady_position
+from riverbus.contrib.snapshots import Savepoints, begin_snapshot, steady_position
 from riverbus.outbox.events import INSERT, row_of
 from riverbus.outbox.positions import Position, SnapshotError
 from riverbus.outbox.schema import dialect_of
@@ -53,9 +53,16 @@ def snapshot(channel: str, *, using: str = "default") -> Iterator[Position]:
     All queries in the `with` block see the database as it was at that position, so evaluate querysets inside the block.
 
     Raises `SnapshotError` if a transaction is already open (except for a `TestCase` transaction), or if the database is
-    a replica. Also raises `SnapshotError` if the block queries a different database or makes no query.
+    a replica. Also raises `SnapshotError` if the block queries a different database or makes no query. On PostgreSQL,
+    also raises `SnapshotError` if a migration has rewritten or replaced a table that the block reads.
     """
-    with _snapshot_transaction(using), steady_position(partial(_query, using), channel) as position, _reading(using):
+    dialect = dialect_of(connections[using].vendor)
+    savepoints = Savepoints()
+    with (
+        _snapshot_transaction(using),
+        steady_position(partial(_query, using), channel, dialect, savepoints) as position,
+        _reading(using, savepoints),
+    ):
         yield position
 
 
@@ -74,6 +81,13 @@ def _query(using: str, statement: str, *parameters: object) -> list[Any]:
         return list(cursor.fetchall()) if cursor.description else []
 
 
+def _query_without_hooks(connection: Any, statement: str) -> list[Any]:
+    """Queries through the driver, so that no execute wrapper or custom backend can run a query of its own first."""
+    with connection.wrap_database_errors, closing(connection.connection.cursor()) as cursor:
+        cursor.execute(statement)
+        return list(cursor.fetchall()) if cursor.description else []
+
+
 @contextmanager
 def _snapshot_transaction(using: str) -> Iterator[None]:
     """Runs the block in a snapshot. On SQLite, atomic() would take the write lock, and hold up all senders."""
@@ -82,16 +96,37 @@ def _snapshot_transaction(using: str) -> Iterator[None]:
             raise SnapshotError(_HAS_BEGUN)
         yield
         return
-    transaction.set_autocommit(False, using)
+    connection = connections[using]
+    transaction.set_autocommit(True, using)  # runs a pending health check, which may replace the driver's connection
+    with ExitStack() as stack:
+        stack.callback(transaction.set_autocommit, True, using)
+        if connection.vendor == "postgresql":
+            stack.enter_context(_repeatable_read(connection))
+        try:
+            transaction.set_autocommit(False, using)
+            begin_snapshot(partial(_query_without_hooks, connection), dialect_of(connection.vendor))
+            yield
+            transaction.commit(using)
+        except BaseException:
+            transaction.rollback(using)
+            raise
+
+
+@contextmanager
+def _repeatable_read(connection: Any) -> Iterator[None]:
+    """Makes psycopg put the isolation level in its BEGIN, because a backend may query as soon as autocommit is off."""
+    from django.db.backends.postgresql.psycopg_any import IsolationLevel  # needs psycopg
+
+    driver = connection.connection
+    usual = driver.isolation_level
+    with connection.wrap_database_errors:
+        driver.autocommit = False  # otherwise psycopg2 would change the session's default, which PgBouncer shares
+        driver.isolation_level = IsolationLevel.REPEATABLE_READ
     try:
-        begin_snapshot(partial(_query, using), dialect_of(connections[using].vendor))
         yield
-        transaction.commit(using)
-    except BaseException:
-        transaction.rollback(using)
-        raise
     finally:
-        transaction.set_autocommit(True, using)
+        if not driver.closed:
+            driver.isolation_level = usual
 
 
 def _is_test_case(using: str) -> bool:
@@ -105,7 +140,7 @@ def _is_test_case(using: str) -> bool:
 
 
 @contextmanager
-def _reading(using: str) -> Iterator[None]:
+def _reading(using: str, savepoints: Savepoints) -> Iterator[None]:
     """Checks that the block queries this database, and no other."""
     has_queried = False
 
@@ -118,6 +153,7 @@ def _reading(using: str) -> Iterator[None]:
                 f"Add .using({using!r}) to it, or run it before the block if it is no part of the state"
             )
         has_queried = True
+        savepoints.observe(sql)
         return execute(sql, parameters, is_many, context)
 
     with ExitStack() as wrappers:
