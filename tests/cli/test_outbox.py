@@ -154,3 +154,13 @@ def test_a_wrong_login_and_a_wrong_or_forgotten_app_are_reported(tmp_path, datab
         with started(*words, "--password=of-the-bus") as relay:
             assert b"Give --app ID" in read_line(relay)
         assert b"no relay has run yet" in riverbus("outbox", "status", database).stdout
+
+
+@pytest.mark.full
+def test_a_relay_reads_the_file_with_its_url_again(tmp_path, database):
+    file = tmp_path / "url"
+    file.write_text(f"sqlite:///{tmp_path}/missing.db\n")
+    with node(tmp_path / "data") as (url, _), started("outbox", "--url", url, "--database-file", str(file)) as relay:
+        log_until(relay, "the database fails")
+        file.write_text(f"{database}\n")
+        assert "is running" in log_until(relay, "is running")

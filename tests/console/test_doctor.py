@@ -24,6 +24,7 @@ from riverbus.core.model.status import (
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
 from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.core.sessions.clients import GapReport, Lateness
+from riverbus.core.sessions.relay_problems import RELAY_OF
 from tests.console.healthy import BUSY, CLIENT, DAY_S, GROUP, HEALTHY, change, machine
 
 
@@ -130,6 +131,7 @@ PLANTED = {
         with_node("1", webhooks={"7": WebhookStatus(50_000, "URL", True)}),
         "50 s for delivery to URL: requests are failing",
     ),
+    "outbox_relay_failing": (with_node("1", warnings={RELAY_OF + "shop": "it reports: a: b"}), "it reports: a: b"),
     "outbox_silent": (with_node("1", up_s=99, outboxes={"a;b": OutboxStatus(1, 40_000, 50_000)}), "'a;b' has reported"),
     "outbox_behind": (with_node("1", outboxes={"shop": OutboxStatus(oldest_ms=50_000)}), "shop has waited for 50 s"),
     "outbox_refused": (with_node("1", outboxes={"shop": OutboxStatus(refused=2)}), "rows of the outbox shop (2)"),

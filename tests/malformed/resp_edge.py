@@ -77,6 +77,7 @@ PHRASES = tuple(
         "BUS.PUBLISH k v KEY v", "BUS.PUBLISHRUN k v n v v", "BUS.RULE SET k COUNT n AGE n", "BUS.RULE DEL k",
         "BUS.RULE SET k DURABILITY none", "BUS.RULE SET k DURABILITY memory WINDOW 1s PAYLOAD n", "BUS.RULE LIST",
         "BUS.OUTBOX PUBLISH k n v RESET n n n k v n k v", "BUS.OUTBOX LIST", "BUS.OUTBOX FORGET k",
+        "BUS.OUTBOX PROBLEM k v",
         "XADD k IDMP v v * f v", "XADD k IDMPAUTO v MAXLEN n * f v", "XCFGSET k IDMP-DURATION n IDMP-MAXSIZE n",
         "XDELEX k ACKED IDS 2 i i", "XACKDEL k g DELREF IDS 2 i i", "BUS.ACK k g", "BUS.ACK k g i i",
         "BUS.TAKE k w1 l1", "BUS.TAKE k w2 l1 AGAIN restart RETRY n", "BUS.TAKE k w2 l1 AGAIN continue TTL n",

@@ -12,7 +12,7 @@ from riverbus.outbox import DatabaseError, Relay
 from riverbus.outbox.batches import Batches, Overtaken
 from riverbus.outbox.database import Database
 from riverbus.outbox.drivers import Connection
-from riverbus.outbox.events import INSERT, RESET_CHANNEL, RESET_EVENT, row_of
+from riverbus.outbox.events import INSERT, RESET_CHANNEL, RESET_EVENT, reset_data_for, row_of
 from riverbus.outbox.positions import SELECT_POSITION, position_of
 from riverbus.outbox.schema import FIRST_STATE
 from tests.kit.databases import kinds
@@ -190,6 +190,27 @@ def test_a_channel_that_refuses_even_a_reset_causes_no_endless_resets(database, 
     assert (database.count_waiting(), database.count_refused()) == (0, 1)
 
 
+def test_the_pages_of_a_forbidden_channel_are_reset_through_the_common_channel(database, sql, bus):
+    bus.execute("ACL", "SETUSER", "default", "resetchannels", f"&{database.name}", f"&{RESET_CHANNEL}")
+    send(sql, 1)
+    drain(database, bus)
+    assert [event["data"] for event in events(bus, RESET_CHANNEL)] == [{}, json.loads(reset_data_for("orders"))]
+    assert reset_data_for("private-orders.7") == '{"channel_hash":48699}'  # as in tests/js/live/in_virtual_time.mjs
+
+
+def test_a_refused_reset_of_all_pages_is_kept_and_can_be_sent_again(database, sql, bus):
+    bus.execute("ACL", "SETUSER", "default", "resetchannels", f"&{database.name}")
+    send(sql, 1, 2)
+    drain(database, bus)
+    drain(database, bus)
+    assert [row.channel for row in database.refused(10)] == [RESET_CHANNEL, "orders", "orders"]
+    assert bus.execute("BUS.OUTBOX", "LIST")[0][b"refused"] == 3
+    bus.execute("ACL", "SETUSER", "default", "allchannels")
+    database.retry_refused()
+    drain(database, bus)
+    assert (published(bus, RESET_CHANNEL), published(bus), database.count_refused()) == (["reset"], [1, 2], 0)
+
+
 @pytest.mark.parametrize("lost_batches", [1, 3])
 def test_a_restored_database_resets_all_pages_and_loses_no_new_event(database, sql, bus, lost_batches):
     drain(database, bus)
@@ -224,6 +245,17 @@ def test_a_new_row_with_the_id_of_a_published_one_is_published(database, sql, bu
     sql.execute("INSERT INTO riverbus_outbox (id, channel, event, data) VALUES (1, 'orders', 'paid', '2')")
     drain(database, bus)
     assert published(bus) == [1, 2]
+
+
+@pytest.mark.parametrize(("age_ms", "resets"), [(-60_000, 2), (60_000, 1)], ids=["restarted", "committed late"])
+def test_a_lower_id_resets_all_pages_only_if_its_row_is_newer(database, sql, bus, age_ms, resets):
+    insert = "INSERT INTO riverbus_outbox (id, channel, event, data) VALUES (%s, 'orders', 'paid', %s)"
+    sql.execute(insert, 500, "1")
+    drain(database, bus)
+    sql.execute(insert, 1, "2")
+    sql.execute("UPDATE riverbus_outbox SET created_ms = created_ms - %s", age_ms)
+    drain(database, bus)
+    assert (published(bus), published(bus, RESET_CHANNEL)) == ([1, 2], ["reset"] * resets)
 
 
 def test_an_empty_bus_gets_a_reset_and_the_batch_that_was_claimed(database, sql, bus):

@@ -2,6 +2,7 @@
 
 import pytest
 
+from riverbus.outbox import Relay
 from tests.faults.test_doctor import until_named
 from tests.kit.cluster import make_cluster, supervised
 
@@ -14,3 +15,7 @@ async def test_a_report_reaches_the_metrics_and_the_doctor(tmp_path):
         _, metrics = await cluster.node(1).get("/metrics")
         assert b'riverbus_outbox_refused_rows{outbox="shop"} 2.0' in metrics
         await until_named(cluster.node(1), {"outbox_refused": "shop (2)"})
+        with Relay(f"sqlite:///{tmp_path}/missing.db", cluster.url):
+            await until_named(
+                cluster.node(1), {"outbox_relay_failing": "missing reports: the database fails: unable to"}
+            )

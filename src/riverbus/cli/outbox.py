@@ -11,8 +11,9 @@ import os
 import re
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Annotated, Any
@@ -30,7 +31,7 @@ from riverbus.outbox import DatabaseError, Relay, schema_of
 from riverbus.outbox.batches import logger
 from riverbus.outbox.database import Database
 from riverbus.quoting import echoed
-from riverbus.runtime.config.variables import OUTBOX_DATABASE, secret_of
+from riverbus.runtime.config.variables import OUTBOX_DATABASE, read_line, secret_of
 
 _REFUSED_SHOWN = 20
 _ASK_S = 2.0  # how long one attempt to reach the bus takes
@@ -46,7 +47,10 @@ DatabaseUrl = Annotated[
     ),
 ]
 DatabaseFile = Annotated[
-    Path | None, typer.Option(help="Read the database URL from this file instead of DATABASE_URL.")
+    Path | None,
+    typer.Option(
+        help="Read the database URL from this file instead of DATABASE_URL. A relay reads it for each new connection."
+    ),
 ]
 
 
@@ -91,7 +95,7 @@ def run(
     """
     app = app or None  # as from a template's empty variable
     with _explaining():
-        relay = Relay(_url_of(context, database_url, database_file), target.url, app=app, name=name or None)
+        relay = Relay(_url_source(context, database_url, database_file), target.url, app=app, name=name or None)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     logger.setLevel(logging.INFO)
     # A relay may end at any step, so a signal need not wait for a server that hangs.
@@ -245,6 +249,16 @@ def _url_of(context: typer.Context, typed: str | None, file: Path | None) -> str
     if url := typed or secret_of(OUTBOX_DATABASE, os.environ):
         return url
     raise ValueError(f"the database's URL must be given as an argument, by --database-file, or in {OUTBOX_DATABASE}")
+
+
+def _url_source(context: typer.Context, typed: str | None, file: Path | None) -> str | Callable[[], str]:
+    """Like `_url_of`, but returns a function if the URL is in a regular file, whose password may be replaced.
+
+    A pipe can be read only once.
+    """
+    url = _url_of(context, typed, file)
+    path = file or Path(os.environ.get(f"{OUTBOX_DATABASE}_FILE", ""))
+    return partial(read_line, path) if not typed and str(path) != "-" and path.is_file() else url
 
 
 def _refuse_surplus(context: typer.Context) -> None:

@@ -55,6 +55,14 @@ class OutboxPublish(NamedTuple):
 class OutboxList(NamedTuple): ...
 
 
+@command("bus.outbox|problem", subjects=lambda it: Subjects(channels=(it.outbox,)), cost_us=30)
+class OutboxProblem(NamedTuple):
+    """BUS.OUTBOX PROBLEM. An empty `problem` withdraws the previous one."""
+
+    outbox: bytes
+    problem: bytes
+
+
 # --- replicated -------------------------------------------------------------------------------------------------------
 
 

@@ -7,10 +7,18 @@ from collections.abc import Iterator
 from riverbus.console.detectors import Fields, span
 from riverbus.console.facts import Facts
 from riverbus.core.model.status import OutboxStatus
+from riverbus.core.sessions.relay_problems import RELAY_OF
 from riverbus.quoting import shell_word
 
 SILENT_S = 30  # an idle relay reports six times as often
 BEHIND_S = 30
+
+
+def failing(facts: Facts) -> Iterator[Fields]:
+    """Yields the problems that relays have reported to any node."""
+    warnings = [each for machine in facts.machines.values() for each in machine.warnings.items()]
+    for problem in sorted({text for subject, text in warnings if subject.startswith(RELAY_OF)}):
+        yield {"problem": problem}
 
 
 def silent(facts: Facts) -> Iterator[Fields]:

@@ -19,6 +19,7 @@ from riverbus.core.model.budgets import BUDGETS, LOOP_MINUTES, LOOP_REMEDIES, LO
 from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
 from riverbus.core.pusher.provider_keys import FAILING_JWKS
 from riverbus.core.pusher.served_apps import UNSERVED_APPS
+from riverbus.core.sessions.relay_problems import RELAY_OF
 from riverbus.core.state.streams.stream import MIXED
 
 
@@ -412,6 +413,13 @@ TABLE: tuple[Trouble | Alert, ...] = (
             2,
             "The webhooks of app {{ $labels.app }} are delayed by {{ $value | humanizeDuration }}.",
         ),
+    ),
+    Trouble(
+        "outbox_relay_failing",
+        Warned(RELAY_OF, headline="a relay of an outbox reports a problem", poll=outboxes.failing),
+        "{problem}",
+        "unless another relay works, the outbox's events may wait in the database, and browsers may show stale data",
+        "remove the cause. The relay retries by itself, and loses no event",
     ),
     Trouble(
         "outbox_silent",

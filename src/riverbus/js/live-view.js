@@ -64,7 +64,10 @@ export class View {
     if (this.isClosed || (channel !== this.channel && channel !== RESET_CHANNEL)) return
     const isFromBackend = Boolean(row) || !/^(client-|pusher:|pusher_internal:)/.test(event)
     const isChange = channel === this.channel && isFromBackend
-    if (event === 'riverbus:reset' || event === 'pusher:gap') this.loadSoon()
+    if (event === 'riverbus:reset') {
+      const hash = channel === RESET_CHANNEL ? data?.channel_hash : undefined
+      if (hash === undefined || hash === hashOf(this.channel)) this.loadSoon()
+    } else if (event === 'pusher:gap') this.loadSoon()
     else if (isChange && !this.isStale) this.onChange({ event, data, row })
     this.advance()
   }
@@ -84,7 +87,7 @@ export class View {
 
   /** Applies an event if the state is known to lack it, and returns whether it did. */
   join({ event, data, row }) {
-    const isContained = contains(this.position, row)
+    const isContained = checkOff(this.position, row)
     if (isContained === undefined) this.isStale = true
     if (isContained || this.isStale) return false
     const next = this.options.apply(this.state, event, data)
@@ -198,13 +201,22 @@ function readPosition(position) {
   const { outbox, batch, pending } = position ?? {}
   const isExact = (number) => (typeof number === 'string' ? /^\d+$/.test(number) : Number.isSafeInteger(number))
   if (!Array.isArray(pending) || ![batch, ...pending].every(isExact)) return undefined
-  return { outbox, batch: Number(batch), pending: new Set(pending.map(String)) }
+  return { outbox, batch: Number(batch), pending: new Set(pending.map(String)), isComplete: pending.length < PENDING_MAX }
 }
 
-/** Returns whether the state at a position contains a row's event, or undefined if that can't be told. */
-function contains(position, row) {
+/** Identifies the channel that a reset is meant for, as `reset_data_for` in outbox/events.py does. */
+function hashOf(channel) {
+  return [...channel].reduce((value, character) => (value * 131 + character.charCodeAt(0)) % 65521, 0)
+}
+
+/**
+ * Returns whether the state at a position contains a row's event, or undefined if that can't be told.
+ *
+ * A row is published once, so its ID leaves the pending set. A later event with that ID is from a new row.
+ */
+function checkOff(position, row) {
   const [, batch, id, outbox] = /^(\d+):(\d+):(.+)$/s.exec(row) ?? []
   if (!outbox || outbox !== position?.outbox) return undefined
-  if (Number(batch) <= position.batch || position.pending.has(id)) return true
-  return position.pending.size < PENDING_MAX ? false : undefined
+  if (position.pending.delete(id) || Number(batch) <= position.batch) return true
+  return position.isComplete ? false : undefined
 }

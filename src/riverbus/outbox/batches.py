@@ -10,6 +10,9 @@ needs no lock or lease, and may die or freeze anywhere.
 
 A claim commits before its batch is published. So if the bus refuses a batch that is still the claimed one, the bus or
 the database has lost data. The relay then claims a reset: a batch above both, which makes all pages load again.
+
+A page recognizes the rows that its state contains by their IDs. The relay therefore also claims a reset if the IDs have
+restarted, as they do when logical replication copies the tables without their sequence.
 """
 
 from __future__ import annotations
@@ -38,6 +41,9 @@ _DISAGREEMENT = (
     "the outbox %r is at batch %d in its database, and at another batch %d on the bus, so all pages load again. "
     "Unless one of them has lost data, another database uses this name, or another relay has another bus or app"
 )
+_RESTARTED_IDS = "the IDs of the outbox %r have restarted: row %d is newer than row %d. All pages load again"
+# PostgreSQL reads the clock just after it assigns the ID, and the process may be descheduled in between.
+_ID_TO_CLOCK_MS_MAX = 250
 _encode = msgspec.json.Encoder().encode
 
 
@@ -51,6 +57,11 @@ class _Receipt(NamedTuple):
     refusals: dict[int, str]  # by the id of the row
 
 
+def default_name(database_name: str) -> str:
+    """Returns the name of an outbox that has not been given one."""
+    return database_name[: limits.SQL_OUTBOX_NAME_LENGTH_MAX] or "outbox"
+
+
 class Batches:
     """One relay's run of consecutive batches. After any exception, a new one must begin with the claimed batch."""
 
@@ -59,7 +70,8 @@ class Batches:
         self._bus = bus
         self._prefix = prefix
         self._last = database.claimed_batch()
-        self._name = name or self._last.outbox or database.name[: limits.SQL_OUTBOX_NAME_LENGTH_MAX] or "outbox"
+        self.name = name or self._last.outbox or default_name(database.name)
+        self._has_finished_claimed = False
         self._refused_count = database.count_refused()
         self._ahead = deque[Waiting]()  # the oldest rows, as one snapshot had them
         self._polled_at = 0.0
@@ -70,9 +82,9 @@ class Batches:
         age_ms = sum([row.age_ms for row in self._database.oldest(1)])
         if self._last.number:
             self._finish(age_ms)
-        if self._last.outbox != self._name:
-            self._claim(self._last.number + 1, Plan(is_reset=True))
-            self._finish(age_ms)
+        if self._last.outbox != self.name:
+            self._reset(age_ms)
+        self._has_finished_claimed = True
 
     def relay_next(self) -> int:
         """Claims, publishes and deletes the oldest rows. Returns their number."""
@@ -80,7 +92,8 @@ class Batches:
             self._poll()
         rows = self._take_rows()
         if rows:
-            plan = Plan(tuple([row.id for row in rows]), max([row.created_ms for row in rows]))
+            ids, newest_ms = tuple([row.id for row in rows]), max([row.created_ms for row in rows])
+            plan = Plan(ids, newest_ms, polled_ms=rows[-1].created_ms + rows[-1].age_ms)
             self._claim(self._last.number + 1, plan)
             self._finish(rows[0].age_ms + int(1000 * (time.monotonic() - self._polled_at)))
         return len(rows)
@@ -93,10 +106,26 @@ class Batches:
         self._polled_at = time.monotonic()
         rows = self._database.oldest(limits.SQL_OUTBOX_POLL_ROWS_MAX)
         self.poll_s = min(self.poll_s, time.monotonic() - self._polled_at)
-        if rows and self._last.plan.has_any(rows):  # a failover behind a pooler has lost the deletion, without an error
+        if not rows:
+            return
+        if not self._has_finished_claimed:
+            self.finish_claimed()
+        elif self._last.plan.has_any(rows):  # a failover behind a pooler has lost the deletion, without an error
             self._finish(rows[0].age_ms)
         else:
+            self._reset_if_ids_restarted(rows[0])
             self._ahead += rows
+
+    def _reset_if_ids_restarted(self, first: Waiting) -> None:
+        """A row may commit after a row with a higher ID, but it cannot have been created after that row's commit."""
+        plan = self._last.plan
+        if plan.polled_ms and first.id <= plan.ids[-1] and first.created_ms > plan.polled_ms + _ID_TO_CLOCK_MS_MAX:
+            self._reset(first.age_ms)
+            logger.warning(_RESTARTED_IDS, self.name, first.id, plan.ids[-1])
+
+    def _reset(self, age_ms: int) -> None:
+        self._claim(self._last.number + 1, Plan(is_reset=True))
+        self._finish(age_ms)
 
     def _take_rows(self) -> list[Waiting]:
         rows: list[Waiting] = []
@@ -107,7 +136,7 @@ class Batches:
         return rows
 
     def _claim(self, number: int, plan: Plan) -> None:
-        batch = Batch(self._name, number, secrets.token_hex(8), plan)
+        batch = Batch(self.name, number, secrets.token_hex(8), plan)
         if not self._database.claim(batch, after=self._last):
             raise Overtaken
         self._last = batch
@@ -145,6 +174,10 @@ class Batches:
             reason = reasons[row.id]
             if row.event == RESET_EVENT:
                 logger.error("the bus has refused a reset of the pages of %r: %r", row.channel, reason)
+                if row.channel == RESET_CHANNEL:  # no other channel reaches the pages, so an operator must know
+                    self._database.keep_refused_reset(reason)
+                else:
+                    self._database.send_indirect_reset(row.channel)
                 continue
             self._database.keep_refused(self._last, row, reason)
             logger.error("row %d for %r is kept in riverbus_outbox_refused: %r", row.id, row.channel, reason)

@@ -6,18 +6,35 @@ from a long freeze changes nothing, even if a restored database has given the sa
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Any, NamedTuple
 
 import msgspec
 
+from riverbus import limits
 from riverbus.messages.pusher import ENCRYPTED
-from riverbus.outbox.drivers import Connection, DatabaseError
-from riverbus.outbox.events import INSERT, RESET_CHANNEL, RESET_EVENT
+from riverbus.outbox.drivers import Connection, DatabaseError, text_of
+from riverbus.outbox.events import INSERT, RESET_CHANNEL, RESET_EVENT, reset_data_for
 from riverbus.outbox.positions import NO_STATE
 from riverbus.outbox.schema import SYNTAX
 
 _IS_CLAIMED = "EXISTS (SELECT 1 FROM riverbus_outbox_state WHERE token = %s)"
 _EVENT = "channel, event, data, socket_id"
+# PostgreSQL gets these settings with every statement, because a pooler would pass a session's settings on to others.
+_POSTGRES_SETTINGS = (
+    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "  # under SERIALIZABLE, polling makes the senders' commits fail
+    "SET LOCAL statement_timeout = {timeout_ms}; "  # the server must not keep running an abandoned statement
+    # The statistics usually describe an empty table, for which the planner would scan and sort the whole backlog.
+    # A disabled plan that has no alternative gets a huge cost, which would start the JIT compiler.
+    "SET LOCAL enable_seqscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off; "
+)
+_POLICIES = (
+    "SELECT p.polpermissive, pg_get_expr(p.polqual, p.polrelid) FROM pg_policy p "
+    "WHERE p.polrelid = 'riverbus_outbox'::regclass AND p.polcmd IN ('*', %s) AND p.polqual IS NOT NULL "
+    "AND EXISTS (SELECT 1 FROM unnest(p.polroles) r WHERE CASE r WHEN 0 THEN true ELSE pg_has_role(r, 'USAGE') END)"
+)
+_SELECT_POLICY, _DELETE_POLICY = "r", "d"  # values of `pg_policy.polcmd`
 
 
 class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -26,6 +43,7 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     ids: tuple[int, ...] = ()  # in rising order
     newest_ms: int = 0  # a younger row is not of this batch: it has got its id again, as after a TRUNCATE
     is_reset: bool = False
+    polled_ms: int = 0  # the database's time at which all of these rows were known to be committed
 
     def has_any(self, rows: list[Waiting]) -> bool:
         old_enough = {row.id for row in rows if row.created_ms <= self.newest_ms}
@@ -69,10 +87,11 @@ class Database:
 
     def __init__(self, url: str) -> None:
         self._connection = Connection(url)
-        self._query = self._connection.query
-        self._execute = self._connection.execute
         self._syntax = SYNTAX[self._connection.dialect]
         self._is_mysql = self._connection.dialect == "mysql"
+        self._is_postgres = self._connection.dialect == "postgresql"
+        timeout_ms = int(900 * limits.SQL_OUTBOX_STATEMENT_S)  # a little early, so that the server's error arrives
+        self._settings = _POSTGRES_SETTINGS.format(timeout_ms=timeout_ms) if self._is_postgres else ""
         self.name = self._connection.database_name
 
     def close(self) -> None:
@@ -84,6 +103,27 @@ class Database:
             self._connection.close()
 
     # --- for the relay ------------------------------------------------------------------------------------------------
+
+    def probe(self) -> None:
+        """Raises DatabaseError unless this connection can commit a write to the outbox on a primary."""
+        self._execute("UPDATE riverbus_outbox_state SET batch = batch")
+        self._execute("DELETE FROM riverbus_outbox WHERE 1 = 0")
+        if self._is_mysql and self._query("SELECT @@read_only")[0][0] not in (0, "OFF"):  # an administrator can write
+            raise DatabaseError("the server must be the primary, got one with read_only")
+
+    def may_hide_rows(self) -> bool:
+        """True if row-level security may keep this user from reading or deleting some rows, which raises no error."""
+        if not self._is_postgres or not self._query("SELECT row_security_active('riverbus_outbox')")[0][0]:
+            return False
+        return not all(map(self._policies_allow_any_row, (_SELECT_POLICY, _DELETE_POLICY)))
+
+    def _policies_allow_any_row(self, command: str) -> bool:
+        """Evaluates the policies for a row of NULLs, which SQL treats as unknown values."""
+        policies = [(is_permissive, f"({test})") for is_permissive, test in self._query(_POLICIES, command)]
+        permissive = " OR ".join([test for is_permissive, test in policies if is_permissive]) or "false"
+        tests = " AND ".join([f"({permissive})", *[test for is_permissive, test in policies if not is_permissive]])
+        unknown_row = "(SELECT (CAST(NULL AS riverbus_outbox)).*) riverbus_outbox"
+        return bool(self._query(f"SELECT {tests.replace('%', '%%')} FROM {unknown_row}")[0][0])
 
     def claimed_batch(self) -> Batch:
         rows = self._query("SELECT name, batch, token, plan FROM riverbus_outbox_state")
@@ -108,16 +148,26 @@ class Database:
         """Returns a batch's rows in order, or none if they are published and deleted."""
         if not plan.ids:
             return []
-        rows = self._query(f"SELECT id, {_EVENT}, is_retry {self._from_rows_of(plan)}")
-        return sorted(map(Row._make, rows))
+        columns = f"id, {self._text_columns('channel', 'event', 'data')}, socket_id, is_retry"
+        rows = sorted(self._query(f"SELECT {columns} {self._from_rows_of(plan)}"))
+        return [
+            Row(id_, text_of(channel), text_of(event), text_of(data), socket_id, is_retry)
+            for id_, channel, event, data, socket_id, is_retry in rows
+        ]
 
     def keep_refused(self, batch: Batch, row: Row, reason: str) -> None:
         """Copies a row to the table of refused ones, unless another relay has done that."""
-        columns = f"id, {_EVENT}, created_ms"
+        copy = f"SELECT id, {_EVENT}, created_ms, %s FROM riverbus_outbox WHERE id = %s AND {_IS_CLAIMED}"
+        self._insert_refused(copy, reason, row.id, batch.token)
+
+    def keep_refused_reset(self, reason: str) -> None:
+        """Records that the bus has refused a reset of all pages. One such row is enough, so its key is constant."""
+        self._insert_refused("VALUES (0, %s, %s, '{}', NULL, 0, %s)", RESET_CHANNEL, RESET_EVENT, reason)
+
+    def _insert_refused(self, rows: str, *parameters: object) -> None:
         unless_there = "ON DUPLICATE KEY UPDATE reason = reason" if self._is_mysql else "ON CONFLICT DO NOTHING"
-        copy = f"SELECT {columns}, %s FROM riverbus_outbox WHERE id = %s AND {_IS_CLAIMED}"
-        statement = f"INSERT INTO riverbus_outbox_refused ({columns}, reason) {copy} {unless_there}"
-        self._execute(statement, reason, row.id, batch.token)
+        columns = f"id, {_EVENT}, created_ms, reason"
+        self._execute(f"INSERT INTO riverbus_outbox_refused ({columns}) {rows} {unless_there}", *parameters)
 
     def delete_rows(self, batch: Batch) -> None:
         delete = "DELETE riverbus_outbox" if self._is_mysql else "DELETE"
@@ -125,8 +175,14 @@ class Database:
 
     def send_reset(self, channel: str = RESET_CHANNEL) -> None:
         """Sends the event that makes a channel's live pages load again. By default all pages get it."""
-        is_readable = not channel.startswith(ENCRYPTED)  # only the backend has the key
-        self._execute(INSERT, channel if is_readable else RESET_CHANNEL, RESET_EVENT, "{}", None)
+        if channel.startswith(ENCRYPTED):  # only the backend has the key
+            self.send_indirect_reset(channel)
+        else:
+            self._execute(INSERT, channel, RESET_EVENT, "{}", None)
+
+    def send_indirect_reset(self, channel: str) -> None:
+        """Makes a channel's live pages load again, through the channel to which all live pages subscribe."""
+        self._execute(INSERT, RESET_CHANNEL, RESET_EVENT, reset_data_for(channel), None)
 
     # --- for operators ------------------------------------------------------------------------------------------------
 
@@ -138,8 +194,9 @@ class Database:
 
     def refused(self, count: int) -> list[RefusedRow]:
         """Returns the oldest rows that the bus has refused."""
-        rows = self._query(f"SELECT id, channel, event, reason FROM riverbus_outbox_refused ORDER BY id LIMIT {count}")
-        return list(map(RefusedRow._make, rows))
+        columns = f"id, {self._text_columns('channel', 'event')}, reason"
+        rows = self._query(f"SELECT {columns} FROM riverbus_outbox_refused ORDER BY id LIMIT {count}")
+        return [RefusedRow(id_, text_of(channel), text_of(event), reason) for id_, channel, event, reason in rows]
 
     def retry_refused(self) -> int:
         """Sends the refused rows again, behind all others, and returns their number."""
@@ -154,16 +211,36 @@ class Database:
         self._execute("COMMIT" if is_ours else "ROLLBACK")
         return is_ours
 
+    def _query(self, statement: str, *parameters: object) -> Sequence[Any]:
+        return self._connection.query(self._settings + statement, *parameters)
+
+    def _execute(self, statement: str, *parameters: object) -> int:
+        return self._connection.execute(self._settings + statement, *parameters)
+
+    def _text_columns(self, *columns: str) -> str:
+        return ", ".join(map(self._text_format.format, columns))
+
+    @cached_property
+    def _text_format(self) -> str:
+        """Selects the text column `{}` as bytes if it may hold invalid UTF-8, on which the query would fail."""
+        if self._is_mysql:
+            return "CAST(CONVERT({} USING utf8mb4) AS BINARY)"
+        accepts_any_bytes = self._is_postgres and self._query("SELECT getdatabaseencoding()")[0][0] == "SQL_ASCII"
+        return "convert_to({}, 'SQL_ASCII')" if accepts_any_bytes else "{}"
+
     def _from_rows_of(self, plan: Plan) -> str:
         """Returns the FROM and WHERE clauses for a batch's rows."""
         ids = ",".join(map(str, plan.ids))
         is_old_enough = f"created_ms <= {plan.newest_ms}"
         if not self._is_mysql:
-            # The range selects the index. For a long IN alone, PostgreSQL scans the whole backlog.
-            is_in_range = f"id BETWEEN {plan.ids[0]} AND {plan.ids[-1]}"
+            # The range selects the index, and `+ 0` keeps the planner from using an index for the other conditions.
+            id_range = f"BETWEEN {plan.ids[0]} AND {plan.ids[-1]}"
             has_holes = plan.ids[-1] - plan.ids[0] >= len(plan.ids)
-            is_planned = f"{is_in_range} AND id + 0 IN ({ids})" if has_holes else is_in_range
-            return f"FROM riverbus_outbox WHERE {is_planned} AND {is_old_enough}"
+            is_planned = f"id + 0 IN ({ids})" if has_holes else f"id + 0 {id_range}"
+            is_in_range = f"id {id_range}"
+            if self._is_postgres:  # only ORDER BY rules out a scan of the whole channel index, and DELETE has none
+                is_in_range = f"ctid = ANY (ARRAY(SELECT ctid FROM riverbus_outbox WHERE {is_in_range} ORDER BY id))"
+            return f"FROM riverbus_outbox WHERE {is_in_range} AND {is_planned} AND {is_old_enough}"
         # For IN, MySQL may scan the table. A DELETE would then wait for the rows of open transactions.
         planned = f"JSON_TABLE('[{ids}]', '$[*]' COLUMNS (planned_id bigint PATH '$')) planned"
         lookup = "STRAIGHT_JOIN riverbus_outbox FORCE INDEX (PRIMARY) ON id = planned_id"

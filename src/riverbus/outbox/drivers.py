@@ -1,37 +1,35 @@
 """Connects to a database by its URL, through psycopg, PyMySQL or sqlite3.
 
 Each statement commits by itself, and none is prepared. So a frozen relay holds no lock on a server, and PgBouncer works
-in any mode. No error has the URL or its password.
+in any mode. Every statement has a deadline. No error has the URL or its password.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from contextlib import closing, suppress
-from functools import partial
+from contextlib import closing, nullcontext, suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any
 from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
+from riverbus import limits
 from riverbus.outbox.schema import Dialect, dialect_of
+from riverbus.outbox.watchdog import Watchdog
 
 _CONNECT_S = 10
-_SILENCE_S = 30  # after this time, a server that has vanished without a word is given up
 _MODULES: dict[Dialect, str] = {"postgresql": "psycopg", "mysql": "pymysql", "sqlite": "sqlite3"}
 _EXTRAS: dict[Dialect, str] = {"postgresql": "postgres", "mysql": "mysql"}
 _POSTGRES_DEFAULTS = {
     "application_name": "riverbus outbox",
     "client_encoding": "utf8",
     "connect_timeout": _CONNECT_S,
-    "keepalives_idle": _SILENCE_S // 3,
-    "keepalives_interval": _SILENCE_S // 3,
-    "tcp_user_timeout": 1000 * _SILENCE_S,
     "target_session_attrs": "read-write",  # a replica that lags would look like a restored database
 }
 _MYSQL_OPTIONS = "charset", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket"
 _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+_]*)://")
+_SURROGATE_PAIR = re.compile(rb"\xed[\xa0-\xaf][\x80-\xbf]\xed[\xb0-\xbf][\x80-\xbf]")
 _MALFORMED = (
     "the database's URL must look like postgresql://user:password@host:5432/name, mysql://... or sqlite:///file. "
     "Any of @ / ? # % [ ] in a password must be percent-encoded"
@@ -59,9 +57,14 @@ class Connection:
             self._options = _mysql_options(parts) if self.dialect == "mysql" else _sqlite_options(parts)
         self.database_name = Path(unquote(parts.path)).stem
         self._open: Any = None
+        self._watchdog: Watchdog | None = None
 
     def query(self, statement: str, *parameters: object) -> Sequence[Any]:
-        """Returns the rows of a SELECT, whose parameters are written `%s`. Raises DatabaseError."""
+        """Returns the rows of a SELECT, whose parameters are written `%s`. Raises DatabaseError.
+
+        On PostgreSQL, `statement` may consist of several statements. They form one transaction, and the result is that
+        of the last statement.
+        """
         rows, _ = self._run(statement, parameters)
         return rows
 
@@ -71,6 +74,9 @@ class Connection:
         return count
 
     def close(self) -> None:
+        watchdog, self._watchdog = self._watchdog, None
+        if watchdog is not None:
+            watchdog.close()
         connection, self._open = self._open, None
         if connection is not None:
             with suppress(self._driver.Error):  # PyMySQL's is closed already if it has lost its server
@@ -82,8 +88,11 @@ class Connection:
         try:
             if self._open is None:
                 self._open = self._connect()
-            with closing(self._open.cursor()) as cursor:
+            deadline = self._watchdog.deadline(limits.SQL_OUTBOX_STATEMENT_S) if self._watchdog else nullcontext()
+            with deadline, closing(self._open.cursor()) as cursor:
                 cursor.execute(statement, parameters)
+                while self.dialect == "postgresql" and cursor.nextset():
+                    pass
                 return cursor.fetchall() if cursor.description else (), cursor.rowcount
         except (self._driver.Error, OSError) as error:
             self.close()
@@ -92,7 +101,9 @@ class Connection:
     def _connect(self) -> Any:
         connection = self._driver.connect(**self._options)
         if self.dialect == "sqlite":  # it stores any bytes as text, and one such row must not stop the others
-            connection.text_factory = partial(bytes.decode, errors="replace")
+            connection.text_factory = text_of
+        elif self.dialect == "postgresql":  # unlike PyMySQL, psycopg has no timeout for a statement
+            self._watchdog = Watchdog(connection.fileno())
         return connection
 
     def _without_password(self, text: str) -> str:
@@ -101,6 +112,24 @@ class Connection:
             password = password.decode()
         masked = re.sub(rf"(?<!\w){re.escape(password)}(?!\w)", "***", text) if password else text
         return " ".join(masked.split())
+
+
+def text_of(stored: bytes | str) -> str:
+    """Decodes text that a database has stored without fully validating it.
+
+    A character that is encoded as two surrogates, as some Java drivers write an emoji, becomes that character. Any
+    other invalid sequence becomes U+FFFD.
+    """
+    if isinstance(stored, str):
+        return stored
+    try:
+        return stored.decode()
+    except UnicodeDecodeError:
+        return _SURROGATE_PAIR.sub(_joined, stored).decode(errors="replace")
+
+
+def _joined(pair: re.Match[bytes]) -> bytes:
+    return pair[0].decode(errors="surrogatepass").encode("utf-16", "surrogatepass").decode("utf-16").encode()
 
 
 def _import_driver(dialect: Dialect) -> Any:
@@ -129,7 +158,9 @@ def _postgres_options(psycopg: Any, parts: SplitResult) -> dict[str, Any]:
         given = psycopg.conninfo.conninfo_to_dict(f"postgresql://{parts.netloc}{parts.path}?{parts.query}")
     except (psycopg.Error, UnicodeError):  # the text quotes the URL
         raise ValueError(f"{_MALFORMED}, and its parameters must be those of libpq") from None
-    return {**_POSTGRES_DEFAULTS, **given, "autocommit": True, "prepare_threshold": None}
+    # A ClientCursor can send several statements with parameters in one request.
+    fixed = {"autocommit": True, "prepare_threshold": None, "cursor_factory": psycopg.ClientCursor}
+    return {**_POSTGRES_DEFAULTS, **given, **fixed}
 
 
 def _mysql_options(parts: SplitResult) -> dict[str, Any]:
@@ -152,8 +183,8 @@ def _mysql_options(parts: SplitResult) -> dict[str, Any]:
         "charset": "utf8mb4",
         "autocommit": True,
         "connect_timeout": _CONNECT_S,
-        "read_timeout": _SILENCE_S,
-        "write_timeout": _SILENCE_S,
+        "read_timeout": limits.SQL_OUTBOX_STATEMENT_S,
+        "write_timeout": limits.SQL_OUTBOX_STATEMENT_S,
         "init_command": "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",  # no gap lock holds up a sender
     }
 

@@ -22,6 +22,17 @@ class NewRow(NamedTuple):
     socket_id: str | None
 
 
+def reset_data_for(channel: str) -> str:
+    """Returns the data of a reset on RESET_CHANNEL that is meant only for the pages of one channel.
+
+    RESET_CHANNEL is public, so the data has a 16-bit hash instead of the name. `hashOf` in js/live-view.js must agree.
+    """
+    value = 0
+    for byte in channel.encode():
+        value = (value * 131 + byte) % 65521
+    return f'{{"channel_hash":{value}}}'
+
+
 def row_of(channel: str, event: str, data: Any, socket_id: str | None = None) -> NewRow:
     """Checks an event as `App.trigger` does, and returns its row. Raises ValueError and TypeError."""
     encoded = checked_data(channel, event, data)

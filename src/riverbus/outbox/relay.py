@@ -5,16 +5,18 @@ from __future__ import annotations
 import re
 import threading
 import time
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
 from typing import Self
 
 from riverbus import limits, sync
 from riverbus.client.address import parse_url
 from riverbus.client.values import Refused
 from riverbus.messages import BusError
-from riverbus.outbox.batches import Batches, Overtaken, logger
+from riverbus.outbox.batches import Batches, Overtaken, default_name, logger
 from riverbus.outbox.database import Database
 from riverbus.outbox.drivers import DatabaseError
+from riverbus.outbox.primary import Primary
 
 _BUSY_POLL_S = 0.005  # after a batch. The pause doubles with each poll that finds nothing
 _IDLE_POLL_S = 0.05  # NOTIFY would be sooner, but makes the senders' commits take turns
@@ -28,6 +30,10 @@ _NO_APP = (
     "the relay must name its app, since all apps of this bus have a prefix and no browser would get its events. "
     "Give --app ID, or app= in Python: see `riverbus app list`"
 )
+_HIDDEN_ROWS = (
+    "row-level security may hide rows of riverbus_outbox from the relay. Its user needs BYPASSRLS, or a policy "
+    "such as: CREATE POLICY relay ON riverbus_outbox TO <user> USING (true)"
+)
 _NAME = re.compile(rf"[A-Za-z0-9_.\-]{{1,{limits.SQL_OUTBOX_NAME_LENGTH_MAX}}}")
 
 
@@ -36,6 +42,8 @@ class Relay:
 
     You can run any number of relays for the same database.
 
+    - `database_url` is a URL, or a function that returns one. The relay calls the function for each new connection, so
+      that the password can change.
     - `bus` is a URL, or a bus from `riverbus.sync`.
     - `app` is the ID of the app whose browsers receive the events. Omit it if the app has no prefix.
     - `name` renames the outbox, which is initially named after its database.
@@ -45,7 +53,7 @@ class Relay:
 
     def __init__(
         self,
-        database_url: str,
+        database_url: str | Callable[[], str],
         bus: str | sync.Bus = "redis://127.0.0.1:6380",
         *,
         app: str | None = None,
@@ -58,14 +66,16 @@ class Relay:
             parse_url(bus)
         elif not isinstance(bus, sync.Bus):
             raise TypeError(f"bus must be a URL or come from riverbus.sync.connect(), got {type(bus).__name__}")
-        self._database = Database(database_url)
+        self._primary = Primary(database_url)
         self._bus = bus
         self._app = app
         self._new_name = name
+        self._name: str | None = None  # the outbox's name, once the database has been read
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
         self._problem: str | None = ""  # the last one that was logged. None while the relay works
         self._warned_at = 0.0
+        self._reported_as: str | None = None  # the name under which the bus has been told of a problem
 
     def __enter__(self) -> Self:
         return self.start()
@@ -93,30 +103,41 @@ class Relay:
     def run(self) -> None:
         """Publish events until `stop` is called. Database and bus failures are logged and retried every second."""
         with ExitStack() as cleanup:
-            cleanup.callback(self._database.close)
+            cleanup.callback(self._primary.close)
             bus = self._bus
             if isinstance(bus, str):
                 bus = sync.connect(bus, client_name="riverbus-outbox", deadline=_BUS_DEADLINE_S, wait=True)
                 cleanup.callback(bus.close)
+            cleanup.callback(self._withdraw_problem, bus)
             while not self._stopping.is_set():
                 try:
                     self._take_turn(bus)
-                except DatabaseError as error:
-                    self._on_problem(f"the database fails: {error}")
-                except BusError as error:
-                    self._on_problem(f"the bus fails: {error}")
+                except Exception as error:  # noqa: BLE001 - if the thread ended, all later events would wait
+                    self._on_failure(bus, error)
 
     def _take_turn(self, bus: sync.Bus) -> None:
-        """Compares the database with the bus, and relays until the next report is due."""
-        self._database.reopen_file()
-        batches = Batches(self._database, bus, self._prefix_at(bus), self._new_name)
+        """Probes the database, compares it with the bus, and relays until the next report is due."""
+        database = self._primary.probed()
+        batches = Batches(database, bus, self._prefix_at(bus), self._new_name)
+        self._name = batches.name
+        may_hide_rows = database.may_hide_rows()
+        concern = _HIDDEN_ROWS if may_hide_rows else self._primary.renewal_problem
+        if concern is not None:
+            self._log_problem("the outbox's relay needs attention, because %s", concern)
+            self._report_problem(bus, concern)
         try:
-            batches.finish_claimed()
-            self._relay_until(batches, time.monotonic() + _REPORT_S)
+            if not may_hide_rows:  # this step also tells the bus that the outbox is healthy
+                batches.finish_claimed()
+            for _ in self._polls(batches, until=time.monotonic() + _REPORT_S):
+                if concern is None and self._problem is not None:
+                    self._problem = None
+                    logger.info("the outbox's relay is running")
+                    self._withdraw_problem(bus)
         except Overtaken:
-            self._stand_by()
+            self._stand_by(database)
 
-    def _relay_until(self, batches: Batches, until: float) -> None:
+    def _polls(self, batches: Batches, until: float) -> Iterator[None]:
+        """Relays the waiting rows, and yields after each step that has succeeded."""
         pause_s = _BUSY_POLL_S
         while time.monotonic() < until and not self._stopping.is_set():
             if batches.relay_next():
@@ -124,17 +145,15 @@ class Relay:
             else:
                 for_slow_poll = min(_SLOW_POLL_PAUSES * batches.poll_s, _RETRY_S)
                 pause_s = min(2 * pause_s, max(_IDLE_POLL_S, for_slow_poll))
-            if self._problem is not None:
-                self._problem = None
-                logger.info("the outbox's relay is running")
+            yield
             if not batches.has_backlog:
                 self._stopping.wait(pause_s)
 
-    def _stand_by(self) -> None:
+    def _stand_by(self, database: Database) -> None:
         """Waits for as long as another relay goes on claiming batches."""
-        token = self._database.claimed_batch().token
+        token = database.claimed_batch().token
         while not self._stopping.wait(_STAND_BY_S):
-            before, token = token, self._database.claimed_batch().token
+            before, token = token, database.claimed_batch().token
             if token == before:
                 return
 
@@ -147,9 +166,38 @@ class Relay:
             raise Refused("ERR", unknown if named else _NO_APP)
         return str(found[b"prefix"].decode())
 
-    def _on_problem(self, problem: str) -> None:
+    def _on_failure(self, bus: sync.Bus, error: Exception) -> None:
+        is_expected = isinstance(error, BusError | DatabaseError)
+        if isinstance(error, BusError):
+            problem = f"the bus fails: {error}"
+        else:
+            self._primary.close()
+            problem = f"the database fails: {error}" if is_expected else f"the relay fails: {type(error).__name__}"
+        self._log_problem("the outbox's events wait, because %s", problem, None if is_expected else error)
+        is_bus_down = isinstance(error, BusError) and not isinstance(error, Refused)
+        if not is_bus_down:
+            self._report_problem(bus, problem)
+        self._stopping.wait(_RETRY_S)
+
+    def _log_problem(self, message: str, problem: str, error: Exception | None = None) -> None:
         now = time.monotonic()
         if problem != self._problem or now >= self._warned_at + _WARN_AGAIN_S:
             self._problem, self._warned_at = problem, now
-            logger.warning("the outbox's events wait, because %s", problem)
-        self._stopping.wait(_RETRY_S)
+            logger.warning(message, problem, exc_info=error)
+
+    def _report_problem(self, bus: sync.Bus, problem: str) -> None:
+        """Tells the bus, so that `riverbus doctor` can show the cause."""
+        name = self._name or self._new_name or default_name(self._primary.database_name)
+        shortened = problem.encode(errors="replace")[: limits.SQL_OUTBOX_PROBLEM_BYTES_MAX]
+        with suppress(BusError):  # the bus is down, or runs 0.7, which lacks this command
+            outbox = self._prefix_at(bus) + name
+            if outbox != self._reported_as:
+                self._withdraw_problem(bus)
+            bus.execute("BUS.OUTBOX", "PROBLEM", outbox, shortened, is_read=True)
+            self._reported_as = outbox
+
+    def _withdraw_problem(self, bus: sync.Bus) -> None:
+        outbox, self._reported_as = self._reported_as, None
+        if outbox is not None:
+            with suppress(BusError):  # the problem also expires
+                bus.execute("BUS.OUTBOX", "PROBLEM", outbox, "", is_read=True)

@@ -8,7 +8,7 @@ from riverbus.core.local.write_prefetch import WritePrefetcher
 from riverbus.core.model.levels import OUTBOXES
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.model.status import Status
-from riverbus.core.observe.health import outboxes_status
+from riverbus.core.observe.health import node_warnings, outboxes_status
 from riverbus.core.state.backup import Section, read_shard, slices_of
 from riverbus.core.state.probing import probe, uses_of
 from riverbus.messages import ID_MIN, NotAccepted
@@ -179,7 +179,7 @@ def test_a_user_of_one_app_reaches_only_its_channels_and_receipts(node, client):
     user, heard = user_with(node, "&1:* +@pubsub"), listening(node)
     refused = [2, b"NOPERM No permissions to access a channel", 3, b"NOPERM No permissions to access a key"]
     assert ask(user, batch(1, "1 1:a x 2 2:a y 3 1:shop z", outbox="1:shop")) == [1, 1, refused]
-    for line in (batch(2, "4 1:a x", outbox="2:shop"), "BUS.OUTBOX FORGET 2:shop"):
+    for line in (batch(2, "4 1:a x", outbox="2:shop"), "BUS.OUTBOX FORGET 2:shop", "BUS.OUTBOX PROBLEM 2:shop x"):
         assert error_text(ask(user, line)).startswith("NOPERM")
     assert [each[b"name"] for each in ask(user, "BUS.OUTBOX LIST")] == [b"1:shop"]
     assert heard() == [b"x"]
@@ -204,6 +204,19 @@ def test_the_last_report_is_listed_and_exported_until_the_outbox_is_forgotten(no
         assert f'riverbus_outbox_{name}{{outbox="shop"}} {value}' in text
     assert [ask(client, "BUS.OUTBOX FORGET shop") for _ in range(2)] == [1, 0]
     assert (ask(client, "BUS.OUTBOX LIST"), ask(client, batch(2))) == ([], [0, 0, []])
+
+
+def test_a_problem_is_a_warning_until_it_is_withdrawn_or_no_longer_repeated(node, client, monkeypatch):
+    def shown():
+        return [text for text in node_warnings(node.engine).values() if "outbox" in text]
+
+    monkeypatch.setattr(limits, "RECEIPTS_MAX", 2)
+    assert [ask(client, f"BUS.OUTBOX PROBLEM {name} down\x1b") for name in ("shop", "blog")] == [b"OK"] * 2
+    assert "at most" in error_text(ask(client, "BUS.OUTBOX PROBLEM third down"))
+    assert client.do(command_of([b"BUS.OUTBOX", b"PROBLEM", b"blog", b""])) == b"OK"
+    assert shown() == ["a relay of the outbox shop reports: down\\x1b"]
+    node.advance(31)
+    assert shown() == []
 
 
 def test_one_outbox_too_many_waits_until_another_is_forgotten(node, client, monkeypatch):
@@ -253,6 +266,7 @@ def test_a_malformed_batch_changes_nothing_and_its_error_names_the_argument(clie
         (batch(1, report="-1 0"), "oldest_ms must be"),
         (batch(1, token="t" * 65), "token must have 1 to 64 bytes, got 65"),
         (batch(1, outbox="o" * 401), "outbox must have 1 to 400 bytes, got 401"),
+        ("BUS.OUTBOX PROBLEM shop " + "p" * 601, "problem must have 1 to 600 bytes, got 601"),
         (batch(1, "1 a"), "wrong number of arguments"),
         (batch(1, "one a x"), "row_id must be an integer, got 'one'"),
         (batch(1, "1 a x " * 1025), "at most 1024 rows, got 1025"),

@@ -179,6 +179,22 @@ test("pages spread their loads after a reset, also if events follow it", async (
   assert(many.every((page) => page.isCurrent && page.loads.length === 2));
 });
 
+test("a reset that names a channel reloads only the pages of that channel", async () => {
+  const loads = { a: 0, "private-orders.7": 0 };
+  for (const name in loads) pages.push({ view: live({ ...SOURCE, token: () => "t" }, name, { load: () => loads[name]++ }) });
+  await pass(2000);
+  send({ event: "riverbus:reset", channel: "riverbus-outbox", data: '{"channel_hash":48699}' });
+  await pass(5000);
+  assert.deepEqual(loads, { a: 1, "private-orders.7": 2 });
+});
+
+test("a pending ID stands for one event, so a new row with that ID is applied", async () => {
+  const page = open({ load: () => ({ state: [], position: { ...EMPTY, batch: 3, pending: [1, 2] } }), apply: append });
+  await pass(2000);
+  for (const [batch, id] of [[3, 1], [4, 2], [5, 1], [5, 2]]) send(rowOf(batch, id));
+  assert.deepEqual([page.state, page.loads.length], [[1, 2], 1]);
+});
+
 for (const [events, rows, loads] of [[10000, 999, 1], [10001, 0, 2], [1, 1000, 2]]) {
   test(`${events} held events and ${rows} pending rows take ${loads} loads`, async () => {
     const position = { ...EMPTY, pending: [...Array(rows).keys()] };

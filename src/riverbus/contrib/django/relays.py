@@ -14,7 +14,6 @@ from django.db import connections
 from riverbus.outbox.relay import Relay
 from riverbus.outbox.schema import dialect_of
 
-_NOT_FOR_LIBPQ = "context", "cursor_factory", "isolation_level", "pool", "prepare_threshold", "server_side_binding"
 _MYSQL_PATHS = "ssl_ca", "ssl_cert", "ssl_key", "unix_socket"
 
 
@@ -31,10 +30,12 @@ def start_relay(
     Call this function at the end of `wsgi.py` or `asgi.py`. Only servers load those files, so management commands and
     the autoreloader's parent process don't start a relay.
 
-    The relay connects to `database_url` if you pass it, and otherwise uses `settings.DATABASES[using]`. See `Relay` for
+    The relay connects to `database_url` if you pass it, and otherwise uses `settings.DATABASES[using]`. In that case
+    it calls the backend's `get_connection_params` for each new connection, so the password can change. See `Relay` for
     the other arguments and the errors.
     """
-    relays = _Relays(partial(Relay, database_url or url_of(connections[using]), bus, app=app, name=name))
+    url = database_url or partial(url_of, connections[using])
+    relays = _Relays(partial(Relay, url, bus, app=app, name=name))
     relays.start()
     request_started.connect(relays.on_request, weak=False)
     if hasattr(os, "register_at_fork"):
@@ -74,35 +75,45 @@ class _Relays:
 
 
 def url_of(connection: Any) -> str:
-    """Returns the URL of a Django connection's database. Raises ValueError."""
-    settings = connection.settings_dict
+    """Returns the URL at which a Django backend would connect now. Raises ValueError, and whatever the backend does."""
     dialect = dialect_of(connection.vendor)
     if dialect == "sqlite":
-        return f"sqlite:///{quote(str(settings['NAME']))}"
-    address, options = _mysql_address(settings) if dialect == "mysql" else ("", _postgres_options(settings))
-    user, password, name = (quote(settings[key] or "", safe="") for key in ("USER", "PASSWORD", "NAME"))
+        return f"sqlite:///{quote(str(connection.settings_dict['NAME']))}"
+    parameters = dict(connection.get_connection_params())
+    user = parameters.pop("user", None)
+    password = _pop_any(parameters, "passwd", "password")
+    name = _pop_any(parameters, "db", "dbname", "database")
+    if dialect == "mysql":
+        address, options = _mysql_address(parameters)
+    else:
+        address, options = "", _postgres_options(parameters, connection.settings_dict["OPTIONS"].get("assume_role"))
+    user, password, name = (quote(each or "", safe="") for each in (user, password, name))
     given = {key: value for key, value in options.items() if value not in (None, "")}
     return f"{dialect}://{user}:{password}@{address}/{name}?{urlencode(given, quote_via=quote)}"
 
 
-def _postgres_options(settings: dict[str, Any]) -> dict[str, Any]:
-    options = {key: value for key, value in settings["OPTIONS"].items() if key not in _NOT_FOR_LIBPQ}
-    if role := options.pop("assume_role", None):
+def _pop_any(parameters: dict[str, Any], *synonyms: str) -> Any:
+    """Removes a parameter for which drivers have several names, and returns its value."""
+    return next(filter(None, [parameters.pop(key, None) for key in synonyms]), None)
+
+
+def _postgres_options(parameters: dict[str, Any], role: str | None) -> dict[str, Any]:
+    """Returns the parameters that are for libpq. The others, such as `cursor_factory`, configure the Python driver."""
+    options = {key: value for key, value in parameters.items() if isinstance(value, str | int | os.PathLike)}
+    options.pop("prepare_threshold", None)
+    if role:
         options["options"] = f"{options.get('options', '')} -c role={role}".lstrip()
-    return options | {key.lower(): settings[key] for key in ("HOST", "PORT") if settings[key]}
+    return options
 
 
-def _mysql_address(settings: dict[str, Any]) -> tuple[str, dict[str, Any]]:
+def _mysql_address(given: dict[str, Any]) -> tuple[str, dict[str, Any]]:
     """Returns the host with its port, and the URL's parameters."""
-    given = settings["OPTIONS"]
     options = {key: given.get(key) for key in _MYSQL_PATHS}
     if isinstance(given.get("ssl"), dict):
         options |= {f"ssl_{key}": given["ssl"].get(key) for key in ("ca", "cert", "key")}
     needs_tls = given.get("ssl") or given.get("ssl_mode", "DISABLED") not in ("DISABLED", "PREFERRED")
     if "read_default_file" in given or (needs_tls and not options["ssl_ca"]):
         raise ValueError("start_relay must get a database_url if OPTIONS have read_default_file, or TLS without a CA")
-    host = settings["HOST"] or "localhost"
-    if host.startswith("/"):
-        return "localhost", options | {"unix_socket": host}
+    host = given.get("host") or "localhost"
     bracketed = f"[{host}]" if ":" in host else host
-    return f"{bracketed}:{settings['PORT'] or ''}", options
+    return f"{bracketed}:{given['port']}" if given.get("port") else bracketed, options

@@ -28,6 +28,7 @@ from riverbus.commands import (
     OutboxList,
     OutboxOutcome,
     OutboxPart,
+    OutboxProblem,
     OutboxPublish,
     OutboxRun,
     Publish,
@@ -43,7 +44,8 @@ from riverbus.core.model.rules import NONE, QUORUM
 from riverbus.core.ports.writes import Write, ack_of, first_error
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, write_by_plan
-from riverbus.messages import ErrorReply, NotAccepted, Reply
+from riverbus.core.state.outboxes import TOO_MANY_OUTBOXES
+from riverbus.messages import OK, ErrorReply, NotAccepted, Reply
 
 _TOO_EARLY = error_reply(NotAccepted(f"outboxes need level {OUTBOXES}: run `riverbus upgrade finalize`"))
 
@@ -78,6 +80,11 @@ def forget(session: Session, command: OutboxForget) -> Reply:
         return _TOO_EARLY
     plan = together(dict.fromkeys(session.backend.view.shards, command), lambda found: int(any(found)))
     return write_by_plan(session, command, plan, is_alone=True)
+
+
+def report_problem(session: Session, command: OutboxProblem) -> Reply:
+    outbox, problem = command.outbox.decode(), command.problem.decode(errors="replace")
+    return OK if session.registry.relay_problems.report(outbox, problem, session.backend.time()) else TOO_MANY_OUTBOXES
 
 
 def list_(session: Session, _: OutboxList) -> Reply:

@@ -347,6 +347,7 @@ def node_warnings(engine: StatusSource) -> dict[str, str]:
         **engine.pusher.added.warnings,
         **engine.pusher.provider_keys.warnings(),
         **engine.registry.reads.warnings,
+        **engine.registry.relay_problems.warnings(engine.time()),
         **engine.maintenance.agreement.warnings(),
         **engine.maintenance.retention.warnings(),
         **engine.maintenance.disk_budget.warnings(),

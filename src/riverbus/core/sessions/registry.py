@@ -63,6 +63,7 @@ from riverbus.core.sessions.command_logs import Monitors, Slowlog
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
+from riverbus.core.sessions.relay_problems import RelayProblems
 from riverbus.core.sessions.scripting import Scripting
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
@@ -155,6 +156,7 @@ class Registry(Delivery):
         self.write_each: WriteEach = _write_each
         self._started_at: float | None = None  # the time of the first turn, because the core has no clock before then
         self.front_warnings: dict[str, str] = {}  # warnings from the client-facing servers, for `Engine.warnings`
+        self.relay_problems = RelayProblems()
         self.rejected = 0  # connections refused by the client-facing servers, which update this count
         self.turn = 0  # the number of completed turns
         self.seeds = 0  # how many random numbers commands have used

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from riverbus import limits
-from riverbus.commands import OutboxForget, OutboxHeader, OutboxList, OutboxPublish, OutboxRun
+from riverbus.commands import OutboxForget, OutboxHeader, OutboxList, OutboxProblem, OutboxPublish, OutboxRun
 from riverbus.wire.redis.parsing import CommandError, LimitError, integer, text_of, writable_key, wrong_arity
 from riverbus.wire.redis.row import container, row
 
@@ -31,6 +31,11 @@ def parse_publish(args: list[bytes]) -> OutboxPublish:
 
 def parse_forget(args: list[bytes]) -> OutboxForget:
     return OutboxForget(_name(args[2]))
+
+
+def parse_problem(args: list[bytes]) -> OutboxProblem:
+    problem = args[3] and _sized("problem", args[3], limits.SQL_OUTBOX_PROBLEM_BYTES_MAX)
+    return OutboxProblem(_name(args[2]), problem)
 
 
 def _runs(words: list[bytes]) -> list[OutboxRun]:
@@ -88,4 +93,6 @@ OUTBOX = container(_bus, "bus.outbox", "0.7.0", "What relays publish from the ou
     _bus(OutboxList(), "pubsub noscript", "0.7.0", "O(N) over the outboxes",
          "The outboxes, each with its last batch and its relay's last report."),
     _bus(parse_forget, "pubsub noscript", "0.7.0", "O(1)", "Delete the receipt of a retired outbox.", "<outbox>"),
+    _bus(parse_problem, "pubsub noscript", "0.8.0", "O(N) over the outboxes with a problem",
+         "Report why a relay cannot work. An empty text withdraws the report.", "<outbox> <problem>"),
 ])
