@@ -1,6 +1,7 @@
 """The outbox through SQLAlchemy, on real databases."""
 
 import json
+from contextlib import nullcontext
 from datetime import date
 from decimal import Decimal
 from io import StringIO
@@ -11,7 +12,7 @@ from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy import Insert, String, create_engine, event, inspect, make_url, select, text, update
-from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.exc import InvalidRequestError, OperationalError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
@@ -44,7 +45,7 @@ COUNT = select(Stock.count)
 ADD = update(Stock).values(count=Stock.count + 1)
 
 
-@pytest.fixture(scope="module", params=kinds("sqlite", "postgresql", "pgbouncer", "mariadb"))
+@pytest.fixture(scope="module", params=kinds("sqlite", "postgresql", "pgbouncer", "mariadb", "mysql"))
 def kind(request):
     return request.param
 
@@ -56,7 +57,7 @@ def server(kind):
 
 
 def options_for(kind, url):
-    if kind == "mariadb":
+    if kind in ("mariadb", "mysql"):
         return {
             "isolation_level": "READ COMMITTED",
             "connect_args": {"password": url.password.encode().decode("latin1")},
@@ -172,9 +173,13 @@ def test_a_test_in_one_transaction_needs_the_option(engine):
             assert position == {"outbox": "", "batch": 0, "pending": [1]}
 
 
-async def test_async_sessions_and_connections(engine, kind):
+def async_engine_like(engine, kind):
     url = engine.url if kind == "pgbouncer" else engine.url.set(drivername=ASYNC_DRIVERS[engine.name])
-    async_engine = create_async_engine(url, **options_for(kind, url))
+    return create_async_engine(url, **options_for(kind, url))
+
+
+async def test_async_sessions_and_connections(engine, kind):
+    async_engine = async_engine_like(engine, kind)
     for count, opened in ((1, AsyncSession(async_engine)), (3, async_engine.connect())):
         async with opened as db:
             await db.execute(ADD)
@@ -192,6 +197,114 @@ async def test_async_sessions_and_connections(engine, kind):
         with pytest.raises(InvalidRequestError, match="AUTOCOMMIT"):
             await outbox.send_async(db, "stock", "added", 1)
     await async_engine.dispose()
+
+
+def rewrite_stock(engine):
+    statements = {
+        "postgresql": ["TRUNCATE stock", "INSERT INTO stock VALUES (1, 0)"],
+        "mysql": ["ALTER TABLE stock FORCE"],
+        "sqlite": ["CREATE TABLE new AS SELECT * FROM stock", "DROP TABLE stock", "ALTER TABLE new RENAME TO stock"],
+    }
+    with engine.begin() as connection:
+        for statement in statements[engine.name]:
+            connection.exec_driver_sql(statement)
+
+
+def refusal_of_a_rewrite(engine):
+    if engine.name == "sqlite":
+        return nullcontext()  # its snapshot includes the schema
+    return pytest.raises((SnapshotError, OperationalError), match=r"change to 'stock'|Table definition has changed")
+
+
+def read_stock(db):
+    assert db.scalar(COUNT) == 0
+
+
+def read_stock_in_a_savepoint(db):
+    with db.begin_nested() as savepoint:
+        count = db.scalar(COUNT)
+        savepoint.rollback()
+    assert count == 0
+
+
+@pytest.mark.parametrize("read", [read_stock, read_stock_in_a_savepoint])
+async def test_a_rewritten_table_never_looks_empty(engine, kind, read):
+    async_engine = async_engine_like(engine, kind)
+    for opened in (Session(engine), engine.connect()):
+        with opened as db:
+            with refusal_of_a_rewrite(engine), outbox.snapshot(db, "stock"):
+                rewrite_stock(engine)
+                read(db)
+            with outbox.snapshot(db, "stock"):
+                read(db)
+    for opened in (AsyncSession(async_engine), async_engine.connect()):
+        async with opened as db:
+            with refusal_of_a_rewrite(engine):
+                async with outbox.snapshot_async(db, "stock"):
+                    rewrite_stock(engine)
+                    await db.run_sync(read)
+    await async_engine.dispose()
+
+
+SET_TENANT = {
+    "postgresql": "SELECT set_config('shop.tenant', '7', true)",
+    "mysql": "SELECT @tenant := '7' FROM stock",
+    "sqlite": "CREATE TEMP TABLE IF NOT EXISTS tenant AS SELECT '7' FROM stock",
+}
+TENANT = {
+    "postgresql": "SELECT current_setting('shop.tenant')",
+    "mysql": "SELECT @tenant",
+    "sqlite": "SELECT * FROM tenant",
+}
+
+
+def check_snapshots_with_hook(db, hook, writer):
+    def set_tenant(connection):
+        connection.exec_driver_sql(SET_TENANT[writer.name])
+
+    if hook == "begin":
+        event.listen(db.get_bind() if isinstance(db, Session) else db, "begin", set_tenant)
+    else:
+        event.listen(db, "after_begin", lambda session, transaction, connection: set_tenant(connection))
+    for _ in range(2):
+        with outbox.snapshot(db, "stock") as position:
+            add(writer)
+            assert db.scalar(COUNT) == len(position["pending"])
+            assert db.scalar(text(TENANT[writer.name])) == "7"
+        before = db.scalar(COUNT)
+        add(writer)
+        assert db.scalar(COUNT) == before + 1, "the isolation level is the usual one again"
+        db.rollback()
+
+
+@pytest.mark.parametrize(("is_session", "hook"), [(True, "begin"), (True, "after_begin"), (False, "begin")])
+async def test_a_hook_may_query_when_a_transaction_begins(engine, kind, is_session, hook):
+    hooked = engine.execution_options()
+    with Session(hooked) if is_session else hooked.connect() as db:
+        check_snapshots_with_hook(db, hook, engine)
+    async_engine = async_engine_like(engine, kind)
+    async with AsyncSession(async_engine) if is_session else async_engine.connect() as db:
+        await db.run_sync(check_snapshots_with_hook, hook, engine)
+    await async_engine.dispose()
+
+
+def test_a_serializable_engine_gets_a_snapshot_that_disturbs_no_writer(engine):
+    serializable = engine.execution_options(isolation_level="SERIALIZABLE")
+    with Session(serializable) as session, outbox.snapshot(session, "stock"):
+        assert session.scalar(COUNT) == 0
+        add(serializable)  # on MySQL, a serializable reader would block this
+        if engine.name == "postgresql":
+            assert session.scalar(text("SHOW transaction_isolation")) == "repeatable read"
+
+
+def test_a_session_may_connect_by_itself_or_have_its_own_isolation_level(engine):
+    eager = Session(engine)
+    event.listen(eager, "after_transaction_create", lambda session, transaction: session.connection())
+    for session in (eager, Session(engine, execution_options={"isolation_level": "SERIALIZABLE"})):
+        with session, outbox.snapshot(session, "stock") as position:
+            assert engine.pool.checkedout() == 1
+            add(engine)
+            assert session.scalar(COUNT) == len(position["pending"])
 
 
 def test_alembic_creates_the_tables_and_leaves_them(engine):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from riverbus.contrib.snapshots import changed_table_query
 from riverbus.outbox import Relay
 from tests.clients.test_laravel import COMPOSER
 from tests.contrib.background_poller import background_poller  # noqa: F401 - a fixture
@@ -28,11 +29,12 @@ pytestmark = [pytest.mark.needs("node", MODULES / "pg"), pytest.mark.timeout(180
 def project(tmp_path):
     """Has each block of the page, in the file that its first line names."""
     blocks = fenced(ROOT / "docs/reference/outbox-recipes.md")
-    files = {re.search(r"// ([\w/.]+)", each.text)[1]: each.text for each in blocks}
+    files = {re.search(r"(?://|--) ([\w/.-]+)", each.text)[1]: each.text for each in blocks}
     registering = files.pop("app/Providers/AppServiceProvider.php")
     files |= {
         # The provider of server.php includes this file first.
         "app/Events/Notice.php": f"<?php require base_path('laravel_recipe.php');\n{registering}",
+        "database/changed-table.sql": files["changed-table.sql"],
         "routes/web.php": f"<?php\n{files['routes/web.php']}",
         "routes/channels.php": "<?php Broadcast::channel('stock', fn ($user) => true);",
         "config/app.php": "<?php return [];",
@@ -86,13 +88,17 @@ async def run_with_relay(project, database_url, *script):
             await asyncio.to_thread(run, project, *NODE, *script, str(node.http_port))
 
 
+def test_the_recipes_use_the_same_check_as_the_python_integrations(project):
+    assert (project / "changed-table.sql").read_text().partition("\n")[2].strip() == changed_table_query()
+
+
 @pytest.mark.parametrize("kind", kinds("postgresql"))
 async def test_pages_that_open_while_node_js_writes_count_each_event_once(project, database_url):
     await run_with_relay(project, database_url, "node_recipe.mjs", database_url)
 
 
 @pytest.mark.needs("php", Path("/usr/share/php/Illuminate/Database"))
-@pytest.mark.parametrize("kind", kinds("sqlite", "postgresql", "mariadb"))
+@pytest.mark.parametrize("kind", kinds("sqlite", "postgresql", "mariadb", "mysql"))
 async def test_laravel_broadcasts_in_its_transaction(project, database_url):
     with laravel(project, database_url) as site:
-        await run_with_relay(project, database_url, "laravel_recipe.mjs", site)
+        await run_with_relay(project, database_url, "laravel_recipe.mjs", site, database_url.partition(":")[0])

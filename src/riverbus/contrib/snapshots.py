@@ -25,7 +25,7 @@ _LOCKED_TABLES = "SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND
 _ALL_TABLES = "SELECT oid FROM pg_class"
 # Finds a table that is new, or whose storage, parent, name or column names have changed. The partitions are added
 # because a query does not lock a partition that is gone. A catalog row whose `xmax` is 0 has never been replaced.
-_SELECT_CHANGED = """
+_SELECT_CHANGED = """\
 WITH used (id) AS ({tables})
 SELECT id::regclass::text
 FROM (SELECT id FROM used UNION ALL SELECT inhrelid FROM pg_inherits JOIN used ON inhparent = id) ids
@@ -53,6 +53,11 @@ class Savepoints:
     def observe(self, statement: object) -> None:
         if _ROLLBACK.search(str(statement)):
             self.has_rolled_back = True
+
+
+def changed_table_query(*, in_all_tables: bool = False) -> str:
+    """Returns PostgreSQL's query for a table that a migration has changed. The recipes have a copy of it."""
+    return _SELECT_CHANGED.format(tables=_ALL_TABLES if in_all_tables else _LOCKED_TABLES)
 
 
 def begin_snapshot(query: Query, dialect: Dialect) -> None:
@@ -92,8 +97,7 @@ def _unchanged_tables(query: Query, dialect: Dialect, savepoints: Savepoints) ->
     """Checks that no migration has changed the block's tables. MySQL has its own check, and SQLite needs none."""
 
     def select_changed() -> Sequence[Sequence[Any]]:
-        tables = _ALL_TABLES if savepoints.has_rolled_back else _LOCKED_TABLES
-        return query(_SELECT_CHANGED.format(tables=tables)) if dialect == "postgresql" else ()
+        return query(changed_table_query(in_all_tables=savepoints.has_rolled_back)) if dialect == "postgresql" else ()
 
     changed: Sequence[Sequence[Any]] = ()
     try:

@@ -6,7 +6,7 @@ See docs/use/live-pages.md.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 __all__ = ["create_tables", "drop_tables", "include_name", "send", "send_async", "snapshot", "snapshot_async"]
 
 _INSERT = table("riverbus_outbox", *map(column, NewRow._fields)).insert()
+_DRIVER_OPTIONS = frozenset({"isolation_level", "postgresql_readonly", "postgresql_deferrable"})
 _HAS_BEGUN = (
     "snapshot must begin its own transaction, but one is open. Use a new session, or commit() or rollback() first. "
     "A test that runs in one transaction can set the execution option riverbus_test=True"
@@ -81,11 +82,7 @@ def snapshot(db: Database, channel: str) -> Iterator[Position]:
         raise SnapshotError(_HAS_BEGUN)
     with ExitStack() as stack:
         if not has_begun:
-            prepared = None
-            if bind.dialect.name == "postgresql" and not (isinstance(db, Session) and db.twophase):
-                prepared = stack.enter_context(bind.connect()) if isinstance(bind, Engine) else bind
-                _isolate_before_hooks(prepared)
-            stack.enter_context(_session_transaction(db, prepared) if isinstance(db, Session) else db.begin())
+            stack.enter_context(_session_transaction(db, bind) if isinstance(db, Session) else _isolated(db).begin())
             _begin(_connection_of(db))
         connection = _connection_of(db)
         savepoints = stack.enter_context(_watching_savepoints(connection))
@@ -174,23 +171,26 @@ def _is_autocommit(connection: Connection) -> bool:
     return connection.dialect.detect_autocommit_setting(dbapi) and not _has_sqlite_begun(connection)
 
 
-def _isolate_before_hooks(connection: Connection) -> None:
-    """Sets the isolation level through the driver, because PostgreSQL refuses it once a hook has run a query.
+def _isolated(connection: Connection) -> Connection:
+    """Sets the isolation level ahead of the begin hooks, because PostgreSQL refuses it once a hook has run a query.
 
     SQLAlchemy's `isolation_level` option would outlast the transaction, and would hide that AUTOCOMMIT is on.
     """
+    if connection.dialect.name != "postgresql":
+        return connection
     pooled = connection.connection
     try:
         with closing(pooled.cursor()) as cursor:
             cursor.execute(REPEATABLE_READ)
     except connection.dialect.loaded_dbapi.Error as error:
         if connection.dialect.is_disconnect(error, pooled, None):
-            return  # at the next statement, SQLAlchemy raises its usual error and renews the pool
+            return connection  # at the next statement, SQLAlchemy raises its usual error and renews the pool
         pooled.rollback()
         raise SnapshotError(
             "snapshot must begin its own transaction, but the driver has one open. "
             "If a pool's connect or checkout hook runs a query, commit in that hook, or use a begin hook"
         ) from error
+    return connection
 
 
 def _begin(connection: Connection) -> None:
@@ -215,26 +215,36 @@ def _watching_savepoints(connection: Connection) -> Iterator[Savepoints]:
 
 
 @contextmanager
-def _session_transaction(session: Session, prepared: Connection | None) -> Iterator[None]:
+def _session_transaction(session: Session, bind: Engine | Connection) -> Iterator[None]:
     """Runs the block in a transaction of one connection. Its objects have no older values, and get no newer ones."""
     known = {inspect(each) for each in session}
     session.expire_all()
     with ExitStack() as stack:
         stack.callback(setattr, session, "expire_on_commit", session.expire_on_commit)
         session.expire_on_commit = False
-        stack.enter_context(session.begin())
-        if prepared is not None:
-            with suppress(InvalidRequestError):  # an after_transaction_create hook has taken another connection
-                session.connection(bind_arguments={"bind": prepared})
-        check = partial(_check_connection, _connection_of(session))
+        used: set[Connection] = set()
+        check = partial(_check_connection, used)
         listen(session, "after_begin", check)
         stack.callback(remove, session, "after_begin", check)
-        yield
+        with session.begin() as transaction:
+            if not (used or _configures_driver(session)):  # an after_transaction_create hook may have connected
+                connection = stack.enter_context(bind.connect()) if isinstance(bind, Engine) else bind
+                session.connection(bind_arguments={"bind": _isolated(connection)})
+            yield
+            if not transaction.is_active:
+                raise SnapshotError("a snapshot's block must not commit or roll back: do that before the block")
     for each in list(session):
         if each in session and inspect(each) not in known:  # an expunge may cascade
             session.expunge(each)
 
 
-def _check_connection(expected: Connection, session: Session, transaction: object, connection: Connection) -> None:
-    if connection is not expected:
+def _configures_driver(session: Session) -> bool:
+    """Returns whether the session has a setting that the driver accepts only before a transaction has begun."""
+    options = getattr(session, "execution_options", {})  # from SQLAlchemy 2.1 on
+    return session.twophase or not _DRIVER_OPTIONS.isdisjoint(options)
+
+
+def _check_connection(used: set[Connection], session: Session, transaction: object, connection: Connection) -> None:
+    used.add(connection)
+    if len(used) > 1:
         raise SnapshotError("a snapshot's block must query one database, got a second: bind a session to the primary")

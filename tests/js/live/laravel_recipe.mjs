@@ -1,10 +1,10 @@
-// A user of the recipe's Laravel project, with its page. The arguments are the project's URL and a node's HTTP port.
+// A user of the recipe's Laravel project, with its page. Arguments: its URL, the SQL dialect, a node's HTTP port.
 import assert from "node:assert/strict";
 import Echo from "laravel-echo";
 import Pusher from "pusher-js";
 import { until } from "./until.mjs";
 
-const [site, wsPort] = process.argv.slice(2);
+const [site, dialect, wsPort] = process.argv.slice(2);
 const plainFetch = fetch;
 await until(() => fetch(`${site}/test/csrf`).catch(() => false));
 const login = await fetch(`${site}/test/login/1`, { redirect: "manual" });
@@ -38,4 +38,8 @@ await until(() => shown === 89 && heard.length);
 assert.deepEqual(heard, [{ afterCommit: true, amount: 1 }]);
 assert.equal((await get("/test/overtaken")).state, 89);
 assert.equal((await get("/stock")).state, 0);
+
+const afterRewrite = { postgresql: /stock changed/, mysql: /1412/, sqlite: /^7$/ }[dialect];
+for (const method of ["value", "sole"]) assert.match(await (await fetch(`/test/rewritten/${method}`)).text(), afterRewrite);
+assert.equal((await get("/stock")).state, 7);
 process.exit(0);

@@ -42,3 +42,12 @@ Route::get('/test/overtaken', fn () => Outbox::snapshot('private-stock', functio
     DB::connection('other')->table('stock')->update(['amount' => 0]);
     return (int) DB::table('stock')->value('amount');
 }));
+Route::get('/test/rewritten/{method}', function ($method) {
+    DB::table('stock')->update(['amount' => 7]);
+    $read = function () use ($method) {
+        DB::connection('other')->statement(DB::getDriverName() === 'sqlite' ? 'DELETE FROM stock' : 'TRUNCATE stock');
+        DB::connection('other')->table('stock')->insert(['amount' => 7]);
+        return $method === 'sole' ? DB::table('stock')->sole()->amount : DB::table('stock')->value('amount');
+    };
+    return rescue(fn () => Outbox::snapshot('private-stock', $read)['state'], fn ($error) => $error->getMessage(), false);
+});

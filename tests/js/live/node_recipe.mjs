@@ -45,4 +45,14 @@ assert.deepEqual(state.rows, [{ amount: 40 }]);
 await allShow(39);
 assert(applied >= pages.length);
 for (const page of pages) page.view.close();
+
+const afterRewrite = (type, read) =>
+  snapshot(pool, "stock", async (client) => {
+    await pool.query(`ALTER TABLE stock ALTER amount TYPE ${type}`);
+    return read((await client.query("SELECT amount FROM stock")).rows);
+  });
+await assert.rejects(afterRewrite("bigint", (rows) => rows), /stock changed/);
+await assert.rejects(afterRewrite("integer", (rows) => rows[0].amount), /stock changed/);
+await assert.rejects(snapshot(pool, "stock", (client) => client.query("SELECT 1 / 0")), /division by zero/);
+assert.equal((await loadStock(pool)).state, 39);
 await pool.end();
