@@ -1,4 +1,4 @@
-"""Registers the app and its system check."""
+"""Registers the app, its system check and its signal receivers."""
 
 from __future__ import annotations
 
@@ -7,6 +7,9 @@ from typing import Any
 from django.apps import AppConfig
 from django.core import checks
 from django.db import connections, router
+from django.db.models.signals import post_migrate, pre_migrate
+
+from riverbus.contrib.django import tables
 
 
 class RiverbusConfig(AppConfig):  # type: ignore[misc]
@@ -15,6 +18,8 @@ class RiverbusConfig(AppConfig):  # type: ignore[misc]
 
     def ready(self) -> None:
         checks.register(check_sqlite)
+        pre_migrate.connect(tables.before_migrate, sender=self)
+        post_migrate.connect(tables.after_migrate, sender=self)
 
 
 def check_sqlite(**_: object) -> list[checks.Warning]:

@@ -4,11 +4,12 @@ from typing import Any
 
 from django.db import migrations
 
-from riverbus.outbox.schema import TABLES, schema_of
+from riverbus.contrib.django.tables import missing_schema
+from riverbus.outbox.schema import TABLES
 
 
 def create_tables(apps: Any, schema_editor: Any) -> None:
-    for statement in schema_of(schema_editor.connection.vendor):
+    for statement in missing_schema(schema_editor.connection):
         schema_editor.execute(statement, params=None)
 
 
