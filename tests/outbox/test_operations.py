@@ -11,6 +11,8 @@ from riverbus.outbox import Relay, primary, relay, schema_of
 from riverbus.outbox.database import Database
 from riverbus.outbox.drivers import Connection, text_of
 from riverbus.outbox.events import INSERT, RESET_CHANNEL, row_of
+from riverbus.outbox.schema import TABLES
+from tests.cli.test_outbox import outbox
 from tests.kit.databases import PASSWORD, USER, execute, kinds, with_port
 from tests.kit.tcp_proxy import tcp_proxy
 from tests.kit.waiting import until
@@ -150,7 +152,7 @@ OF_TENANT = "USING (tenant = current_setting('app.tenant', true))"
 def test_a_policy_may_hide_rows_unless_it_allows_any_row(server, url, policies, may_hide):
     secure(url, *policies)
     with closing(Database(url)) as database, closing(Database(server.admin_url_of(url))) as bypassing:
-        assert (database.may_hide_rows(), bypassing.may_hide_rows()) == (may_hide, False)
+        assert (database.hidden_rows() is not None, bypassing.hidden_rows()) == (may_hide, None)
 
 
 @on("postgresql")
@@ -163,6 +165,15 @@ async def test_a_relay_publishes_the_rows_that_it_sees_and_reports_that_others_m
         await only_problem(reports, "row-level security")
         sql.execute(f"CREATE POLICY relay ON riverbus_outbox TO {USER} USING (true)")
         await until(lambda: published(bus, "hidden") == [1] and "" in reports, "the remedy works")
+
+
+@on("postgresql")
+@pytest.mark.parametrize("table", TABLES)
+async def test_the_relay_and_the_status_name_a_table_without_any_policy(url, bus, reports, table):
+    execute(url, f"ALTER TABLE {table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+    with Relay(url, bus):
+        await only_problem(reports, f"may hide rows of {table} from")
+    assert f"may hide rows of {table} from" in outbox("status", url, code=1)
 
 
 def change_password(server, password):

@@ -133,7 +133,7 @@ def status(
 ) -> None:
     """Show the rows that are waiting to be published and the rows that the bus rejected.
 
-    The exit code is 1 if any row is stuck or was rejected.
+    The exit code is 1 if any row is stuck, was rejected, or may be hidden by row-level security.
     """
     with _opened(context, database_url, database_file) as database:
         batch = database.claimed_batch()
@@ -141,7 +141,8 @@ def status(
         oldest_ms = max([0, *(row.age_ms for row in database.oldest(1))])
         refused = database.count_refused()
         refused_rows = database.refused(_REFUSED_SHOWN)
-    problems = []
+        hidden_rows = database.hidden_rows()
+    problems = [hidden_rows] if hidden_rows else []
     if oldest_ms > 1000 * max_age:
         problems.append("rows are stuck: start a relay with `riverbus outbox`, or read the log of the one that runs")
     if refused:

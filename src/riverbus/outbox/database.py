@@ -17,6 +17,7 @@ from riverbus.messages.pusher import ENCRYPTED
 from riverbus.outbox.drivers import Connection, DatabaseError, text_of
 from riverbus.outbox.events import INSERT, RESET_CHANNEL, RESET_EVENT, reset_data_for
 from riverbus.outbox.positions import NO_STATE
+from riverbus.outbox.row_security import find_hidden_rows
 from riverbus.outbox.schema import SYNTAX
 
 _IS_CLAIMED = "EXISTS (SELECT 1 FROM riverbus_outbox_state WHERE token = %s)"
@@ -29,12 +30,6 @@ _POSTGRES_SETTINGS = (
     # A disabled plan that has no alternative gets a huge cost, which would start the JIT compiler.
     "SET LOCAL enable_seqscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off; "
 )
-_POLICIES = (
-    "SELECT p.polpermissive, pg_get_expr(p.polqual, p.polrelid) FROM pg_policy p "
-    "WHERE p.polrelid = 'riverbus_outbox'::regclass AND p.polcmd IN ('*', %s) AND p.polqual IS NOT NULL "
-    "AND EXISTS (SELECT 1 FROM unnest(p.polroles) r WHERE CASE r WHEN 0 THEN true ELSE pg_has_role(r, 'USAGE') END)"
-)
-_SELECT_POLICY, _DELETE_POLICY = "r", "d"  # values of `pg_policy.polcmd`
 
 
 class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -111,24 +106,14 @@ class Database:
         if self._is_mysql and self._query("SELECT @@read_only")[0][0] not in (0, "OFF"):  # an administrator can write
             raise DatabaseError("the server must be the primary, got one with read_only")
 
-    def may_hide_rows(self) -> bool:
-        """True if row-level security may keep this user from reading or deleting some rows, which raises no error."""
-        if not self._is_postgres or not self._query("SELECT row_security_active('riverbus_outbox')")[0][0]:
-            return False
-        return not all(map(self._policies_allow_any_row, (_SELECT_POLICY, _DELETE_POLICY)))
-
-    def _policies_allow_any_row(self, command: str) -> bool:
-        """Evaluates the policies for a row of NULLs, which SQL treats as unknown values."""
-        policies = [(is_permissive, f"({test})") for is_permissive, test in self._query(_POLICIES, command)]
-        permissive = " OR ".join([test for is_permissive, test in policies if is_permissive]) or "false"
-        tests = " AND ".join([f"({permissive})", *[test for is_permissive, test in policies if not is_permissive]])
-        unknown_row = "(SELECT (CAST(NULL AS riverbus_outbox)).*) riverbus_outbox"
-        return bool(self._query(f"SELECT {tests.replace('%', '%%')} FROM {unknown_row}")[0][0])
+    def hidden_rows(self) -> str | None:
+        """Returns why this user may be unable to see some rows, which raises no error. None if it sees all rows."""
+        return find_hidden_rows(self._query) if self._is_postgres else None
 
     def claimed_batch(self) -> Batch:
         rows = self._query("SELECT name, batch, token, plan FROM riverbus_outbox_state")
         if not rows:
-            raise DatabaseError(NO_STATE)
+            raise DatabaseError(self.hidden_rows() or NO_STATE)
         [(outbox, number, token, plan)] = rows
         return Batch(outbox, number, token, msgspec.json.decode(plan, type=Plan))
 

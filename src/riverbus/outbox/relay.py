@@ -30,10 +30,6 @@ _NO_APP = (
     "the relay must name its app, since all apps of this bus have a prefix and no browser would get its events. "
     "Give --app ID, or app= in Python: see `riverbus app list`"
 )
-_HIDDEN_ROWS = (
-    "row-level security may hide rows of riverbus_outbox from the relay. Its user needs BYPASSRLS, or a policy "
-    "such as: CREATE POLICY relay ON riverbus_outbox TO <user> USING (true)"
-)
 _NAME = re.compile(rf"[A-Za-z0-9_.\-]{{1,{limits.SQL_OUTBOX_NAME_LENGTH_MAX}}}")
 
 
@@ -120,13 +116,13 @@ class Relay:
         database = self._primary.probed()
         batches = Batches(database, bus, self._prefix_at(bus), self._new_name)
         self._name = batches.name
-        may_hide_rows = database.may_hide_rows()
-        concern = _HIDDEN_ROWS if may_hide_rows else self._primary.renewal_problem
+        hidden_rows = database.hidden_rows()
+        concern = hidden_rows or self._primary.renewal_problem
         if concern is not None:
             self._log_problem("the outbox's relay needs attention, because %s", concern)
             self._report_problem(bus, concern)
         try:
-            if not may_hide_rows:  # this step also tells the bus that the outbox is healthy
+            if hidden_rows is None:  # this step also tells the bus that the outbox is healthy
                 batches.finish_claimed()
             for _ in self._polls(batches, until=time.monotonic() + _REPORT_S):
                 if concern is None and self._problem is not None:
