@@ -10,25 +10,38 @@ from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from random import Random
 
+from riverbus.contrib.snapshots import begin_snapshot, steady_position
 from riverbus.outbox import DatabaseError
 from riverbus.outbox.drivers import Connection
 from riverbus.outbox.events import INSERT, row_of
-from riverbus.outbox.positions import SELECT_POSITION, position_of
+from riverbus.outbox.positions import SnapshotError
+from tests.kit.databases import execute
 
 ACCOUNTS = "ann", "bob", "eve"
 WRITERS = 8
 WRITES_MAX = 5000  # of each
 CHANGE = "UPDATE accounts SET balance = mod(balance * 31 + %s, 1000003), version = version + 1 WHERE name = %s"
-BEGIN_SNAPSHOT = {
-    "postgresql": ["BEGIN ISOLATION LEVEL REPEATABLE READ"],
-    "mysql": ["SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", "BEGIN"],
-    "sqlite": ["BEGIN"],
+MIGRATION = {  # each rewrites the table, as Django does for the same change
+    "postgresql": ["ALTER TABLE accounts ALTER COLUMN balance TYPE bigint"],
+    "mysql": ["ALTER TABLE accounts MODIFY balance bigint"],
+    "sqlite": [
+        "BEGIN IMMEDIATE",
+        "CREATE TABLE new_accounts (name varchar(9) PRIMARY KEY, balance bigint, version integer)",
+        "INSERT INTO new_accounts SELECT * FROM accounts",
+        "DROP TABLE accounts",
+        "ALTER TABLE new_accounts RENAME TO accounts",
+        "COMMIT",
+    ],
 }
 
 
 class Site:
     def __init__(self, url):
         self.url = url
+        self._dice = [Random(seed) for seed in range(WRITERS)]
+        self._loads_may_continue = threading.Event()
+        self._loads_may_continue.set()
+        self._begun_loads = []
         self.query("CREATE TABLE accounts (name varchar(9) PRIMARY KEY, balance integer, version integer)")
         for name in ACCOUNTS:
             self.query("INSERT INTO accounts VALUES (%s, 0, 0)", name)
@@ -39,18 +52,35 @@ class Site:
 
     def load(self, account):
         with closing(Connection(self.url)) as sql:
-            for statement in BEGIN_SNAPSHOT[sql.dialect]:
-                sql.execute(statement)
-            position = position_of(sql.query(SELECT_POSITION, account))
-            [(balance, version)] = sql.query("SELECT balance, version FROM accounts WHERE name = %s", account)
+            if sql.dialect == "postgresql":
+                sql.execute("BEGIN")  # as its driver would without autocommit
+            begin_snapshot(sql.query, sql.dialect)
+            with steady_position(sql.query, account, sql.dialect) as position:
+                self._begun_loads.append(account)
+                self._loads_may_continue.wait()
+                rows = sql.query("SELECT balance, version FROM accounts WHERE name = %s", account)
             sql.execute("COMMIT")
+        [(balance, version)] = rows or [(0, 0)]  # a table that looks empty causes a wrong page, as a list would
         return {"state": {"balance": balance, "version": version}, "position": position}
+
+    @contextmanager
+    def holding_loads(self):
+        """Pauses loads between their position and their state. Yields a list that grows with each paused load."""
+        self._loads_may_continue.clear()
+        self._begun_loads = []
+        try:
+            yield self._begun_loads
+        finally:
+            self._loads_may_continue.set()
+
+    def migrate(self):
+        execute(self.url, *MIGRATION[Connection(self.url).dialect])
 
     @contextmanager
     def writing(self):
         stopping = threading.Event()
         with ThreadPoolExecutor(WRITERS) as pool:
-            writers = [pool.submit(self._write, Random(seed), stopping) for seed in range(WRITERS)]
+            writers = [pool.submit(self._write, dice, stopping) for dice in self._dice]
             try:
                 yield
             finally:
@@ -80,7 +110,7 @@ class Site:
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self):
-                with suppress(DatabaseError, ConnectionError):  # the page's request fails
+                with suppress(DatabaseError, SnapshotError, ConnectionError):  # the page's request fails
                     body = json.dumps(site.load(self.path[1:])).encode()
                     self.send_response_only(200)
                     self.end_headers()

@@ -5,10 +5,14 @@ import signal
 import sys
 import threading
 
+from riverbus import limits
 from riverbus.outbox import Relay
+from riverbus.outbox import relay as relay_module
 from riverbus.outbox.database import Database
 
 if __name__ == "__main__":
+    limits.SQL_OUTBOX_STATEMENT_S = 2  # keeps the wait on a silent connection short
+    relay_module._REPORT_S = 1  # ... and the wait for the next probe of the primary
     must_freeze = threading.Event()
     delete_rows = Database.delete_rows
 
