@@ -108,6 +108,10 @@ def test_the_text_of_a_position_stays_because_browsers_keep_it_across_upgrades()
     position = Position({0: 1_700_000_000_000})
     position.pin(b"1:news", 0, MessageId(1_700_000_000_000, 0))
     assert bytes(position) == b"~AAGLz-VoAA~rDn1Z9YBi8_laAAB"
+    position.advance_without_event(0, 1_700_000_000_001)
+    assert bytes(position) == b"~AAGLz-VoAQ~U8YKmCkBi8_laAAB"
+    position.pin(b"1:news", 0, MessageId(1_700_000_000_000, 7), is_issued=False)
+    assert bytes(position) == b"~AAGLz-VoAQ~U8YKmCkBi8_laAAB~rDn1Z9YBi8_laAAACA"
 
 
 @pytest.mark.parametrize("text", ["~", "~~", "~AAGLz-VoAA~", "~AAGLz-VoAA~AAAA", "~_wGLz-VoAA", "~é", "~" + "A" * 16])

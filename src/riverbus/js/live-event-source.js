@@ -49,6 +49,8 @@ class Stream {
   remove(view) {
     if (!this.views.delete(view)) return
     if (this.views.size) {
+      // A node detects a rollback by the stream's newest event, which it can't look up once that channel is left out.
+      if (this.failures) this.views.forEach((_, other) => other.onMissed())
       if (!this.channels().includes(view.channel)) this.openIn(0)
       return
     }
@@ -135,6 +137,9 @@ class Stream {
       this.subscribed = channels
       this.failures = 0
       for (const view of this.views.keys()) view.onSubscription(true)
+    } else if (event === 'pusher:gap') {
+      // The channel may have lost the stream's newest event, without which a node can't detect a rollback.
+      for (const view of this.views.keys()) view.onEvent({ channel: view.channel, event })
     } else {
       for (const view of this.views.keys()) view.onEvent({ channel, event, data: readData(data), row })
     }

@@ -17,10 +17,10 @@ const QUOTED_LENGTH_MAX = 80
 const resuming = new WeakSet() // the objects that `resumable` was called with
 const usingTokens = new WeakSet() // the same for `withToken`
 const authorizing = new WeakSet() // the same for `keepAuthorizing`
-const positions = new WeakMap() // a channel of pusher-js -> { start, isSent, id }: what it asks for, and how far it is
+const positions = new WeakMap() // a channel of pusher-js -> { start, isSent, id, isIssued }
 
 function positionOf(channel) {
-  if (!positions.has(channel)) positions.set(channel, { start: 'now', isSent: false, id: undefined })
+  if (!positions.has(channel)) positions.set(channel, { start: 'now', isSent: false, id: undefined, isIssued: false })
   return positions.get(channel)
 }
 
@@ -318,12 +318,13 @@ function keepPositions(pusher) {
   const flush = () => {
     for (const data of unsent.splice(0)) {
       if (data.channel.startsWith('#') && pusher.user) {
-        if (data.channel !== user) positionOf(pusher.user).id = undefined
+        if (data.channel !== user) Object.assign(positionOf(pusher.user), { id: undefined, isIssued: false })
         user = data.channel
       }
       const position = positionOf(find(data.channel) || {})
       position.isSent = true
-      send.call(pusher, 'pusher:subscribe', { ...data, since: position.id ?? position.start, was: sockets.slice(-8) })
+      const resumed = { since: position.id ?? position.start, was: sockets.slice(-8) }
+      send.call(pusher, 'pusher:subscribe', { ...data, ...resumed, ...(position.isIssued && { issued: true }) })
     }
   }
 
@@ -341,8 +342,12 @@ function keepPositions(pusher) {
     const channel = id && find(name)
     if (channel) {
       // Before the confirmation, it was sent to an earlier subscription of this name. The history would repeat it.
-      if (channel.subscribed === false && event !== 'pusher_internal:subscription_succeeded') return
-      positionOf(channel).id = id
+      const isConfirmation = event === 'pusher_internal:subscription_succeeded'
+      if (channel.subscribed === false && !isConfirmation) return
+      const position = positionOf(channel)
+      position.id = id
+      // A node checks an issued id against its history. A confirmation repeats `since`, which may be a made-up time.
+      if (!isConfirmation || !/^\d/.test(position.start)) position.isIssued = true
     }
     deliver()
   })

@@ -65,6 +65,11 @@ def is_made_up(id_: MessageId) -> bool:
     return id_.ms < _CLOCK_MS_MIN and id_.seq != START_SEQ
 
 
+def is_time(id_: MessageId) -> bool:
+    """True for an ID that stands for the end of a millisecond, and therefore names no message."""
+    return id_.seq > START_SEQ
+
+
 class Kind(IntEnum):
     """The command by which a message came in. The numbers are in the log for ever: never reuse one."""
 

@@ -4,9 +4,15 @@ An id is a `Position`. It has a time for each shard, and says that the reader ha
 of which this does not say enough is *pinned*: the id also has the id of its last event. Pins name their channels by a
 digest, so an id is valid for any list of channels.
 
+A time does not show whether the data was rolled back, but the ID of an event does, because the event is then missing.
+So a position always includes the ID of each shard's newest event in the reader's channels, called the *witness*.
+Normally the witness is a pin. Otherwise it is an item of the same form with an inverted digest, which pins no channel.
+A pin that only says where a channel began may be a time that a program made up, so that pin is no witness.
+
 As text, an id is a sequence of items in any order. Each is `~` and bytes in base64url, whose length decides their kind:
 - 7 bytes: a shard and its time;
-- 11 to 19 bytes: a digest, 6 bytes of milliseconds and a sequence number. This is the first id that the reader lacks;
+- 11 to 19 bytes: a digest, 6 bytes of milliseconds and a sequence number. This is the first id that the reader lacks.
+  A sequence number with a leading zero byte marks a pin that is no witness;
 - 21 bytes: the same with 8 bytes for each number.
 """
 
@@ -17,8 +23,8 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from hashlib import blake2b
 
-from riverbus.limits import SHARDS_MAX
-from riverbus.messages import ID_MIN, MessageId
+from riverbus.limits import SHARDS_MAX, SSE_CHANNELS_MAX
+from riverbus.messages import ID_MIN, MessageId, is_time
 
 ITEM = "~"
 TIME_ITEM_BYTES = 11
@@ -50,27 +56,32 @@ class Events(bytes):
 class Position:
     """How far a reader has come in all its channels."""
 
-    __slots__ = ("_items", "_pins", "times")
+    __slots__ = ("_items", "_pins", "_starts", "_witnesses", "times")
 
     def __init__(self, times: Mapping[int, int]) -> None:
         self.times = dict(times)  # by shard
         self._pins: dict[bytes, tuple[int, MessageId]] = {}  # by digest: the shard, and the id
         self._items: dict[int | bytes, bytes] = {shard: _time_item(shard, ms) for shard, ms in times.items()}
+        self._starts: dict[bytes, MessageId] = {}  # by digest: the pins that are no witnesses
+        self._witnesses: dict[int, tuple[MessageId, bytes]] = {}  # by shard, with the digest; in `_items` at `~shard`
 
     @classmethod
     def read(cls, text: str) -> Position:
-        """Raises ValueError. The result is only good for `after`."""
-        times, pins = {}, {}
+        """Raises ValueError. The result is only good for `after` and `witness_of`."""
+        times, pins, starts = {}, {}, {}
         for item in text.split(ITEM)[1:]:
             data = b64decode(item + "=" * (-len(item) % 4), b"-_", validate=True)
             if len(data) == 1 + _MS_BYTES and data[0] < SHARDS_MAX:
                 times[data[0]] = int.from_bytes(data[1:])
             else:
-                pins[data[:_DIGEST_BYTES]] = -1, _pinned_id(data[_DIGEST_BYTES:])
+                digest, packed = data[:_DIGEST_BYTES], data[_DIGEST_BYTES:]
+                pins[digest] = -1, (after := _pinned_id(packed))
+                if len(packed) == _WIDE_BYTES or packed[_MS_BYTES:].startswith(b"\0"):
+                    starts[digest] = after
         if not times or not text.startswith(ITEM):
             raise ValueError("it has no time")
         position = cls(times)
-        position._pins = pins
+        position._pins, position._starts = pins, starts
         return position
 
     def __bytes__(self) -> bytes:
@@ -83,16 +94,46 @@ class Position:
         time_ms = self.times[shard] if shard in self.times else max(self.times.values())
         return MessageId(time_ms, 0).previous() if time_ms else ID_MIN
 
-    def pin(self, channel: bytes, shard: int, after: MessageId) -> None:
+    def witness_of(self, channel: bytes) -> MessageId:
+        """Returns the newest ID in the position that the server has issued for this channel, or else 0-0."""
         digest = digest_of(channel)
-        self._pins[digest], self._items[digest] = (shard, after), _pin_item(digest, after)
+        return max(self._issued_id(digest), self._issued_id(_inverted(digest)))
+
+    def _issued_id(self, digest: bytes) -> MessageId:
+        _, after = self._pins.get(digest, (-1, ID_MIN))
+        return ID_MIN if is_time(after) or after == self._starts.get(digest) else after
+
+    def pin(self, channel: bytes, shard: int, after: MessageId, is_issued: bool = True) -> None:
+        digest = digest_of(channel)
+        self._pins[digest], self._items[digest] = (shard, after), _pin_item(digest, after, is_issued)
+        if not is_issued:
+            self._starts[digest] = after
+
+    def witness(self, digest: bytes, shard: int, id_: MessageId) -> None:
+        """Makes an ID that the server has issued for a channel the shard's witness, unless that is newer.
+
+        Witnesses give way to pins if the position would otherwise be too long for an HTTP header.
+        """
+        id_, digest = max((id_, digest), self._witnesses.get(shard, (ID_MIN, b"")))
+        if id_ != ID_MIN:
+            self._witnesses[shard], self._items[~shard] = (id_, digest), _pin_item(_inverted(digest), id_)
+        while self._witnesses and len(self._pins) + len(self._witnesses) > SSE_CHANNELS_MAX:
+            self._items.pop(~self._witnesses.popitem()[0], None)
 
     def advance(self, shard: int, time_ms: int) -> None:
-        """The reader has all the shard's events before this time."""
+        """The reader has all the shard's events before this time. Its next event becomes the shard's witness."""
         self.times[shard], self._items[shard] = time_ms, _time_item(shard, time_ms)
+        self._items.pop(~shard, None)
         for digest, (its_shard, after) in list(self._pins.items()):
             if its_shard == shard and after.ms < time_ms:
                 del self._pins[digest], self._items[digest]
+
+    def advance_without_event(self, shard: int, time_ms: int) -> None:
+        """Advances the shard's time, and keeps its witness."""
+        pinned = [(self._issued_id(digest), digest) for digest, pin in self._pins.items() if pin[0] == shard]
+        id_, digest = max(pinned, default=(ID_MIN, b""))
+        self.advance(shard, time_ms)
+        self.witness(digest, shard, id_)
 
     def take(self, events: Events, room_bytes: int) -> tuple[bytes, int, int]:
         """Moves past as many events as have room for their ids, and past one at least.
@@ -116,6 +157,10 @@ def digest_of(channel: bytes) -> bytes:
     return blake2b(channel, digest_size=_DIGEST_BYTES).digest()
 
 
+def _inverted(digest: bytes) -> bytes:
+    return bytes([byte ^ 0xFF for byte in digest])
+
+
 def id_bytes_max(channels: int, shards: int) -> int:
     return channels * PIN_ITEM_BYTES + min(channels, shards) * TIME_ITEM_BYTES
 
@@ -125,13 +170,14 @@ def _time_item(shard: int, time_ms: int) -> bytes:
     return _item(shard.to_bytes() + time_ms.to_bytes(_MS_BYTES))
 
 
-def _pin_item(digest: bytes, after: MessageId) -> bytes:
+def _pin_item(digest: bytes, after: MessageId, is_issued: bool = True) -> bytes:
     """It has the next id, because the last one of a millisecond is common, and has a long sequence number."""
     packed = ((after.ms << 64 | after.seq) + 1) % _IDS
     ms, seq = divmod(packed, 2**64)
     if ms >> 8 * _MS_BYTES:
         return _item(digest + packed.to_bytes(_WIDE_BYTES))
-    return _item(digest + ms.to_bytes(_MS_BYTES) + seq.to_bytes((seq.bit_length() + 7) // 8))
+    seq_bytes = (seq.bit_length() + 7) // 8 + (not is_issued and not is_time(after))
+    return _item(digest + ms.to_bytes(_MS_BYTES) + seq.to_bytes(seq_bytes))
 
 
 def _pinned_id(data: bytes) -> MessageId:

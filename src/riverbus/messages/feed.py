@@ -118,13 +118,15 @@ class Sync(Request, tag=14):
 class ReadHistory(Request, tag=15):
     """The answer has the channel's last id and end, some messages from `after` on, and the `newest` messages.
 
-    Of those only the first has its body.
+    Of those only the first has its body. If `checked` is set, the answer also says whether that ID is unknown. A home
+    of 0.7 ignores the field, and leaves that part of the answer out.
     """
 
     channel: bytes
     after: MessageId | None = None
     kinds: Annotated[int, Meta(ge=0, lt=8)] = 0
     newest: Annotated[int, Meta(ge=0, le=1024)] = 0
+    checked: MessageId | None = None
 
 
 class ReadMembers(Request, tag=16):

@@ -146,6 +146,9 @@ class Join(msgspec.Struct, frozen=True):
     """`pusher:subscribe`. `since` and `was` come from web clients that resume.
 
     The subscription begins behind the id `since`, or with so many of the newest events.
+
+    `witness` is a channel and an ID that the server has issued for that channel, and that the client's `since` depends
+    on. If the history lacks that ID, the data was rolled back, and the subscription begins with a gap.
     """
 
     channel: str
@@ -153,6 +156,7 @@ class Join(msgspec.Struct, frozen=True):
     channel_data: str | None = None
     since: MessageId | int | None = None
     was: tuple[str, ...] = ()  # the web client's earlier socket ids
+    witness: tuple[str, MessageId] | None = None
 
 
 class Quit(msgspec.Struct, frozen=True):

@@ -99,6 +99,7 @@ class EventListener(PusherJs):
 
     def _join(self, socket: WebSocketClient, channel: str) -> None:
         more: dict[str, Any] = {"since": self._last.get(channel, "now"), "was": self.sockets[:-1][-8:]}
+        more["issued"] = channel in self._last
         self.subscribe(socket, channel, **(more if self.kind == "resume.js" else {}))
 
 

@@ -133,6 +133,15 @@ def read_start(since: str | None) -> Position | MessageId | int | None:
         raise BadRequest(Cause.PARAMETER_INVALID(name="since or Last-Event-ID", rule=_STARTS, got=since)) from None
 
 
+def start_of(last_event_id: str | None, since: str | None) -> tuple[Position | MessageId | int | None, bool]:
+    """Returns where a stream starts, and whether the server has issued that ID. Raises BadRequest.
+
+    A stream's first ID repeats its `since`, which may be a time that a program has made up.
+    """
+    start = read_start(last_event_id or since)
+    return start, bool(last_event_id) and since not in (last_event_id, str(last_event_id).removesuffix("-0"))
+
+
 def retry(milliseconds: int) -> bytes:
     """How long the browser waits before it comes back."""
     return b"retry: %d\n\n" % milliseconds

@@ -28,7 +28,7 @@ class Source:
     """What an `EventSource` does. `heard` has its events."""
 
     def __init__(self, pusher: PusherService, channels: str, since: str | None = None, app: App = APP) -> None:
-        self.channels, self.last_id, self.app = channels, since, app
+        self.channels, self.since, self.last_id, self.app = channels, since, since, app
         self.heard: list[Heard] = []
         self.connect(pusher)
 
@@ -37,7 +37,8 @@ class Source:
         channels = listeners.admit(pusher.tokens, self.app, names, Credentials({}, [], ""), 0.0)
         encoder, self.output = event_stream.encoder_for(self.app, len(channels.grants)), FakeOutput()
         self.session = pusher.open(self.output, (encoder, encoder), self.app, "test", is_mute=True, kind=WebListener)
-        self.session.listen(channels, event_stream.read_start(self.last_id))
+        start, is_issued = event_stream.start_of(self.last_id, self.since)
+        self.session.listen(channels, start, is_issued=is_issued)
 
     def read(self, share: float = 1.0) -> list[tuple[str, str]]:
         """The names and data of the new events. Only this share of the output arrives."""
@@ -236,7 +237,7 @@ def test_a_quiet_stream_gets_a_newer_id_without_an_event() -> None:
     bus.home.advance(2.0)
     assert source.read() == [("a:message", "1")]
     assert Position.read(source.last_id).times == {0: bus.home.engine.local.machines[0].time_ms}
-    assert len(source.last_id) == 11
+    assert len(source.last_id) == 11 + 17  # the time, and the witness
 
 
 def test_a_newer_id_does_not_pass_events_that_had_no_room_in_its_write(monkeypatch) -> None:

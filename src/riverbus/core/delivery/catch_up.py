@@ -18,7 +18,8 @@ came from a node that was further ahead, *sleeps* until a message arrives.
 
 If such a cursor is also ahead of the clock, and a read index confirms that this node is not lagging, the ID must come
 from an earlier cluster. The subscriber then receives a gap that leads back to the channel's end. Otherwise it would
-skip every message until the clock reached that ID.
+skip every message until the clock reached that ID. A lower ID may be a time that a program has made up, so it is
+checked only if the client says that the server has issued it (core/pusher/subscribing.py).
 """
 
 from __future__ import annotations
@@ -297,6 +298,12 @@ class CatchUp:
     def report_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
         """Reports a gap for a pattern, because channels that the shard has forgotten may have had unread messages."""
         self._write_gap(("pattern", pattern, pattern), after, until)
+
+    def report_rollback(self, key: Key, live_until: MessageId) -> None:
+        """Reports a gap at the subscriber's position, because messages that it has received may no longer exist."""
+        at = self.offset_in(key) or live_until
+        self._session.counters.drop(RESTORE_GAP, self._session.label)
+        self._write_gap(key, at, at)
 
     def _on_served(self, key: Key, after: MessageId, result: ReadResult) -> None:
         """Lets a subclass record that everything up to `result.cursor` has been written or reported as a gap."""

@@ -415,7 +415,8 @@ class Feed:
         messages = request.after and history.read_after(channel, request.after, limits.BEHIND_READ_BYTES, request.kinds)
         newest = history.newest(channel, request.newest) if request.newest else []
         newest[1:] = [message._replace(body=b"") for message in newest[1:]]
-        return history.last_id(channel), history.end(channel), messages, newest
+        answer = history.last_id(channel), history.end(channel), messages, newest
+        return answer if request.checked is None else (*answer, history.is_unknown(channel, request.checked))
 
     def _read(
         self,

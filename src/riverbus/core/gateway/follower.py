@@ -1,8 +1,14 @@
-"""Applies the upstream node's feed of messages, user changes and settings to a gateway's sessions."""
+"""Applies the upstream node's feed of messages, user changes and settings to a gateway's sessions.
+
+An edge and its clients can outlive a rollback of the cluster's data. The feed then skips, as it does when the edge has
+fallen behind. After each skip, the gateway therefore checks that the history still contains its *witness*, the newest
+message that it knew in the shard. If the witness is missing, all subscribers that receive IDs are notified of a gap.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from riverbus._native import BadMessage
 from riverbus.core.access.replicated import DEFAULT, AclState
@@ -10,10 +16,14 @@ from riverbus.core.access.rules import User
 from riverbus.core.feeds.cursor import before
 from riverbus.core.gateway.fetches import Rooms
 from riverbus.core.gateway.history import RemoteHistory
+from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.model.counters import EPHEMERAL_UNREAD, EVENTS_UNREAD
+from riverbus.core.model.rules import NONE
 from riverbus.core.sessions.registry import Registry
-from riverbus.messages import MessageId
+from riverbus.messages import BusError, MessageId
 from riverbus.messages.feed import Ephemeral, Fed, FedRun, Passed, Position, Skipped, UsersChanged, View, Withheld
+
+_CHECK_AGAIN_S = 1.0  # the delay before retrying a failed check of a witness
 
 
 class Follower:
@@ -26,6 +36,7 @@ class Follower:
         self.positions: dict[int, Position] = {}  # by shard; empty until the first home has sent them
         # By shard and channel: the last run, at least where it is not older than the position's millisecond.
         self._last_runs: dict[int, dict[bytes, FedRun]] = {}
+        self._witnesses: dict[int, tuple[MessageId, bytes]] = {}  # by shard: the ID and its channel
         history.on_last_id = self._on_last_id
 
     def on_fed(self, fed: Fed) -> None:
@@ -62,6 +73,7 @@ class Follower:
     def on_skipped(self, skipped: Skipped) -> None:
         """Makes subscribers read from history what the feed has left out, as after a snapshot at a node."""
         shard, registry = skipped.position.shard, self._registry
+        self._note_witness(shard)
         known, last_runs = before(self.positions[shard]), self._last_runs.pop(shard, {})
         self.positions[shard] = skipped.position
         self._history.on_skipped(shard)
@@ -71,10 +83,54 @@ class Follower:
         missed = {name: max(known, _last_id(last_runs.get(name), known)) for name, _ in skipped.last_ids}
         self.on_passed(Passed(shard, skipped.last_ids))  # another skip must not go back behind these
         registry.on_state_replaced(shard, missed)
+        if shard in self._witnesses:
+            self._check_witness(shard, *self._witnesses.pop(shard))
+
+    def _note_witness(self, shard: int) -> None:
+        """Remembers the newest of the shard's last runs, except those to which XADD has given IDs in the future."""
+        time_ms = self.positions[shard].time_ms
+        ids = [(run[2], name) for name, run in self._last_runs.get(shard, {}).items() if run[2][0] <= time_ms]
+        if ids:
+            newest = max(ids)
+            self._witnesses[shard] = max(newest, self._witnesses.get(shard, newest))
+
+    def _check_witness(self, shard: int, id_: MessageId, channel: bytes) -> None:
+        """Reports a rollback if the history lacks this ID after a read index. Retries until it has an answer."""
+        backend, reads = self._registry.backend, self._registry.reads
+
+        def retry(_: object) -> None:
+            backend.schedule(backend.time() + _CHECK_AGAIN_S, partial(self._check_witness, shard, id_, channel))
+
+        def on_checked(is_unknown: bool) -> None:
+            if is_unknown:
+                self._report_rollback(shard)
+
+        def on_read_index(error: BusError | None) -> None:
+            if error is not None:
+                retry(error)
+                return
+            check = partial(self._history.is_unknown, channel, id_)
+            reads.run(fetching(reads.volume, check, is_patient=True), on_checked, retry)
+
+        backend.await_read_index([shard], on_read_index)
+
+    def _report_rollback(self, shard: int) -> None:
+        fanout, backend = self._registry.fanout, self._registry.backend
+        fanout.spill()
+        known, last_runs = before(self.positions[shard]), self._last_runs.get(shard, {})
+        names = [name for name in fanout.names(shard=False) if backend.shard_of(name) == shard]
+        for key, members in fanout.receiving(names):
+            if key[0] == "bus" and backend.view.rule_of(key[1]).durability != NONE:
+                live_until = max(known, _last_id(last_runs.get(key[1]), known))
+                for session in members:
+                    if not session.is_closed:
+                        session.need_catch_up().report_rollback(key, live_until)
+                        session.want_turn()
 
     def on_tick(self) -> None:
         for shard, runs in self._last_runs.items():
             if runs and shard in self.positions:
+                self._note_witness(shard)
                 time_ms = self.positions[shard].time_ms
                 self._last_runs[shard] = {name: run for name, run in runs.items() if run[2][0] >= time_ms}
 

@@ -29,9 +29,16 @@ from riverbus.messages import Message, MessageId
 from riverbus.messages.feed import FedRun, ReadHistory, ReadHistoryPage
 from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 
-_Answer = tuple[MessageId, MessageId, ReadResult | None, list[Message]]
-_Key = tuple[bytes, MessageId | None, int, int]  # the fields of `ReadHistory`
+_Key = tuple[bytes, MessageId | None, int, int, MessageId | None]  # the fields of `ReadHistory`
 _MESSAGE_COST, _RUN_COST = 50, 300
+
+
+class _Answer(NamedTuple):
+    last: MessageId
+    end: MessageId
+    page: ReadResult | None
+    newest: list[Message]
+    is_unknown: bool = False
 
 
 class _Tail(msgspec.Struct, weakref=True):
@@ -44,12 +51,14 @@ class _Tail(msgspec.Struct, weakref=True):
 class _Known(msgspec.Struct):
     last: MessageId
     end: MessageId
+    checked: MessageId | None = None  # the last ID that was found, which all channels of an event stream may ask about
 
 
 class _Fetched(NamedTuple):
     page: ReadResult | None
     newest: list[Message]
     tail: _Tail
+    is_unknown: bool
 
 
 class RemoteHistory:
@@ -70,7 +79,7 @@ class RemoteHistory:
         if known is not None and after >= known.end:
             self.leases.renew(channel)
             return ReadResult(None, [], after, False)
-        page, _, tail = self._fetched((channel, after, kinds, 0))
+        page, _, tail, _ = self._fetched((channel, after, kinds, 0, None))
         assert page is not None
         if not page.more:
             later = _read_tail(tail.runs, page.cursor, bytes_max, kinds)
@@ -82,7 +91,7 @@ class RemoteHistory:
 
         Only the first has its body. Later messages may have come since the home has answered.
         """
-        return list(self._fetched((channel, None, 0, count)).newest)
+        return list(self._fetched((channel, None, 0, count, None)).newest)
 
     def page(self, channel: bytes, query: HistoryQuery) -> Task[HistoryPage]:
         return fetching(self._reads.volume, partial(self._fetched_page, ReadHistoryPage(0, channel, query)))
@@ -100,9 +109,17 @@ class RemoteHistory:
     def end(self, channel: bytes) -> MessageId:
         return self._known(channel).end
 
+    def is_unknown(self, channel: bytes, id_: MessageId) -> bool:
+        if (known := self.known.get(channel)) is not None and id_ in (known.end, known.checked):
+            return False
+        is_unknown = self._fetched((channel, None, 0, 0, id_)).is_unknown
+        if not is_unknown:
+            self.known[channel].checked = id_
+        return is_unknown
+
     def _known(self, channel: bytes) -> _Known:
         if channel not in self.known:
-            self._fetched((channel, None, 0, 0))
+            self._fetched((channel, None, 0, 0, None))
         self.leases.renew(channel)
         return self.known[channel]
 
@@ -120,10 +137,11 @@ class RemoteHistory:
     # --- records from the home ----------------------------------------------------------------------------------------
 
     def _take(self, channel: bytes, answer: _Answer) -> _Fetched:
-        last, end, page, newest = answer
+        last, end, page, newest, is_unknown = answer
         self.on_last_id(channel, last)
         self.known[channel] = _Known(last, end)
-        return _Fetched(page, newest, _Tail() if page is None else self._tails.setdefault(channel, _Tail()))
+        tail = _Tail() if page is None else self._tails.setdefault(channel, _Tail())
+        return _Fetched(page, newest, tail, is_unknown)
 
     def on_runs(self, runs: list[FedRun]) -> None:
         for run in runs:

@@ -98,6 +98,9 @@ class LocalState:
     def end(self, channel: bytes) -> MessageId:
         return self.machines[self.shard_of(channel)].end(channel)
 
+    def is_unknown(self, channel: bytes, id_: MessageId) -> bool:
+        return self.machines[self.shard_of(channel)].is_unknown(channel, id_)
+
     def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
         machine = self.machines[self.shard_of(channel)]
         try:

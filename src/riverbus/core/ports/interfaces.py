@@ -301,6 +301,9 @@ class History(Protocol):
     def end(self, channel: bytes) -> MessageId:
         """Returns the ID from which a new reader receives all future messages without being told of a gap."""
 
+    def is_unknown(self, channel: bytes, id_: MessageId) -> bool:
+        """True if the history that is applied so far cannot have given a reader of the channel this ID."""
+
     def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
         """True if the channel is also a stream key. With `of_xadd`, a key that only has consumer groups does
         not count.

@@ -166,9 +166,13 @@ class WebListener(WebSession):
 
     # --- the channels begin -------------------------------------------------------------------------------------------
 
-    def listen(self, channels: Admitted, start: Start, confirmation: bytes = b"") -> None:
-        """Begins to subscribe to the channels, one after the other, from `start`. Then it sends the `confirmation`."""
+    def listen(self, channels: Admitted, start: Start, confirmation: bytes = b"", is_issued: bool = False) -> None:
+        """Begins to subscribe to the channels, one after the other, from `start`. Then it sends the `confirmation`.
+
+        `is_issued` says that `start` came from the server, as a `Position` always does.
+        """
         self._confirmation = confirmation
+        witnesses = self._witnesses(list(channels.grants), start, is_issued)
         for name, grant in reversed(channels.grants.items()):
             if grant is not None and grant.user is not None:
                 self.pusher.holders.identify(self, grant.user)
@@ -176,8 +180,9 @@ class WebListener(WebSession):
                 self.notify_removed(name)
                 continue
             channel = self.app.prefix + name.encode()
-            since = start.after(channel, self.backend.shard_of(channel)) if isinstance(start, Position) else start
-            self._waiting.append(Join(name, since=since or None))
+            shard = self.backend.shard_of(channel)
+            since = start.after(channel, shard) if isinstance(start, Position) else start
+            self._waiting.append(Join(name, since=since or None, witness=witnesses.get(shard)))
             if grant is not None:
                 grants.keep(self, name, grant)
         if len(channels.grants) > 1:
@@ -187,6 +192,16 @@ class WebListener(WebSession):
         if channels.whole is not None:
             self._whole = self.app.prefix + channels.whole.encode()
         self._join_next()
+
+    def _witnesses(self, names: list[str], start: Start, is_issued: bool) -> dict[int, tuple[str, MessageId]]:
+        """Returns each shard's witness (see `Join`). If any of the reader's events was lost, the newest one was too."""
+        prefix, shard_of = self.app.prefix, self.backend.shard_of
+        issued = []
+        if isinstance(start, Position):
+            issued = sorted([(start.witness_of(prefix + name.encode()), name) for name in names])
+        elif isinstance(start, MessageId) and is_issued and len(names) == 1:
+            issued = [(start, names[0])]
+        return {shard_of(prefix + name.encode()): (name, id_) for id_, name in issued if id_ != ID_MIN}
 
     def _join_next(self) -> None:
         wanted = self._waiting[-1]
@@ -206,7 +221,8 @@ class WebListener(WebSession):
         end = history.end(channel)
         start = (self.catch_up and self.catch_up.offset_in(("bus", channel, None))) or end
         if start.ms >= position.times[shard] or start < end:
-            position.pin(channel, shard, start)
+            position.pin(channel, shard, start, is_issued=start == end)
+        position.witness(digest_of(channel), shard, end)
         if not self._waiting:
             self._mark({})
         self.want_turn()
@@ -354,7 +370,7 @@ class WebListener(WebSession):
         self._has_ids = True
         for shard, time_ms in mark.times.items():
             if time_ms > position.times[shard] and self._cut_at != self.taken_bytes:
-                position.advance(shard, time_ms)
+                position.advance_without_event(shard, time_ms)
         return position.without_event()
 
     def _locate(self, events: Events) -> None:

@@ -40,9 +40,9 @@ from riverbus.core.pusher import subscribing
 from riverbus.core.pusher.hooks import hooks_wanted
 from riverbus.core.pusher.member_lists import MIDDLE, MemberList, parts_of
 from riverbus.core.pusher.ports import write
-from riverbus.core.pusher.session import WebSession
+from riverbus.core.pusher.session import Past, WebSession
 from riverbus.core.sessions.registry import Registry
-from riverbus.messages import BusError, Message, MessageId, OutcomeUnknown
+from riverbus.messages import BusError, MessageId, OutcomeUnknown
 from riverbus.messages.pusher import USER_CHANNEL, BadRequest, Join, Notice, decode_json, failure_of
 from riverbus.messages.refusals import Cause
 
@@ -438,14 +438,14 @@ class Presence:
             subscribing.with_history(session, wait.wanted, channel, partial(self._confirm, session, pair, local, wait))
         return len(waiting)
 
-    def _confirm(self, session: WebSession, pair: Pair, local: _Local, wait: _Wait, recent: list[Message]) -> None:
+    def _confirm(self, session: WebSession, pair: Pair, local: _Local, wait: _Wait, past: Past) -> None:
         """Subscribes a client and sends it the member list, unless it has stopped waiting."""
         channel, member = pair
         if local.web_clients.get(session) is wait:
             local.web_clients[session] = local.info if wait.info == local.info else wait.info  # one copy for all
             self._audience.setdefault(channel, {})[session] = member
             session.missed_members.pop(channel, None)
-            subscribing.confirm(session, wait.wanted, channel, recent, self._list_for(session, channel))
+            subscribing.confirm(session, wait.wanted, channel, past, self._list_for(session, channel))
 
     def _refuse_full(self, session: WebSession, wanted: Join, channel: bytes) -> None:
         self.quit(session, channel)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import NamedTuple
 
 from riverbus import limits
 from riverbus.core.access.tokens import Grant
@@ -35,6 +36,13 @@ _POSTPONED_MAX = 4  # further client events don't wait for a subscription
 _TIME_OUT_US = 50  # the approximate CPU cost of disconnecting a silent client
 _REFUSED = {4001: "connection", 4003: "connection", 4100: "connection", 4301: "client_event", 4302: "message"}
 _BAD_FRAMES = {it.socket_code: it for it in (Cause.FRAME_INVALID, Cause.MESSAGE_DAMAGED, Cause.MESSAGE_TOO_LARGE)}
+
+
+class Past(NamedTuple):
+    """What a new subscription needs to know about its channel's history."""
+
+    recent: list[Message]  # the events that decide where it starts, newest first
+    is_rolled_back: bool  # the history lacks the client's witness (see `Join`)
 
 
 class WebSession(Subscriber):
@@ -100,7 +108,7 @@ class WebSession(Subscriber):
         self.is_let_in = False  # it was let into a channel for which its app's backend has signed
         self.grants: dict[str, Grant] = {}  # by the names of the channels that it has by a token (grants.py)
         # Subscriptions that wait for the disk, in order.
-        self.joining: dict[bytes, tuple[Join, Callable[[list[Message]], None]]] = {}
+        self.joining: dict[bytes, tuple[Join, Callable[[Past], None]]] = {}
         self.is_joining = False  # a task works on them
         self.postponed: tuple[ClientEvent, ...] = ()  # these wait for that task
         self.is_mute = is_mute

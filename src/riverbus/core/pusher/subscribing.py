@@ -4,9 +4,13 @@ A new subscriber receives frames in this order:
 
 1. `subscription_succeeded`.
 2. In a cache channel, the newest event, or `cache_miss` if there is none.
-3. A gap notification, if the client requested more history than it may receive.
+3. A gap notification, if the client requested more history than it may receive, or if the data was rolled back.
 4. The events that the client has missed.
 5. Live events.
+
+A rollback, such as to a snapshot of the host, leaves no trace in the log. It is detected by the client's *witness*, an
+ID that the server issued earlier (docs/decisions/0015). If the history lacks the witness even after a read index, the
+client has seen events that no longer exist. The confirmation waits for this check, so that the gap follows it directly.
 """
 
 from __future__ import annotations
@@ -22,15 +26,15 @@ from riverbus import limits
 from riverbus.core.access.tokens import Grant, Tokens, is_token
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.counters import MEMBERS_FULL, WEB_UNSIGNED
+from riverbus.core.model.counters import MEMBERS_FULL, RESTORE_GAP, WEB_UNSIGNED
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import grants
-from riverbus.core.pusher.session import FAILED, PRIVATE, WebSession
+from riverbus.core.pusher.session import FAILED, PRIVATE, Past, WebSession
 from riverbus.core.pusher.signatures import auth_refusal, is_authorized
 from riverbus.core.pusher.user_connections import OUTDATED, subscription_error, user_named_in
 from riverbus.core.pusher.watches import SUBSCRIPTION
-from riverbus.messages import ID_MIN, START_SEQ, Kind, Message, MessageId
+from riverbus.messages import ID_MIN, START_SEQ, BusError, Kind, Message, MessageId, is_time
 from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Notice, Quit
 from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.revocations import EVERYTHING
@@ -41,6 +45,7 @@ if TYPE_CHECKING:
 SUCCEEDED, CACHE_MISS = "pusher_internal:subscription_succeeded", "pusher:cache_miss"
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
 _JOIN_US = 200
+_CHECK_AGAIN_S = 0.2  # the delay before retrying a failed read index
 _PRESENCE = "presence-"
 _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
 
@@ -127,14 +132,14 @@ class Answer:
 def begin(session: WebSession, wanted: Join, channel: bytes, then: Callable[[], None] = lambda: None) -> None:
     """Subscribes a client that is allowed to, as soon as the history that it needs is available."""
 
-    def start(recent: list[Message]) -> None:
-        confirm(session, wanted, channel, recent, Answer({}))
+    def start(past: Past) -> None:
+        confirm(session, wanted, channel, past, Answer({}))
         then()
 
     with_history(session, wanted, channel, start)
 
 
-def with_history(session: WebSession, wanted: Join, channel: bytes, start: Callable[[list[Message]], None]) -> None:
+def with_history(session: WebSession, wanted: Join, channel: bytes, start: Callable[[Past], None]) -> None:
     """Loads the recent events that a new subscription needs, from disk if need be, and calls `start` with them.
 
     `confirm` needs no disk then. A client has one read under way at most.
@@ -145,19 +150,26 @@ def with_history(session: WebSession, wanted: Join, channel: bytes, start: Calla
         session.registry.reads.drive(_join_all(session))
 
 
-def _join_all(session: WebSession) -> Task[None]:
-    """Starts the client's waiting subscriptions in order. Those that don't fit the turn go on from the run queue."""
+def _join_all(session: WebSession, checked: Join | None = None) -> Task[None]:
+    """Starts the client's waiting subscriptions in order. Those that don't fit the turn go on from the run queue.
+
+    `checked` is a subscription for which a read index has just completed.
+    """
     reads, queue, joining = session.registry.reads, session.registry.queue, session.joining
     try:
         while joining and not session.is_closed:
             channel, waiting = next(iter(joining.items()))
             wanted, start = waiting
+            is_unknown = yield from _is_witness_unknown(session, wanted)
+            if is_unknown and wanted is not checked:
+                _join_after_read_index(session, wanted, channel)
+                return
             recent = yield from fetching(
                 reads.volume, partial(_recent_events, session, wanted, channel), is_patient=True
             )
             if joining.get(channel) is waiting and not session.is_closed:
                 del joining[channel]
-                start(recent)
+                start(Past(recent, is_unknown))
             if joining:
                 queue.spend(_JOIN_US)
                 if queue.left <= 0:
@@ -175,6 +187,27 @@ def _join_rest(session: WebSession) -> Task[None]:
     yield _JOIN_US
 
 
+def _is_witness_unknown(session: WebSession, wanted: Join) -> Task[bool]:
+    if wanted.witness is None or is_time(wanted.witness[1]):
+        return False
+    name, id_ = wanted.witness
+    check = partial(session.backend.history.is_unknown, session.app.prefix + name.encode(), id_)
+    return (yield from fetching(session.registry.reads.volume, check, is_patient=True))
+
+
+def _join_after_read_index(session: WebSession, wanted: Join, channel: bytes) -> None:
+    """Continues the waiting subscriptions once this process has every event that another one may have delivered."""
+    backend, drive = session.backend, session.registry.reads.drive
+
+    def on_read_index(error: BusError | None) -> None:
+        if error is None:
+            drive(_join_all(session, wanted))
+        else:
+            backend.schedule(backend.time() + _CHECK_AGAIN_S, partial(drive, _join_all(session)))
+
+    backend.await_read_index([backend.shard_of(channel)], on_read_index)
+
+
 def _recent_events(session: WebSession, wanted: Join, channel: bytes) -> list[Message]:
     """Returns the events that decide where a subscription starts, newest first."""
     session.backend.history.last_id(channel)  # makes the channel resident
@@ -185,9 +218,9 @@ def _recent_events(session: WebSession, wanted: Join, channel: bytes) -> list[Me
     return session.backend.history.newest(channel, 1) if not wanted.since and _CACHE.match(wanted.channel) else []
 
 
-def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Message], answer: Answer) -> None:
+def confirm(session: WebSession, wanted: Join, channel: bytes, past: Past, answer: Answer) -> None:
     """Sends `subscription_succeeded`, subscribes the client, and starts sending its cached or missed events."""
-    name, since = wanted.channel, wanted.since
+    name, since, recent = wanted.channel, wanted.since, past.recent
     session.registry.fanout.spill()
     if since is not None:
         session.give_ids()
@@ -208,6 +241,10 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
     answer.give(session, name, start)
     if len(recent) > HISTORY_EVENTS_MAX:
         session.send(session.encoder.gap("bus", channel, None, ID_MIN, start))
+    elif past.is_rolled_back:
+        session.counters.drop(RESTORE_GAP, session.label)
+        session.send(session.encoder.gap("bus", channel, None, start, min(start, end)))
+        start = min(start, end)
     session.subscribe("bus", channel)
     if session.pusher.debug.watches:
         session.pusher.debug.note(session, SUBSCRIPTION, "subscribed", name)

@@ -19,7 +19,7 @@ from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.state.channels.history import View, dropped_until
 from riverbus.core.state.machine import StateMachine
-from riverbus.messages import ID_MIN, XADD, Message, MessageId
+from riverbus.messages import ID_MIN, XADD, Message, MessageId, is_time
 from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 
 
@@ -30,7 +30,7 @@ class _Retained(NamedTuple):
     dropped: MessageId
     end: MessageId
     restores: list[MessageId]
-    is_cursor_lost: bool  # it is an id of an earlier cluster
+    is_cursor_lost: bool  # it is an id of an earlier cluster, or from before a rollback
 
 
 def read_history_page(machine: Callable[[], StateMachine], channel: bytes, query: HistoryQuery) -> Task[HistoryPage]:
@@ -63,12 +63,14 @@ def _look_up(machine: StateMachine, channel: bytes, query: HistoryQuery) -> _Ret
 
 
 def _is_cursor_lost(machine: StateMachine, channel: bytes, query: HistoryQuery) -> bool:
-    """True if the cursor is older than the shard, or if the page would begin in the future."""
+    """True if the cursor is older than the shard, or if the page would continue after an event that is not known."""
     cursor = query.cursor
     if cursor is None:
         return False
-    is_in_future = cursor > machine.end(channel) and cursor.ms > machine.time_ms + limits.RESUME_AHEAD_MS_MAX
-    return machine.is_before_start(channel, cursor) or (is_in_future and not query.is_newest_first)
+    if machine.is_before_start(channel, cursor):
+        return True
+    is_plausible_time = is_time(cursor) and cursor.ms <= machine.time_ms + limits.RESUME_AHEAD_MS_MAX
+    return not query.is_newest_first and not is_plausible_time and machine.is_unknown(channel, cursor)
 
 
 def _range_of(query: HistoryQuery, end: MessageId) -> tuple[MessageId, MessageId]:

@@ -402,6 +402,24 @@ class StateMachine:
             return id_ > self.last_id(name)
         return channel.first_id > start and id_ > channel.dropped_id
 
+    def is_unknown(self, name: bytes, id_: MessageId) -> bool:
+        """True if this state cannot have given a reader of the channel this ID.
+
+        A reader receives the IDs of messages, the channel's `end`, or the ID just before the first message that it asks
+        for. Any other ID is made up, is from a replica that is ahead, or was lost when the data was rolled back.
+
+        Returns False if the message may have been deleted with XDEL, or if `read_after` reports a gap for the ID.
+        """
+        if id_ > (end := self.end(name)):
+            return not is_made_up(id_) and not self.is_before_start(name, id_)
+        view = self.view(name)
+        if id_ == end or view is None or id_ <= max(self.store.start, self.store.restore_gaps.last):
+            return False
+        key = view.channel.stream
+        if id_ <= history.dropped_until(view.channel, view.cut_ms) or (key is not None and id_ <= key.max_deleted):
+            return False
+        return not is_made_up(id_) and not view.range(id_, id_.next(), 1, False)
+
     def range(
         self, name: bytes, first: MessageId, last: MessageId, count: int | None = None, reverse: bool = False
     ) -> list[Message]:

@@ -75,14 +75,21 @@ class WebConnection(ClientSocket):
             self.session.fail(_NO_RESUME)
 
     def listen(
-        self, app: App, encoder: EventStreamEncoder, address: str, origin: str, channels: Admitted, start: Start
+        self,
+        app: App,
+        encoder: EventStreamEncoder,
+        address: str,
+        origin: str,
+        channels: Admitted,
+        start: Start,
+        is_issued: bool,
     ) -> None:
         self._server.turn.enter()
         self.session = self._server.pusher.open(
             self, (encoder, encoder), app, address, origin=origin, is_mute=True, kind=WebListener
         )
         assert isinstance(self.session, WebListener)
-        self.session.listen(channels, start, encoder.confirmation)
+        self.session.listen(channels, start, encoder.confirmation, is_issued)
 
     def refuse(self, failure: Failure) -> None:
         """Refuses with a code that says whether to reconnect. A browser could not read an HTTP error."""

@@ -327,7 +327,7 @@ class PusherServer:
             _begin_stream(request, is_over=True, headers=(error_header(app.message),))
             return None
         query = dict(pairs := parse_qsl(request.query))
-        start = event_stream.read_start(request.header(b"last-event-id") or query.get("since"))
+        start, is_issued = event_stream.start_of(request.header(b"last-event-id"), query.get("since"))
         has_envelopes = event_stream.read_envelope(query.get("envelope", "0"))
         bearer = bearer_of(request.headers.get(b"authorization", b"")) or b""
         given = Credentials(query, [value for name, value in pairs if name == "auth"], bearer.decode("latin-1"))
@@ -342,7 +342,8 @@ class PusherServer:
         _begin_stream(request, is_over=request.method == "HEAD")
         if not request.is_answered:
             encoder = event_stream.encoder_for(app, len(channels.grants), has_envelopes)
-            WebConnection(self, transport).listen(app, encoder, address, request.header(b"origin"), channels, start)
+            origin = request.header(b"origin")
+            WebConnection(self, transport).listen(app, encoder, address, origin, channels, start, is_issued)
             request.connection.detach()
         return None
 

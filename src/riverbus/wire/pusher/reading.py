@@ -48,14 +48,17 @@ class _Subscribe(msgspec.Struct):
     channel_data: msgspec.Raw = _NULL
     since: str | None = None
     was: tuple[str, ...] = ()
+    issued: bool = False  # `since` came from the server, so it is no time that a program has made up
 
 
 _subscribe = _reader(_Subscribe)
 
 
 def _join(message: _Message) -> Join:
-    channel, auth, channel_data, since, was = msgspec.structs.astuple(_subscribe(message))
-    return Join(channel, auth or "", _signed_text(channel_data), None if since is None else read_since(since), was)
+    channel, auth, channel_data, since, was, issued = msgspec.structs.astuple(_subscribe(message))
+    start = None if since is None else read_since(since)
+    witness = (channel, start) if issued and isinstance(start, MessageId) else None
+    return Join(channel, auth or "", _signed_text(channel_data), start, was, witness)
 
 
 def _signed_text(channel_data: msgspec.Raw) -> str | None:
