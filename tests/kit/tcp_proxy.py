@@ -3,12 +3,12 @@
     with tcp_proxy(server.port) as proxy:
         relay = Relay(proxy.url(url))
 
-It runs in a thread, so it also works while a test blocks its own event loop.
+It runs in threads, so it also works while a test blocks its own event loop.
 """
 
-import asyncio
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+import socket
+import threading
+from contextlib import contextmanager, suppress
 
 from tests.kit.databases import with_port
 from tests.kit.ports import free_ports
@@ -19,7 +19,9 @@ class TcpProxy:
         [self.port] = free_ports(1)
         self._target_port = target_port
         self._silences = 0  # a connection forwards only while this has the value that it had at the start
-        self._ending = asyncio.Event()
+        self._is_ending = False
+        self._sockets = []
+        self._threads = []
 
     def url(self, url):
         """Returns a URL that connects through the proxy."""
@@ -33,41 +35,60 @@ class TcpProxy:
         """Keeps the existing connections open, but forwards nothing on them, not even a close. New connections work."""
         self._silences += 1
 
-    async def _serve(self, listener):
-        async with listener:
-            await self._ending.wait()
-            listener.close()
-            connections = asyncio.all_tasks() - {asyncio.current_task()}
-            for connection in connections:
-                connection.cancel()
-            await asyncio.gather(*connections, return_exceptions=True)
+    def _serve(self, listener):
+        while True:
+            near, _ = listener.accept()
+            self._sockets.append(near)
+            if self._is_ending:
+                return
+            try:
+                far = socket.create_connection(("127.0.0.1", self._target_port))
+            except OSError:
+                near.close()
+                continue
+            self._sockets.append(far)
+            silences = self._silences
+            for source, target in (near, far), (far, near):
+                self._threads.append(_start_thread(self._copy, source, target, silences))
 
-    async def _connect(self, reader, writer):
-        silences = self._silences
-        with closing(writer), suppress(OSError, asyncio.CancelledError):
-            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._target_port)
-            with closing(far_writer):
-                await asyncio.gather(self._copy(reader, far_writer, silences), self._copy(far_reader, writer, silences))
-
-    async def _copy(self, reader, writer, silences):
+    def _copy(self, source, target, silences):
         with suppress(OSError):
-            while data := await reader.read(1 << 16):
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(1 << 16):
                 if silences == self._silences:
-                    writer.write(data)
-                    await writer.drain()
+                    target.sendall(data)
         if silences == self._silences:
-            writer.close()
+            _shut_down(target)
+
+    def _end(self, accepting):
+        self._is_ending = True
+        socket.create_connection(("127.0.0.1", self.port)).close()  # the portable way to interrupt `accept`
+        accepting.join()
+        for each in self._sockets:
+            _shut_down(each)
+        for thread in self._threads:
+            thread.join()
+        for each in self._sockets:
+            each.close()
+
+
+def _start_thread(function, *arguments):
+    thread = threading.Thread(target=function, args=arguments, daemon=True)
+    thread.start()
+    return thread
+
+
+def _shut_down(connection):
+    with suppress(OSError):
+        connection.shutdown(socket.SHUT_RDWR)
 
 
 @contextmanager
 def tcp_proxy(target_port):
     proxy = TcpProxy(target_port)
-    with closing(asyncio.new_event_loop()) as loop, ThreadPoolExecutor(1) as pool:
-        listening = asyncio.start_server(proxy._connect, "127.0.0.1", proxy.port)
-        listener = pool.submit(loop.run_until_complete, listening).result()
-        serving = pool.submit(loop.run_until_complete, proxy._serve(listener))
+    with socket.create_server(("127.0.0.1", proxy.port)) as listener:
+        accepting = _start_thread(proxy._serve, listener)
         try:
             yield proxy
         finally:
-            loop.call_soon_threadsafe(proxy._ending.set)
-            serving.result()
+            proxy._end(accepting)

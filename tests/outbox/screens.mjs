@@ -13,6 +13,7 @@ function open() {
   const options = { cluster: "none", wsHost: "127.0.0.1", wsPort: Number(port), forceTLS: false, enabledTransports: ["ws"] };
   const pusher = new Pusher("app-key", options);
   live(screens.length % 2 ? pusher : resumable(pusher), screen.channel, {
+    spreadMs: 300, // keeps the test short
     load: async () => (await fetch(`${site}/${screen.channel}`)).json(),
     apply(state, _, { amount, version }) {
       screen.applied += 1;
