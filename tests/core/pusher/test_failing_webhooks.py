@@ -119,6 +119,25 @@ def test_a_rejected_event_is_isolated_from_its_batch(position, has_traffic):
     assert (site.dropped, waiting(site.node)) == (1, 0)
 
 
+def test_an_event_is_not_dropped_with_a_rejected_one_although_its_period_ends_during_the_halving():
+    site = Receiver(lambda events: (500 if has_bad(events) else 200, 0.8), batch=100, retry_s=2)
+    site.queue("bad", *[f"visitor-{number}" for number in range(99)])
+    site.run(10)
+    assert (len(site.delays("visitor")), site.dropped) == (99, 1)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_few_accepted_channels_do_not_starve_behind_many_rejected_ones(seed):
+    random = Random(seed)
+    site = Receiver(lambda events: (500 if has_bad(events) else 200, 0.5), batch=100)
+    while len(site.queued) < 100:
+        site.new_channels(random.randint(1, 60), "bad")
+        site.new_channels(random.randint(1, 10))
+        site.run(0.05)
+    site.run(40)
+    assert max(site.delays("visitor")) < 20
+
+
 def test_only_the_rejected_event_of_a_channel_is_dropped():
     site = Receiver(
         lambda events: (500 if any(each["id"] in (60, 70) for each in events) else 200, 0.05), batch=100, retry_s=5

@@ -6,7 +6,8 @@ A failed request does not say whether the receiver is down or has rejected one o
 the requests before it:
 
 - While other requests succeed, an event is probably at fault. The failed events are retried in requests of half the
-  size, until the rejected event is alone. Only its channel then waits for the backoff.
+  size, until the rejected event is alone. Only its channel then waits for the backoff. These events are expected to
+  fail again, so their further failures do not count against the receiver.
 - After HOOK_PROBE_AFTER failures in a row, the receiver is probably at fault. Each request is then a *probe* with one
   event, and its failure splits nothing. The first success releases the whole backlog in full batches.
 
@@ -47,10 +48,11 @@ class Request(Struct):
 class Schedule:
     def __init__(self, webhook: Webhook) -> None:
         self.fresh: _Queue = []  # channels whose events have not failed
-        self._retries: _Queue = []
-        self._probed: _Queue = []  # retries that are due as soon as the receiver accepts any request
+        self._retries: _Queue = []  # channels whose events have failed only together with others
+        self._rejected: _Queue = []  # channels whose event has failed alone
+        self._probed: _Queue = []  # the same for probes. They are due as soon as the receiver accepts any request
         self._hung: _Queue = []
-        self._queues = [self.fresh, self._retries, self._probed, self._hung]  # they take turns
+        self._queues = [self.fresh, self._retries, self._rejected, self._probed, self._hung]  # they take turns
         self._active = self._active_hung = 0  # requests
         self._failures = 0  # in a row, without those of channels that were already known to fail
         self.failed_at = -inf
@@ -82,9 +84,13 @@ class Schedule:
 
     def next_request(self, now: float) -> Request:
         """Takes the channels of the next request, which must be due. Each must later be retried or added again."""
-        at, queue = next(each for each in enumerate(self._queues) if self._due_at(each[1]) <= now)
+        is_probe = self._failures >= limits.HOOK_PROBE_AFTER
+        due = [each for each in enumerate(self._queues) if self._due_at(each[1]) <= now]
+        if is_probe:  # an event that has not failed alone is more likely to end the probing
+            due.sort(key=lambda each: each[1] is self._rejected or each[1] is self._probed)
+        at, queue = due[0]
         self._queues.append(self._queues.pop(at))
-        request = Request(now, self._failures >= limits.HOOK_PROBE_AFTER, uses_hung_slot=queue is self._hung)
+        request = Request(now, is_probe, uses_hung_slot=queue is self._hung)
         if request.uses_hung_slot:
             self._active_hung += 1
         else:
@@ -145,7 +151,7 @@ class Schedule:
     def on_accepted(self, request: Request, now: float) -> None:
         self._failures, self.failing_since = 0, inf
         while self._probed:
-            _push(self._retries, now, self._probed.pop()[3])
+            _push(self._rejected, now, self._probed.pop()[3])
         for channel in request.channels:
             if channel.failing_since < inf or channel.suspect_until:
                 channel.tries, channel.pause_s, channel.failing_since, channel.is_hung = 0, 0.0, inf, False
@@ -155,7 +161,7 @@ class Schedule:
     def on_failed(self, request: Request, now: float, is_too_large: bool) -> None:
         self.failed_at, self.failing_since = now, min(self.failing_since, now)
         is_alone, has_hung = request.count == 1, now - request.posted_at >= limits.HOOK_HUNG_S
-        was_expected = is_alone and (has_hung or request.channels[0].batch_max == 1)
+        was_expected = (is_alone and has_hung) or all(channel.suspect_until for channel in request.channels)
         if not was_expected:
             self._failures += 1
         if is_too_large and not is_alone:
@@ -174,8 +180,13 @@ class Schedule:
 
     def retry(self, channel: Channel, request: Request, at: float) -> None:
         """Queues a channel of a failed request."""
-        is_probing = request.is_probe and self._failures > 0
-        _push(self._hung if channel.is_hung else self._probed if is_probing else self._retries, at, channel)
+        if channel.is_hung:
+            queue = self._hung
+        elif request.is_probe and self._failures > 0:
+            queue = self._probed
+        else:
+            queue = self._rejected if request.count == 1 else self._retries
+        _push(queue, at, channel)
 
 
 def _push(queue: _Queue, due_at: float, channel: Channel) -> None:

@@ -188,7 +188,8 @@ class HookSender:
         """Queues a channel of a failed request again. Returns whether any of its events were abandoned."""
         retry_s = self.webhook.retry_s
         sent = [row for row in channel.rows.first(request.count) if row[0] <= channel.sending_until]
-        overdue = [row for row in sent if max(row[1], channel.failing_since) + retry_s <= now]
+        is_last_chance = request.count == 1 or not retry_s  # in a batch, another event may have caused the failure
+        overdue = [row for row in sent if is_last_chance and max(row[1], channel.failing_since) + retry_s <= now]
         channel.sending_until = 0
         if overdue:
             self._abandon(channel.shard, channel, overdue)
