@@ -73,6 +73,14 @@ async def test_an_idle_relay_leaves_a_primary_that_has_become_read_only(server, 
         await until(lambda: "" in reports, "the problem is withdrawn")
 
 
+@on("pgbouncer")
+async def test_a_relay_that_reaches_a_pooler_before_the_promotion_works_afterward(server, url, bus, reports):
+    with server.replica() as replica, Relay(with_port(url, replica.port), bus):
+        await only_problem(reports, "read-only")
+        server.switch_over_to(replica)
+        await until(lambda: "healthy" in reports, "the relay has begun")
+
+
 @on("mariadb", "mysql")
 async def test_an_administrator_who_could_write_to_a_read_only_server_leaves_it_too(server, url, bus, reports):
     with ExitStack() as cleanup:

@@ -25,7 +25,7 @@ _POSTGRES_DEFAULTS = {
     "application_name": "riverbus outbox",
     "client_encoding": "utf8",
     "connect_timeout": _CONNECT_S,
-    "target_session_attrs": "read-write",  # a replica that lags would look like a restored database
+    "target_session_attrs": "read-write",  # selects the primary among several hosts or addresses
 }
 _MYSQL_OPTIONS = "charset", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket"
 _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+_]*)://")
@@ -87,24 +87,48 @@ class Connection:
             statement = statement.replace("%s", "?")
         try:
             if self._open is None:
-                self._open = self._connect()
-            deadline = self._watchdog.deadline(limits.SQL_OUTBOX_STATEMENT_S) if self._watchdog else nullcontext()
-            with deadline, closing(self._open.cursor()) as cursor:
-                cursor.execute(statement, parameters)
-                while self.dialect == "postgresql" and cursor.nextset():
-                    pass
-                return cursor.fetchall() if cursor.description else (), cursor.rowcount
+                self._connect()
+            return self._result_of(statement, parameters)
         except (self._driver.Error, OSError) as error:
             self.close()
             raise DatabaseError(self._without_password(str(error))) from None
 
-    def _connect(self) -> Any:
-        connection = self._driver.connect(**self._options)
+    def _result_of(self, statement: str, parameters: Sequence[object] = ()) -> tuple[Sequence[Any], int]:
+        deadline = self._watchdog.deadline(limits.SQL_OUTBOX_STATEMENT_S) if self._watchdog else nullcontext()
+        with deadline, closing(self._open.cursor()) as cursor:
+            cursor.execute(statement, parameters)
+            while self.dialect == "postgresql" and cursor.nextset():
+                pass
+            return cursor.fetchall() if cursor.description else (), cursor.rowcount
+
+    def _connect(self) -> None:
+        if self.dialect == "postgresql":
+            self._connect_to_postgres()
+            return
+        self._open = self._driver.connect(**self._options)
         if self.dialect == "sqlite":  # it stores any bytes as text, and one such row must not stop the others
-            connection.text_factory = text_of
-        elif self.dialect == "postgresql":  # unlike PyMySQL, psycopg has no timeout for a statement
-            self._watchdog = Watchdog(connection.fileno())
-        return connection
+            self._open.text_factory = text_of
+
+    def _connect_to_postgres(self) -> None:
+        """Connects to a server that accepts writes, unless the URL asks for another kind.
+
+        libpq decides this by the parameters that the server announces. PgBouncer keeps announcing those of a standby
+        after that standby has been promoted, so a refusal is checked with a query.
+        """
+
+        def connect(**changes: str) -> None:
+            self._open = self._driver.connect(**self._options | changes)
+            self._watchdog = Watchdog(self._open.fileno())  # unlike PyMySQL, psycopg has no timeout for a statement
+
+        try:
+            connect()
+        except self._driver.OperationalError as refusal:
+            has_timed_out = isinstance(refusal, self._driver.errors.ConnectionTimeout)
+            if has_timed_out or self._options["target_session_attrs"] != "read-write":
+                raise
+            connect(target_session_attrs="any")
+            if self._result_of("SHOW transaction_read_only")[0][0][0] != "off":
+                raise
 
     def _without_password(self, text: str) -> str:
         password = self._options.get("password")
