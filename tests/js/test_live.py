@@ -28,7 +28,7 @@ def make_project(tmp_path, modules=MODULES):
 
 
 def test_loads_and_events_are_joined_in_virtual_time(tmp_path):
-    assert "# pass 13\n" in run(make_project(tmp_path), *NODE, "in_virtual_time.mjs")
+    assert "# pass 14\n" in run(make_project(tmp_path), *NODE, "in_virtual_time.mjs")
 
 
 @pytest.mark.needs(MODULES / "pusher-js")

@@ -50,7 +50,9 @@ export class View {
   onSubscription(isSubscribed, error) {
     this.isSubscribed = isSubscribed
     this.feedError = isSubscribed ? undefined : error
-    if (!isSubscribed && !this.position) this.hasMissed = true // without an outbox, an outage may lose events for good
+    // Without an outbox, an outage may lose events for good. And if the state contains rows whose events have not
+    // arrived, a restore may remove those rows without causing a gap.
+    if (!isSubscribed && (!this.position || this.position.pending.size)) this.hasMissed = true
     if (isSubscribed && this.hasMissed) {
       this.hasMissed = false
       if (this.pauses.has('subscribing')) this.endPause('subscribing')

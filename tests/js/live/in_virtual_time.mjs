@@ -195,6 +195,15 @@ test("a pending ID stands for one event, so a new row with that ID is applied", 
   assert.deepEqual([page.state, page.loads.length], [[1, 2], 1]);
 });
 
+test("a resumed page loads again only if its state has rows that were never published", async () => {
+  const [waiting, complete] = [[1, 2], [1]].map((pending) => open({ load: () => ({ state: [], position: { ...EMPTY, pending } }), apply: append }));
+  await pass(2000);
+  send(rowOf(1, 1));
+  stream.onerror();
+  await pass(10000);
+  assert.deepEqual([waiting.loads.length, complete.loads.length, waiting.isCurrent], [2, 1, true]);
+});
+
 for (const [events, rows, loads] of [[10000, 999, 1], [10001, 0, 2], [1, 1000, 2]]) {
   test(`${events} held events and ${rows} pending rows take ${loads} loads`, async () => {
     const position = { ...EMPTY, pending: [...Array(rows).keys()] };
