@@ -81,7 +81,7 @@ def main(events: int = EVENTS) -> int:
         longest_s = max(longest_s, leader.longest_s)
         print(
             f"{channels:,} channels: {', '.join(f'{rate:,.0f}' for rate in rates)} events/s by quarter;",
-            f"longest turn {leader.longest_s * 1000:.1f} ms; ",
+            f"longest turn {leader.longest_s * 1000:.1f} ms;",
             f"index {index_bytes(events, channels) / events:.0f} B/event",
         )
     return int(longest_s > PAUSE_S_MAX)
