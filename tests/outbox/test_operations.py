@@ -122,6 +122,21 @@ async def test_the_server_cancels_a_statement_that_waits_for_a_lock(url, sql, bu
     await until(lambda: not sql.query("SELECT 1 FROM pg_locks WHERE NOT granted"), "no statement is left waiting")
 
 
+@on("mariadb", "mysql")
+async def test_mysql_cancels_a_statement_that_waits_for_a_lock(url, sql, bus, reports, monkeypatch):
+    sql.execute("LOCK TABLES riverbus_outbox WRITE")
+    monkeypatch.setattr(limits, "SQL_OUTBOX_STATEMENT_S", 2)
+    with Relay(url, bus):
+        await until(lambda: any("Lock wait timeout" in each for each in reports), "the server has given up")
+
+
+@on("sqlite")
+async def test_a_relay_reports_that_it_may_not_use_the_name_of_its_outbox(url, bus, reports):
+    bus.execute("ACL", "SETUSER", "default", "resetchannels", f"&{RESET_CHANNEL}")
+    with Relay(url, bus, name="shop"):
+        await only_problem(reports, "and the channel 'shop'")
+
+
 @on("postgresql", "mariadb")
 async def test_a_relay_reports_a_missing_privilege_before_any_row_waits(server, url, bus, reports):
     if server.dialect == "mysql":

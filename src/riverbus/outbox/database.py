@@ -12,9 +12,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from riverbus import limits
 from riverbus.messages.pusher import ENCRYPTED
-from riverbus.outbox.drivers import Connection, DatabaseError, text_of
+from riverbus.outbox.drivers import Connection, DatabaseError, server_timeout_s, text_of
 from riverbus.outbox.events import INSERT, RESET_CHANNEL, RESET_EVENT, reset_data_for
 from riverbus.outbox.positions import NO_STATE
 from riverbus.outbox.row_security import find_hidden_rows
@@ -85,7 +84,7 @@ class Database:
         self._syntax = SYNTAX[self._connection.dialect]
         self._is_mysql = self._connection.dialect == "mysql"
         self._is_postgres = self._connection.dialect == "postgresql"
-        timeout_ms = int(900 * limits.SQL_OUTBOX_STATEMENT_S)  # a little early, so that the server's error arrives
+        timeout_ms = int(1000 * server_timeout_s())
         self._settings = _POSTGRES_SETTINGS.format(timeout_ms=timeout_ms) if self._is_postgres else ""
         self.name = self._connection.database_name
 

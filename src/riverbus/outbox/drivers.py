@@ -108,6 +108,8 @@ class Connection:
         self._open = self._driver.connect(**self._options)
         if self.dialect == "sqlite":  # it stores any bytes as text, and one such row must not stop the others
             self._open.text_factory = text_of
+        else:  # MySQL keeps waiting for a table's lock even after its client has disconnected
+            self._result_of(f"SET SESSION lock_wait_timeout = {max(1, int(server_timeout_s()))}")
 
     def _connect_to_postgres(self) -> None:
         """Connects to a server that accepts writes, unless the URL asks for another kind.
@@ -136,6 +138,11 @@ class Connection:
             password = password.decode()
         masked = re.sub(rf"(?<!\w){re.escape(password)}(?!\w)", "***", text) if password else text
         return " ".join(masked.split())
+
+
+def server_timeout_s() -> float:
+    """Returns when the server should cancel a statement: just before the deadline, so that its error still arrives."""
+    return 0.9 * limits.SQL_OUTBOX_STATEMENT_S
 
 
 def text_of(stored: bytes | str) -> str:

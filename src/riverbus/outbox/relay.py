@@ -16,6 +16,7 @@ from riverbus.messages import BusError
 from riverbus.outbox.batches import Batches, Overtaken, default_name, logger
 from riverbus.outbox.database import Database
 from riverbus.outbox.drivers import DatabaseError
+from riverbus.outbox.events import RESET_CHANNEL
 from riverbus.outbox.primary import Primary
 
 _BUSY_POLL_S = 0.005  # after a batch. The pause doubles with each poll that finds nothing
@@ -66,7 +67,9 @@ class Relay:
         self._bus = bus
         self._app = app
         self._new_name = name
-        self._name: str | None = None  # the outbox's name, once the database has been read
+        # The outbox's name and its app's prefix, as they were last read. A problem is reported under these.
+        self._name = name or default_name(self._primary.database_name)
+        self._prefix = ""
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
         self._problem: str | None = ""  # the last one that was logged. None while the relay works
@@ -113,8 +116,9 @@ class Relay:
 
     def _take_turn(self, bus: sync.Bus) -> None:
         """Probes the database, compares it with the bus, and relays until the next report is due."""
+        self._prefix = self._prefix_at(bus)
         database = self._primary.probed()
-        batches = Batches(database, bus, self._prefix_at(bus), self._new_name)
+        batches = Batches(database, bus, self._prefix, self._new_name)
         self._name = batches.name
         hidden_rows = database.hidden_rows()
         concern = hidden_rows or self._primary.renewal_problem
@@ -166,6 +170,8 @@ class Relay:
         is_expected = isinstance(error, BusError | DatabaseError)
         if isinstance(error, BusError):
             problem = f"the bus fails: {error}"
+            if isinstance(error, Refused) and error.code == "NOPERM":
+                problem += f". The relay's user needs BUS.APP, @pubsub and the channel {self._prefix + self._name!r}"
         else:
             self._primary.close()
             problem = f"the database fails: {error}" if is_expected else f"the relay fails: {type(error).__name__}"
@@ -182,15 +188,22 @@ class Relay:
             logger.warning(message, problem, exc_info=error)
 
     def _report_problem(self, bus: sync.Bus, problem: str) -> None:
-        """Tells the bus, so that `riverbus doctor` can show the cause."""
-        name = self._name or self._new_name or default_name(self._primary.database_name)
+        """Tells the bus, so that `riverbus doctor` can show the cause.
+
+        The name is subject to the user's channel permissions, and the lack of that permission may be the problem.
+        """
         shortened = problem.encode(errors="replace")[: limits.SQL_OUTBOX_PROBLEM_BYTES_MAX]
-        with suppress(BusError):  # the bus is down, or runs 0.7, which lacks this command
-            outbox = self._prefix_at(bus) + name
+        for outbox in (self._prefix + self._name, self._prefix + RESET_CHANNEL):
+            try:
+                bus.execute("BUS.OUTBOX", "PROBLEM", outbox, shortened, is_read=True)
+            except Refused:  # a node that runs 0.7 also refuses, because it lacks this command
+                continue
+            except BusError:
+                return
             if outbox != self._reported_as:
                 self._withdraw_problem(bus)
-            bus.execute("BUS.OUTBOX", "PROBLEM", outbox, shortened, is_read=True)
-            self._reported_as = outbox
+                self._reported_as = outbox
+            return
 
     def _withdraw_problem(self, bus: sync.Bus) -> None:
         outbox, self._reported_as = self._reported_as, None
