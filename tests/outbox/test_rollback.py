@@ -1,41 +1,26 @@
 """Resuming pages end equal to their database after the bus and the database are rolled back together."""
 
-import asyncio
 import json
 import shutil
 import signal
 import sqlite3
 import sys
-from asyncio.subprocess import PIPE
-from contextlib import AsyncExitStack, asynccontextmanager, closing
-from pathlib import Path
+from contextlib import AsyncExitStack, closing
 
 import pytest
 
 from riverbus.outbox.drivers import Connection
 from riverbus.outbox.events import INSERT, RESET_CHANNEL, row_of
-from tests.kit.cluster import KEEP_EVERYTHING, make_cluster, supervised
+from tests.kit.cluster import make_cluster, supervised
 from tests.kit.databases import database_server
 from tests.kit.deadlines import within
 from tests.kit.edges import with_edges
 from tests.kit.js import MODULES, link_modules
 from tests.kit.waiting import until
 from tests.outbox.accounts import ACCOUNTS, CHANGE, Site
+from tests.outbox.test_faults import CONFIG, HERE, process_of
 
 pytestmark = [pytest.mark.needs("node", MODULES), pytest.mark.timeout(180)]
-HERE = Path(__file__).parent
-CONFIG = KEEP_EVERYTHING + '[[app]]\nid = "1"\nkey = "app-key"\nsecret = "a secret of this test, and no other"\n'
-
-
-@asynccontextmanager
-async def process_of(*command):
-    process = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE)
-    try:
-        yield process
-    finally:
-        if process.returncode is None:
-            process.kill()
-        await process.communicate()
 
 
 def copy_database(source, target):
