@@ -1,5 +1,6 @@
 """`riverbus backup run` and `list`, and `restore --newest`, as an operator runs them."""
 
+import asyncio
 import io
 import json
 import os
@@ -8,12 +9,16 @@ import shutil
 import pytest
 import redis
 
+from riverbus.cli.admin_client import Cluster, Credentials
+from riverbus.cli.backup_files import _node_bytes_in
 from riverbus.cli.backup_process import carry_out
+from riverbus.cli.options import TlsFiles
 from riverbus.limits import MIB
 from riverbus.runtime.backups.jobs import Job
 from riverbus.runtime.config.backup_section import Backup
 from tests.kit.disks import small_disk
 from tests.kit.processes import node, riverbus
+from tests.kit.waiting import until
 
 pytestmark = pytest.mark.full
 
@@ -60,7 +65,10 @@ def test_two_weeks_of_backups_on_the_nodes_disk_leave_it_writable(tmp_path):
             client.set(str(number), os.urandom(MIB // 8) * 4)
         content = riverbus("backup", "save", "-", "--data", str(disk / "data")).stdout
         job = Job(Backup(to=str(disk / "backups")), "", disk / "data", stores=True)
+        cluster = Cluster(Credentials(TlsFiles()), disk / "data")
         for _ in range(14):
+            # The node measures its disk once per tick. Until then, it counts the previous backup's space as free.
+            asyncio.run(until(lambda: _node_bytes_in(disk, cluster) >= 312 * MIB, "the node has measured its disk"))
             assert carry_out(job, io.BytesIO(content)).failure is None
         assert len(list(disk.glob("backups/*.ok"))) >= 2
         assert shutil.disk_usage(disk).free > (312 + 56) * MIB  # the margin is 64 MiB
