@@ -1,12 +1,12 @@
-"""Presents a method that serves both kinds of bus as a coroutine function to mocks, and as a plain function to runners.
+"""Makes a method look like a coroutine function to mocks, and like a plain function to task runners.
 
 `App.trigger` returns a coroutine for an async bus, and the result for a sync bus. Two kinds of library inspect it:
 
 - `unittest.mock` inspects the function, and creates an awaitable mock only for a coroutine function.
-- Starlette's background tasks and `sync_to_async` inspect the bound method. They would await the result of a sync bus,
-  or refuse the method, if that were a coroutine function.
+- Starlette's background tasks and `sync_to_async` inspect the bound method. If the bound method were a coroutine
+  function, Starlette would await the plain result of a sync bus, and `sync_to_async` would reject the method.
 
-So the function is marked as a coroutine function, and its bound method is not.
+This module therefore marks the function as a coroutine function, but hides that mark on the bound method.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Makes every change of a copy to the target's keys, after recording the change in the undo file.
+"""Applies a copy's changes to the target's keys, after recording each change in the undo file.
 
-A key that the target lacks is written only if it is still missing, so adding a key never destroys a value. A key that
-exists is saved and then overwritten or deleted under WATCH, and counts towards the limit of --max-delete.
+A key that the target lacks is written only if the key is still missing, so adding a key never destroys a value. An
+existing key is first saved in the undo file, and then overwritten or deleted under WATCH. Only existing keys count
+toward the limit of --max-delete.
 """
 
 from __future__ import annotations

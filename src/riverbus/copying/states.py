@@ -1,8 +1,9 @@
 """Reads the state of keys at the target, and saves their values in the undo file.
 
-A state is a digest of the value and an absolute expiry time. The digest does not depend on how the value was divided
-into pieces, or on the order in which a server returns a hash or a set. It leaves out the idle times of a stream's
-pending entries, because those cannot be read exactly.
+An undo has to recognize whether a key has changed since the copy. It compares the key's *state*, which consists of a
+digest of the value and an absolute expiry time. The digest does not depend on how the value was divided into pieces, or
+on the order in which a server returns a hash or a set. The digest omits the idle times of a stream's pending entries,
+because idle times cannot be read exactly.
 
 A value is saved as the commands with which the copy would write it. If the copy cannot read a key with ordinary
 commands, as with a module's type or a hash with expiring fields, the key is saved with DUMP instead.

@@ -1,12 +1,13 @@
 """Writes and reads the undo file, the write-ahead log of a copy's changes to its target.
 
-The file is `_MAGIC` followed by frames, and is only appended to. A frame has a head with its own checksum, and a
+The file is append-only, and consists of `_MAGIC` followed by frames. Each frame has a head with its own checksum, and a
 MessagePack payload. The first frame is the `Header`. A `Batch` describes changes, and is flushed to disk before any of
-them is sent to the target. The previous values precede their batch as pieces, which hold the commands that rebuild a
-value. Each batch points to the batch before it, so an undo can go backwards without an index of the keys.
+those changes is sent to the target. Each batch is preceded by *pieces*, which contain the commands that rebuild the
+previous values. Each batch also points to the preceding batch, so that an undo can read the file backwards without an
+index of the keys.
 
-A crash can leave an incomplete frame at the end. The reader ignores that frame, because no change depends on it. An
-invalid frame that is followed by a valid frame is damage, and makes the reader reject the whole file.
+A crash can leave an incomplete frame at the end. The reader ignores that frame, because no change depends on it. If an
+invalid frame is followed by a valid frame, the file is corrupt, and the reader rejects the whole file.
 """
 
 from __future__ import annotations

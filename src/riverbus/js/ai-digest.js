@@ -1,4 +1,7 @@
-/** Lets a backend tell whether its route has changed the messages that a page has posted. It is no protection against forgery. */
+/**
+ * Computes the checksum by which a backend detects that its route has changed the messages that a browser posted. The
+ * checksum does not protect against forgery.
+ */
 
 import { canonicalJson } from './ai-messages.js'
 

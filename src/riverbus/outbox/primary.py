@@ -1,7 +1,8 @@
 """Keeps a relay connected to the database server that is currently the primary.
 
-A failover or a new password does not always close existing connections. The connection is therefore probed with a
-write before each status report, and is replaced from time to time so that it follows a DNS name or a load balancer.
+A failover or a new password does not always close existing connections. The relay therefore probes its connection with
+a write before each status report. The relay also replaces the connection periodically, so that it reaches whichever
+server a DNS name or a load balancer currently points to.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Runs blocking calls that an external service can delay without limit, such as name lookups.
 
-A thread pool does not suit them: a few calls that hang occupy all of its threads, and the process waits for those
-threads when it exits. Each call therefore has its own daemon thread, and callers with the same argument share the call.
+A thread pool is unsuitable, because a few calls that hang would occupy all of the pool's threads, and the process would
+wait for those threads when it exits. Each call therefore runs in its own daemon thread, and callers with the same
+argument share one call.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""Cancels the run of OpenAI Agents whose events a program pipes.
+"""Cancels an OpenAI Agents run when `pipe` stops reading the run's events.
 
-A run is a separate task. It cancels itself only if its `stream_events()` generator is canceled while waiting for an
-event. If that generator is suspended at a `yield`, the run continues to call the model and its tools.
+A run executes in a separate task, which is canceled only if the run's `stream_events()` generator is canceled while
+waiting for an event. If that generator is suspended at a `yield`, the run continues to call the model and its tools.
 
 The public way to cancel the run is `pipe(events, on_stop=run.cancel)`. However, `pipe(run.stream_events())` is
-documented to cancel the run too, also through the program's own generators, and no public interface leads from a
-generator to the objects that it uses. This module therefore asks the garbage collector, and only in programs that have
-imported OpenAI Agents.
+documented to cancel the run too, even if the program has wrapped the events in its own generators. No public interface
+leads from a generator to the objects that it uses, so this module finds the run through the garbage collector. The
+search happens only in programs that have imported OpenAI Agents.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Keeps what an answer has shown before another attempt replaces it.
+"""Preserves the text of an interrupted attempt, in case the next attempt produces less.
 
-A restart removes the earlier attempt's chunks from the stream. If the new attempt then fails or is stopped sooner, the
-user would be left with less than a single attempt gives. The fullest message so far, the *draft*, is therefore copied
-to the journal before each restart, and outcome.py chooses between the draft and the stream. A turn that resumes an
-answer drops the unfinished step too, so its first draft is the message that it resumes.
+Restarting an answer removes the earlier attempt's chunks from the stream. If the new attempt then fails or is stopped
+early, the user would lose text that was already shown. Before each restart, the longest message so far is therefore
+copied to the journal as a *draft*, and outcome.py later chooses between the draft and the stream.
+
+A turn that resumes an answer also discards the unfinished step, so that turn's first draft is the resumed message.
 """
 
 from __future__ import annotations

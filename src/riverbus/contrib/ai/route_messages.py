@@ -1,7 +1,8 @@
 """Combines the messages that a route passes to the model with what the backend knows about tool calls.
 
-A route may mask, trim or replace the messages of a request, so their content is the route's. The state of each tool
-call is the backend's, because a stale or forged state could run a tool twice, or without an approval.
+A route may mask, trim or replace the messages of a request, so the content of the messages comes from the route. The
+state of each tool call comes from the backend, because a stale or forged state could make a tool run twice, or run
+without an approval.
 """
 
 from __future__ import annotations

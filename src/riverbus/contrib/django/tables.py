@@ -1,8 +1,8 @@
 """Creates the outbox's tables in a project that has turned the app's migrations off, as test settings often do.
 
-Django then creates tables from models, and the outbox has none. The tables are created as early as possible, because
-the `post_migrate` receivers of other apps may send events. However, any migrations of the project run first, because
-one of them may create the tables itself.
+Without migrations, Django creates tables from models, but the outbox has no models. This module creates the tables as
+early as possible, because the `post_migrate` receivers of other apps may send events. However, if the project has
+migrations of its own, those run first, because one of them may create the outbox's tables.
 """
 
 from __future__ import annotations

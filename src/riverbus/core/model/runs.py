@@ -1,4 +1,4 @@
-"""Represents sets of numbers as runs of consecutive numbers, so that a queue's indexes change once per batch."""
+"""Represents a set of numbers as runs of consecutive numbers, so that a queue's index is updated once per batch."""
 
 from __future__ import annotations
 

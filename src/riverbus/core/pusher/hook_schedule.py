@@ -1,20 +1,21 @@
-"""Decides which events one webhook is sent next, and what follows when a request fails. It performs no I/O.
+"""Chooses the events for a webhook's next request, and decides how to retry failed requests. It performs no I/O.
 
-A channel is in at most one request at a time, which preserves the order of its events. Otherwise it waits in a queue.
+To preserve the order of a channel's events, at most one request at a time contains events of that channel. Between
+requests, the channel waits in one of the schedule's queues.
 
-A failed request does not say whether the receiver is down or has rejected one of the events, so the schedule looks at
-the requests before it:
+A failed request does not show whether the receiver is down or has rejected one of the events, so the schedule infers
+the cause from the preceding requests:
 
 - While other requests succeed, an event is probably at fault. The failed events are retried in requests of half the
-  size, until the rejected event is alone. Only its channel then waits for the backoff. These events are expected to
-  fail again, so their further failures do not count against the receiver.
-- After HOOK_PROBE_AFTER failures in a row, the receiver is probably at fault. Each request is then a *probe* with one
-  event, and its failure splits nothing. The first success releases the whole backlog in full batches.
+  size, until the rejected event is isolated. Only that event's channel then waits for the backoff. These retries are
+  expected to fail, so their failures are not taken as evidence that the receiver is down.
+- After HOOK_PROBE_AFTER consecutive failures, the receiver is probably at fault. Each request is then a *probe* with a
+  single event, and a failed probe splits no batch. After the first success, the backlog is sent in full batches.
 
-Both cases lead to delivery even if the other one is true, because any accepted request ends the probing.
+Events are delivered even if the schedule infers the wrong cause, because any accepted request ends the probing.
 
 A request that hangs occupies a request slot for a long time. Channels whose request hung therefore share a few
-additional slots, and cannot use up those of healthy channels.
+additional slots, so that they cannot use up the slots of healthy channels.
 """
 
 from __future__ import annotations

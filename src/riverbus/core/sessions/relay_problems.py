@@ -1,6 +1,7 @@
-"""Remembers why the relays of outboxes cannot work, so that the node can show each reason as a warning.
+"""Stores the problems that outbox relays report, so that the node can show each problem as a warning.
 
-A problem is not replicated, because its relay repeats it for as long as it lasts, at whichever node it reaches.
+Problems are not replicated, because a relay repeats its report to whichever node it is connected to, for as long as the
+problem lasts.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 /**
- * Keeps what an interrupted attempt has said, so that a later attempt which fails sooner does not leave the user with less.
+ * Preserves the text of an interrupted attempt, in case the next attempt produces less.
  *
- * A restart empties the answer's stream, and a turn that resumes an answer drops its unfinished step. Before either, the
- * message goes to the journal as a *draft*. The record of an incomplete answer is the fullest of its message and its drafts.
+ * Restarting an answer empties the answer's stream, and a turn that resumes an answer discards the unfinished step. In
+ * both cases, the message is first copied to the journal as a *draft*. If the answer remains incomplete, the backend
+ * records the final message or one of the drafts, whichever has the most text.
  */
 
 import { isDeepStrictEqual } from 'node:util'

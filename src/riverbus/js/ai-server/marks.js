@@ -1,9 +1,12 @@
 /**
- * Finds out which save a result of `load` contains. contrib/ai/marks.py has the same rules.
+ * Determines which save is contained in a result of `load`. contrib/ai/marks.py implements the same rules.
  *
- * `load` may read a replica or a cache, and `save` may change what it stores, so whole versions cannot be compared.
- * A *mark* is the hash of one property of a version, such as a message's ID. A save that `load` has not returned yet
- * leaves marks in the log that no earlier version has. A result of `load` contains that save if it has one of them.
+ * `load` may read a lagging replica or a cache, so the backend must check whether the result contains the latest save.
+ * Comparing whole versions of the history does not work, because `save` may change the messages that it stores.
+ *
+ * The backend compares *marks* instead. A mark is the hash of one property of a version, such as a message's ID. If
+ * `load` has not returned a save yet, the backend logs marks that only the saved version has. A later result of `load`
+ * contains that save if the result has one of those marks.
  */
 
 import { createHash } from 'node:crypto'

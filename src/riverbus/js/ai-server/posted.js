@@ -1,8 +1,9 @@
 /**
- * Decides which messages the model receives: the backend's history, or `body.messages` as the app's route has changed them.
+ * Decides whether the model receives the backend's history, or `body.messages` as the app's route has changed them.
  *
- * A route may mask, trim or replace the posted messages. A page holds only the end of a long chat, so the backend's
- * history is better as long as the route changes nothing. With `load`, the posted messages never count.
+ * A route may mask, trim or replace the posted messages, and the model must then receive the route's version. If the
+ * route changes nothing, the model receives the backend's history, because a browser holds only the end of a long chat.
+ * If the conversation has a `load` function, the posted messages are always ignored.
  */
 
 import { isDeepStrictEqual } from 'node:util'

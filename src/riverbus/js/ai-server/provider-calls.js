@@ -1,9 +1,12 @@
 /**
  * Records when a tool that the provider runs itself, such as an MCP tool, may be taking effect.
  *
- * No guard can hold such a call back, and some providers stream it only after it has run. So the journal marks a *span*
- * as unguarded: from before a request that offers such a tool, or else from the first chunk of such a call, until the
- * journal has all of the response's calls or the provider has refused the request. No attempt follows an open span.
+ * The backend cannot delay such a call until the call is in the journal, and some providers report the call only after
+ * running it. The journal therefore records an unguarded *span*, which is a period in which the tool may run.
+ *
+ * A span opens before a request that offers such a tool is sent. If the backend did not see the offer, the span opens
+ * at the call's first chunk. The span closes when the journal contains all of the response's calls, or when the
+ * provider has rejected the request. An answer with an open span is never retried.
  */
 
 import { hasErrorStatus } from './failures.js'

@@ -1,9 +1,10 @@
 /**
- * Keeps the storage of a continued message linear. contrib/ai/versions.py has the same rules.
+ * Keeps a chat's storage linear in the number of tool calls. contrib/ai/versions.py implements the same rules.
  *
- * Each browser tool or approval logs the whole message twice: as a turn's question, and as that turn's answer. The log
- * cannot shrink, so it takes only the first versions. Later versions go to streams of their own, and those are removed
- * once the answer of the next turn is recorded. A stream that a crash leaves behind expires, because nobody renews it.
+ * Each output of a browser's tool, and each approval, stores the whole assistant message twice: as a turn's question,
+ * and as that turn's answer. Entries cannot be removed from the log, so only the first versions of the message are
+ * stored there. Each later version is stored in a separate stream, which is deleted once the next turn's answer is
+ * recorded. If a crash prevents the deletion, the stream expires, because no backend renews it.
  */
 
 import { bytesOf } from './store.js'

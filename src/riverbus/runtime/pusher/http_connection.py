@@ -1,9 +1,9 @@
 """One outgoing HTTP/1.1 connection, which carries one request at a time.
 
-The status line is read separately, before h11 parses the response, so that the status is known even if everything
-after it is malformed. A connection is reused only after a response that was complete and had nothing left over.
+The status line is read separately, before h11 parses the response, so that the status is known even if the rest of the
+response is malformed. A connection is reused only if the response was complete and no further bytes followed it.
 
-The receiver controls what arrives, so each response is limited in bytes and in header lines, and is parsed in slices.
+The receiver is not trusted, so each response is limited in size and in header lines, and is parsed in slices.
 """
 
 from __future__ import annotations

@@ -1,8 +1,12 @@
 """Shares a limited number of outgoing requests among URLs, so that receivers that hang cannot block the others.
 
-Each request needs a file descriptor. A request waits unless a part of all slots would remain free for more deserving
-requests. That part is smaller for a URL's only request than for additional ones, and smaller for a URL that answered
-its last request than for one that did not. Among equals, the URL with the fewest requests is served first.
+Each request needs a file descriptor, so each request in progress occupies a *slot*. A request starts only if a fraction
+of all slots, the *reserve*, would remain free for requests of higher priority. The reserve is smaller for a URL's only
+request than for additional requests, and smaller if the URL answered its last request. For example, the only request to
+a responsive URL may take the last slot, while an additional request to an unresponsive URL must leave three quarters of
+the slots free.
+
+If several URLs are waiting, the URL with the fewest requests in progress is served first.
 """
 
 from __future__ import annotations
