@@ -42,11 +42,17 @@ def _count_processes(config):
 
 def pytest_collection_modifyitems(config, items):
     """Puts slow files first, or one worker would run the last of them alone. A new file may be slow."""
-    if config.option.slowest_first is None:
-        return
-    with (config.rootpath / config.option.slowest_first).open() as file:
-        seconds = {row["file"]: float(row["seconds"]) for row in csv.DictReader(file)}
+    seconds = {name: cost["seconds"] for name, cost in recorded_costs(config).items()}
     items.sort(key=lambda item: -seconds.get(_file_of(item), math.inf))
+
+
+def recorded_costs(config):
+    """Returns the columns of each test file in the CSV of `--slowest-first`, or nothing without that option."""
+    if config.option.slowest_first is None:
+        return {}
+    with (config.rootpath / config.option.slowest_first).open() as file:
+        rows = {row.pop("file"): row for row in csv.DictReader(file)}
+    return {name: {column: float(value) for column, value in row.items()} for name, row in rows.items()}
 
 
 @pytest.hookimpl(tryfirst=True)
