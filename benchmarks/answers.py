@@ -17,6 +17,7 @@ from benchmarks.peers import riverbus_nodes
 P99_S_MAX = 0.3
 WAITING = 10_000
 _FIRST_COUNTS = {"write": 20, "append": 120}
+_UNBATCHED = "Riverbus, if the writer waits for each token (`write`)"
 _TRIALS_MAX = 8
 _PRECISION = 1.1
 
@@ -42,7 +43,7 @@ def _capacity(budget: Budget) -> Row:
     def sample(method: str) -> dict[str, float]:
         def is_carried(count: int) -> bool:
             p99_s = uvloop.run(loads.p99_seconds(nodes, method, count, 2 * budget.seconds))
-            row.details[f"p99 of {count} by {method}, s"] = round(p99_s, 3)
+            row.details[f"p99 delay in s of {count} answers with `{method}`"] = round(p99_s, 3)
             return p99_s < P99_S_MAX or budget.is_quick
 
         first, trials = (2, 1) if budget.is_quick else (_FIRST_COUNTS[method], _TRIALS_MAX)
@@ -50,13 +51,16 @@ def _capacity(budget: Budget) -> Row:
             uvloop.run(loads.p99_seconds(nodes, method, len(nodes), budget.warmup_seconds))
             return {"answers": most_carried(is_carried, first, trials)}
 
-    text = f"3 nodes, answers of {loads.TOKENS_PER_S} tokens/s by append, with a p99 below {P99_S_MAX} s"
-    row = Row("answers", text, "answers", "write", aim=8)
-    return interleave(lambda: sample("append"), sample, ["write"], budget).fill(row, "answers")
+    text = (
+        f"Most concurrent answers of {loads.TOKENS_PER_S} tokens/s on 3 nodes at which 99 % of tokens arrive within "
+        f"{P99_S_MAX} s, if the writer batches tokens (`append`)"
+    )
+    row = Row("answers", text, "answers", _UNBATCHED, "capacity", "reference", aim=8)
+    return interleave(lambda: sample("append"), lambda _: sample("write"), [_UNBATCHED], budget).fill(row, "answers")
 
 
-def _cost(text: str, unit: str, floor: float, value: float) -> Row:
-    return Row("answers", text, unit, judged="ours", is_more_better=False, floor=floor).take([value], [])
+def _cost(key: str, text: str, unit: str, floor: float, value: float) -> Row:
+    return Row("answers", text, unit, key=key, judged="ours", is_more_better=False, floor=floor).take([value], [])
 
 
 def measure(budget: Budget) -> list[Row]:
@@ -64,8 +68,10 @@ def measure(budget: Budget) -> list[Row]:
     with riverbus_nodes() as nodes:
         distant_s = uvloop.run(loads.distant_seconds(nodes[0], rate=200, seconds=2, round_trip_s=0.02))
         cores = uvloop.run(loads.waiting_cores(nodes, budget.scaled(WAITING), 4 * budget.seconds))
+    waiting = f"CPU usage that {WAITING:,} open but idle answers add to the busiest node"
+    distant = "Time to write an answer that lasts 2 s, at 200 tokens/s, to a cluster with a round trip of 20 ms"
     return [
         capacity,
-        _cost(f"what {WAITING:,} waiting answers add to the busiest node", "% of a core", 5, 100 * cores),
-        _cost("an answer of 2 s at 200 tokens/s, to a bus that is 20 ms away", "ms", 2500, 1000 * distant_s),
+        _cost("waiting", waiting, "% of a core", 5, 100 * cores),
+        _cost("distant", distant, "ms", 2500, 1000 * distant_s),
     ]

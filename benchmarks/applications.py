@@ -20,27 +20,27 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
-from rich.console import Console
 from rich.table import Table
 
 from benchmarks import application_loads as loads
-from benchmarks import guards, options, peers, report
+from benchmarks import guards, options, peers, terminal
 from benchmarks.costs import Profiler, cpu_seconds, print_profile
-from benchmarks.harness import Budget, Row, Samples, interleave, scratch_directory
+from benchmarks.harness import Budget, Row, Sample, Samples, interleave, scratch_directory
+from benchmarks.labels import DURABLE_REDIS
 from benchmarks.peers import CENTRIFUGO, DURABLE_STREAMS, NATS, REDIS, THIS, VALKEY_SYNCED, Checkout, Cluster
+from benchmarks.results import this_machine
 from benchmarks.slowdown import slowed
 
 PROFILE_SECONDS = 0.5
 CALLS = "Python calls"
 _CPU = ("CPU us", "user us", "generator us")  # per message, in the order of CpuSeconds
 _RATE = "rate"
-_DURABLE_REDIS = f"{REDIS}, fsync always"
-_VOLATILE_REDIS = f"{REDIS}, no disk"
-_DURABLE_SECURED_REDIS = f"{_DURABLE_REDIS}, TLS and a user"
-_DURABLE_CENTRIFUGO = "Centrifugo, history on Redis with fsync"
-_ONE_SHARD = "1 shard"
-_AT_LEADER = "all at the leader"
-_BY_XREAD = "readers in XREAD BLOCK"
+_DURABLE_SECURED_REDIS = "Redis (1 server, synced to disk, TLS)"
+_DURABLE_CENTRIFUGO = "Centrifugo (history in Redis, synced to disk)"
+_ONE_SHARD = "Riverbus with 1 shard"
+_AT_LEADER = "Riverbus with all clients at the leader"
+_BY_XREAD = "Riverbus with readers in XREAD BLOCK"
+_OWN_VARIANTS = (_ONE_SHARD, _AT_LEADER, _BY_XREAD)
 
 Start = Callable[[Checkout], AbstractContextManager[list[Cluster]]]
 
@@ -69,8 +69,8 @@ _secured_node = partial(_one_node, is_secured=True)
 _three_nodes = partial(peers.riverbus_nodes, "")
 _eight_shards = partial(_three_nodes, shards=8)
 _PEERS: dict[str, Start] = {
-    _DURABLE_REDIS: _redis(is_durable=True),
-    _VOLATILE_REDIS: _redis(is_durable=False),
+    DURABLE_REDIS: _redis(is_durable=True),
+    REDIS: _redis(is_durable=False),
     _DURABLE_SECURED_REDIS: _redis(is_durable=True, is_secured=True),
     VALKEY_SYNCED: lambda _: _listed(peers.valkey_with_replicas()),
     NATS: lambda _: _listed(peers.nats_cluster(NATS, republishes=True)),
@@ -88,9 +88,10 @@ class Case:
     text: str
     load: loads.Load
     aim: float
-    peer: str = _DURABLE_REDIS
+    peer: str = DURABLE_REDIS
     start: Start = _one_node
     peer_load: loads.Load | None = None  # if it differs
+    unit: str = "messages/s"
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,37 +99,47 @@ class MemoryCase:
     text: str
     bytes_of: Callable[[Cluster, Budget], float]
     aim: float
-    peer: str = _VOLATILE_REDIS
+    peer: str = REDIS
 
 
 AnyCase = Case | MemoryCase
 
 
 def _job_queue(name: str, aim: float = 0.7) -> Case:
-    return Case(f"{name}, a concurrency of 20, 3 nodes", loads.JobQueue(name.lower()), aim, start=_three_nodes)
+    text = f"The job queue {name} runs empty jobs, 20 at a time, on 3 nodes"
+    return Case(text, loads.JobQueue(name.lower()), aim, start=_three_nodes, unit="jobs/s")
 
+
+TOKENS = "51 writers append to 5,000 streams (XADD and EXPIRE), each with a waiting reader"
+SCRIPTS = "51 clients run a Lua script that stores and publishes a message"
+QUEUE = "a job queue's Lua script of 10 commands"
+MULTI = "50 clients send transactions of four writes"
+ROOMS = "51 clients publish to 5,000 channels with one subscriber each"
+SET = "50 clients set expiring keys"
+_SECURED = "with TLS and access control"
+_EVENTS = "16 clients publish events by HTTP to 3 nodes, without subscribers"
+_requests = partial(Case, unit="requests/s")
 
 CASES: dict[str, AnyCase] = {
-    "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 1.4),
-    "tokens-tls": Case("tokens, TLS and a restricted user", loads.TOKENS, 1.3, _DURABLE_SECURED_REDIS, _secured_node),
+    "tokens": Case(f"{TOKENS}, on 1 node", loads.TOKENS, 1.4),
+    "tokens-tls": Case(f"{TOKENS}, on 1 node {_SECURED}", loads.TOKENS, 1.3, _DURABLE_SECURED_REDIS, _secured_node),
     "tokens-http": Case(
-        "tokens, readers over HTTP", loads.TOKENS_TO_HTTP, 1, _BY_XREAD, peer_load=loads.TOKENS_TO_XREAD
+        f"{TOKENS} that uses HTTP, on 1 node", loads.TOKENS_TO_HTTP, 1, _BY_XREAD, peer_load=loads.TOKENS_TO_XREAD
     ),
     "appends-http": Case(
-        "appends over HTTP to 1,000 streams with a live reader each", loads.HTTP_APPENDS, 0.8, DURABLE_STREAMS
+        "51 writers append by HTTP to 1,000 streams, each with a live reader, on 1 node",
+        loads.HTTP_APPENDS,
+        0.8,
+        DURABLE_STREAMS,
     ),
-    "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.5),
-    "queue-lone": Case("a queue's script of 10 calls on shared keys, 1 caller", loads.LONE_QUEUE, 0.6),
-    "queue": Case("a queue's script of 10 calls on shared keys, 50 callers", loads.QUEUE, 0.45),
-    "queue-tls": Case(
-        "a queue's script, 50 callers, TLS and a restricted user",
-        loads.QUEUE,
-        0.45,
-        _DURABLE_SECURED_REDIS,
-        _secured_node,
+    "scripts": Case(f"{SCRIPTS}, on 1 node", loads.SCRIPTS, 0.5),
+    "queue-lone": _requests(f"1 client runs {QUEUE}, on 1 node", loads.LONE_QUEUE, 0.6),
+    "queue": _requests(f"50 clients run {QUEUE}, on 1 node", loads.QUEUE, 0.45),
+    "queue-tls": _requests(
+        f"50 clients run {QUEUE}, on 1 node {_SECURED}", loads.QUEUE, 0.45, _DURABLE_SECURED_REDIS, _secured_node
     ),
-    "queue-spread": Case(
-        "a queue's script, 50 callers at 3 nodes",
+    "queue-spread": _requests(
+        f"50 clients, spread over 3 nodes, run {QUEUE}",
         loads.QUEUE,
         0.9,
         _AT_LEADER,
@@ -138,20 +149,22 @@ CASES: dict[str, AnyCase] = {
     "bullmq": _job_queue("BullMQ", 0.3),
     "bull": _job_queue("Bull"),
     "asynq": _job_queue("asynq"),
-    "multi": Case("MULTI of four writes, 50 clients", loads.MULTI, 0.35),
-    "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.9, _VOLATILE_REDIS),
-    "rooms-cluster": Case("rooms, 3 nodes", loads.ROOMS, 2.5, NATS, _three_nodes),
-    "rooms-shards": Case("rooms, 3 nodes, 8 shards", loads.ROOMS, 0.8, _ONE_SHARD, _eight_shards),
-    "set": Case("SET EX, 50 clients, one by one", loads.SET, 1.2),
-    "get": Case("GET, 50 clients, one by one", loads.GET, 1),
-    "set-pipelined": Case("SET EX, 50 clients, pipelines of 64", loads.SET_PIPELINED, 0.5),
-    "groups": Case("3 nodes, 50 groups that take one entry at a time", loads.groups, 1, start=_three_nodes),
-    "events": Case("3 nodes, POST /events", loads.events, 0.7, CENTRIFUGO, _three_nodes),
-    "events-stored": Case(
-        "3 nodes, POST /events, against a stored history", loads.events, 1, _DURABLE_CENTRIFUGO, _three_nodes
+    "multi": _requests(f"{MULTI}, on 1 node", loads.MULTI, 0.35),
+    "rooms": Case(f"{ROOMS}, on 1 node", loads.ROOMS, 0.9, REDIS),
+    "rooms-cluster": Case(f"{ROOMS}, on 3 nodes", loads.ROOMS, 2.5, NATS, _three_nodes),
+    "rooms-shards": Case(f"{ROOMS}, on 3 nodes with 8 shards", loads.ROOMS, 0.8, _ONE_SHARD, _eight_shards),
+    "set": _requests(f"{SET}, one command at a time, on 1 node", loads.SET, 1.2),
+    "get": _requests("50 clients read keys, one GET at a time, on 1 node", loads.GET, 1),
+    "set-pipelined": _requests(f"{SET} in pipelines of 64 commands, on 1 node", loads.SET_PIPELINED, 0.5),
+    "groups": Case(
+        "50 consumer groups read and acknowledge one entry at a time, on 3 nodes", loads.groups, 1, start=_three_nodes
     ),
-    "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.5),
-    "hash-memory": MemoryCase("memory of a hash of 4 short fields", loads.bytes_per_hash, 0.5),
+    "events": Case(_EVENTS, loads.events, 0.7, CENTRIFUGO, _three_nodes),
+    "events-stored": Case(
+        f"{_EVENTS}, while the peer also stores them", loads.events, 1, _DURABLE_CENTRIFUGO, _three_nodes
+    ),
+    "centrifugo": Case("Centrifugo publishes events, and stores their history on 1 node", loads.centrifugo, 0.5),
+    "hash-memory": MemoryCase("Memory per hash of 4 short fields", loads.bytes_per_hash, 0.5),
 }
 # Other rows show the same costs, so these run only if they are named. same_promise.py has the first four.
 _ON_REQUEST = ("set", "multi", "scripts", "queue", "queue-tls", "queue-spread", "tokens-http", "bull", "centrifugo")
@@ -159,13 +172,13 @@ RECORDED = [name for name in CASES if name not in _ON_REQUEST]
 
 
 def measure(budget: Budget) -> list[Row]:
-    return _with_mean([compare(CASES[name], budget) for name in RECORDED])
+    return _with_mean([compare(name, CASES[name], budget) for name in RECORDED])
 
 
 def _with_mean(rows: list[Row]) -> list[Row]:
     """Adds the row that judges all rates together. A slower Riverbus would not show where it is its own peer."""
-    rates = [row for row in rows if row.is_more_better and row.peer_name not in (_BY_XREAD, _ONE_SHARD, _AT_LEADER)]
-    mean = guards.mean_row(rates, report.machine()["cpu"])
+    rates = [row for row in rows if row.is_more_better and row.kind == "peer"]
+    mean = guards.mean_row(rates, this_machine()["cpu"])
     return rows if mean is None else [*rows, mean]
 
 
@@ -176,6 +189,7 @@ def _slowed(case: AnyCase) -> AnyCase:
 
 
 def compare(
+    key: str,
     case: AnyCase,
     budget: Budget,
     checkout: Checkout = THIS,
@@ -189,6 +203,7 @@ def compare(
         row = _memory_row(case, budget, checkout, peer_names)
     else:
         row = _rate_row(case, budget, checkout, peer_names, shows_profile)
+    row = replace(row, key=key, kind="reference" if case.peer in _OWN_VARIANTS else "peer")
     return replace(row, aim=case.aim) if has_peer else replace(row, peer_name="")
 
 
@@ -227,15 +242,18 @@ def _rate_row(case: Case, budget: Budget, checkout: Checkout, peer_names: list[s
     pairs = interleave(ours, peer, peer_names, budget)
     for prefix, samples in (("", pairs.ours), ("peer's ", pairs.peers.setdefault(case.peer, Samples()))):
         costs |= {prefix + name: statistics.median(samples[name]) for name in _CPU if name in samples}
-    return pairs.fill(Row("applications", case.text, "messages/s", case.peer, details=costs), _RATE)
+    return pairs.fill(Row("applications", case.text, case.unit, case.peer, details=costs), _RATE)
 
 
 def _timed(run: loads.Run, budget: Budget) -> dict[str, float]:
     run(budget.warmup_seconds)
-    before = cpu_seconds()
-    result = run(budget.seconds)
-    spent = zip(_CPU, before, cpu_seconds(), strict=True)
-    return {_RATE: result.rate} | {name: (end - start) * 1e6 / result.messages for name, start, end in spent}
+    sample = Sample()
+    with sample.period():
+        before = cpu_seconds()
+        result = run(budget.seconds)
+        spent = zip(_CPU, before, cpu_seconds(), strict=True)
+        sample |= {_RATE: result.rate} | {name: (end - start) * 1e6 / result.messages for name, start, end in spent}
+    return sample
 
 
 def _costs_table(rows: dict[str, Row]) -> Table:
@@ -256,16 +274,16 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--profile", action="store_true", help="print the nodes' profile for each row")
     parser.add_argument("--slowed", action="store_true", help="plant a slowdown of a third, which should fail")
     given, budget, checkout = options.parse(parser, CASES, arguments)
-    console = Console(width=None if sys.stdout.isatty() else 180)
+    console = terminal.new_console()
     rows: dict[str, Row] = {}
     try:
         for name in given.rows or RECORDED:
             console.print(f"measuring {name}")
             case = _slowed(CASES[name]) if given.slowed else CASES[name]
-            rows[name] = compare(case, budget, checkout, has_peer=not given.no_peer, shows_profile=given.profile)
+            rows[name] = compare(name, case, budget, checkout, has_peer=not given.no_peer, shows_profile=given.profile)
     finally:
         judged = _with_mean([guards.guarded(row) for row in rows.values()])
-        report.show(judged, console)
+        terminal.show(judged, console)
         console.print("", _costs_table(rows))
     return 1 if any(row.fails(budget) for row in judged) else 0
 

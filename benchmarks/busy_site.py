@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 
-from benchmarks.harness import BenchmarkError, Budget, Pairs, Row, Samples, free_ports
+from benchmarks.harness import BenchmarkError, Budget, Pairs, Row, Sample, Samples, free_ports
 from benchmarks.load import Interactive
 from benchmarks.peers import riverbus_node, riverbus_nodes
 from benchmarks.site_load import BATCHED, SINGLE, SOCKUDO, VISITORS, Period, app_config, run, sockudo_servers, visiting
@@ -24,8 +24,8 @@ VIEW_P50_MS_MAX = 250  # above this, newcomers queue
 _FIRST_WARMUP_S = 4.0  # longer than servers hold back the webhooks of a departure
 _QUICK_VIEWS = 20
 _ARRIVED_SHARE_MIN = 0.8
-_NO_HOOKS = "without webhooks"
-_EVENTS = "its events by HTTP"
+_NO_HOOKS = "Riverbus without webhooks"
+_EVENTS = "events sent by HTTP"
 
 Figures = dict[str, float]
 
@@ -45,21 +45,27 @@ def measure(budget: Budget) -> list[Row]:
 def _rows(pairs: Pairs) -> list[Row]:
     row = partial(Row, "busy_site")
     delay = partial(row, unit="ms", is_more_better=False)
-    share = partial(delay, judged="share")
-    at = f"a site at {VIEWS} views/s"
-    capacity = row(f"a site's most views, with events' p99 below {EVENT_P99_MS_MAX} ms", "views/s", SOCKUDO)
-    capacity.floor, capacity.aim = 0.7, 1.5
-    prompt = row(f"{at}, {SINGLE}: webhooks within a second", "%", judged="ours", floor=99, aim=100)
-    prompt.details = {f"% at {2 * VIEWS} views/s": pairs.ours.get("prompt at twice")}
-    overload = share("1 node in overload: client events, p50", peer_name=_EVENTS, floor=3, aim=1)
+    hooks = partial(delay, peer_name=_NO_HOOKS, kind="reference")
+    site = "A site with presence and webhooks on 3 nodes"
+    at = f"A site at {VIEWS} page views/s on 3 nodes"
+    median = "median delivery time of events"
+    text = f"{site}: most page views at which 99 % of events arrive within {EVENT_P99_MS_MAX} ms"
+    capacity = row(text, "views/s", SOCKUDO, "capacity", floor=0.7, aim=1.5)
+    text = f"{at}, with unbatched webhooks: webhooks that arrive within a second"
+    prompt = row(text, "%", key="prompt", judged="ours", floor=99, aim=100)
+    prompt.details = {f"% at {2 * VIEWS} page views/s": pairs.ours.get("prompt at twice")}
+    text = "Regression check: median delivery time of client events on an overloaded node"
+    overload = delay(text, peer_name=_EVENTS, key="overload", kind="check", floor=1 / 3, aim=1)
     overload.details = {name: pairs.ours.get(name) for name in ("offered views/s", "served views/s")}
+    batched = hooks(f"{at}, with batched webhooks: {median}", key="batched", floor=1 / 1.5, aim=1 / 1.1)
+    unbatched = hooks(f"{at}, with unbatched webhooks: {median}", key="unbatched", floor=1 / 2.5, aim=1 / 1.3)
     return [
-        pairs.fill(capacity, "capacity"),
-        pairs.fill(delay(f"{at}: events, p50", peer_name=SOCKUDO), "p50"),
-        pairs.fill(delay(f"{at}: events, p99", peer_name=SOCKUDO), "p99"),
-        pairs.fill(share(f"{at}, {BATCHED}: events, p50", peer_name=_NO_HOOKS, floor=1.5, aim=1.1), "p50"),
-        pairs.fill(share(f"{at}, {SINGLE}: events, p50", peer_name=_NO_HOOKS, floor=2.5, aim=1.3), "single p50", "p50"),
-        prompt.take(pairs.ours.get("prompt", []), []),
+        pairs.fill(capacity),
+        pairs.fill(delay(f"{at}: {median}", peer_name=SOCKUDO, key="p50")),
+        pairs.fill(delay(f"{at}: 99th percentile of the delivery time of events", peer_name=SOCKUDO, key="p99")),
+        pairs.fill(batched, "p50"),
+        pairs.fill(unbatched, "single p50", "p50"),
+        pairs.fill(prompt),
         pairs.fill(overload, "overloaded client events", "overloaded events"),
     ]
 
@@ -76,19 +82,20 @@ def _with_batches(budget: Budget) -> Figures:
 
 
 def _without_webhooks(budget: Budget) -> Figures:
-    with _site_at_riverbus(budget, "") as site:
-        return {"p50": _first_period(site, budget)["event"].p50}
+    sample = Sample()
+    with _site_at_riverbus(budget, "") as site, sample.period():
+        sample["p50"] = _first_period(site, budget)["event"].p50
+    return sample
 
 
 def _with_single_webhooks(budget: Budget) -> Figures:
+    sample = Sample()
     with _site_at_riverbus(budget, SINGLE) as site:
-        usual = _first_period(site, budget)
-        doubled = _period(site, budget, 2 * VIEWS)
-    return {
-        "single p50": usual["event"].p50,
-        "prompt": 100 * usual["webhook"].prompt_share,
-        "prompt at twice": 100 * doubled["webhook"].prompt_share,
-    }
+        with sample.period():
+            usual = _first_period(site, budget)
+            sample |= {"single p50": usual["event"].p50, "prompt": 100 * usual["webhook"].prompt_share}
+        sample["prompt at twice"] = 100 * _period(site, budget, 2 * VIEWS)["webhook"].prompt_share
+    return sample
 
 
 def _in_overload(budget: Budget) -> Figures:
@@ -111,13 +118,17 @@ def _in_overload(budget: Budget) -> Figures:
 
 
 def _delays_and_capacity(site: Interactive, budget: Budget) -> Figures:
-    usual = _first_period(site, budget)
+    sample = Sample()
+    with sample.period():
+        usual = _first_period(site, budget)
+        sample |= {"p50": usual["event"].p50, "p99": usual["event"].p99}
 
     def holds(views: float) -> bool:
         return keeps_up(usual if views == VIEWS else _period(site, budget, views))
 
-    capacity = VIEWS if budget.is_quick else highest_rate(holds)
-    return {"p50": usual["event"].p50, "p99": usual["event"].p99, "capacity": capacity}
+    with sample.period():
+        sample["capacity"] = VIEWS if budget.is_quick else highest_rate(holds)
+    return sample
 
 
 def keeps_up(period: Period) -> bool:

@@ -25,6 +25,7 @@ from benchmarks.harness import (
     BenchmarkError,
     Budget,
     Row,
+    Sample,
     child,
     find_program,
     free_ports,
@@ -41,19 +42,20 @@ TOGETHER = 256  # messages that are published at once, and all answered before t
 CHANNELS = [f"{CHANNEL}.{at}" for at in range(TOGETHER)]
 MESSAGES = {"many": 30_000, "spread": 10_000, "receive": 30_000}
 CASES = {
-    "many": f"publish, {TOGETHER} in each call",
-    "spread": f"publish, {TOGETHER} calls at once, each to another channel",
-    "receive": "receive",
+    "many": f"publishes batches of {TOGETHER} messages",
+    "spread": f"runs {TOGETHER} concurrent publishes, each to a different channel",
+    "receive": "receives messages",
 }
 CHILD_SECONDS_MAX = 60
 
 
 def measure(budget: Budget) -> list[Row]:
     def figures(name: str, port: int) -> dict[str, float]:
-        found: dict[str, float] = {}
+        found = Sample()
         for case in CASES:
-            rate, microseconds = run_program(name, case, port, budget.scaled(MESSAGES[case]))
-            found |= {f"{case} rate": rate, f"{case} cost": microseconds}
+            with found.period():
+                rate, microseconds = run_program(name, case, port, budget.scaled(MESSAGES[case]))
+                found |= {f"{case} rate": rate, f"{case} cost": microseconds}
         return found
 
     def peer(name: str) -> dict[str, float]:
@@ -70,7 +72,7 @@ def measure(budget: Budget) -> list[Row]:
     rows = []
     for case, text in CASES.items():
         for name in pairs.peers:
-            row = Row("clients", f"Python: {text}", "messages/s", name)
+            row = Row("clients", f"A Python program {text}", "messages/s", name, case)
             row.details = {
                 "CPU us": pairs.ours.get(f"{case} cost"),
                 f"{name}'s CPU us": pairs.peers[name].get(f"{case} cost"),

@@ -20,15 +20,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
-from rich.console import Console
-
-from benchmarks import model, peers, report
+from benchmarks import model, peers, report, terminal
 from benchmarks.application_loads import PAYLOAD, ROOMS, TOKENS, Traffic
 from benchmarks.costs import cpu_seconds, main_thread_seconds, process_seconds
 from benchmarks.harness import FULL, BenchmarkError, Budget, Pairs, Row, busy_seconds, interleave
 from benchmarks.load import Interactive, generate
 from benchmarks.peers import NATS, Cluster
-from benchmarks.workers import ROW
+from benchmarks.results import PUBLISHED, Results, this_machine
 
 WRITERS = 64
 SHALLOW, MIDDLE, DEEP = DEPTHS = (64, 512, 4096)  # messages in flight
@@ -36,11 +34,13 @@ LOADS = {
     "publishes": replace(ROOMS, writers=WRITERS, pipeline=DEEP // WRITERS),
     "tokens": replace(TOKENS, writers=WRITERS, pipeline=DEEP // WRITERS),
 }
+TITLE = "The limit of a cluster"
+_NOUNS = {"publishes": "Publishes", "tokens": "Tokens (XADD and EXPIRE)"}
 BUDGET = replace(FULL, seconds=1.5, steal_max=100.0)  # no retakes, so that a run stays under three minutes
 _NODE = "node us"
-_LOOP = "its loop's us"
-_PREDICTED = "loop's us by the fit"
-_WRITES = "writes an entry"
+_LOOP = "event loop us"
+_PREDICTED = "event loop us according to the fit"
+_WRITES = "writes per log entry"
 _RATE = "messages/s"
 _FOREIGN = "cores used by other programs"
 
@@ -166,8 +166,8 @@ def _measure_jetstream(budget: Budget) -> dict[str, float]:
 
 
 def _compared_row(pairs: Pairs, name: str, depth: int) -> Row:
-    figure = f"{name}, {depth:,} in flight: the busiest node's CPU time a message"
-    row = Row("depth", figure, "us", NATS, judged="share", is_more_better=False)
+    text = f"{_NOUNS[name]}, with {depth:,} awaiting acknowledgement at a time: the busiest node's CPU time per message"
+    row = Row("depth", text, "µs", NATS, f"{name} {depth}", is_more_better=False)
     for detail in (_WRITES, _LOOP, _PREDICTED, _FOREIGN, _RATE):
         if samples := pairs.ours.get(f"{name} {depth} {detail}"):
             row.details[detail] = statistics.median(samples)
@@ -178,9 +178,7 @@ def _compared_row(pairs: Pairs, name: str, depth: int) -> Row:
 
 def _cost_row(pairs: Pairs, key: str, figure: str) -> Row:
     """Returns the row of a cost that model.py finds by `key`."""
-    samples = pairs.ours.get(key, [])
-    row = Row("depth", figure, "us", details={ROW: key, "samples": samples}, error=pairs.ours.error)
-    return row.take(samples, [])
+    return pairs.fill(Row("depth", figure, "µs", key=key, details={"samples": pairs.ours.get(key, [])}))
 
 
 def measure(budget: Budget) -> list[Row]:
@@ -188,21 +186,22 @@ def measure(budget: Budget) -> list[Row]:
     rows = []
     for name in LOADS:
         rows += [_compared_row(pairs, name, depth) for depth in DEPTHS]
-        rows.append(_cost_row(pairs, f"{name} entry", f"{name}, fitted: the loop's time for an entry"))
-        rows.append(_cost_row(pairs, f"{name} message", f"{name}, fitted: the loop's time for a message in it"))
-    return [*rows, _cost_row(pairs, "copy", "a home's CPU time to feed a publish to one more edge")]
+        fitted = f"{_NOUNS[name]}: fitted time of the event loop"
+        rows.append(_cost_row(pairs, f"{name} entry", f"{fitted} per log entry"))
+        rows.append(_cost_row(pairs, f"{name} message", f"{fitted} per message in an entry"))
+    return [*rows, _cost_row(pairs, "copy", "A node's CPU time to send a publish to one more edge")]
 
 
 def main(arguments: list[str] | None = None) -> int:
     argparse.ArgumentParser(prog="benchmarks.depth", description=__doc__).parse_args(arguments)
-    machine = report.machine()
+    machine = this_machine()
     rows = measure(BUDGET)
-    report.show(rows, Console(width=None if sys.stdout.isatty() else 180))
+    terminal.show(rows, terminal.new_console())
     if any(row.error for row in rows):
         return 1
-    entries = report.entries_of(rows, machine)
-    report.save_apart("depth", "The limit of a cluster", entries, has_details=True)
-    (report.RESULTS / model.DEPTH_RESULTS).write_text(json.dumps({"rows": entries}, indent=1) + "\n")
+    results = Results(machine, rows)
+    results.save(PUBLISHED / model.DEPTH_RESULTS)
+    (PUBLISHED / "depth.md").write_text(report.separate_page("depth", TITLE, results))
     print(model.update())
     return 0
 

@@ -7,7 +7,7 @@ has at most as many that are not acknowledged: 1,024 asks what a node can carry;
 
 from __future__ import annotations
 
-from benchmarks.harness import Budget, Row, interleave
+from benchmarks.harness import Budget, Row, Sample, interleave
 from benchmarks.load import generate
 from benchmarks.peers import REDIS, VALKEY, redis_server, riverbus_node
 
@@ -18,18 +18,19 @@ CASES = [(100, WINDOW), (10, 64)]  # subscribers, and messages in flight
 
 def measure(budget: Budget) -> list[Row]:
     def figures(port: int) -> dict[str, float]:
-        result = {}
+        sample = Sample()
         for subscribers, window in CASES:
-            outcome = generate(
-                budget,
-                publish_ports=[port],
-                subscribe_ports=[port],
-                subscribers=subscribers,
-                window=window,
-                bytes=SIZE,
-            )
-            result[str(window)] = outcome.must_be_complete().delivered_rate
-        return result
+            with sample.period():
+                outcome = generate(
+                    budget,
+                    publish_ports=[port],
+                    subscribe_ports=[port],
+                    subscribers=subscribers,
+                    window=window,
+                    bytes=SIZE,
+                )
+                sample[f"{subscribers} subscribers"] = outcome.must_be_complete().delivered_rate
+        return sample
 
     def peer(name: str) -> dict[str, float]:
         with redis_server(name) as port:
@@ -42,9 +43,9 @@ def measure(budget: Budget) -> list[Row]:
     pairs = interleave(ours, peer, (REDIS, VALKEY), budget)
     rows = []
     for subscribers, window in CASES:
-        figure = f"1 node, 1 publisher with {window:,} in flight to {subscribers:,} subscribers, {SIZE} B"
+        key = f"{subscribers} subscribers"
+        text = f"1 node delivers to {key}, while the publisher sends up to {window:,} messages ahead of them"
         aim = 1.2 if window == WINDOW else None
         for name in pairs.peers:
-            row = Row("fanout", figure, "deliveries/s", name, aim=aim)
-            rows.append(pairs.fill(row, str(window)))
+            rows.append(pairs.fill(Row("fanout", text, "deliveries/s", name, key, aim=aim)))
     return rows

@@ -14,10 +14,10 @@ import statistics
 from collections.abc import Sequence
 from dataclasses import replace
 
-from benchmarks import report
 from benchmarks.harness import Row
+from benchmarks.results import PUBLISHED, Results
 
-BASELINES = report.RESULTS / "baselines.json"
+BASELINES = PUBLISHED / "baselines.json"
 MARGIN = 2.0  # a row fails if it is so many times worse than its worst baseline
 ONE_PROCESSOR_MARGIN = 3.0  # ... if it has only one: another processor may have two thirds of its ratio
 MEMORY_MARGIN = 1.25  # memory depends neither on the processor nor on noise
@@ -32,7 +32,7 @@ def load() -> Baselines:
 
 
 def name_of(row: Row) -> str:
-    return f"{row.figure} / {row.peer_name}"
+    return f"{row.benchmark}: {row.key} / {row.peer_name}"
 
 
 def needs_baseline(row: Row) -> bool:
@@ -49,12 +49,11 @@ def guarded(row: Row) -> Row:
         margin = MEMORY_MARGIN
     else:
         margin = MARGIN if len(usual) > 1 else ONE_PROCESSOR_MARGIN
-    floor = max(usual) * margin if row.judged == "share" else min(usual) / margin
-    return replace(row, floor=float(f"{floor:.2g}"))
+    return replace(row, floor=float(f"{min(usual) / margin:.2g}"))
 
 
 def mean_row(rates: Sequence[Row], processor: str) -> Row | None:
-    """Returns the geometric mean of these ratios over their baselines, or None if they are too few.
+    """Returns a check of the geometric mean of these ratios over their baselines, or None if they are too few.
 
     A processor without a baseline gets the lowest.
     """
@@ -66,24 +65,23 @@ def mean_row(rates: Sequence[Row], processor: str) -> Row | None:
             shares.append(row.ratio / usual.get(processor, min(usual.values())))
     if len(shares) < MEAN_ROWS_MIN:
         return None
-    figure = f"the mean of {len(shares)} ratios to other servers"
-    mean = statistics.geometric_mean(shares)
-    return Row(rates[0].benchmark, figure, "of their baselines", ours=mean, judged="ours", floor=MEAN_FLOOR, aim=1)
+    figure = f"Regression check: the geometric mean of {len(shares)} ratios, each divided by its baseline"
+    row = Row(rates[0].benchmark, figure, "of the baselines", key="mean", kind="check", judged="ours")
+    return replace(row, ours=statistics.geometric_mean(shares), floor=MEAN_FLOOR, aim=1)
 
 
-def renew(entries: Sequence[report.Entry]) -> None:
+def renew(results: Results) -> None:
     """Stores a whole run's ratios as the baselines of its processor, and drops those of rows that it lacks."""
     former = load()
     baselines: Baselines = {}
-    for entry in entries:
-        row = report.row_of(entry)
+    for row in results.rows:
         if row.error:
             raise SystemExit(f"the baselines stay, because {row.figure} has an error")
         if needs_baseline(row) and row.ratio:
             name = name_of(row)
-            baselines[name] = former.get(name, {}) | {entry["on"]["cpu"]: round(row.ratio, 3)}
+            baselines[name] = former.get(name, {}) | {results.machine["cpu"]: round(row.ratio, 3)}
     BASELINES.write_text(json.dumps(baselines, indent=1) + "\n")
 
 
 if __name__ == "__main__":
-    renew(report.recorded(report.RESULTS))
+    renew(Results.load())

@@ -1,8 +1,8 @@
-"""What every benchmark stands on: rows, interleaved pairs, child processes, ports, compiled helpers.
+"""The foundation of all benchmarks: rows, interleaved samples, child processes, ports and compiled helpers.
 
-A figure of one system says little on a shared machine, so each question is asked of all in turn, A B A B, each time of
-servers freshly started; a row gives two medians and the ratio of these. Children are started by path and
-stopped by their own process id, everything waits with a deadline, and all files live in one temporary directory.
+One system's figure says little on a shared machine, so the systems take turns (A B A B), each time with freshly started
+servers. A row contains both medians and their ratio. Child processes are stopped by their own process id, every wait
+has a deadline, and all files are in one temporary directory.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from typing import Literal
 
 NATIVE = Path(__file__).parent / "native"
 PEERS = Path(__file__).parent.parent / ".venv-peers" / "bin"  # the peers' current releases: `make peers`
@@ -64,25 +65,31 @@ QUICK = Budget(pairs=1, seconds=0.3, warmup_seconds=0.2, is_quick=True)
 
 @dataclass(slots=True)
 class Row:
-    """One line of the table. `floor` and `aim` bound `ours` if `judged` is "ours", else `ratio`.
+    """One measured figure. `floor` and `aim` bound `ours` if `judged` is "ours", and otherwise `ratio`.
 
-    If `judged` is "share", `ratio` is our cost over the peer's, so less is better.
+    `kind` decides how the row is published:
+    - "peer": as a result, with its ratio if `peer_name` names another server.
+    - "reference": without a ratio, because the other side is no competitor, for example Riverbus without workers.
+    - "check": not at all, because the row only guards against a regression. It can still fail the run.
     """
 
     benchmark: str
-    figure: str
+    figure: str  # describes the load and the figure to a newcomer
     unit: str
     peer_name: str = ""
+    key: str = ""  # identifies the load within its benchmark, so that `figure` can be reworded
+    kind: Literal["peer", "reference", "check"] = "peer"
     ours: float | None = None
     peer: float | None = None
-    ratio: float | None = None  # above 1: Riverbus is better, unless it is a share
-    judged: str = "ratio"
+    ratio: float | None = None  # above 1, Riverbus is better
+    judged: Literal["ratio", "ours"] = "ratio"
     is_more_better: bool = True  # of `ours` and `peer`
     floor: float | None = None  # guards.py sets that of a ratio that has none. None: the row is not judged
     aim: float | None = None
     samples_ours: list[float] = field(default_factory=list)
     samples_peer: list[float] = field(default_factory=list)
-    steal_percent: float | None = None
+    steal_ours: float | None = None  # percent, in the worst sample of this figure
+    steal_peer: float | None = None
     void_samples: int = 0
     details: dict[str, object] = field(default_factory=dict)
     error: str = ""
@@ -121,59 +128,93 @@ class Row:
         return self
 
     def ratio_of(self, ours: float, peer: float) -> float | None:
-        """Returns the ratio of two figures, the way up that `ratio` has it, or None if the divisor is not positive."""
-        is_upright = self.is_more_better or self.judged == "share"
-        upper, lower = (ours, peer) if is_upright else (peer, ours)
+        """Returns the ratio that is above 1 if our figure is better, or None if the divisor is not positive."""
+        upper, lower = (ours, peer) if self.is_more_better else (peer, ours)
         return upper / lower if lower > 0 else None
 
 
 Measure = Callable[[], dict[str, float]]
 
 
-class Samples(dict[str, list[float]]):
-    """What was measured of one system, by figure. `error` says what kept it from being measured further."""
+class Sample(dict[str, float]):
+    """The figures of one sample, for a `Measure` that knows during which period each figure was measured.
 
-    error = ""
+    Idle time dilutes steal. For example, 10 % during a load of 2 s appears as 2 % if the servers took 8 s to start.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.steals: dict[str, float] = {}
+
+    @contextlib.contextmanager
+    def period(self) -> Iterator[None]:
+        """Attributes the steal during this block to the figures that the block adds."""
+        before, earlier = processor_time(), set(self)
+        yield
+        self.steals |= dict.fromkeys(self.keys() - earlier, steal_since(before))
+
+
+class Samples(dict[str, list[float]]):
+    """All samples of one system, by figure."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.error = ""  # why the system could not be measured further
+        self.steals: dict[str, float] = {}  # by figure, the highest percentage of any sample
 
 
 @dataclass(slots=True)
 class Pairs:
-    """Samples of Riverbus and of each peer. `steals` is what other tenants took of the machine in each, in percent."""
+    """The samples of Riverbus and of each peer."""
 
     ours: Samples = field(default_factory=Samples)
     peers: dict[str, Samples] = field(default_factory=dict)
-    steals: list[float] = field(default_factory=list)
     void_samples: int = 0
 
     def add(self, samples: Samples, measure: Measure, budget: Budget) -> None:
-        """A void sample is taken again, while retakes are left. The quietest try counts."""
+        """Takes a sample, and repeats it if it had too much steal and a retake is left. The quieter attempt counts."""
         if samples.error:
             return
-        tries: list[tuple[float, dict[str, float]]] = []
+        attempts: list[Sample] = []
         while True:
-            before = processor_time()
             try:
-                figures = measure()
-            except Exception as error:  # noqa: BLE001 - the other samples go on
+                attempts.append(_sample_of(measure))
+            except Exception as error:  # noqa: BLE001 - the other samples continue
                 samples.error = described(error)
                 return
-            tries.append((steal_since(before), figures))
-            if tries[-1][0] <= budget.steal_max or self.void_samples == RETAKES_MAX:
+            if _worst_steal(attempts[-1]) <= budget.steal_max or self.void_samples == RETAKES_MAX:
                 break
             self.void_samples += 1
-        steal, figures = min(tries, key=lambda each: each[0])
-        self.steals.append(steal)
-        for figure, value in figures.items():
+        sample = min(attempts, key=_worst_steal)
+        for figure, value in sample.items():
             samples.setdefault(figure, []).append(value)
+            samples.steals[figure] = max(samples.steals.get(figure, 0.0), round(sample.steals[figure], 1))
 
-    def fill(self, row: Row, figure: str, peer_figure: str = "") -> Row:
-        """Compare our samples of `figure` with those of the row's peer, of the same figure unless another is named."""
-        peer = self.peers[row.peer_name]
-        row.take(self.ours.get(figure, []), peer.get(peer_figure or figure, []))
+    def fill(self, row: Row, figure: str = "", peer_figure: str = "") -> Row:
+        """Fills the row from our samples of `figure`, which defaults to the row's key, and from those of its peer."""
+        figure = figure or row.key
+        peer_figure = peer_figure or figure
+        peer = self.peers[row.peer_name] if row.peer_name else Samples()
+        row.take(self.ours.get(figure, []), peer.get(peer_figure, []))
         row.error = "; ".join(error for error in dict.fromkeys((self.ours.error, peer.error)) if error)
-        row.steal_percent = round(statistics.fmean(self.steals), 1) if self.steals else None
+        row.steal_ours, row.steal_peer = self.ours.steals.get(figure), peer.steals.get(peer_figure)
         row.void_samples = self.void_samples
         return row
+
+
+def _sample_of(measure: Measure) -> Sample:
+    """Calls `measure`. A figure without a period of its own is given the steal during the whole call."""
+    sample = Sample()
+    with sample.period():
+        figures = measure()
+        sample |= figures
+    if isinstance(figures, Sample):
+        sample.steals |= figures.steals
+    return sample
+
+
+def _worst_steal(sample: Sample) -> float:
+    return max(sample.steals.values(), default=0.0)
 
 
 def interleave(

@@ -17,19 +17,20 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 
-from rich.console import Console
-
-from benchmarks import report
+from benchmarks import report, terminal
 from benchmarks.harness import QUICK, SUSTAINED, BenchmarkError, Budget, Row, scratch_directory
 from benchmarks.history_stores import JETSTREAM, PATIENCE_S, PAYLOAD_BYTES, Batch, JetStream, Redis, Riverbus, Store
 from benchmarks.load import generate
 from benchmarks.peers import REDIS, resp_call
+from benchmarks.results import PUBLISHED, Results, this_machine
 
+TITLE = "History on disk"
 STREAMS = 2_000_000
 BURSTS = (2, 22)  # consecutive messages to each short stream, in the first load and in the second
 READ = 100  # each load gives each long stream so many messages, one by one from its start to its end
 COLD_READS = 5
 LIVE_RATE = 2_000
+_PEER_NAMES = {REDIS: "Redis (1 server, synced every second)", JETSTREAM: "NATS JetStream (1 server, not synced)"}
 _BATCH_MESSAGES = 2_000
 _MB = 10**6
 _POOL = 1 << 16  # different payloads: far more bytes than any block that a server compresses
@@ -129,30 +130,37 @@ def measure(budget: Budget, streams: int) -> list[Row]:
         except (BenchmarkError, OSError) as error:
             errors.append(f"{kind.name}: {error}")
         print(kind.name, figures[kind.name], *errors, flush=True)
+    return rows_of(figures, streams, errors)
+
+
+def rows_of(figures: dict[str, Figures], streams: int, errors: list[str]) -> list[Row]:
+    """Returns the rows for each server's figures."""
     ours, gb = figures[Riverbus.name], 10 * streams / STREAMS
-    figures[small := f"at {gb / 10:g} GB"] = {"large": ours.get("small", 0)}
-    figures["without"] = {"disturbed": ours.get("calm", 0)}
+    figures[small := f"Riverbus with {gb / 10:g} GB"] = {"large": ours.get("small", 0)}
+    figures[calm := "Riverbus without a replay or compaction"] = {"disturbed": ours.get("calm", 0)}
     faster = min((REDIS, JETSTREAM), key=lambda name: figures[name].get("start", 0))
+    stored = f"1 node with {gb:g} GB in {streams:,} streams"
 
     def row(question: str, unit: str, key: str, peer: str, floor: float | None = None, aim: float | None = None) -> Row:
-        made = Row("history", question, unit, peer, is_more_better=key == "rate", floor=floor, aim=aim)
+        kind = "peer" if peer in _PEER_NAMES else "reference"
+        made = Row("history", f"{stored}: {question}", unit, _PEER_NAMES.get(peer, peer), key, kind)
+        made = replace(made, is_more_better=key == "rate", floor=floor, aim=aim)
         if not ours.get(key) or not figures[peer].get(key):
             return replace(made, error="; ".join(errors))
         return made.take([ours[key]], [figures[peer][key]])
 
-    memory = f"resident memory with {gb:g} GB in {streams:,} streams"
+    disturbed = "99th percentile of the delivery time during an uncached replay and a compaction"
+    late = f"{stored}: writes that were not acknowledged in time"
     return [
-        row(memory, "MB", "large", small, 0.77, 0.91),
-        row(memory, "MB", "large", REDIS, 10, 20),
-        row(memory, "MB", "large", JETSTREAM),
-        row("the same: start after kill -9", "s", "start", faster, 3, 10),
-        row("the same: the last 100 messages of a cold stream", "ms", "read", JETSTREAM, 5, 50),
-        row("the same: disk space", "MB", "space", JETSTREAM, 0.834, 1.12),
-        row(
-            "the same: p99 of delivery during a cold replay and a compaction", "ms", "disturbed", "without", 0.334, 0.67
-        ),
-        *(row("the same: loading; peers without fsync", "messages/s", "rate", peer) for peer in (REDIS, JETSTREAM)),
-        Row("history", "the same: writes not confirmed in time", "messages", ours=ours.get("late"), judged="ours"),
+        row("resident memory", "MB", "large", small, 0.77, 0.91),
+        row("resident memory", "MB", "large", REDIS, 10, 20),
+        row("resident memory", "MB", "large", JETSTREAM),
+        row("time to restart after being killed", "s", "start", faster, 3, 10),
+        row("time to read the last 100 messages of an uncached stream", "ms", "read", JETSTREAM, 5, 50),
+        row("disk space", "MB", "space", JETSTREAM, 0.834, 1.12),
+        row(disturbed, "ms", "disturbed", calm, 0.334, 0.67),
+        *(row("rate at which the data was written", "messages/s", "rate", peer) for peer in (REDIS, JETSTREAM)),
+        Row("history", late, "messages", key="late", ours=ours.get("late"), judged="ours"),
     ]
 
 
@@ -165,9 +173,9 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error("--streams must be a multiple of 1000")
     budget, streams = (QUICK, 1000) if options.quick else (SUSTAINED, options.streams)
     rows = measure(budget, streams)
-    report.show(rows, Console(width=None if sys.stdout.isatty() else 180))
+    terminal.show(rows, terminal.new_console())
     if streams == STREAMS:
-        report.save_apart("history", "History on disk", report.entries_of(rows, report.machine()))
+        (PUBLISHED / "history.md").write_text(report.separate_page("history", TITLE, Results(this_machine(), rows)))
     return 1 if any(row.fails(budget) for row in rows) else 0
 
 

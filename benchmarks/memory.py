@@ -37,10 +37,10 @@ class Case:
 
 
 CASES = [
-    Case("one a time over 1,000 channels, 100 B, windows full and moving", 1000, 900, 1, 100, 300),
-    Case("one a time, 1 KiB", 1, 200_000, 1, 1024, UNLIMITED),
-    Case("one a time, 32 KiB", 1, 10_000, 1, 32 * 1024, UNLIMITED),
-    Case("a channel with one message of 100 B", 300_000, 1, 1, 100, UNLIMITED),
+    Case("messages of 100 B in 1,000 channels whose histories are full", 1000, 900, 1, 100, 300),
+    Case("messages of 1 KiB in one channel", 1, 200_000, 1, 1024, UNLIMITED),
+    Case("messages of 32 KiB in one channel", 1, 10_000, 1, 32 * 1024, UNLIMITED),
+    Case("messages of 100 B, each in its own channel", 300_000, 1, 1, 100, UNLIMITED),
 ]
 
 

@@ -8,7 +8,6 @@ has its tables, and docs/operate/sizing.md has the summary.
 from __future__ import annotations
 
 import argparse
-import json
 import math
 import re
 import sys
@@ -16,15 +15,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from benchmarks import worker_loads as loads
-from benchmarks.harness import BenchmarkError
-from benchmarks.report import RESULTS, Entry
-from benchmarks.workers import ROW
+from benchmarks.harness import BenchmarkError, Row
+from benchmarks.results import FILE_NAME, PUBLISHED, Results
 from riverbus import limits
 from riverbus.core.delivery.remote import cost_of
 from riverbus.core.state.presence import MEMBER_COST, ROOM_COST
 
-PAGE = RESULTS / "connections.md"
-SIZING = RESULTS.parent / "operate" / "sizing.md"
+PAGE = PUBLISHED / "connections.md"
+SIZING = PUBLISHED.parent / "operate" / "sizing.md"
 DEPTH_RESULTS = "depth.json"
 CONNECTIONS = (1_000_000, 10_000_000)
 SECONDS = 10.0  # between two messages to one connection
@@ -40,6 +38,7 @@ _TABLE = re.compile(r"(?<=<!-- benchmarks.model -->\n).*?(?=<!-- end -->)", re.D
 _WATCH_BYTES = cost_of("bus", bytes(20))
 _GIB = 2**30
 _DEPTH_ROWS = {"publishes entry", "publishes message", "tokens entry", "tokens message", "copy"}
+_WORKER_ROWS = {"broadcast", "rooms", "frames", "crowd"}
 _MACHINE = "{cpu}, at commit {riverbus}"
 _SUMMARY = """\
 | 200 B, one reader | Cost per entry (measured) | Cost per message (measured) | Messages per second (modeled) |
@@ -66,13 +65,13 @@ The costs of edges, including their traffic to the nodes, were measured on
 """
 
 
-def _rows(path: Path, needed: set[str], command: str) -> dict[str, Entry]:
-    """Returns a file's results by their keys. Raises BenchmarkError if one is missing, which `command` measures."""
-    entries = json.loads(path.read_text())["rows"] if path.exists() else []
-    rows = {each["details"][ROW]: each for each in entries if ROW in each["details"] and not each["error"]}
+def _measured(path: Path, benchmark: str, needed: set[str], command: str) -> tuple[dict[str, Row], str]:
+    """Returns a benchmark's rows by key, and their machine. Raises BenchmarkError if a needed row is missing."""
+    results = Results.load(path) if path.exists() else Results({}, [])
+    rows = {row.key: row for row in results.rows if row.benchmark == benchmark and not row.error}
     if missing := needed - rows.keys():
         raise BenchmarkError(f"no costs of {', '.join(sorted(missing))}: `{command}`")
-    return rows
+    return rows, _MACHINE.format_map(results.machine)
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,26 +94,26 @@ class Costs:
     node_machine: str = ""  # ... and the others
 
     @classmethod
-    def recorded(cls, directory: Path = RESULTS) -> Costs:
+    def recorded(cls, directory: Path = PUBLISHED) -> Costs:
         """Reads the costs from the benchmarks' results. Raises BenchmarkError if a row is missing."""
-        rows = _rows(directory / "results.json", {"broadcast", "rooms", "frames", "crowd"}, "make bench")
-        deep = _rows(directory / DEPTH_RESULTS, _DEPTH_ROWS, "python -m benchmarks.depth")
-        crowd, frames = rows["crowd"]["details"], rows["frames"]
+        rows, gateway_machine = _measured(directory / FILE_NAME, "workers", _WORKER_ROWS, "make bench")
+        deep, node_machine = _measured(directory / DEPTH_RESULTS, "depth", _DEPTH_ROWS, "python -m benchmarks.depth")
+        crowd, frames = rows["crowd"].details, rows["frames"]
         return cls(
-            delivery=rows["broadcast"]["details"][loads.WORKERS],
+            delivery=rows["broadcast"].details[loads.WORKERS],
             ping=crowd[loads.PING_US],
             connect=crowd[loads.CONNECT_US],
-            publish=rows["rooms"]["details"][loads.WORKERS],
-            frame=max(0, frames["ours"] - frames["peer"]) / (loads.CROWD_WORKERS - 1),
-            connection_bytes=(crowd[loads.KIB] + max(0, crowd[loads.KERNEL_KIB])) * 1024,
+            publish=rows["rooms"].details[loads.WORKERS],
+            frame=max(0, frames.ours - frames.peer) / (loads.CROWD_WORKERS - 1),
+            connection_bytes=(crowd[loads.KIB] + max(0, crowd.get(loads.KERNEL_KIB, 0))) * 1024,
             process_bytes=crowd[loads.EMPTY_MIB] * 2**20,
-            entry=deep["publishes entry"]["ours"],
-            message=deep["publishes message"]["ours"],
-            token_entry=deep["tokens entry"]["ours"],
-            token=deep["tokens message"]["ours"],
-            copy=max(0, deep["copy"]["ours"]),
-            gateway_machine=_MACHINE.format_map(frames["on"]),
-            node_machine=_MACHINE.format_map(deep["copy"]["on"]),
+            entry=deep["publishes entry"].ours,
+            message=deep["publishes message"].ours,
+            token_entry=deep["tokens entry"].ours,
+            token=deep["tokens message"].ours,
+            copy=max(0, deep["copy"].ours),
+            gateway_machine=gateway_machine,
+            node_machine=node_machine,
         )
 
 
@@ -194,8 +193,8 @@ class Fleet:
         """How full the things are that more edges don't relieve."""
         cores = self.committing_cores + self.applying_cores + self.presence_cores + self.feeding_cores
         return {
-            "a home's thread": cores / BUSY,
-            "a home's links": self.edges / HOMES / limits.GATEWAYS_MAX,
+            "an upstream node's event loop": cores / BUSY,
+            "an upstream node's links to edges": self.edges / HOMES / limits.GATEWAYS_MAX,
         }
 
 
@@ -227,20 +226,20 @@ def _rounded(value: float) -> str:
 def _column(fleet: Fleet) -> dict[str, str]:
     signed_in = replace(fleet, is_signed_in=True)
     return {
-        "messages a second": _rounded(fleet.messages),
+        "messages per second": _rounded(fleet.messages),
         "edges": f"{fleet.edges:,}",
-        "their busy cores": _rounded(fleet.edge_cores),
-        "their memory, GiB": _rounded(fleet.edge_bytes / _GIB),
-        "to clients, Gbit/s": _rounded(fleet.connections / fleet.seconds * WIRE_BYTES * 8 / 1e9),
-        "CPU seconds to connect all": _rounded(fleet.connections * fleet.costs.connect / 1e6),
-        "a home's cores to commit": _rounded(fleet.committing_cores),
-        "... to apply": _rounded(fleet.applying_cores),
-        "... and to feed": _rounded(fleet.feeding_cores),
-        "its watched names, GiB": _rounded(fleet.watch_bytes / _GIB),
+        "busy cores of all edges": _rounded(fleet.edge_cores),
+        "memory of all edges, GiB": _rounded(fleet.edge_bytes / _GIB),
+        "traffic to clients, Gbit/s": _rounded(fleet.connections / fleet.seconds * WIRE_BYTES * 8 / 1e9),
+        "CPU seconds to connect all clients": _rounded(fleet.connections * fleet.costs.connect / 1e6),
+        "cores per node for commits": _rounded(fleet.committing_cores),
+        "cores per node for applying messages": _rounded(fleet.applying_cores),
+        "cores per node for feeding edges": _rounded(fleet.feeding_cores),
+        "subscription memory per node, GiB": _rounded(fleet.watch_bytes / _GIB),
         "**clusters**": str(clusters(fleet)),
-        "if all are signed in: a home's cores for presence": _rounded(signed_in.presence_cores),
-        "... its members, GiB": _rounded(signed_in.members * MEMBER_BYTES / _GIB),
-        "... **clusters**": str(clusters(signed_in)),
+        "with signed-in users: cores per node for presence": _rounded(signed_in.presence_cores),
+        "with signed-in users: member memory per node, GiB": _rounded(signed_in.members * MEMBER_BYTES / _GIB),
+        "with signed-in users: **clusters**": str(clusters(signed_in)),
     }
 
 
@@ -249,10 +248,10 @@ def _sources(costs: Costs) -> list[str]:
     of_nodes = f"an entry {costs.entry:,.0f}, a message {costs.message:.1f}, a copy {costs.copy:.1f}"
     of_gateways = ", ".join(f"a {name} {getattr(costs, name):.0f}" for name in ("frame", "delivery", "ping", "publish"))
     return [
-        "| costs, in µs | measured on |",
+        "| costs in µs | measured on |",
         "|---|---|",
-        f"| [of nodes](depth.md): {of_nodes} | {costs.node_machine} |",
-        f"| [of gateways](results.md#workers): {of_gateways} | {costs.gateway_machine} |",
+        f"| [nodes](depth.md): {of_nodes} | {costs.node_machine} |",
+        f"| [edges](results.md#workers): {of_gateways} | {costs.gateway_machine} |",
     ]
 
 
@@ -265,7 +264,7 @@ def render(costs: Costs, connections: tuple[int, ...] = CONNECTIONS, seconds: fl
     lines = ["| | " + " | ".join(columns) + " |", "|---|" + "---:|" * len(columns)]
     for figure in next(iter(columns.values())):
         lines.append(f"| {figure} | " + " | ".join(column[figure] for column in columns.values()) + " |")
-    lines += ["", "| audience | what saturates first | at million connections |", "|---|---|---:|"]
+    lines += ["", "| subscribers | first bottleneck | limit in millions of connections |", "|---|---|---:|"]
     for name, audience in AUDIENCES.items():
         what, count = saturation(Fleet(costs, 1, audience, seconds))
         lines.append(f"| {name} | {what} | {_rounded(count / 1e6)} |")
@@ -298,7 +297,7 @@ def summary(costs: Costs) -> str:
     )
 
 
-def update(directory: Path = RESULTS, page: Path = PAGE, sizing: Path = SIZING) -> str:
+def update(directory: Path = PUBLISHED, page: Path = PAGE, sizing: Path = SIZING) -> str:
     """Writes the model into both files. Returns a line that says whether it did."""
     try:
         costs = Costs.recorded(directory)

@@ -4,8 +4,8 @@ Beside Centrifugo, which serves pages by a protocol of its own, from memory. Pag
 native/pages.c. Its requests are signed beforehand. An event has 100 B; its time counts from when its request was due. A
 Redis client sends PING each millisecond meanwhile: what it waits is the time for which the node hears nobody.
 
-Of three nodes of one cluster, the one that has all the pages is killed. Each page is a
-user in a presence channel of ten. Others in these channels, at another node, must not be told that anybody left.
+Three nodes answer `POST /events` at a fixed rate. Then the node that holds all the pages is killed. Each page is a user
+in a presence channel of ten. The members of these channels at another node must not be told that anybody left.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from functools import partial
 from hashlib import md5
 from pathlib import Path
 
-from benchmarks.harness import BenchmarkError, Budget, Pairs, Row, interleave, scratch_directory
+from benchmarks.harness import BenchmarkError, Budget, Pairs, Row, Sample, interleave, scratch_directory
 from benchmarks.load import Interactive, Option, Times, pages, times_of
 from benchmarks.peers import CENTRIFUGO, Cluster, centrifugo, riverbus_node, riverbus_nodes
 from riverbus.runtime.config.apps import BUILT_IN
 
 MANY = 10_000
 SOME = 1_000
-RATE = 1_000  # events a second to `SOME` pages
+RATE = 1_000  # events a second to `SOME` pages, and requests a second when their response time is measured
 SINGLE_RATE = 2  # ... where each goes to `MANY` pages
 CHANNELS = 1_000  # of the pages whose node is killed
 BACKENDS = 16  # connections
@@ -53,8 +53,8 @@ def measure(budget: Budget) -> list[Row]:
         budget,
     )
     three = interleave(
-        partial(_measured_on_three, many, channels, gone_seconds),
-        lambda _: _measured_on_two(many, channels),
+        partial(_measured_on_three, many, channels, seconds, gone_seconds),
+        lambda _: _measured_on_two(many, channels, seconds),
         (CENTRIFUGO,),
         replace(budget, pairs=min(budget.pairs, CLUSTER_PAIRS_MAX)),
     )
@@ -63,15 +63,20 @@ def measure(budget: Budget) -> list[Row]:
 
 def _rows(one: Pairs, three: Pairs, many: int, some: int) -> list[Row]:
     def row(pairs: Pairs, key: str, figure: str, unit: str, floor: float, aim: float, *more: str) -> Row:
-        row = Row("pages", figure, unit, CENTRIFUGO, judged="ours", is_more_better=False, floor=floor, aim=aim)
+        row = Row("pages", figure, unit, CENTRIFUGO, key, judged="ours", is_more_better=False, floor=floor, aim=aim)
         row.details = {name: pairs.ours.get(name) for name in more}
-        return pairs.fill(row, key)
+        return pairs.fill(row)
 
+    last = f"Time until one event has reached all {many:,} browsers of 1 node"
+    stream = f"99th percentile of the delivery time while 1 node sends {RATE:,} events/s to each of {some:,} browsers"
+    back = f"Time until {many:,} browsers have subscribed again after their server was killed"
+    post = f"99th percentile of the response time of `POST /events`, at {RATE:,} requests/s on 3 nodes"
     rows = [
-        row(one, "memory", "memory of an idle WebSocket", "KiB", 10, 8),
-        row(one, "last", f"one event to {many:,} browsers: the last has it", "ms", 250, 120, _PING),
-        row(one, "stream", f"{RATE:,} events/s to {some:,} browsers, p99", "ms", 500, 50),
-        row(three, "back", f"{many:,} browsers subscribed again after a kill -9", "s", 12, 6, _PING, _TOLD),
+        row(one, "memory", "Memory per idle WebSocket", "KiB", 10, 8),
+        row(one, "last", last, "ms", 250, 120, _PING),
+        row(one, "stream", stream, "ms", 500, 50),
+        row(three, "back", back, "s", 12, 6, _PING, _TOLD),
+        row(three, "post", post, "ms", 50, 20),
     ]
     if any(three.ours.get(_TOLD, [])):
         rows[3].error = "browsers were told that others had come or gone"
@@ -84,20 +89,22 @@ def _rows(one: Pairs, three: Pairs, many: int, some: int) -> list[Row]:
 def _measured_on_one(
     server: Callable[[], AbstractContextManager[Cluster]], request: Request, many: int, some: int, seconds: float
 ) -> dict[str, float]:
-    result: dict[str, float] = {}
+    result = Sample()
     events = int(SINGLE_RATE * seconds) + 1
     with server() as node:
         before = resident_bytes(node.pid)
         with _pages_of(node, request, events, pages=many, ports=[node.pages]) as crowd:
             crowd.do("open")
             result["memory"] = (resident_bytes(node.pid) - before) / many / 1024
-            told = crowd.do("publish", events, SINGLE_RATE, 0)
-            result["last"] = _times(told, "last_us").p50
+            with result.period():
+                told = crowd.do("publish", events, SINGLE_RATE, 0)
+                result["last"] = _times(told, "last_us").p50
             if "ping_us" in told:
                 result[_PING] = _times(told, "ping_us").p99
         with _pages_of(node, request, int(RATE * seconds), pages=some, ports=[node.pages], posters=BACKENDS) as crowd:
             crowd.do("open")
-            result["stream"] = _times(crowd.do("publish", int(RATE * seconds), RATE, 0), "deliver_us").p99
+            with result.period():
+                result["stream"] = _times(crowd.do("publish", int(RATE * seconds), RATE, 0), "deliver_us").p99
     return result
 
 
@@ -108,9 +115,9 @@ def resident_bytes(process: int) -> int:
 # --- a cluster, and two servers ---------------------------------------------------------------------------------------
 
 
-def _measured_on_three(many: int, channels: int, gone_seconds: int) -> dict[str, float]:
+def _measured_on_three(many: int, channels: int, seconds: float, gone_seconds: int) -> dict[str, float]:
     with riverbus_nodes() as nodes, ExitStack() as stack:
-        result: dict[str, float] = {}
+        result = _posted(nodes, seconds)
         presence: dict[str, Option] = {"presence": 1, "channels": channels, "channel": "presence-bench"}
         ping: dict[str, Option] = {"ping_ports": [nodes[1].leader]}  # by the idle one: it must not wait for itself
         crowd = stack.enter_context(pages(pages=many, ports=[nodes[0].pages], **presence))
@@ -119,21 +126,32 @@ def _measured_on_three(many: int, channels: int, gone_seconds: int) -> dict[str,
             each.do("open")
         others.do("watch", 1)  # they read who has come
         others.begin("watch", STORM_SECONDS)
-        result["back"] = _killed(crowd, nodes[0], many, nodes[1:])
+        with result.period():
+            result["back"] = _killed(crowd, nodes[0], many, nodes[1:])
         storm = others.end()
         result[_PING] = _times(storm, "ping_us").p99
         result[_TOLD] = storm["member_events"] + others.do("watch", gone_seconds)["member_events"]
     return result
 
 
-def _measured_on_two(many: int, channels: int) -> dict[str, float]:
-    with (
-        centrifugo() as first,
-        centrifugo() as second,
-        pages(protocol=first.protocol, pages=many, channels=channels, ports=[first.pages]) as crowd,
-    ):
-        crowd.do("open")
-        return {"back": _killed(crowd, first, many, [second])}
+def _measured_on_two(many: int, channels: int, seconds: float) -> dict[str, float]:
+    with centrifugo() as first, centrifugo() as second:
+        result = _posted([second], seconds)
+        with pages(protocol=first.protocol, pages=many, channels=channels, ports=[first.pages]) as crowd:
+            crowd.do("open")
+            with result.period():
+                result["back"] = _killed(crowd, first, many, [second])
+    return result
+
+
+def _posted(nodes: list[Cluster], seconds: float) -> Sample:
+    """Measures the response time of requests at a fixed rate, without subscribers. applications.py has the top rate."""
+    sample = Sample()
+    with backends_of(nodes[0], [node.pages for node in nodes]) as backends:
+        backends.do("publish", 0, 0, seconds / 3)
+        with sample.period():
+            sample["post"] = _times(backends.do("publish", 0, RATE, seconds), "ack_us").p99
+    return sample
 
 
 def backends_of(node: Cluster, ports: list[int]) -> AbstractContextManager[Interactive]:

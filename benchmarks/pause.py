@@ -17,7 +17,7 @@ MESSAGES = 500_000
 RETAINED = 200_000
 SIZE = 1024
 SECONDS_MAX = 240
-_BYSTANDER = "idle redis-server beside the node"
+_BYSTANDER = "An idle Redis beside the busy node"
 CONFIG = """
 [[channel]]
 match = "*"
@@ -50,7 +50,7 @@ def measure(budget: Budget) -> list[Row]:
             return ours(port)
 
     pairs = interleave(ours, peer, (_BYSTANDER,), budget)
-    figure = f"worst pause, {messages:,} x 1 KiB through a window of {retained:,}"
-    row = Row("pause", figure, "ms", _BYSTANDER, judged="ours", is_more_better=False, floor=20)
-    row.details = {"p99.9 of PING, ms": pairs.ours.get("p999"), "acked/s meanwhile": pairs.ours.get("rate")}
-    return [pairs.fill(row, "pause")]
+    text = f"Longest wait for a PING while 1 node accepts {messages:,} messages of 1 KiB and retains {retained:,}"
+    row = Row("pause", text, "ms", _BYSTANDER, "pause", "reference", judged="ours", is_more_better=False, floor=20)
+    row.details = {"p99.9 of PING, ms": pairs.ours.get("p999"), "messages/s meanwhile": pairs.ours.get("rate")}
+    return [pairs.fill(row)]

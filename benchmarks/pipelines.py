@@ -13,8 +13,9 @@ import socket
 import time
 from typing import NamedTuple
 
-from benchmarks.harness import BenchmarkError, Budget, Row, interleave
-from benchmarks.peers import REDIS, redis_server, resp_call, riverbus_cluster
+from benchmarks.harness import BenchmarkError, Budget, Row, Sample, interleave
+from benchmarks.labels import DURABLE_REDIS
+from benchmarks.peers import redis_server, resp_call, riverbus_cluster
 from riverbus.client.connection import encode_command
 
 NAMES = 100  # streams or channels in turn
@@ -36,8 +37,8 @@ FORMS = {
     "fields": Form("XADD with three fields", f"XADD stream * {_FIELDS}"),
     "streams": Form(f"the same, to {NAMES} streams in turn", f"XADD stream.{{name}} * {_FIELDS}"),
     "capped": Form("XADD with three fields and MAXLEN ~ 1000", f"XADD stream {_CAPPED}"),
-    "capped-streams": Form(f"XADD with MAXLEN, to {NAMES} streams in turn", f"XADD stream.{{name}} {_CAPPED}"),
-    "capped-multi": Form("XADD with MAXLEN, in a MULTI", f"XADD stream {_CAPPED}", is_multi=True),
+    "capped-streams": Form(f"XADD with MAXLEN to {NAMES} streams in turn", f"XADD stream.{{name}} {_CAPPED}"),
+    "capped-multi": Form("XADD with MAXLEN in a transaction", f"XADD stream {_CAPPED}", is_multi=True),
     "publish": Form("the plain pipeline", _PUBLISH),
     "multi": Form(f"PUBLISH to {NAMES} channels in turn, in a MULTI", _PUBLISH, is_multi=True),
     "database": Form(f"PUBLISH to {NAMES} channels in turn, after SELECT 1", _PUBLISH, database=1),
@@ -78,18 +79,23 @@ def _ask(connection: socket.socket, request: bytes, lines: int) -> None:
 
 def measure(budget: Budget) -> list[Row]:
     def figures(port: int) -> dict[str, float]:
-        return {case: acked_rate(port, budget, FORMS[case]) for case in COMPARED}
+        sample = Sample()
+        for key in COMPARED:
+            with sample.period():
+                sample[key] = acked_rate(port, budget, FORMS[key])
+        return sample
 
-    def peer(name: str) -> dict[str, float]:
-        with redis_server(name, is_durable=True) as port:
+    def peer(_: str) -> dict[str, float]:
+        with redis_server(is_durable=True) as port:
             return figures(port)
 
     def ours() -> dict[str, float]:
         with riverbus_cluster() as cluster:
             return figures(cluster.leader)
 
-    pairs = interleave(ours, peer, (REDIS,), budget)
-    return [
-        pairs.fill(Row("pipelines", f"3 nodes, pipelines: {FORMS[case].text}", "acked/s", REDIS), case)
-        for case in COMPARED
-    ]
+    pairs = interleave(ours, peer, (DURABLE_REDIS,), budget)
+    rows = []
+    for key in COMPARED:
+        text = f"1 client sends pipelines of {FORMS[key].length} commands to 3 nodes: {FORMS[key].text}"
+        rows.append(pairs.fill(Row("pipelines", text, "commands/s", DURABLE_REDIS, key)))
+    return rows

@@ -9,7 +9,7 @@ its fsync, and a push consumer.
 
 from __future__ import annotations
 
-from benchmarks.harness import Budget, Row, interleave
+from benchmarks.harness import Budget, Row, Sample, interleave
 from benchmarks.load import generate
 from benchmarks.peers import (
     CHANNEL,
@@ -26,8 +26,11 @@ CHANNELS = 100
 BEHIND_MAX = 5_000
 PUBLISHERS = 50
 WINDOW = 256
-_MANY = f"3 nodes, {PUBLISHERS} publishers to {CHANNELS} channels, one subscriber to all, 100 B"
-_PIPELINED = f"3 nodes, 1 publisher, {WINDOW} in flight, 100 B"
+_MANY, _PIPELINED = "many", "pipelined"
+_LOADS = {
+    _MANY: f"{PUBLISHERS} clients publish to {CHANNELS} channels on 3 nodes, and wait for each acknowledgement",
+    _PIPELINED: f"1 client publishes to 3 nodes, and sends up to {WINDOW} messages ahead of the acknowledgements",
+}
 
 
 def acked_rate(cluster: Cluster, budget: Budget, publishers: int, window: int) -> float:
@@ -51,11 +54,15 @@ def acked_rate(cluster: Cluster, budget: Budget, publishers: int, window: int) -
 
 def measure(budget: Budget) -> list[Row]:
     def figures(cluster: Cluster) -> dict[str, float]:
-        lone = generate(budget, protocol=cluster.protocol, publish_ports=[cluster.leader], window=WINDOW, bytes=100)
+        sample = Sample()
+        with sample.period():
+            lone = generate(budget, protocol=cluster.protocol, publish_ports=[cluster.leader], window=WINDOW, bytes=100)
+            sample[_PIPELINED] = lone.must_be_complete().acked_rate
         if cluster.protocol == "nats":
             push_consumer(cluster)
-        many = acked_rate(cluster, budget, PUBLISHERS, window=1)
-        return {_PIPELINED: lone.must_be_complete().acked_rate, _MANY: many}
+        with sample.period():
+            sample[_MANY] = acked_rate(cluster, budget, PUBLISHERS, window=1)
+        return sample
 
     def peer(name: str) -> dict[str, float]:
         with nats_cluster(name) as cluster:
@@ -67,9 +74,8 @@ def measure(budget: Budget) -> list[Row]:
 
     pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget)
     aims = {(_MANY, NATS_SYNCED): 2, (_MANY, NATS): 1, (_PIPELINED, NATS_SYNCED): 4}
-    rows = []
-    for load in (_MANY, _PIPELINED):
-        for name in pairs.peers:
-            aim = aims.get((load, name))
-            rows.append(pairs.fill(Row("publish_channels", load, "acked/s", name, aim=aim), load))
-    return rows
+    return [
+        pairs.fill(Row("publish_channels", text, "messages/s", name, key, aim=aims.get((key, name))))
+        for key, text in _LOADS.items()
+        for name in pairs.peers
+    ]

@@ -6,7 +6,7 @@ Against PUBLISH of redis-server, which is the same: at most once, to whoever lis
 
 from __future__ import annotations
 
-from benchmarks.harness import Budget, Row, interleave
+from benchmarks.harness import Budget, Row, Sample, interleave
 from benchmarks.load import generate
 from benchmarks.peers import CHANNEL, REDIS, redis_server, riverbus_node
 
@@ -16,10 +16,13 @@ RULES = f'[[channel]]\nmatch = "{CHANNEL}"\ndurability = "none"\n'
 
 def measure(budget: Budget) -> list[Row]:
     def figures(port: int) -> dict[str, float]:
-        outcome = generate(
-            budget, publish_ports=[port], subscribe_ports=[port], subscribers=1, window=WINDOW, bytes=100
-        )
-        return {"rate": outcome.must_be_complete().acked_rate}
+        sample = Sample()
+        with sample.period():
+            outcome = generate(
+                budget, publish_ports=[port], subscribe_ports=[port], subscribers=1, window=WINDOW, bytes=100
+            )
+            sample["rate"] = outcome.must_be_complete().acked_rate
+        return sample
 
     def peer(name: str) -> dict[str, float]:
         with redis_server(name) as port:
@@ -30,5 +33,5 @@ def measure(budget: Budget) -> list[Row]:
             return figures(node.leader)
 
     pairs = interleave(ours, peer, (REDIS,), budget)
-    figure = f"1 node, durability none, 1 publisher with {WINDOW:,} in flight to 1 subscriber, 100 B"
-    return [pairs.fill(Row("publish_none", figure, "publishes/s", REDIS, aim=1.0), "rate")]
+    text = f"1 node stores nothing, and has 1 subscriber. The publisher sends up to {WINDOW:,} messages ahead"
+    return [pairs.fill(Row("publish_none", text, "messages/s", REDIS, "rate", aim=1.0))]

@@ -25,7 +25,8 @@ def measure(budget: Budget) -> list[Row]:
 
 def _row(number: int) -> Row:
     case = CASES[number]
-    row = Row("memory", f"memory over the payload: {case.name}", "B", judged="ours", is_more_better=False)
+    text = f"Memory per message in addition to its payload: {case.name}"
+    row = Row("memory", text, "B", key=f"case {number}", judged="ours", is_more_better=False)
     if case.payload_bytes == JUDGED_PAYLOAD_BYTES and case.messages > 1:
         row.floor, row.aim = FLOOR_BYTES, AIM_BYTES
     try:
@@ -35,8 +36,8 @@ def _row(number: int) -> Row:
         return row
     row.take([float(figures["over_payload_resident"])], [])
     row.details = {
-        "retained": figures["retained"],
-        "objects for the collector": figures["collector_objects_per_channel"],
+        "retained messages": figures["retained"],
+        "objects per channel that the garbage collector tracks": figures["collector_objects_per_channel"],
     }
     return row
 

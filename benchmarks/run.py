@@ -1,10 +1,9 @@
-"""`python -m benchmarks.run [--quick] [--merge] [--out DIR] [NAME ...]`, which is what `make bench` calls.
+"""`python -m benchmarks.run [--quick] [--out DIR] [NAME ...]`, which is what `make bench` calls.
 
-Runs the named benchmarks, or all, and prints one table. A run of all replaces the results in docs/benchmarks/, the
-README's table, and the model in connections.md. One of some amends them, at their commit and machine only.
-With `--merge` it does so at any, and the results say where each benchmark was measured.
-A quick run only shows that all works: its figures are noise, it writes only where told, and it fails on errors only.
-Exit code 1: a row has an error or, in a full run, is below its floor.
+Runs the named benchmarks, or all of them, and prints one table. Only a complete run replaces the published results in
+docs/benchmarks/ and in the README, so that they always come from one machine. Any other run writes only to `--out`.
+A quick run is a smoke test: its figures are noise, and only errors fail it.
+Exit code 1: a row has an error or, unless the run is quick, is below its floor.
 """
 
 from __future__ import annotations
@@ -16,12 +15,11 @@ import sys
 import time
 from pathlib import Path
 
-from rich.console import Console
+from benchmarks import guards, report, terminal
+from benchmarks.harness import FULL, QUICK, Budget, Row, described
+from benchmarks.results import FILE_NAME, PUBLISHED, TREE, Results, this_machine
 
-from benchmarks import guards, model, report
-from benchmarks.harness import FULL, QUICK, BenchmarkError, Budget, Row, described
-from benchmarks.report import RESULTS
-
+UNFINISHED = TREE / "build" / "benchmarks"  # where a complete run keeps its rows until it ends
 MODULES = {"memory": "retained"}  # benchmarks/memory.py is a program of its own
 
 
@@ -34,42 +32,42 @@ def measure(name: str, budget: Budget) -> list[Row]:
     return [guards.guarded(row) for row in rows]
 
 
-def record(rows: list[Row], directory: Path, on: dict[str, str], is_whole: bool, merges: bool) -> str:
-    """Returns what was written."""
-    update = report.merge if merges else report.amend
-    write = report.save if is_whole else update
-    try:
-        write(rows, directory, on)
-    except BenchmarkError as error:
-        return f"nothing is written, because {error}"
-    return f"written to {directory}" + (f"; {model.update()}" if directory == RESULTS else "")
-
-
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.run", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(report.NAMES))
     parser.add_argument("--quick", action="store_true", help="a few seconds each; the figures mean nothing")
-    parser.add_argument("--merge", action="store_true", help="keep other results of another commit or machine")
-    parser.add_argument("--out", type=Path, help=f"where to write the results (full runs: {RESULTS})")
+    parser.add_argument("--out", type=Path, help="write the results to this directory, and publish nothing")
     options = parser.parse_args(arguments)
     unknown = [name for name in options.names if name not in report.NAMES]
     if unknown:
         parser.error(f"no benchmark is called {', '.join(unknown)}; there are {', '.join(report.NAMES)}")
+    if options.out and options.out.resolve() == PUBLISHED.resolve():
+        parser.error(f"only a complete run without --out writes to {PUBLISHED}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # leave every `with`: the servers stop
     budget = QUICK if options.quick else FULL
-    console = Console(width=None if sys.stdout.isatty() else 180)
-    directory = options.out or (None if options.quick else RESULTS)
+    console = terminal.new_console()
+    publishes = not (options.names or options.quick or options.out)
+    directory = UNFINISHED if publishes else options.out
     rows: list[Row] = []
-    on = report.machine()
+    results = Results(this_machine(), rows)
     try:
-        for name in options.names or report.NAMES:
+        for name in dict.fromkeys(options.names) or report.NAMES:
             started = time.monotonic()
             rows += measure(name, budget)
+            if directory:  # a run that ends early keeps the benchmarks that it has finished
+                results.save(directory / FILE_NAME)
             console.print(f"{name}: {time.monotonic() - started:.0f} s")
-    finally:  # a run that is ended early keeps the benchmarks that it has finished
-        report.show(rows, console)
-        if rows and directory is not None:
-            print(record(rows, directory, on, is_whole=not options.names, merges=options.merge))
+        if publishes:
+            directory = PUBLISHED
+            results.save(directory / FILE_NAME)
+    finally:
+        terminal.show(rows, console)
+        if directory and rows:
+            print(f"The rows are stored in {directory / FILE_NAME}")
+    if publishes:
+        report.publish()
+    elif directory:
+        report.render(results, directory)
     return 1 if any(row.fails(budget) for row in rows) else 0
 
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 
 from benchmarks import application_loads as loads
-from benchmarks.applications import Case, compare
+from benchmarks.applications import MULTI, QUEUE, ROOMS, SCRIPTS, SET, TOKENS, Case, compare
 from benchmarks.harness import Budget, Row
 from benchmarks.peers import CHANNEL, NATS, VALKEY_SYNCED, riverbus_nodes
 
@@ -27,29 +27,34 @@ def with_waitaof(load: loads.Traffic) -> loads.Traffic:
     return replace(load, commands=(*load.commands, "WAIT 1 0", "WAITAOF 1 1 0"), synced_replicas=1)
 
 
-def _against_valkey(text: str, load: loads.Traffic) -> Case:
+def _against_valkey(text: str, load: loads.Traffic, unit: str = "requests/s") -> Case:
     return Case(
-        f"3 nodes, at the leader: {text}",
+        f"{text}, at the leader of 3 nodes",
         loads.at_leader(load),
         aim=1,
         peer=VALKEY_SYNCED,
         start=partial(riverbus_nodes, ""),
         peer_load=with_waitaof(load),
+        unit=unit,
     )
 
 
 CASES = {
-    "set": _against_valkey("SET EX, 50 clients", loads.SET),
-    "set-lone": _against_valkey("SET EX, 1 client", replace(loads.SET, writers=1)),
-    "tokens": _against_valkey("XADD and EXPIRE to blocked readers", loads.TOKENS),
-    "multi": _against_valkey("MULTI of four writes", loads.MULTI),
-    "scripts": _against_valkey("a script of XADD, EXPIRE and PUBLISH", loads.SCRIPTS),
-    "queue": _against_valkey("a queue's script of 10 calls", loads.QUEUE),
+    "set": _against_valkey(SET, loads.SET),
+    "set-lone": _against_valkey("1 client sets expiring keys, one at a time", replace(loads.SET, writers=1)),
+    "tokens": _against_valkey(TOKENS, loads.TOKENS, "messages/s"),
+    "multi": _against_valkey(MULTI, loads.MULTI),
+    "scripts": _against_valkey(SCRIPTS, loads.SCRIPTS, "messages/s"),
+    "queue": _against_valkey(f"50 clients run {QUEUE}", loads.QUEUE),
     "rooms-memory": Case(
-        "3 nodes, rooms of durability memory", loads.ROOMS, aim=1, peer=NATS, start=partial(riverbus_nodes, MEMORY_RULE)
+        f"{ROOMS}, on 3 nodes that acknowledge before syncing (durability `memory`)",
+        loads.ROOMS,
+        aim=1,
+        peer=NATS,
+        start=partial(riverbus_nodes, MEMORY_RULE),
     ),
 }
 
 
 def measure(budget: Budget) -> list[Row]:
-    return [replace(compare(case, budget), benchmark="same_promise") for case in CASES.values()]
+    return [replace(compare(key, case, budget), benchmark="same_promise") for key, case in CASES.items()]

@@ -14,7 +14,7 @@ import urllib.request
 from collections.abc import Callable
 from dataclasses import replace
 
-from benchmarks.harness import BenchmarkError, Budget, Row, interleave
+from benchmarks.harness import BenchmarkError, Budget, Row, Sample, interleave
 from benchmarks.load import generate
 from benchmarks.peers import REPLY_SECONDS_MAX, redis_server, resp_call, riverbus_node
 
@@ -24,7 +24,7 @@ RATE = 10_000
 FILL_SECONDS_MAX = 240
 MEASURED_SECONDS = 11.0  # of a full run; 1 GiB takes a disk some seconds
 PAIRS_MAX = 2
-_PEER = "redis-server, which forks"
+_PEER = "Redis (1 server, forks for snapshots)"
 CONFIG = """
 [limits]
 retained = "32GiB"
@@ -54,13 +54,16 @@ def measure(budget: Budget) -> list[Row]:
             raise BenchmarkError(f"only {filled.acked:,} of {retained:,} messages within {FILL_SECONDS_MAX} s")
         before = snapshots()
         seconds = 3.0 if budget.is_quick else MEASURED_SECONDS
-        outcome = generate(
-            budget, publish_ports=[port], ping_ports=[port], adds=adds, rate=RATE, bytes=SIZE, seconds=seconds
-        ).must_be_complete()
-        taken = snapshots() - before
-        if taken < 1 or outcome.ping_times is None:
-            raise BenchmarkError("no snapshot was finished meanwhile")
-        return {"pause": outcome.ping_times.max, "p999": outcome.ping_times.p999, "snapshots": taken}
+        sample = Sample()
+        with sample.period():
+            outcome = generate(
+                budget, publish_ports=[port], ping_ports=[port], adds=adds, rate=RATE, bytes=SIZE, seconds=seconds
+            ).must_be_complete()
+            taken = snapshots() - before
+            if taken < 1 or outcome.ping_times is None:
+                raise BenchmarkError("no snapshot was finished meanwhile")
+            sample |= {"pause": outcome.ping_times.max, "p999": outcome.ping_times.p999, "snapshots": taken}
+        return sample
 
     def ours() -> dict[str, float]:
         with riverbus_node(CONFIG % retained) as node:
@@ -71,9 +74,8 @@ def measure(budget: Budget) -> list[Row]:
             return figures(port, 1, lambda: int(_info(port, "stats")["total_forks"]))
 
     pairs = interleave(ours, peer, (_PEER,), replace(budget, pairs=min(budget.pairs, PAIRS_MAX)))
-    figure = f"worst pause, snapshots of {retained:,} x 1 KiB at {RATE:,} publishes/s"
-    row = Row("snapshot", figure, "ms", _PEER, judged="ours", is_more_better=False, floor=50, aim=20)
-    pairs.fill(row, "pause")
+    text = f"Longest wait for a PING while 1 node snapshots {retained:,} messages of 1 KiB, at {RATE:,} publishes/s"
+    row = pairs.fill(Row("snapshot", text, "ms", _PEER, "pause", judged="ours", is_more_better=False, floor=50, aim=20))
     row.details = {
         "p99.9 of PING, ms": pairs.ours.get("p999"),
         "snapshots finished": pairs.ours.get("snapshots"),

@@ -8,9 +8,10 @@ node that leads; then they are dealt over the three nodes.
 
 from __future__ import annotations
 
-from benchmarks.harness import Budget, Row, interleave
+from benchmarks.harness import Budget, Row, Sample, interleave
+from benchmarks.labels import DURABLE_REDIS
 from benchmarks.load import consume
-from benchmarks.peers import CHANNEL, REDIS, redis_server, riverbus_cluster
+from benchmarks.peers import CHANNEL, redis_server, riverbus_cluster
 
 CONSUMERS = 4
 COUNT = 100
@@ -24,17 +25,23 @@ def measure(budget: Budget) -> list[Row]:
         options = {"consumers": CONSUMERS, "count": COUNT, "bytes": 100, "entries": budget.scaled(ENTRIES)}
         return consume(budget, publish_port=ports[0], consume_ports=ports, stream=stream, **options)
 
-    def peer(name: str) -> dict[str, float]:
-        with redis_server(name, is_durable=True) as port:
-            return {_LEADER: rate(_LEADER, [port])}
+    def figures(ports_by_figure: dict[str, list[int]]) -> Sample:
+        sample = Sample()
+        for figure, ports in ports_by_figure.items():
+            with sample.period():
+                sample[figure] = rate(figure, ports)
+        return sample
+
+    def peer(_: str) -> dict[str, float]:
+        with redis_server(is_durable=True) as port:
+            return figures({_LEADER: [port]})
 
     def ours() -> dict[str, float]:
         with riverbus_cluster() as cluster:
-            return {_SPREAD: rate(_SPREAD, cluster.all), _LEADER: rate(_LEADER, [cluster.leader])}
+            return figures({_SPREAD: cluster.all, _LEADER: [cluster.leader]})
 
-    pairs = interleave(ours, peer, (REDIS,), budget)
-    question = f"3 nodes, {CONSUMERS} consumers of a group, {COUNT} a time, 100 B"
-    return [
-        pairs.fill(Row("streams_group", question, "entries/s", REDIS, aim=0.5), _LEADER),
-        pairs.fill(Row("streams_group", f"{question}, over all nodes", "entries/s", REDIS), _SPREAD, _LEADER),
-    ]
+    pairs = interleave(ours, peer, (DURABLE_REDIS,), budget)
+    text = f"{CONSUMERS} consumers of one group read and acknowledge {COUNT} entries at a time"
+    at_leader = Row("streams_group", f"{text}, at the leader of 3 nodes", "entries/s", DURABLE_REDIS, _LEADER, aim=0.5)
+    spread = Row("streams_group", f"{text}, spread over 3 nodes", "entries/s", DURABLE_REDIS, _SPREAD)
+    return [pairs.fill(at_leader), pairs.fill(spread, peer_figure=_LEADER)]

@@ -14,13 +14,13 @@ from typing import Any
 
 from benchmarks import application_loads, fanout, pages
 from benchmarks.costs import Profiler, children_of, print_profile, process_seconds
-from benchmarks.harness import BenchmarkError, Budget, scratch_directory
+from benchmarks.harness import BenchmarkError, Budget, Sample, scratch_directory
 from benchmarks.load import Interactive, Option, generate
 from benchmarks.load import pages as browsers
 from benchmarks.peers import THIS, Cluster, riverbus_node
 
 NODE, WORKERS, ALL = "node us", "workers us", "all us"
-RATE = "a second"
+RATE = "messages/s"
 KIB = "KiB"
 SUBSCRIBERS = 1_000
 IDLE = 15_000  # WebSockets
@@ -52,10 +52,13 @@ class Server:
 
     def cost_of(self, act: Callable[[], int]) -> Figures:
         """`act` returns how many messages or the like it has caused. The figures are for one of them."""
-        before, began = self.seconds(), time.monotonic()
-        count = act()
-        spent = [end - start for start, end in zip(before, self.seconds(), strict=True)]
-        return _each(spent, count, time.monotonic() - began)
+        sample = Sample()
+        with sample.period():
+            before, began = self.seconds(), time.monotonic()
+            count = act()
+            spent = [end - start for start, end in zip(before, self.seconds(), strict=True)]
+            sample |= _each(spent, count, time.monotonic() - began)
+        return sample
 
     def show_profiles(self, act: Callable[[], int]) -> None:
         """If it has a profiler, print the node's profile of `act`, and the sum of its workers' profiles."""
@@ -141,7 +144,8 @@ def broadcast(server: Server, budget: Budget) -> Figures:
         after = server.resident_bytes()
         _complete(crowd.do("publish", 1, 0, 0))
         figures = _delivered(server, crowd, count, events, pages.SINGLE_RATE)
-    return figures | {KIB: max(1, after - before) / count / 1024, TOTAL_MIB: after / 2**20}
+    figures |= {KIB: max(1, after - before) / count / 1024, TOTAL_MIB: after / 2**20}
+    return figures
 
 
 def _delivered(server: Server, crowd: Interactive, count: int, events: int, rate: int) -> Figures:

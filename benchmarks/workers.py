@@ -18,17 +18,16 @@ from functools import partial
 
 from rich.console import Console
 
-from benchmarks import application_loads, guards, peers, report
+from benchmarks import application_loads, applications, guards, peers, terminal
 from benchmarks import worker_loads as loads
-from benchmarks.harness import FULL, QUICK, Budget, Pairs, Row, Samples, interleave
+from benchmarks.harness import FULL, QUICK, Budget, Pairs, Row, interleave
 from benchmarks.peers import CENTRIFUGO
 from benchmarks.worker_loads import ALL, CROWD_WORKERS, KIB, NODE, Figures, Load, Server
 
 WORKERS = 2
-ROW = "row"  # the detail by which model.py finds a row
-_ALONE, _ONE_WORKER = "without workers", "with 1 worker"
+_ALONE, _ONE_WORKER = "Riverbus without workers", "Riverbus with 1 worker"
 _PEER_WORKERS = {_ALONE: 0, _ONE_WORKER: 1}
-_DELIVERIES = "deliveries a CPU second"
+_DELIVERIES = "deliveries per CPU second"
 
 
 @dataclass(slots=True)
@@ -57,91 +56,90 @@ class Run:
             return load(Server(server, [server.pid]), self.budget)
 
 
-def _share(pairs: Pairs, figure: str, text: str, aim: float | None, unit: str = "us") -> Row:
+def _cost(pairs: Pairs, figure: str, key: str, text: str, aim: float | None, unit: str = "µs") -> Row:
     [peer] = pairs.peers
-    row = Row("workers", text, unit, peer, judged="share", is_more_better=False, aim=aim)
-    return pairs.fill(row, figure)
+    kind = "reference" if peer in _PEER_WORKERS else "peer"
+    return pairs.fill(Row("workers", text, unit, peer, key, kind, is_more_better=False, aim=aim), figure)
 
 
 def _with_details(row: Row, pairs: Pairs, *shown_elsewhere: str) -> Row:
     """Adds the medians of the figures that no row shows."""
-    for prefix, samples in (("", pairs.ours), *(("peer's ", each) for each in pairs.peers.values())):
+    for prefix, samples in (("", pairs.ours), *(("other side's ", each) for each in pairs.peers.values())):
         kept = {name: values for name, values in samples.items() if name not in shown_elsewhere and any(values)}
         row.details |= {prefix + name: statistics.median(values) for name, values in kept.items()}
     return row
 
 
-def _offloaded(text: str, load: Load, aim: float, run: Run) -> list[Row]:
-    pairs, text = run.compare(load, _ALONE), f"{text}, {run.workers} worker{'s' * (run.workers != 1)}"
-    node = _share(pairs, NODE, f"{text}: the node's CPU time a message", aim)
-    together = _share(pairs, ALL, f"{text}: all processes' CPU time a message", 1.1)
+def _node_with(workers: int) -> str:
+    return f"1 node with {workers} worker{'s' * (workers != 1)}"
+
+
+def _offloaded(key: str, text: str, load: Load, aim: float, run: Run) -> list[Row]:
+    pairs, text = run.compare(load, _ALONE), f"{text}, on {_node_with(run.workers)}"
+    node = _cost(pairs, NODE, key, f"{text}: the node's CPU time per message", aim)
+    together = _cost(pairs, ALL, f"{key} total", f"{text}: all processes' CPU time per message", 1 / 1.1)
     return [_with_details(node, pairs, NODE, ALL), together]
 
 
 def _frames(run: Run) -> list[Row]:
     pairs = run.compare(loads.lone, _ONE_WORKER, CROWD_WORKERS)
-    text = f"lone messages for every worker, {CROWD_WORKERS} workers: the node's CPU time a message"
-    return [_with_details(_share(pairs, NODE, text, None), pairs, NODE, ALL)]
+    text = f"Single messages reach every worker, on {_node_with(CROWD_WORKERS)}: the node's CPU time per message"
+    return [_with_details(_cost(pairs, NODE, "frames", text, None), pairs, NODE, ALL)]
 
 
-def _deliveries(pairs: Pairs, text: str, run: Run) -> Row:
-    for samples in (pairs.ours, *pairs.peers.values()):
-        samples[_DELIVERIES] = [1e6 / each for each in samples.get(ALL, [])]
-    row = Row("workers", f"{text}, {run.workers} workers", _DELIVERIES, CENTRIFUGO, aim=1.5)
-    return _with_details(pairs.fill(row, _DELIVERIES), pairs, _DELIVERIES, ALL, KIB, loads.RATE)
+def _deliveries(pairs: Pairs, text: str) -> Row:
+    row = pairs.fill(Row("workers", text, _DELIVERIES, CENTRIFUGO, "broadcast", aim=1.5), ALL)
+    row.take([1e6 / each for each in row.samples_ours], [1e6 / each for each in row.samples_peer])
+    return _with_details(row, pairs, ALL, KIB, loads.RATE)
 
 
 def _broadcast(run: Run) -> list[Row]:
     pairs, count = run.compare(loads.broadcast, CENTRIFUGO), run.budget.scaled(loads.IDLE)
-    memory = _share(pairs, KIB, f"memory that each of {count:,} idle WebSockets adds, {run.workers} workers", 0.3, KIB)
-    return [_deliveries(pairs, f"single events to {count:,} WebSockets", run), memory]
+    text = f"{count:,} WebSockets on {_node_with(run.workers)}"
+    memory = _cost(pairs, KIB, "broadcast memory", f"{text}: memory per idle WebSocket", 1 / 0.3, KIB)
+    return [_deliveries(pairs, f"{text} receive one event at a time"), memory]
 
 
 def _crowd(run: Run) -> list[Row]:
     """It has no floor, but an error unless all connect, stay and get the event once."""
     once = replace(run.budget, pairs=1, steal_max=100)
     pairs = interleave(partial(run.sample, loads.crowd, CROWD_WORKERS, loads.CROWD_CONFIG), lambda _: {}, [], once)
-    pairs.peers[""] = Samples()
-    text = f"{run.budget.scaled(loads.CROWD):,} WebSockets, {CROWD_WORKERS} workers"
+    text = f"{run.budget.scaled(loads.CROWD):,} WebSockets on {_node_with(CROWD_WORKERS)}"
     shown = {
-        loads.LAST_MS: ("the last has an event", "ms"),
-        loads.CONNECT_S: ("all are connected and subscribed", "s"),
-        loads.TOTAL_MIB: ("memory of all processes", "MiB"),
+        loads.LAST_MS: ("crowd", "time until one event has reached all of them", "ms"),
+        loads.CONNECT_S: ("crowd connect", "time until all are connected and subscribed", "s"),
+        loads.TOTAL_MIB: ("crowd memory", "memory of all processes", "MiB"),
     }
     rows = [
-        pairs.fill(Row("workers", f"{text}: {what}", unit, judged="ours", is_more_better=False), figure)
-        for figure, (what, unit) in shown.items()
+        pairs.fill(Row("workers", f"{text}: {what}", unit, key=key, judged="ours", is_more_better=False), figure)
+        for figure, (key, what, unit) in shown.items()
     ]
     _with_details(rows[0], pairs, *shown)
     return rows
 
 
 CASES: dict[str, Callable[[Run], list[Row]]] = {
-    "fanout": partial(_offloaded, f"fan-out to {loads.SUBSCRIBERS:,}", loads.fan_out, 0.02),
-    "rooms": partial(_offloaded, "rooms", loads.application(application_loads.ROOMS), 0.2),
-    "tokens": partial(_offloaded, "tokens", loads.application(application_loads.TOKENS), 0.4),
+    "fanout": partial(
+        _offloaded, "fanout", f"1 client publishes to {loads.SUBSCRIBERS:,} subscribers", loads.fan_out, 50
+    ),
+    "rooms": partial(_offloaded, "rooms", applications.ROOMS, loads.application(application_loads.ROOMS), 5),
+    "tokens": partial(_offloaded, "tokens", applications.TOKENS, loads.application(application_loads.TOKENS), 2.5),
     "frames": _frames,
     "broadcast": _broadcast,
     "crowd": _crowd,
 }
 
 
-def rows_of(name: str, run: Run) -> list[Row]:
-    rows = CASES[name](run)
-    rows[0].details[ROW] = name
-    return rows
-
-
 def measure(budget: Budget) -> list[Row]:
     run = Run(budget)
-    return [row for name in CASES for row in rows_of(name, run)]
+    return [row for name in CASES for row in CASES[name](run)]
 
 
 def _show_details(rows: Sequence[Row], console: Console) -> None:
     console.print()
     for row in rows:
-        if figures := [f"{name}: {value:,.4g}" for name, value in row.details.items() if name != ROW]:
-            console.print(f"{row.details[ROW]}: " + "; ".join(figures), highlight=False)
+        if figures := [f"{name}: {value:,.4g}" for name, value in row.details.items()]:
+            console.print(f"{row.key}: " + "; ".join(figures), highlight=False)
 
 
 def _parse(arguments: list[str] | None) -> argparse.Namespace:
@@ -164,14 +162,14 @@ def main(arguments: list[str] | None = None) -> int:
     options = _parse(arguments)
     budget = QUICK if options.quick else replace(FULL, pairs=options.pairs, seconds=options.seconds)
     run = Run(budget, options.workers, options.profile)
-    console = Console(width=None if sys.stdout.isatty() else 180)
+    console = terminal.new_console()
     rows: list[Row] = []
     try:
         for name in options.rows:
             console.print(f"measuring {name}")
-            rows += map(guards.guarded, rows_of(name, run))
+            rows += map(guards.guarded, CASES[name](run))
     finally:
-        report.show(rows, console)
+        terminal.show(rows, console)
         _show_details(rows, console)
     return 1 if any(row.fails(budget) for row in rows) else 0
 

@@ -3,7 +3,7 @@
 A round trip between servers takes 1 ms more than on loopback, and so does a flush. Clients are beside the leader.
 The servers are started once for each round of pairs, in which all rows take their turns.
 
-This command writes no files: `python -m benchmarks.run zones` does.
+This command writes no files.
 Exit code 1: a row has an error or is below its floor.
 """
 
@@ -13,19 +13,18 @@ import argparse
 import signal
 import statistics
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import Literal
 
-from rich.console import Console
-
-from benchmarks import guards, options, peers, report
+from benchmarks import guards, labels, options, peers, terminal
 from benchmarks import zone_loads as loads
 from benchmarks.application_loads import JobQueue, Load
 from benchmarks.costs import Profiler, print_profile, process_seconds
 from benchmarks.distance import network_disk
-from benchmarks.harness import Budget, Pairs, Row, Samples, scratch_directory
+from benchmarks.harness import Budget, Pairs, Row, Sample, Samples, scratch_directory
 from benchmarks.peers import THIS, VALKEY, VALKEY_SYNCED, Checkout, Cluster
 
 RATE, MEAN, P50, P99, CPU = "requests/s", "mean ms", "p50 ms", "p99 ms", "leader's CPU us"
@@ -59,13 +58,14 @@ def _single_valkey(_: Checkout) -> AbstractContextManager[Cluster]:
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """What a case is compared with. `floor` and `aim` bound our figure over its figure."""
+    """What a case is compared with. `floor` and `aim` bound the ratio, and `kind` is that of the row."""
 
     name: str
     start: Start
     load: Load
     floor: float | None = None
     aim: float | None = None
+    kind: Literal["peer", "reference", "check"] = "peer"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,60 +76,66 @@ class Case:
     figure: str = RATE
     start: Start = three_zones
     length: float = 0.5  # of its warm-up and sample, as a multiple of the usual
+    rate_unit: str = RATE
 
 
 def _mix(text: str, mix: loads.Mix) -> Case:
     apart = replace(mix, connections=loads.CALLERS)
-    own_connections = Peer(f"over {loads.CALLERS} connections", three_zones, apart, floor=0.8, aim=1.5)
+    own_connections = Peer(_OWN_CONNECTIONS, three_zones, apart, floor=0.8, aim=1.5, kind="check")
     valkey = Peer(VALKEY_SYNCED, _valkey_in_zones, mix.with_waitaof(), floor=0.35, aim=1)
-    return Case(f"one connection: {text}", mix, (valkey, own_connections))
+    return Case(f"{_SHARED} {text}", mix, (valkey, own_connections))
 
 
 def _lone_get(text: str, load: Load, floor: float | None) -> Case:
-    single = Peer("a single node", _single_node, load, floor, aim=1.1)
-    return Case(text, load, (single,), MEAN, _under_lease)
+    single = Peer("Riverbus with 1 node", _single_node, load, floor, aim=1 / 1.1, kind="reference")
+    return Case(f"mean time of a single GET with `lease_reads`{text}", load, (single,), MEAN, _under_lease)
 
+
+_SHARED = f"{loads.CALLERS} callers share one connection, and"
+_OWN_CONNECTIONS = "Riverbus with a connection per caller"
+_UNCONFIRMED = "Valkey (reads from the primary alone)"
 
 CASES = {
-    "web": _mix("a limiter's script, GET, SET or PUBLISH", loads.WEB),
-    "counter": _mix("INCR and PTTL of one key", loads.COUNTER),
-    "multi": _mix("INCR and PTTL in a MULTI", loads.MULTI),
-    "window": _mix("ZREMRANGEBYSCORE, ZCARD, ZADD and EXPIRE", loads.WINDOW),
-    "hash": _mix("HSET or HGET of one hash", loads.HASH),
+    "web": _mix("mix a rate limiter's script, GET, SET and PUBLISH", loads.WEB),
+    "counter": _mix("increment a counter (INCR and PTTL)", loads.COUNTER),
+    "multi": _mix("increment a counter in a transaction", loads.MULTI),
+    "window": _mix("update a sliding window in a sorted set (four commands)", loads.WINDOW),
+    "hash": _mix("read or write the fields of one hash", loads.HASH),
     "set": Case(
-        "one connection: SET", loads.SET, (Peer(VALKEY_SYNCED, _valkey_in_zones, loads.SET.with_waitaof(), aim=1),)
+        f"{_SHARED} set keys", loads.SET, (Peer(VALKEY_SYNCED, _valkey_in_zones, loads.SET.with_waitaof(), aim=1),)
     ),
-    "get": Case("one connection: GET", loads.GET, (Peer("Valkey, unconfirmed reads", _valkey_in_zones, loads.GET),)),
-    "get-lone": _lone_get("a lone GET under a lease", loads.LONE_GET, floor=2),
+    "get": Case(f"{_SHARED} read keys", loads.GET, (Peer(_UNCONFIRMED, _valkey_in_zones, loads.GET),)),
+    "get-lone": _lone_get("", loads.LONE_GET, floor=1 / 2),
     "get-lone-writes": _lone_get(
-        f"a lone GET under a lease, beside {loads.STEADY_WRITES:,} SETs/s", loads.lone_get_beside_writes, floor=None
+        f", while another client sets {loads.STEADY_WRITES:,} keys/s", loads.lone_get_beside_writes, floor=None
     ),
     "site": Case(
-        f"an Express site at {loads.SITE_RATE} requests/s, p99",
+        f"99th percentile of the response time of an Express site at {loads.SITE_RATE} requests/s",
         loads.site_visitors,
-        (Peer("one Valkey, fsync always", _single_valkey, loads.site_visitors, floor=6, aim=2),),
+        (Peer("Valkey (1 server, synced to disk)", _single_valkey, loads.site_visitors, floor=1 / 6, aim=1 / 2),),
         P99,
         length=2,
     ),
     "bullmq": Case(
-        "BullMQ's jobs, a concurrency of 20",
+        "the job queue BullMQ runs empty jobs, 20 at a time",
         JobQueue("bullmq"),
         (Peer(VALKEY_SYNCED, _valkey_in_zones, JobQueue("bullmq", with_waitaof=True), aim=1),),
         length=1,
+        rate_unit="jobs/s",
     ),
 }
 
 
 def measure(budget: Budget) -> list[Row]:
-    return compare(list(CASES.values()), budget)
+    return compare(CASES, budget)
 
 
-def compare(cases: Sequence[Case], budget: Budget, checkout: Checkout = THIS) -> list[Row]:
+def compare(cases: Mapping[str, Case], budget: Budget, checkout: Checkout = THIS) -> list[Row]:
     """Returns a row for each peer of each case, or one row if it has no peers."""
-    samples = {case: Pairs(peers={peer.name: Samples() for peer in case.peers}) for case in cases}
+    samples = {case: Pairs(peers={peer.name: Samples() for peer in case.peers}) for case in cases.values()}
     for _ in range(budget.pairs):
         _add_round(samples, budget, checkout)
-    return [row for case, pairs in samples.items() for row in _rows(case, pairs)]
+    return [row for key, case in cases.items() for row in _rows(key, case, samples[case])]
 
 
 def _add_round(samples: dict[Case, Pairs], budget: Budget, checkout: Checkout) -> None:
@@ -150,30 +156,30 @@ def _add_round(samples: dict[Case, Pairs], budget: Budget, checkout: Checkout) -
 
 def sample(load: Load, leader: Cluster, budget: Budget, length: float) -> dict[str, float]:
     """Runs the load once, and returns its figures."""
+    figures = Sample()
     with load([leader], budget) as run:
         run(budget.warmup_seconds * length)
-        before = process_seconds(leader.pid)
-        result = run(budget.seconds * length)
-        spent = process_seconds(leader.pid) - before
-    figures = {RATE: result.rate, CPU: spent * 1e6 / result.messages}
-    if result.times is not None:
-        figures |= {MEAN: result.times.mean, P50: result.times.p50, P99: result.times.p99}
+        with figures.period():
+            before = process_seconds(leader.pid)
+            result = run(budget.seconds * length)
+            figures |= {RATE: result.rate, CPU: (process_seconds(leader.pid) - before) * 1e6 / result.messages}
+            if result.times is not None:
+                figures |= {MEAN: result.times.mean, P50: result.times.p50, P99: result.times.p99}
     return figures
 
 
-def _rows(case: Case, pairs: Pairs) -> Iterator[Row]:
-    row = Row("zones", f"3 zones, {case.text}", RATE)
+def _rows(key: str, case: Case, pairs: Pairs) -> Iterator[Row]:
+    row = Row("zones", f"3 nodes in 3 zones: {case.text}", case.rate_unit, key=key)
     if case.figure != RATE:
-        row = replace(row, unit="ms", judged="share", is_more_better=False)
+        row = replace(row, unit="ms", is_more_better=False)
     ours = _details(pairs.ours, case.figure, "")
     if not case.peers:
-        alone = replace(row, details=ours, error=pairs.ours.error)
-        yield alone.take(pairs.ours.get(case.figure, []), [])
+        yield pairs.fill(replace(row, details=ours), case.figure)
     for peer in case.peers:
-        details = _details(pairs.peers[peer.name], case.figure, f"{peer.name}: ")
+        details = _details(pairs.peers[peer.name], case.figure, "other side's ")
         if peer is case.peers[0]:
             details = ours | details
-        compared = replace(row, peer_name=peer.name, floor=peer.floor, aim=peer.aim, details=details)
+        compared = replace(row, peer_name=peer.name, kind=peer.kind, floor=peer.floor, aim=peer.aim, details=details)
         yield pairs.fill(compared, case.figure)
 
 
@@ -200,17 +206,17 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.zones", description=__doc__)
     parser.add_argument("--profile", action="store_true", help="print only the leader's profile for each row")
     given, budget, checkout = options.parse(parser, CASES, arguments)
-    cases = [CASES[name] for name in given.rows or CASES]
+    cases = {name: CASES[name] for name in given.rows or CASES}
     if given.profile:
-        for case in cases:
+        for case in cases.values():
             profile(case, budget, checkout)
         return 0
     if given.no_peer:
-        cases = [replace(case, peers=()) for case in cases]
+        cases = {name: replace(case, peers=()) for name, case in cases.items()}
     rows = [guards.guarded(row) for row in compare(cases, budget, checkout)]
-    report.show(rows, Console(width=None if sys.stdout.isatty() else 180))
+    terminal.show(rows, terminal.new_console())
     for row in rows:
-        print(f"{row.figure}: {report.details_of(row)}")
+        print(f"{row.figure}: {labels.details(row)}")
     return 1 if any(row.fails(budget) for row in rows) else 0
 
 

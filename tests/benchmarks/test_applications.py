@@ -39,14 +39,14 @@ def node():
 def test_a_row_is_printed_with_its_peer_costs_and_profile(capsys):
     assert applications.main(["--quick", "--profile", "scripts"]) == 0
     shown = capsys.readouterr().out
-    for text in ("one EVAL", "redis-server, fsync always", "Python calls", "peer's CPU us", "core/"):
+    for text in ("Lua", "Redis", "Python calls", "peer's CPU us", "core/"):
         assert text in shown
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", applications.CASES)
 def test_every_row_is_measured(name):
-    row = applications.compare(applications.CASES[name], QUICK)
+    row = applications.compare(name, applications.CASES[name], QUICK)
     absent = missing("redis-server", "nats-server", "centrifugo", "durable-streams-server")
     assert row.ratio or row.error.startswith(tuple(absent)), row.error
     assert (row.ours if row.unit == "B" else row.details[applications.CALLS]) > 0

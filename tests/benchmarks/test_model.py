@@ -49,10 +49,13 @@ def test_signed_in_users_cost_a_join_and_a_leave():
 
 
 def test_the_model_names_what_saturates_first():
-    assert model.saturation(ALONE) == ("a home's thread", pytest.approx(450_000, abs=1))
+    assert model.saturation(ALONE) == ("an upstream node's event loop", pytest.approx(450_000, abs=1))
     assert model.clusters(ALONE) == 3
     together = replace(ALONE, audience=math.inf)
-    assert model.saturation(together) == ("a home's links", model.HOMES * GATEWAYS_MAX * model.PER_EDGE)
+    assert model.saturation(together) == (
+        "an upstream node's links to edges",
+        model.HOMES * GATEWAYS_MAX * model.PER_EDGE,
+    )
 
 
 def test_the_manual_has_the_model_of_the_recorded_costs():

@@ -13,10 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import fanout, growth, pause, pipelines, publish_channels, report, run, snapshot
+from benchmarks import chart, fanout, growth, pause, pipelines, publish_channels, run, snapshot
 from benchmarks.harness import QUICK, BenchmarkError, Row, find_program
 from benchmarks.load import generate
 from benchmarks.peers import REDIS, VALKEY, resp_call, riverbus_node
+from benchmarks.results import FILE_NAME, Results
 from tests.benchmarks.test_load import COUNTED
 
 pytestmark = pytest.mark.variation
@@ -36,7 +37,7 @@ def missing(*programs: str) -> list[str]:
 def test_pauses_are_measured_and_put_on_paper(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     assert run.main(["--quick", "--out", str(tmp_path), "pause"]) == (1 if missing(REDIS) else 0)
     shown = capsys.readouterr().out
-    assert f"window of {QUICK.scaled(pause.RETAINED):,}" in shown
+    assert f"retains {QUICK.scaled(pause.RETAINED):,}" in shown
     assert {path.name for path in tmp_path.iterdir()} == {"results.json", "results.md", "results.png"}
 
 
@@ -45,7 +46,7 @@ def test_pauses_while_snapshots_are_written_are_measured_for_both(capsys: pytest
     code = run.main(["--quick", "snapshot"])
     shown = capsys.readouterr().out
     assert code == (1 if missing(REDIS) else 0), shown
-    assert f"snapshots of {QUICK.scaled(snapshot.RETAINED):,}" in shown
+    assert f"snapshots {QUICK.scaled(snapshot.RETAINED):,}" in shown
 
 
 @pytest.mark.long
@@ -54,7 +55,7 @@ def test_streams_are_measured_for_both(capsys: pytest.CaptureFixture[str]) -> No
     shown = capsys.readouterr().out
     assert code == (1 if missing(REDIS) else 0), shown
     assert "XADD with MAXLEN" in shown
-    assert "4 consumers of a group" in shown
+    assert "4 consumers of one group" in shown
 
 
 @pytest.mark.long
@@ -62,7 +63,7 @@ def test_latency_is_measured_for_both(capsys: pytest.CaptureFixture[str]) -> Non
     code = run.main(["--quick", "latency"])
     shown = capsys.readouterr().out
     assert code == (1 if missing("nats-server") else 0), shown
-    assert "publish to deliver" in shown
+    assert "publish to delivery" in shown
 
 
 def test_publishers_go_round_all_channels_and_the_subscriber_gets_all(monkeypatch) -> None:
@@ -84,18 +85,17 @@ def test_each_form_of_pipeline_is_answered_and_a_refusal_is_no_answer() -> None:
 def test_a_run_that_is_ended_early_keeps_what_it_has(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(fanout, "measure", lambda _: [Row("fanout", "a finished row", "/s").take([2], [1])])
     monkeypatch.setattr(pause, "measure", lambda _: sys.exit(1))
-    monkeypatch.setattr(report, "_plot", lambda *_: None)
     with pytest.raises(SystemExit):
         run.main(["--out", str(tmp_path), "fanout", "pause"])
-    assert "a finished row" in (tmp_path / "results.md").read_text()
+    assert "a finished row" in (tmp_path / FILE_NAME).read_text()
 
 
 def test_a_benchmark_that_raises_gets_the_error_and_the_others_go_on(monkeypatch, tmp_path):
     monkeypatch.setattr(fanout, "measure", lambda _: {}["[/a|b]"])
     monkeypatch.setattr(pause, "measure", lambda _: [Row("pause", "a later row", "/s").take([2], [1])])
-    monkeypatch.setattr(report, "_plot", lambda *_: None)
+    monkeypatch.setattr(chart, "plot", lambda *_: None)
     assert run.main(["--out", str(tmp_path), "fanout", "pause"]) == 1
-    outcomes = [(each["figure"], each["error"]) for each in report.recorded(tmp_path)]
+    outcomes = [(row.figure, row.error) for row in Results.load(tmp_path / FILE_NAME).rows]
     assert outcomes == [("Fan-out", "KeyError: '[/a|b]'"), ("a later row", "")]
     assert r"KeyError: '[/a\|b]' |" in (tmp_path / "results.md").read_text()
 

@@ -4,21 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks import report, same_promise
+from benchmarks import same_promise
 from benchmarks.application_loads import SET
 from benchmarks.applications import compare
-from benchmarks.harness import QUICK, BenchmarkError, Row
-from benchmarks.peers import VALKEY, VALKEY_SYNCED, riverbus_node
+from benchmarks.harness import QUICK, BenchmarkError
+from benchmarks.peers import VALKEY, riverbus_node
 from tests.benchmarks.test_quick import missing
-
-
-def test_the_readme_shows_whichever_row_against_valkey_is_worst():
-    texts = {case.text for case in same_promise.CASES.values() if case.peer == VALKEY_SYNCED}
-    assert len(texts) == 6
-    on = report.recorded(report.RESULTS)[0]["on"]
-    for worst in texts:
-        rows = [Row("same_promise", text, "", VALKEY_SYNCED).take([1 if text == worst else 2], [3]) for text in texts]
-        assert f"**the worst:** {worst} |" in report.headlines(report.entries_of(rows, on))
 
 
 @pytest.mark.variation
@@ -42,6 +33,6 @@ def test_a_reply_of_waitaof_with_too_few_disks_voids_the_run():
 @pytest.mark.needs("cc")
 @pytest.mark.parametrize("name", same_promise.CASES)
 def test_every_row_is_measured(name):
-    row = compare(same_promise.CASES[name], QUICK)
+    row = compare(name, same_promise.CASES[name], QUICK)
     assert row.ours, row.error
     assert row.ratio or row.error.startswith(tuple(missing(VALKEY, "nats-server"))), row.error

@@ -6,9 +6,10 @@ import shutil
 
 import pytest
 
-from benchmarks import model, pages, report, worker_loads, workers
+from benchmarks import model, pages, worker_loads, workers
 from benchmarks.harness import QUICK, BenchmarkError, Row
 from benchmarks.load import pages as browsers
+from benchmarks.results import FILE_NAME, PUBLISHED, Results, this_machine
 from tests.benchmarks.test_quick import missing
 
 
@@ -41,17 +42,17 @@ def test_a_crowd_from_several_addresses_gets_an_event_and_a_stray_event_voids_th
 def test_every_row_is_measured_and_the_model_reads_them(tmp_path):
     rows = workers.measure(QUICK)
     assert all(row.ours and (not row.error or row.error.startswith(tuple(missing("centrifugo")))) for row in rows)
-    report.save(rows, tmp_path, report.machine())
+    Results(this_machine(), rows).save(tmp_path / FILE_NAME)
     page = tmp_path / "sizing.md"
     page.write_text("before\n<!-- benchmarks.model -->\nold\n<!-- end -->\nafter\n")
-    shutil.copy(report.RESULTS / model.DEPTH_RESULTS, tmp_path)
+    shutil.copy(PUBLISHED / model.DEPTH_RESULTS, tmp_path)
     model.update(tmp_path, page, page)
     assert ("10 million" in page.read_text()) != bool(missing("centrifugo"))
 
 
 @pytest.mark.parametrize(("ours", "code"), [(0.1, 0), (4.0, 0), (4.1, 1)])
-def test_a_share_above_its_floor_fails_the_run(monkeypatch, ours, code):
-    row = Row("workers", "a share", "us", judged="share", is_more_better=False, floor=0.4, aim=0.2).take([ours], [10])
+def test_a_cost_beyond_its_floor_fails_the_run(monkeypatch, ours, code):
+    row = Row("workers", "a cost", "µs", is_more_better=False, floor=2.5, aim=5).take([ours], [10])
     monkeypatch.setitem(workers.CASES, "rooms", lambda _: [row])
     assert workers.main(["rooms"]) == code
     assert (row.verdict == "aim") == (ours < 2)
