@@ -7,13 +7,17 @@ from unittest.mock import patch
 import pytest
 
 from riverbus import limits
+from riverbus.commands import Evict, MemoryShare, Transaction
 from riverbus.core.consensus import route
+from riverbus.core.consensus.members import Electorate
 from riverbus.core.model.presence import MemberChange
 from riverbus.messages import ErrorReply, MessageId, NotAccepted
 from riverbus.sim.backups import Saved, inherited, save
 from riverbus.sim.checkers import TWIN, Event
+from riverbus.sim.eviction_checker import EvictionChecker
 from riverbus.sim.presence_checkers import ROOM, PresenceChecker
 from riverbus.sim.scripts import Paced, lasting
+from riverbus.sim.slow_world import is_split
 from riverbus.sim.swarm import Window
 from riverbus.sim.wait_checker import WaitChecker
 from riverbus.sim.workload import DurableSubscriber, Publisher
@@ -134,3 +138,38 @@ def test_a_script_that_breaks_off_does_not_last(error, slices):
     paced = Paced(SimpleNamespace(run=run), after, Random(0), share=0.0)
     list(paced.run(SimpleNamespace(text=lasting(0.1)), None))
     assert len(waits) == slices
+
+
+def test_only_entries_with_writes_of_clients_use_up_the_time_for_filling_evicted_memory():
+    """C34 waits for three entries, and the leader's bookkeeping may come before the writes that need the memory."""
+    keys = {b"victim": SimpleNamespace(memory=100)}
+    store = SimpleNamespace(memory_max=80_000, memory_bytes=0)
+    machine = SimpleNamespace(applied_index=5, store=store, keyspace=SimpleNamespace(partitions=[keys]))
+    checker = EvictionChecker(machine)
+
+    def is_fault_after(seq, operation, evicted_keys=0):
+        machine.applied_index += 1
+        batch = SimpleNamespace(seq=seq, ops=[operation])
+        applied = SimpleNamespace(results=[batch], evicted_keys=evicted_keys, size_bytes=10)
+        return checker.fault_after(machine, applied) is not None
+
+    keys.clear()
+    assert not is_fault_after(0, Evict((b"victim",), 5), evicted_keys=1)
+    assert not any(is_fault_after(0, MemoryShare(80_000)) for _ in range(5))
+    assert [is_fault_after(seq, Transaction((), ())) for seq in (1, 2, 3)] == [False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("size", "votes", "is_excused"),
+    [
+        (3, {2: 2, 3: 3}, True),
+        (3, {2: 2}, False),
+        (3, {2: 2, 3: 2}, False),
+        (5, {2: 2, 3: 3, 4: 2}, False),
+        (5, {2: 2, 3: 3, 4: 2, 5: 3}, True),
+    ],
+)
+def test_a_term_of_a_failover_is_excused_only_if_no_candidate_could_win_it(size, votes, is_excused):
+    """P7 limits the terms of a failover. Node 1 is the leader that was killed."""
+    voters = tuple(range(1, size + 1))
+    assert is_split(votes, voters[1:], Electorate((voters,))) == is_excused

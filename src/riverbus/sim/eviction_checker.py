@@ -1,8 +1,8 @@
 """Checks rule C34: eviction frees no more than necessary, so memory is still nearly full afterward.
 
 An eviction may leave one eighth of the memory free, plus the size of one evicted key. Any additional free memory must
-be accounted for by the writes in the next few entries. Both the growth of keys and the size of the entries themselves
-count, because a replica requests memory for a write before it knows whether the write adds anything.
+be accounted for by the next few entries that contain clients' writes. Both the growth of keys and the size of the
+entries themselves count, because a replica requests memory for a write before it knows whether the write adds anything.
 
 The checker compares the sizes of all keys between entries, so it covers every command.
 """
@@ -42,7 +42,8 @@ class EvictionChecker:
             own_bytes = applied.size_bytes + _OPERATION_BYTES * len(operations)
             given_up = max(0, self._memory_max - machine.store.memory_max)
             self._unused_bytes -= growth + own_bytes + given_up
-            self._entries_left -= 1
+            if any(batch.seq for batch in applied.results):  # the leader's own bookkeeping has sequence number 0
+                self._entries_left -= 1
         self._note_free(machine)
         if self._entries_left > 0 or self._unused_bytes <= 0:
             return None

@@ -2,12 +2,18 @@
 
 The leaders must keep their leadership and continue to commit. When a leader is killed, a new leader must commit within
 a few terms. The disks or links remain slow during the faults that follow.
+
+The limit on terms detects timeouts that cancel an election which a candidate could still have won. A term with a split
+vote does not count toward that limit, because Raft can only make split votes unlikely. The failover's deadline bounds
+their number instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping
 
+from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.replica import Replica
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.swarm import Weather
@@ -58,11 +64,24 @@ class SlowWorld:
         if leader is None:
             return
         term = self._term()
+        assert leader.engine is not None
+        electorate = leader.engine.shards[0].replica.electorate
         leader.crash()
+        votes: dict[int, dict[int, int]] = defaultdict(dict)  # by term and voter: the candidate
+
+        def is_led() -> bool:
+            for replica in self._replicas():
+                voted_in, candidate, _, _, _ = replica.raft.hard_state()
+                if replica.shard == 0 and voted_in > term and candidate:
+                    votes[voted_in][replica.node] = candidate
+            return world.is_led(world.nodes)
+
         within_s = _ELECTION_S + _FAILOVER_ROUNDS * self._round_s
-        self._demand(within_s, lambda: world.is_led(world.nodes), "no new leader has committed")
-        if self._term() > term + _TERMS_MAX:
-            world.say("P7", "", f"a failover took {self._term() - term} terms")
+        self._demand(within_s, is_led, "no new leader has committed")
+        running = {replica.node for replica in self._replicas()}
+        terms = self._term() - term - sum(is_split(each, running, electorate) for each in votes.values())
+        if terms > _TERMS_MAX:
+            world.say("P7", "", f"a failover took {terms} terms, not counting split votes")
         leader.revive()
 
     def _demand(self, within_s: float, is_done: Callable[[], bool], text: str) -> None:
@@ -79,3 +98,11 @@ class SlowWorld:
     def _applied_index(self) -> int:
         """Returns the sum over all replicas: clients may write to any shard."""
         return sum(replica.applied_index for replica in self._replicas())
+
+
+def is_split(votes: Mapping[int, int], running: Collection[int], electorate: Electorate) -> bool:
+    """True if no candidate could win a term, even with the votes of all running nodes that have not voted yet."""
+    return not any(
+        electorate.is_majority(node for node in running if votes.get(node, candidate) == candidate)
+        for candidate in votes.values()
+    )
