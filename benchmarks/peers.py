@@ -22,6 +22,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from subprocess import Popen
 from typing import Any
 
 from benchmarks.distance import network_disk, relay
@@ -75,6 +76,7 @@ class Cluster:
     ca: Path | None = None  # if it is secured: clients use TLS, trust this authority, and log in as USER
     home: int = 0  # the port to which an edge connects
     pids: tuple[int, ...] = ()  # of NATS' three servers
+    process: Popen[bytes] | None = None  # of a server that a benchmark may kill and start again
 
     @property
     def all(self) -> list[int]:
@@ -129,7 +131,7 @@ def redis_node(
         command = ["env", *variables, program, "--port", str(0 if is_secured else port), *options]
         with child(command, log) as process:
             wait_until(lambda: resp_call(port, "PING", ca=ca) == "+PONG", name, process, log)
-            yield Cluster("resp", port, [], process.pid, ca=ca)
+            yield Cluster("resp", port, [], process.pid, ca=ca, process=process)
 
 
 @contextlib.contextmanager
@@ -419,12 +421,12 @@ def riverbus_nodes(
         members = ",".join(f"{node}=127.0.0.1:{port}" for node, port in enumerate(peer_ports, start=1))
         homes = [base + 12 + node if are_homes else 0 for node in range(3)]
         servers = {}
-        for node, home in enumerate(homes):
+        for number, home in enumerate(homes):
             arguments = ["serve", "--cluster", members, "--secret-file", secret]
-            arguments += ["--node-id", str(node + 1), "--data", str(directory / str(node)), "--shards", str(shards)]
+            arguments += ["--node-id", str(number + 1), "--data", str(directory / str(number)), "--shards", str(shards)]
             for_edges = f'\n[gateway]\nlisten = "127.0.0.1:{home}"\nsecret_file = "{edge_secret}"\n' if home else ""
-            arguments += _configured(directory, config + for_edges, f"{node}.toml")
-            resp = base + 4 * node
+            arguments += _configured(directory, config + for_edges, f"{number}.toml")
+            resp = base + 4 * number
             for offset, flag in enumerate(("--resp", "--http", "--admin", "--peer")):
                 arguments += [flag, f"127.0.0.1:{resp + offset}"]
             servers[resp] = arguments
@@ -434,7 +436,8 @@ def riverbus_nodes(
             log = directory / f"{resp}.log"
             process = stack.enter_context(child(checkout.command(*arguments), log))
             stack.callback(process.kill)  # stopping all nodes gracefully, one by one, takes many seconds
-            nodes.append((Cluster("resp", resp, [], process.pid, resp + 2, resp + 1, home=home), process, log))
+            node = Cluster("resp", resp, [], process.pid, resp + 2, resp + 1, home=home, process=process)
+            nodes.append((node, process, log))
         for cluster, process, log in nodes:
             wait_until(partial(_is_publishing, cluster.leader), "riverbus serve", process, log)
         _settled_leader(nodes[0][0].admin)
@@ -480,7 +483,10 @@ def _is_publishing(port: int, ca: Path | None = None) -> bool:
 
 @contextlib.contextmanager
 def centrifugo(
-    redis_url: str = "", channels: Mapping[str, object] | None = None, consumers: Sequence[object] = ()
+    redis_url: str = "",
+    channels: Mapping[str, object] | None = None,
+    consumers: Sequence[object] = (),
+    client: Mapping[str, object] | None = None,
 ) -> Iterator[Cluster]:
     """One server, with its engine in memory or at this Redis. Everybody may connect, subscribe and publish."""
     program = find_program("centrifugo", "make peers")
@@ -488,7 +494,7 @@ def centrifugo(
         port, log, config = free_ports(1), directory / "log", directory / "config.json"
         settings = {
             "http_server": {"address": "127.0.0.1", "port": str(port)},
-            "client": {"insecure": True, "allowed_origins": ["*"]},
+            "client": {"insecure": True, "allowed_origins": ["*"], **(client or {})},
             "http_api": {"insecure": True},
             "health": {"enabled": True},
             "engine": {"type": "redis", "redis": {"address": redis_url}} if redis_url else {"type": "memory"},
@@ -498,8 +504,8 @@ def centrifugo(
         }
         config.write_text(json.dumps(settings))
         with child([program, "--config", str(config)], log) as process:
-            wait_until(lambda: _is_healthy(port), "centrifugo", process, log)
-            yield Cluster("centrifugo", port, [], process.pid, pages=port)
+            wait_until(lambda: is_healthy(port), "centrifugo", process, log)
+            yield Cluster("centrifugo", port, [], process.pid, pages=port, process=process)
 
 
 def centrifugo_with_history(engine: Cluster) -> contextlib.AbstractContextManager[Cluster]:
@@ -519,10 +525,11 @@ def durable_streams() -> Iterator[Cluster]:
         port, log = free_ports(1), directory / "log"
         options = ["--port", str(port), "--data-dir", str(directory / "data"), "--durability", "wal"]
         with child([program, "--host", "127.0.0.1", *options], log) as process:
-            wait_until(lambda: _is_healthy(port), "durable-streams-server", process, log)
+            wait_until(lambda: is_healthy(port), "durable-streams-server", process, log)
             yield Cluster("http", port, [], process.pid, pages=port)
 
 
-def _is_healthy(port: int) -> bool:
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/health", timeout=REPLY_SECONDS_MAX) as answer:
+def is_healthy(port: int, path: str = "/health") -> bool:
+    """Raises OSError unless the server answers with a success."""
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=REPLY_SECONDS_MAX) as answer:
         return bool(answer.status == 200)

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -12,12 +11,13 @@ from pathlib import Path
 
 from benchmarks.harness import child, find_program, free_ports, scratch_directory, wait_until
 from benchmarks.load import Interactive, talking_to
-from benchmarks.peers import redis_server
+from benchmarks.peers import Cluster, is_healthy, redis_server
 
 SOCKUDO = "Sockudo"
+SOCKUDO_READY_PATH = "/up/1"
 VISITORS = 1000
 SINGLE, BATCHED = "concurrency = 64", "batch = 100"  # settings of Riverbus' webhook
-_KEY, _SECRET = "app-key", "app-secret-of-this-measurement-only"
+KEY, SECRET = "app-key", "app-secret-of-this-measurement-only"
 _HOOKS = ["channel_occupied", "channel_vacated", "member_added", "member_removed"]
 _SOCKUDO_SETTINGS = (
     "HOST=127.0.0.1",
@@ -58,10 +58,12 @@ def run(site: Interactive, views: float, warmup_s: float, seconds: float) -> Per
 
 
 @contextmanager
-def visiting(ports: Sequence[int], count: int, hook_port: int = 0, ca: Path | None = None) -> Iterator[Interactive]:
-    """Runs the generator with so many visitors at these servers."""
-    options = {"ports": ",".join(map(str, ports)), "key": _KEY, "secret": _SECRET, "visitors": count}
-    options |= {"hooks": hook_port, "ca": ca or ""}
+def visiting(
+    ports: Sequence[int], count: int, hook_port: int = 0, ca: Path | None = None, clients: str = ""
+) -> Iterator[Interactive]:
+    """Runs the generator with so many visitors at these servers. With `clients`, it runs a failure drill."""
+    options = {"ports": ",".join(map(str, ports)), "key": KEY, "secret": SECRET, "visitors": count}
+    options |= {"hooks": hook_port, "ca": ca or "", "clients": clients}
     flags = [f"-{name}={value}" for name, value in options.items()]
     with talking_to([find_program("visitors", "make peers"), *flags]) as site:
         yield site
@@ -69,7 +71,7 @@ def visiting(ports: Sequence[int], count: int, hook_port: int = 0, ca: Path | No
 
 def app_config(hook_port: int = 0, setting: str = "") -> str:
     """Returns the site's app for Riverbus. With a port, it has a webhook with this setting."""
-    app = f'[[app]]\nid = "1"\nkey = "{_KEY}"\nsecret = "{_SECRET}"\nclient_events = true\n'
+    app = f'[[app]]\nid = "1"\nkey = "{KEY}"\nsecret = "{SECRET}"\nclient_events = true\n'
     webhook = f'[[app.webhooks]]\nurl = "http://127.0.0.1:{hook_port}/"\nevents = {json.dumps(_HOOKS)}\n{setting}\n'
     return app + webhook if hook_port else app
 
@@ -77,26 +79,32 @@ def app_config(hook_port: int = 0, setting: str = "") -> str:
 @contextmanager
 def sockudo_servers(hook_port: int) -> Iterator[list[int]]:
     """Runs three servers on one Redis without a disk, and gives their ports. They batch their webhooks."""
+    with redis_server() as redis, sockudo_cluster(hook_port, [f"REDIS_URL=redis://127.0.0.1:{redis}"]) as servers:
+        yield [server.pages for server in servers]
+
+
+@contextmanager
+def sockudo_cluster(
+    hook_port: int, variables: Sequence[str], settings: Mapping[str, object] | None = None
+) -> Iterator[list[Cluster]]:
+    """Runs three servers. `variables` and `settings` name their Redis, and override the usual configuration."""
     program = find_program("sockudo", "make sockudo")
     policy = {
         "limits": {"max_connections": 100_000, "max_client_events_per_second": 10},
         "features": {"enable_client_messages": True},
         "webhooks": [{"url": f"http://127.0.0.1:{hook_port}/", "event_types": _HOOKS}],
     }
-    app = {"id": "1", "key": _KEY, "secret": _SECRET, "enabled": True, "policy": policy}
-    with scratch_directory() as directory, redis_server() as redis, ExitStack() as stack:
+    app = {"id": "1", "key": KEY, "secret": SECRET, "enabled": True, "policy": policy}
+    with scratch_directory() as directory, ExitStack() as stack:
         config, log = directory / "config.json", directory / "log"
-        config.write_text(json.dumps({"app_manager": {"driver": "memory", "array": {"apps": [app]}}}))
+        apps = {"driver": "memory", "array": {"apps": [app]}}
+        config.write_text(json.dumps({"app_manager": apps, **(settings or {})}))
         first = free_ports(3)
-        ports = [first, first + 1, first + 2]
-        for port in ports:
-            variables = (*_SOCKUDO_SETTINGS, f"REDIS_URL=redis://127.0.0.1:{redis}", f"PORT={port}")
-            process = stack.enter_context(child(["env", *variables, program, "--config", str(config)], log))
+        servers = []
+        for port in range(first, first + 3):
+            command = ["env", *_SOCKUDO_SETTINGS, *variables, f"PORT={port}", program, "--config", str(config)]
+            process = stack.enter_context(child(command, log))
             stack.callback(process.kill)  # a graceful stop takes seconds
-            wait_until(partial(_listens, port), "sockudo", process, log)
-        yield ports
-
-
-def _listens(port: int) -> bool:
-    with socket.create_connection(("127.0.0.1", port)):
-        return True
+            wait_until(partial(is_healthy, port, SOCKUDO_READY_PATH), "sockudo", process, log)
+            servers.append(Cluster("pusher", port, [], process.pid, pages=port, process=process))
+        yield servers

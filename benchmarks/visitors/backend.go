@@ -50,12 +50,7 @@ func query(seat int, due time.Time) {
 
 // call makes a request, and returns whether it has succeeded.
 func call(method, path, body string) bool {
-	parameters := fmt.Sprintf("auth_key=%s&auth_timestamp=%d&auth_version=1.0", *key, time.Now().Unix())
-	if body != "" {
-		parameters += fmt.Sprintf("&body_md5=%x", md5.Sum([]byte(body)))
-	}
-	parameters += "&auth_signature=" + sign(method+"\n"+path+"\n"+parameters)
-	request, _ := http.NewRequest(method, anyServer("http")+path+"?"+parameters, strings.NewReader(body))
+	request, _ := http.NewRequest(method, anyServer("http")+signed(method, path, body), strings.NewReader(body))
 	request.Header.Set("Content-Type", "application/json")
 	response, err := client().Do(request)
 	if err != nil {
@@ -64,6 +59,15 @@ func call(method, path, body string) bool {
 	defer response.Body.Close()
 	io.Copy(io.Discard, response.Body)
 	return response.StatusCode == http.StatusOK
+}
+
+// signed returns the path with the query string that authenticates the request.
+func signed(method, path, body string) string {
+	parameters := fmt.Sprintf("auth_key=%s&auth_timestamp=%d&auth_version=1.0", *key, time.Now().Unix())
+	if body != "" {
+		parameters += fmt.Sprintf("&body_md5=%x", md5.Sum([]byte(body)))
+	}
+	return path + "?" + parameters + "&auth_signature=" + sign(method+"\n"+path+"\n"+parameters)
 }
 
 func sign(text string) string {

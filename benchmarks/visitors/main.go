@@ -6,6 +6,8 @@
 //	leave SECONDS              lets all visitors leave, waits up to so long, and counts the webhooks that have not come
 //
 // All arrivals are random, and wait for no reply. A delay counts from when its cause was due.
+//
+// With -clients, the visitors reconnect and every delivery is checked. drill.go lists the commands of that mode.
 package main
 
 import (
@@ -20,6 +22,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -40,6 +43,7 @@ var (
 	authority = flag.String("ca", "", "a PEM file; with it, the servers speak TLS")
 	seatCount = flag.Int("visitors", 1000, "at a time")
 	hookPort  = flag.Int("hooks", 0, "the port at which webhooks come")
+	clients   = flag.String("clients", "", "for a failure drill: pusher, riverbus, sockudo or centrifugo")
 	tlsConfig *tls.Config
 )
 
@@ -51,7 +55,12 @@ func main() {
 	if *hookPort != 0 {
 		go serveWebhooks()
 	}
-	fillSeats()
+	if *clients != "" {
+		serveDrill()
+		return
+	}
+	seats = make([]atomic.Pointer[visitor], *seatCount)
+	fillSeats(takeSeat)
 	output := json.NewEncoder(os.Stdout)
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
 		var views, warmup, seconds float64
@@ -71,19 +80,19 @@ func run(views float64, warmup, measured time.Duration) map[string]summary {
 	end := begin.Add(measured)
 	samples.reset(begin, end)
 	var offering sync.WaitGroup
-	offering.Go(func() { offer(views, end, "view", view) })
-	offering.Go(func() { offer(views*eventsPerView, end, "event", postEvent) })
-	offering.Go(func() { offer(views*clientEventsPerView, end, "client_event", sendClientEvent) })
-	offering.Go(func() { offer(views*queriesPerView, end, "query", query) })
+	offering.Go(func() { offer(views, end.After, "view", view) })
+	offering.Go(func() { offer(views*eventsPerView, end.After, "event", postEvent) })
+	offering.Go(func() { offer(views*clientEventsPerView, end.After, "client_event", sendClientEvent) })
+	offering.Go(func() { offer(views*queriesPerView, end.After, "query", query) })
 	offering.Wait()
 	time.Sleep(drainTime)
 	return samples.summaries()
 }
 
 // offer starts an action for a random seat, so often a second on average. One that finds no room counts as missing.
-func offer(rate float64, end time.Time, kind string, act func(seat int, due time.Time)) {
+func offer(rate float64, continues func(due time.Time) bool, kind string, act func(seat int, due time.Time)) {
 	underWay := make(chan struct{}, underWayMax)
-	for due := time.Now(); due.Before(end); due = due.Add(duration(rand.ExpFloat64() / rate)) {
+	for due := time.Now(); continues(due); due = due.Add(duration(rand.ExpFloat64() / rate)) {
 		time.Sleep(time.Until(due))
 		select {
 		case underWay <- struct{}{}:

@@ -8,6 +8,7 @@ import (
 	"log"
 	"regexp"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,19 +28,20 @@ var (
 	socketID = regexp.MustCompile(`\d+\.\d+`)
 )
 
+type object = map[string]any
+
 type visitor struct {
 	id      string
 	socket  *websocket.Conn
 	writing sync.Mutex
 }
 
-func fillSeats() {
-	seats = make([]atomic.Pointer[visitor], *seatCount)
+func fillSeats(take func(seat int, due time.Time) error) {
 	var filling sync.WaitGroup
 	for first := range arrivalsAtOnce {
 		filling.Go(func() {
-			for seat := first; seat < len(seats); seat += arrivalsAtOnce {
-				if err := takeSeat(seat, time.Now()); err != nil {
+			for seat := first; seat < *seatCount; seat += arrivalsAtOnce {
+				if err := take(seat, time.Now()); err != nil {
 					log.Fatalf("a first visitor could not subscribe: %v", err)
 				}
 			}
@@ -70,7 +72,7 @@ func takeSeat(seat int, due time.Time) error {
 		return err
 	}
 	newcomer := &visitor{id: fmt.Sprint(lastID.Add(1)), socket: socket}
-	ledger.expect(newcomer.id, due)
+	ledger.expect(hooksOfArrival, newcomer.id, due)
 	if err := newcomer.subscribe(seat); err != nil {
 		ledger.forget(newcomer.id)
 		socket.Close()
@@ -93,6 +95,23 @@ func roomOf(seat int) string {
 	return fmt.Sprint("presence-room.", seat/roomSize)
 }
 
+func channelsOf(id string, seat int) []string {
+	return []string{"news", privatePrefix + id, roomOf(seat)}
+}
+
+// authorized returns the data of a user's subscription, with the signature that the channel requires.
+func authorized(channel, user, socket string) object {
+	data := object{"channel": channel}
+	switch {
+	case strings.HasPrefix(channel, "private-"):
+		data["auth"] = *key + ":" + sign(socket+":"+channel)
+	case strings.HasPrefix(channel, "presence-"):
+		member := fmt.Sprintf(`{"user_id":"%s","user_info":{"name":"Visitor %s"}}`, user, user)
+		data["auth"], data["channel_data"] = *key+":"+sign(socket+":"+channel+":"+member), member
+	}
+	return data
+}
+
 func privateChannelOf(seat int) string {
 	return privatePrefix + seats[seat].Load().id
 }
@@ -109,14 +128,8 @@ func (v *visitor) subscribe(seat int) error {
 	if err != nil {
 		return err
 	}
-	auth := func(text string) string { return *key + ":" + sign(string(socketID.Find(greeting))+":"+text) }
-	member := fmt.Sprintf(`{"user_id":"%s","user_info":{"name":"Visitor %s"}}`, v.id, v.id)
-	for _, data := range [channelsOfEach]map[string]string{
-		{"channel": "news"},
-		{"channel": privatePrefix + v.id, "auth": auth(privatePrefix + v.id)},
-		{"channel": roomOf(seat), "auth": auth(roomOf(seat) + ":" + member), "channel_data": member},
-	} {
-		v.send(map[string]any{"event": "pusher:subscribe", "data": data})
+	for _, channel := range channelsOf(v.id, seat) {
+		v.send(object{"event": "pusher:subscribe", "data": authorized(channel, v.id, string(socketID.Find(greeting)))})
 	}
 	for confirmed := 0; confirmed < channelsOfEach; {
 		frame, err := v.read()
@@ -153,7 +166,12 @@ func (v *visitor) keepReading() {
 }
 
 func (v *visitor) leave() {
+	ledger.expect(hooksOfDeparture, v.id, time.Now())
+	closeAsBrowser(v.socket)
+}
+
+func closeAsBrowser(socket *websocket.Conn) {
 	goodbye := websocket.FormatCloseMessage(websocket.CloseGoingAway, "")
-	v.socket.WriteControl(websocket.CloseMessage, goodbye, time.Now().Add(time.Second))
-	v.socket.Close()
+	socket.WriteControl(websocket.CloseMessage, goodbye, time.Now().Add(time.Second))
+	socket.Close()
 }

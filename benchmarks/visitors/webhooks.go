@@ -17,16 +17,16 @@ import (
 const handlerTime = 30 * time.Millisecond
 
 var (
-	hooksOfArrival = []string{"channel_occupied", "member_added"} // only these are timed: servers hold the others back
-	hooksOfVisitor = append([]string{"channel_vacated", "member_removed"}, hooksOfArrival...)
-	ledger         = hookLedger{owed: map[hook]time.Time{}}
+	hooksOfArrival   = []string{"channel_occupied", "member_added"} // only these are timed: servers hold the others back
+	hooksOfDeparture = []string{"channel_vacated", "member_removed"}
+	ledger           = hookLedger{owed: map[hook]time.Time{}}
 )
 
 type hook struct{ name, visitor string }
 
 type hookLedger struct {
 	sync.Mutex
-	owed    map[hook]time.Time // with the time of the visitor's arrival
+	owed    map[hook]time.Time // with the time of the visitor's arrival or departure
 	arrived int
 }
 
@@ -59,10 +59,10 @@ func awaitWebhooks(limit time.Duration) map[string]any {
 	}
 }
 
-func (l *hookLedger) expect(visitor string, due time.Time) {
+func (l *hookLedger) expect(names []string, visitor string, due time.Time) {
 	l.Lock()
 	defer l.Unlock()
-	for _, name := range hooksOfVisitor {
+	for _, name := range names {
 		l.owed[hook{name, visitor}] = due
 	}
 }
@@ -70,7 +70,7 @@ func (l *hookLedger) expect(visitor string, due time.Time) {
 func (l *hookLedger) forget(visitor string) {
 	l.Lock()
 	defer l.Unlock()
-	for _, name := range hooksOfVisitor {
+	for _, name := range hooksOfArrival {
 		delete(l.owed, hook{name, visitor})
 	}
 }

@@ -17,7 +17,7 @@ sockudo: $(PEERS)/bin/sockudo  ## Build Sockudo for the busy-site benchmark (abo
 $(PEERS)/bin/sockudo:
 	@protoc --descriptor_set_out=/dev/null google/protobuf/timestamp.proto 2>/dev/null \
 		|| { echo "Sockudo needs protoc and its standard types: apt-get install protobuf-compiler libprotobuf-dev" >&2; exit 1; }
-	cargo install --quiet --locked --features redis --root $(PEERS) $(SOCKUDO)
+	cargo install --quiet --locked --features redis,postgres --root $(PEERS) $(SOCKUDO)
 
 $(PEERS)/bin/visitors: $(wildcard benchmarks/visitors/*)
 	cd benchmarks/visitors && go vet . && go build -o $(CURDIR)/$@ .

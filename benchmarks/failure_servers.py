@@ -1,0 +1,151 @@
+"""The deployments of the failure benchmark: three servers each, set up for the best recovery that they offer.
+
+Sockudo and Centrifugo use a Redis primary with a replica and three Sentinels. Their failure detection is much faster
+than its defaults, so that a pause shows the design and not a cautious default. docs/benchmarks/failures.md explains
+each setting.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from subprocess import Popen
+from typing import cast
+
+from benchmarks.harness import child, find_program, free_ports, scratch_directory, wait_until
+from benchmarks.peers import REDIS, Cluster, centrifugo, is_healthy, redis_node, resp_call, riverbus_nodes
+from benchmarks.site_load import BATCHED, SECRET, SOCKUDO_READY_PATH, app_config, sockudo_cluster
+from tests.kit.databases import database_server
+
+SENTINEL_DOWN_AFTER_MS = 1000
+STOP_SECONDS_MAX = 70  # longer than Riverbus's `node.leave`
+_PRIMARY = "site"
+_SOCKUDO_RECOVERY = (
+    "CONNECTION_RECOVERY_ENABLED=true",
+    "CONNECTION_RECOVERY_MAX_BUFFER_SIZE=1000",
+    "QUEUE_DRIVER=redis",  # so that queued webhooks survive their server
+    "QUEUE_LEASE_DURATION_MS=5000",
+    "QUEUE_LEASE_RENEW_INTERVAL_MS=1000",
+    "PRESENCE_V2_UNGRACEFUL_TIMEOUT_SECONDS=5",
+    "CLUSTER_HEALTH_HEARTBEAT_INTERVAL=1000",
+    "CLUSTER_HEALTH_CLEANUP_INTERVAL=1000",
+    "CLUSTER_HEALTH_NODE_TIMEOUT=8000",
+    "SHUTDOWN_GRACE_PERIOD=3",
+)
+_CENTRIFUGO_RECOVERY = {"history_size": 1000, "history_ttl": "300s", "force_recovery": True}
+_CENTRIFUGO_CLIENTS = {
+    "token": {"hmac_secret_key": SECRET},
+    "recovery_max_publication_limit": 1000,
+    # Together, these two make a server notice within 5 s that a subscriber has missed a channel's last event.
+    "presence_update_interval": "3s",
+    "channel_position_check_delay": "2s",
+}
+
+
+@dataclass(slots=True)
+class Deployment:
+    """Three servers that hold clients. The last server never orders messages."""
+
+    servers: Sequence[Cluster]
+    orderer: Cluster  # Riverbus's leader, or the Redis primary
+    ready_path: str
+    _stack: ExitStack
+
+    @property
+    def ports(self) -> list[int]:
+        return [server.pages for server in self.servers]
+
+    def restart(self, server: Cluster) -> None:
+        """Stops a server gracefully, starts it again with the same command, and waits until it is ready."""
+        old = process_of(server)
+        old.terminate()
+        old.wait(STOP_SECONDS_MAX)
+        log = self._stack.enter_context(scratch_directory()) / "log"
+        new = self._stack.enter_context(child(cast("list[str]", old.args), log))
+        self._stack.callback(new.kill)
+        wait_until(partial(is_healthy, server.pages, self.ready_path), "a restarted server", new, log)
+
+
+def process_of(server: Cluster) -> Popen[bytes]:
+    assert server.process is not None
+    return server.process
+
+
+@contextmanager
+def riverbus(hook_port: int) -> Iterator[Deployment]:
+    with riverbus_nodes(app_config(hook_port, BATCHED)) as nodes, ExitStack() as stack:
+        yield Deployment(nodes, nodes[0], "/ready", stack)
+
+
+@contextmanager
+def sockudo(hook_port: int, *variables: str) -> Iterator[Deployment]:
+    """Without further variables, a server can replay only the events that were published through it."""
+    with _redis_with_sentinels() as (primary, sentinel_ports):
+        redis = {"name": _PRIMARY, "sentinels": [{"host": "127.0.0.1", "port": port} for port in sentinel_ports]}
+        with (
+            sockudo_cluster(hook_port, [*_SOCKUDO_RECOVERY, *variables], {"database": {"redis": redis}}) as servers,
+            ExitStack() as stack,
+        ):
+            yield Deployment(servers, primary, SOCKUDO_READY_PATH, stack)
+
+
+@contextmanager
+def sockudo_with_history(hook_port: int) -> Iterator[Deployment]:
+    """Sockudo cannot keep its history in Redis, so this adds a PostgreSQL server, which no scenario disturbs."""
+    with database_server("postgresql", is_durable=True) as database:
+        connection = {"HOST": "127.0.0.1", "PORT": database.port, "USERNAME": "admin", "DATABASE": "postgres"}
+        variables = [f"DATABASE_POSTGRES_{name}={value}" for name, value in connection.items()]
+        with sockudo(hook_port, "HISTORY_ENABLED=true", "HISTORY_BACKEND=postgres", *variables) as deployment:
+            yield deployment
+
+
+@contextmanager
+def centrifugo_with_recovery(_hook_port: int) -> Iterator[Deployment]:
+    """Centrifugo has no webhooks for presence or occupancy."""
+    presence = {"name": "rooms", "presence": True, "join_leave": True, "force_push_join_leave": True}
+    channels = {"without_namespace": _CENTRIFUGO_RECOVERY, "namespaces": [_CENTRIFUGO_RECOVERY | presence]}
+    with _redis_with_sentinels() as (primary, (first, *others)), ExitStack() as stack:
+        url = f"redis+sentinel://127.0.0.1:{first}?sentinel_master_name={_PRIMARY}"
+        url += "".join(f"&addr=127.0.0.1:{port}" for port in others)
+        servers = [stack.enter_context(centrifugo(url, channels, client=_CENTRIFUGO_CLIENTS)) for _ in range(3)]
+        yield Deployment(servers, primary, "/health", stack)
+
+
+@contextmanager
+def _redis_with_sentinels() -> Iterator[tuple[Cluster, list[int]]]:
+    """Yields the primary and the Sentinels' ports, once every Sentinel is able to promote the replica."""
+    with ExitStack() as stack:
+        primary = stack.enter_context(redis_node(flags=("--repl-diskless-sync-delay", "0")))
+        replica = stack.enter_context(redis_node(flags=("--replicaof", "127.0.0.1", str(primary.leader))))
+        directory = stack.enter_context(scratch_directory())
+        log = directory / "log"
+        log.touch()
+        wait_until(partial(_is_replicating, replica.leader), "the Redis replica", process_of(replica), log)
+        first = free_ports(3)
+        ports = list(range(first, first + 3))
+        sentinels = [stack.enter_context(child(_sentinel_command(directory, port, primary), log)) for port in ports]
+        for port, process in zip(ports, sentinels, strict=True):
+            wait_until(partial(_can_fail_over, port), "a Sentinel", process, log)
+        yield primary, ports
+
+
+def _sentinel_command(directory: Path, port: int, primary: Cluster) -> list[str]:
+    config = directory / f"{port}.conf"
+    config.write_text(
+        f"bind 127.0.0.1\nport {port}\ndir {directory}\n"
+        f"sentinel monitor {_PRIMARY} 127.0.0.1 {primary.leader} 2\n"
+        f"sentinel down-after-milliseconds {_PRIMARY} {SENTINEL_DOWN_AFTER_MS}\n"
+        f"sentinel failover-timeout {_PRIMARY} {2 * SENTINEL_DOWN_AFTER_MS}\n"  # a split vote is repeated soon
+    )
+    return [find_program(REDIS, "apt-get install redis-server"), str(config), "--sentinel"]
+
+
+def _is_replicating(port: int) -> bool:
+    return "master_link_status:up" in resp_call(port, "INFO", "replication")
+
+
+def _can_fail_over(port: int) -> bool:
+    return "slaves=1,sentinels=3" in resp_call(port, "INFO", "sentinel")

@@ -1,0 +1,148 @@
+// A failure drill: the site's load with visitors that reconnect, while the caller kills or restarts servers.
+//
+//	start VIEWS SECONDS   starts the load, which ends at the next "finish" or after so many seconds
+//	route PORTS           sends new connections and requests only to these servers, as a load balancer would
+//	cut SHARE SECONDS     disconnects this share of the visitors from the network for so long
+//	finish SECONDS        ends the load, lets all visitors leave, waits up to so long for webhooks, and reports
+
+package main
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"log"
+	"math/rand"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	clockChannel    = "clock" // its ticks reveal a pause even if the events that fall into the pause are lost
+	tickInterval    = 50 * time.Millisecond
+	seatsPerWatcher = 20 // one of so many seats subscribes to the clock
+)
+
+var (
+	dialect    protocol
+	tabs       []atomic.Pointer[tab]
+	departures sync.WaitGroup
+)
+
+func serveDrill() {
+	if dialect = protocols[*clients]; dialect == nil {
+		log.Fatalf("-clients must be pusher, riverbus, sockudo or centrifugo, got %q", *clients)
+	}
+	route(*ports)
+	tabs = make([]atomic.Pointer[tab], *seatCount)
+	go tick()
+	fillSeats(openTab)
+	stop := func() {}
+	output := json.NewEncoder(os.Stdout)
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		var amount, seconds float64
+		var list string
+		matches := func(format string, values ...any) bool {
+			_, err := fmt.Sscanf(input.Text(), format, values...)
+			return err == nil
+		}
+		answer := object{}
+		switch {
+		case matches("start %g %g", &amount, &seconds):
+			stop = startLoad(amount, duration(seconds))
+		case matches("route %s", &list):
+			route(list)
+		case matches("cut %g %g", &amount, &seconds):
+			for _, seat := range rand.Perm(len(tabs))[:int(amount*float64(len(tabs)))] {
+				tabs[seat].Load().loseNetwork(duration(seconds))
+			}
+		case matches("finish %g", &seconds):
+			stop()
+			answer = finish(duration(seconds))
+		default:
+			log.Fatalf("a line must be start, route, cut or finish with their arguments, got %q", input.Text())
+		}
+		output.Encode(answer)
+	}
+}
+
+// startLoad returns a function that ends the load and waits for the actions that have begun.
+func startLoad(views float64, limit time.Duration) (stop func()) {
+	audit.begin()
+	end := time.Now().Add(limit)
+	samples.reset(time.Now(), end)
+	var actions sync.RWMutex // each action holds it for reading
+	var isOver atomic.Bool
+	continues := func(due time.Time) bool { return due.Before(end) && !isOver.Load() }
+	start := func(perView float64, kind string, act func(seat int, due time.Time)) {
+		go offer(views*perView, continues, kind, func(seat int, due time.Time) {
+			if !isOver.Load() && actions.TryRLock() {
+				defer actions.RUnlock()
+				act(seat, due)
+			}
+		})
+	}
+	start(1, "view", func(seat int, due time.Time) {
+		if openTab(seat, due) != nil {
+			audit.countFailedView()
+		}
+	})
+	start(eventsPerView, "event", publishEvent)
+	start(clientEventsPerView, "client_event", func(seat int, _ time.Time) { tabs[seat].Load().sendTyping() })
+	start(queriesPerView, "query", func(seat int, _ time.Time) { attempt(dialect.queryRequest(roomOf(seat))) })
+	return func() {
+		isOver.Store(true)
+		actions.Lock()
+	}
+}
+
+// openTab subscribes a new visitor, and then lets the seat's previous visitor leave.
+func openTab(seat int, due time.Time) error {
+	newcomer := newTab(seat)
+	ledger.expect(hooksOfArrival, newcomer.id, due)
+	go newcomer.stayConnected()
+	if !newcomer.awaitSubscriptions(patience) {
+		ledger.forget(newcomer.id)
+		newcomer.close()
+		return fmt.Errorf("its subscriptions were not confirmed within %v", patience)
+	}
+	if former := tabs[seat].Swap(newcomer); former != nil {
+		departures.Go(former.leave)
+	}
+	return nil
+}
+
+func publishEvent(seat int, due time.Time) {
+	channel := privatePrefix + tabs[seat].Load().id
+	if rand.Float64() < shareOfRoomEvents {
+		channel = roomOf(seat)
+	}
+	event := audit.announce(channel, due)
+	request := dialect.publishRequest(channel, payload{Number: event.number, Text: padding}, fmt.Sprint(event.number))
+	failures, isAcknowledged := attemptUntil(due.Add(patience), request)
+	audit.conclude(event, failures, isAcknowledged)
+}
+
+// tick runs until the process ends, which is when its input closes. A tick that fails is not repeated.
+func tick() {
+	for range time.Tick(tickInterval) {
+		go attempt(dialect.publishRequest(clockChannel, payload{IsTick: true}, ""))
+	}
+}
+
+func finish(webhookLimit time.Duration) object {
+	for seat := range tabs {
+		departures.Go(tabs[seat].Load().leave)
+	}
+	departures.Wait()
+	if overflow := samples.summaries(); len(overflow) > 0 {
+		log.Fatalf("at most %d actions of a kind may be under way, but more were due: %v", underWayMax, overflow)
+	}
+	answer := object{"counts": audit.counts()}
+	if *hookPort != 0 {
+		answer["webhooks"] = awaitWebhooks(webhookLimit)
+	}
+	return answer
+}

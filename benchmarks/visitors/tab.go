@@ -1,0 +1,219 @@
+// A tab is a visitor of a failure drill. It reconnects whenever its connection ends, until it leaves.
+
+package main
+
+import (
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/gorilla/websocket"
+)
+
+const (
+	subscribeTimeout = 5 * time.Second  // a connection whose subscriptions take longer is replaced
+	lateMax          = 10 * time.Second // an event that is still missing so long after its tab wanted to leave is lost
+)
+
+// A protocol is what differs between the servers: their frames, their way to resume, and their HTTP API.
+type protocol interface {
+	path() string
+	newClient(t *tab) protocolClient
+	publishRequest(channel string, data payload, idempotencyKey string) request
+	queryRequest(room string) request
+}
+
+// A protocolClient outlives its connections, and so keeps the positions from which they resume.
+type protocolClient interface {
+	onOpen()
+	onFrame(frame []byte) error // an error ends the connection
+	typingFrame(room string) object
+}
+
+var protocols = map[string]protocol{
+	"pusher":     pusherProtocol{},
+	"riverbus":   pusherProtocol{resumes: true},
+	"sockudo":    sockudoProtocol{},
+	"centrifugo": centrifugoProtocol{},
+}
+
+type payload struct {
+	Number int    `json:"number,omitempty"` // of an event that the audit follows
+	IsTick bool   `json:"tick,omitempty"`
+	Text   string `json:"text,omitempty"`
+}
+
+type tab struct {
+	id       string
+	seat     int
+	channels []string
+	client   protocolClient
+
+	sync.Mutex   // guards the following fields, and writes to the socket
+	socket       *websocket.Conn
+	confirmed    map[string]bool // by the current connection
+	offlineUntil time.Time
+	isClosed     bool
+}
+
+func newTab(seat int) *tab {
+	t := &tab{id: fmt.Sprint(lastID.Add(1)), seat: seat}
+	t.channels = channelsOf(t.id, seat)
+	if seat%seatsPerWatcher == 0 {
+		t.channels = append(t.channels, clockChannel)
+	}
+	t.client = dialect.newClient(t)
+	return t
+}
+
+// stayConnected reconnects at once after an established connection, and after retryDelay if an attempt has failed.
+func (t *tab) stayConnected() {
+	for {
+		if socket := t.connect(); socket != nil {
+			t.read(socket)
+			wasSubscribed := t.disconnect()
+			if wasSubscribed {
+				continue
+			}
+		}
+		if t.hasClosed() {
+			return
+		}
+		time.Sleep(retryDelay)
+	}
+}
+
+func (t *tab) connect() (socket *websocket.Conn) {
+	time.Sleep(t.offlineFor())
+	if t.hasClosed() {
+		return nil
+	}
+	dialer := websocket.Dialer{HandshakeTimeout: attemptTimeout}
+	err := balance(func(address string) (err error) {
+		socket, _, err = dialer.Dial("ws://"+address+dialect.path(), nil)
+		return err
+	})
+	if err != nil {
+		return nil
+	}
+	t.Lock()
+	defer t.Unlock()
+	if t.isClosed {
+		closeAsBrowser(socket)
+		return nil
+	}
+	t.socket, t.confirmed = socket, map[string]bool{}
+	socket.SetReadDeadline(time.Now().Add(subscribeTimeout))
+	return socket
+}
+
+func (t *tab) read(socket *websocket.Conn) {
+	t.client.onOpen()
+	for t.offlineFor() <= 0 {
+		_, frame, err := socket.ReadMessage()
+		if err != nil || t.offlineFor() > 0 || t.client.onFrame(frame) != nil {
+			return
+		}
+	}
+}
+
+// disconnect resets the connection. During an outage, the server hears of that only when the network has returned.
+func (t *tab) disconnect() (wasSubscribed bool) {
+	t.Lock()
+	socket := t.socket
+	wasSubscribed = len(t.confirmed) == len(t.channels)
+	t.socket, t.confirmed = nil, nil
+	t.Unlock()
+	time.Sleep(t.offlineFor())
+	socket.NetConn().(*net.TCPConn).SetLinger(0)
+	socket.Close()
+	return wasSubscribed
+}
+
+// loseNetwork discards everything that the server sends from now on, as when a phone moves to another network.
+func (t *tab) loseNetwork(outage time.Duration) {
+	t.Lock()
+	defer t.Unlock()
+	t.offlineUntil = time.Now().Add(outage)
+	if t.socket != nil {
+		t.socket.SetReadDeadline(time.Now())
+	}
+}
+
+func (t *tab) offlineFor() time.Duration {
+	t.Lock()
+	defer t.Unlock()
+	return time.Until(t.offlineUntil)
+}
+
+func (t *tab) hasClosed() bool {
+	t.Lock()
+	defer t.Unlock()
+	return t.isClosed
+}
+
+func (t *tab) isSubscribed() bool {
+	t.Lock()
+	defer t.Unlock()
+	return len(t.confirmed) == len(t.channels) && time.Now().After(t.offlineUntil)
+}
+
+func (t *tab) awaitSubscriptions(limit time.Duration) bool {
+	return await(limit, t.isSubscribed)
+}
+
+// leave waits for the events that are owed to this tab, so that an event is never counted as lost because the tab left.
+func (t *tab) leave() {
+	audit.unsubscribe(t)
+	await(2*patience, func() bool { return audit.hasAnswersFor(t) })
+	await(lateMax, func() bool { return audit.hasDeliveredTo(t) && t.isSubscribed() })
+	ledger.expect(hooksOfDeparture, t.id, time.Now())
+	t.close()
+}
+
+func (t *tab) close() {
+	audit.depart(t)
+	t.Lock()
+	defer t.Unlock()
+	t.isClosed = true
+	if t.socket != nil {
+		closeAsBrowser(t.socket)
+	}
+}
+
+func (t *tab) sendTyping() {
+	if t.isSubscribed() {
+		t.send(t.client.typingFrame(roomOf(t.seat)))
+	}
+}
+
+// The protocols call the following methods.
+
+func (t *tab) send(frame object) {
+	t.Lock()
+	defer t.Unlock()
+	if t.socket != nil {
+		t.socket.SetWriteDeadline(time.Now().Add(attemptTimeout))
+		t.socket.WriteJSON(frame)
+	}
+}
+
+func (t *tab) onSubscribed(channel string) {
+	audit.subscribe(t, channel)
+	t.Lock()
+	defer t.Unlock()
+	t.confirmed[channel] = true
+	if len(t.confirmed) == len(t.channels) && time.Now().After(t.offlineUntil) {
+		t.socket.SetReadDeadline(time.Time{})
+	}
+}
+
+func await(limit time.Duration, holds func() bool) bool {
+	for end := time.Now().Add(limit); !holds(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,195 @@
+"""The failure benchmark counts exactly the faults that a test plants, and Riverbus survives its scenarios."""
+
+import json
+import threading
+import time
+import urllib.request
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from benchmarks import failure_report, failures
+from benchmarks.harness import PEERS, Row, free_ports
+from benchmarks.peers import resp_call, riverbus_node
+from benchmarks.site_load import BATCHED, app_config, visiting
+
+FAULTS = ("lost", "reported", "duplicated", "reordered", "false_departures", "failed_publishes", "lost_webhooks")
+PLANTED = 3
+
+
+def with_generator(test):
+    return pytest.mark.variation(pytest.mark.needs(PEERS / "visitors")(test))
+
+
+@contextmanager
+def faulty_api(node, fault, prefix):
+    """Serves the HTTP API in front of a node. `fault` handles the first events whose channel has this prefix.
+
+    `fault` receives a function that publishes the event, and returns the status for the backend.
+    """
+    remaining = threading.Semaphore(PLANTED)
+    spoiled = set()
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.answer(404)  # a visitor then connects to the node
+
+        def do_POST(self):
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            event = json.loads(body)
+            [channel] = event["channels"]
+            key = event.get("idempotency_key")
+            if channel.startswith(prefix) and key not in spoiled and remaining.acquire(blocking=False):
+                spoiled.add(key)
+                message = json.dumps({"event": event["name"], "data": event["data"]})
+                self.answer(fault(lambda: resp_call(node.leader, "PUBLISH", f"1:{channel}", message)))
+                return
+            url = f"http://127.0.0.1:{node.pages}{self.path}"
+            with urllib.request.urlopen(urllib.request.Request(url, body, dict(self.headers)), timeout=10) as response:
+                self.answer(response.status)
+
+        def answer(self, status):
+            self.send_response(status)
+            self.end_headers()
+
+        def log_message(self, *_):
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        thread = threading.Thread(target=server.serve_forever)
+        thread.start()
+        try:
+            yield server.server_port, remaining
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+def faults_in(counts):
+    assert counts["owed"] > 0
+    return {name: counts[name] for name in FAULTS if counts.get(name)}
+
+
+def faults_with_api(fault, prefix):
+    """Runs one room of visitors, whose backend sends half of its events through a faulty API."""
+    with (
+        riverbus_node(app_config()) as node,
+        faulty_api(node, fault, prefix) as (port, remaining),
+        visiting([node.pages, port], 5, clients="riverbus") as site,
+    ):
+        site.do("start", 10, 60)
+        for _ in range(600):
+            if not remaining.acquire(blocking=False):
+                break
+            remaining.release()
+            time.sleep(0.1)
+        time.sleep(2)  # so that other events follow the planted ones
+        return faults_in(failures.finish(site))
+
+
+def drop(_publish):
+    return 200
+
+
+def repeat(publish):
+    publish()
+    publish()
+    return 200
+
+
+def refuse(_publish):
+    return 503
+
+
+def delay(publish):
+    threading.Timer(1.5, publish).start()
+    return 200
+
+
+@with_generator
+@pytest.mark.parametrize(("fault", "count"), [(drop, "lost"), (refuse, "failed_publishes")])
+def test_a_planted_fault_is_counted_exactly(fault, count):
+    assert faults_with_api(fault, "private-") == {count: PLANTED}
+
+
+@with_generator
+@pytest.mark.parametrize(("fault", "count"), [(repeat, "duplicated"), (delay, "reordered")])
+def test_a_planted_fault_is_counted_for_the_members_of_a_room(fault, count):
+    faults = faults_with_api(fault, "presence-")
+    assert list(faults) == [count]
+    assert faults[count] >= PLANTED
+
+
+def counts_after_outage(config, clients, hook_port=0):
+    with riverbus_node(config) as node, visiting([node.pages], 20, hook_port, clients=clients) as site:
+        site.do("start", 20, 60)
+        site.do("cut", 0.5, 2)
+        time.sleep(3)
+        return failures.finish(site, 5)
+
+
+@with_generator
+def test_plain_clients_lose_events_without_a_notice():
+    counts = counts_after_outage(app_config(), "pusher")
+    assert counts["lost"] > 0
+    assert counts["reported"] == counts["gaps"] == 0
+
+
+@with_generator
+def test_resuming_clients_lose_nothing_and_the_pause_covers_their_outage():
+    counts = counts_after_outage(app_config(), "riverbus")
+    assert counts["lost"] == counts["gaps"] == 0
+    assert counts["pause_s"] > 1
+
+
+@with_generator
+def test_a_loss_beyond_the_history_counts_as_reported():
+    counts = counts_after_outage(app_config() + '[[channel]]\nmatch = "*"\nhistory = { count = 1 }\n', "riverbus")
+    assert counts["lost"] == counts["reported"] > 0
+
+
+@with_generator
+def test_a_missing_webhook_and_a_false_departure_are_counted():
+    port = free_ports(1)
+    config = (
+        app_config(port, BATCHED)
+        .replace('"member_added", ', "")
+        .replace("client_events", 'grace = "0s"\nclient_events')
+    )
+    counts = counts_after_outage(config, "riverbus", port)
+    assert counts["lost_webhooks"] == counts["webhooks"] / 4
+    assert 0 < counts["false_departures"] <= 10
+
+
+@with_generator
+@pytest.mark.parametrize("scenario", failures.SCENARIOS)
+def test_resuming_clients_survive(scenario):
+    counts = failures.drill(failures.RESUMING, failures.SCENARIOS[scenario], visitors=100)
+    assert faults_in(counts).keys() <= {"failed_publishes", "false_departures"}
+
+
+def run_of(scenario, system, error="", **counts):
+    details = {"scenario": scenario, "system": system, **counts}
+    return Row("failures", "", "faults", judged="ours", details=details, error=error)
+
+
+RUNS = [
+    run_of("Kill", "A", lost=0, reported=0, duplicated=0, failed_publishes=2, pause_s=0.31),
+    run_of("Kill", "B", lost=1200, reported=7, duplicated=4, failed_publishes=0, pause_s=4.26),
+    run_of("Restart", "A", lost=0, reported=0, duplicated=0, failed_publishes=3, pause_s=0.1),
+    run_of("Restart", "B", error="it did not start"),
+]
+
+
+def test_the_summary_shows_every_systems_faults():
+    assert failure_report.headline_table(RUNS)[-2:] == [
+        "| A | 0 lost, 0.31 s | 0 lost, 0.1 s | failed publishes: 5 |",
+        "| B | 1,200 lost (7 reported), 4.26 s | **error** | duplicates: 4 |",
+    ]
+
+
+def test_a_count_that_a_run_lacks_is_not_shown_as_zero():
+    lines = failure_report.section(RUNS)
+    assert "| Lost deliveries | 0 | - |" in lines
+    assert "| Longest pause | 0.1 s | **error**: it did not start |" in lines
