@@ -28,7 +28,8 @@ Baselines = dict[str, dict[str, float]]  # by row, and by processor
 
 
 def load() -> Baselines:
-    return json.loads(BASELINES.read_text())
+    baselines: Baselines = json.loads(BASELINES.read_text())
+    return baselines
 
 
 def name_of(row: Row) -> str:
