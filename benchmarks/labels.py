@@ -31,14 +31,14 @@ def peer(row: Row) -> str:
 
 
 def our_figure(row: Row) -> str:
-    return _figure(row.ours, row.unit, row.steal_ours)
+    return figure(row.ours, row.unit, row.steal_ours)
 
 
 def peer_figure(row: Row) -> str:
-    return _figure(row.peer, row.unit, row.steal_peer) if row.peer_name else ""
+    return figure(row.peer, row.unit, row.steal_peer) if row.peer_name else ""
 
 
-def _figure(value: float | None, unit: str, steal: float | None) -> str:
+def figure(value: float | None, unit: str, steal: float | None) -> str:
     if value is None:
         return "-"
     mark = f" {STEAL_MARK}" if steal is not None and steal > FULL.steal_max else ""

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from benchmarks import chart, labels, model
+from benchmarks import chart, failure_report, labels, model
 from benchmarks.cost_table import HEAD, cost_table
 from benchmarks.harness import FULL, Row
 from benchmarks.results import FILE_NAME, PUBLISHED, TREE, Results
@@ -18,6 +18,7 @@ from benchmarks.tables import table
 
 README = TREE / "README.md"
 TITLES = {
+    "failures": "Failures",
     "busy_site": "A busy site",
     "applications": "Application loads",
     "same_promise": "The same promise",
@@ -39,7 +40,7 @@ TITLES = {
 }
 NAMES = tuple(TITLES)
 # The benchmarks that render their own section of results.md, including their details.
-OWN_SECTIONS: dict[str, Callable[[Sequence[Row]], list[str]]] = {}
+OWN_SECTIONS: dict[str, Callable[[Sequence[Row]], list[str]]] = {"failures": failure_report.section}
 
 _README_TABLES = re.compile(r"(?<=<!-- benchmarks.report -->\n).*?(?=<!-- end -->)", re.DOTALL)
 _COSTS = "**What durability costs.** A ratio above 1 means that Riverbus is better than the other server (the *peer*)."
@@ -67,12 +68,10 @@ for each sample."""
 
 def readme_tables(results: Results) -> str:
     """Returns the generated part of the README's section on performance."""
-    blocks = [
-        [_COSTS, "", *cost_table(results.rows)],
-    ]
-    lines = [line for block in blocks for line in (*block, "")]
+    failures = [row for row in results.rows if row.benchmark == "failures"]
+    survival = [*failure_report.headline_table(failures), ""] if failures else []
     where = "All servers and the load generator shared {cores} cores ({cpu}).".format_map(results.machine)
-    return _page([*lines, where])
+    return _page([*survival, _COSTS, "", *cost_table(results.rows), "", where])
 
 
 def results_page(results: Results) -> str:

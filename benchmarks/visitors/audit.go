@@ -89,6 +89,12 @@ func (a *auditor) conclude(e *event, failures int, isAcknowledged bool) {
 	}
 }
 
+func (a *auditor) acknowledged() int {
+	a.Lock()
+	defer a.Unlock()
+	return a.total.Acknowledged
+}
+
 func (a *auditor) countFailedView() {
 	a.Lock()
 	defer a.Unlock()

@@ -3,6 +3,7 @@
 //	start VIEWS SECONDS   starts the load, which ends at the next "finish" or after so many seconds
 //	route PORTS           sends new connections and requests only to these servers, as a load balancer would
 //	cut SHARE SECONDS     disconnects this share of the visitors from the network for so long
+//	await EVENTS          answers when so many more events have been acknowledged
 //	finish SECONDS        ends the load, lets all visitors leave, waits up to so long for webhooks, and reports
 
 package main
@@ -58,11 +59,16 @@ func serveDrill() {
 			for _, seat := range rand.Perm(len(tabs))[:int(amount*float64(len(tabs)))] {
 				tabs[seat].Load().loseNetwork(duration(seconds))
 			}
+		case matches("await %g", &amount):
+			goal := audit.acknowledged() + int(amount)
+			if !await(patience, func() bool { return audit.acknowledged() >= goal }) {
+				log.Fatalf("%d events should be acknowledged within %v, got %d", goal, patience, audit.acknowledged())
+			}
 		case matches("finish %g", &seconds):
 			stop()
 			answer = finish(duration(seconds))
 		default:
-			log.Fatalf("a line must be start, route, cut or finish with their arguments, got %q", input.Text())
+			log.Fatalf("a line must be start, route, cut, await or finish with their arguments, got %q", input.Text())
 		}
 		output.Encode(answer)
 	}

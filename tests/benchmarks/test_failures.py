@@ -2,7 +2,6 @@
 
 import json
 import threading
-import time
 import urllib.request
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -60,7 +59,7 @@ def faulty_api(node, fault, prefix):
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         try:
-            yield server.server_port, remaining
+            yield server.server_port
         finally:
             server.shutdown()
             thread.join()
@@ -75,16 +74,11 @@ def faults_with_api(fault, prefix):
     """Runs one room of visitors, whose backend sends half of its events through a faulty API."""
     with (
         riverbus_node(app_config()) as node,
-        faulty_api(node, fault, prefix) as (port, remaining),
+        faulty_api(node, fault, prefix) as port,
         visiting([node.pages, port], 5, clients="riverbus") as site,
     ):
         site.do("start", 10, 60)
-        for _ in range(600):
-            if not remaining.acquire(blocking=False):
-                break
-            remaining.release()
-            time.sleep(0.1)
-        time.sleep(2)  # so that other events follow the planted ones
+        site.do("await", 250)  # about 25 of these are room events that pass through the faulty API
         return faults_in(failures.finish(site))
 
 
@@ -125,7 +119,7 @@ def counts_after_outage(config, clients, hook_port=0):
     with riverbus_node(config) as node, visiting([node.pages], 20, hook_port, clients=clients) as site:
         site.do("start", 20, 60)
         site.do("cut", 0.5, 2)
-        time.sleep(3)
+        site.do("await", 200)  # as many as are due during the outage
         return failures.finish(site, 5)
 
 
