@@ -237,20 +237,25 @@ def wire(cluster: Cluster) -> Iterator[Wire]:
 
 
 @pytest.fixture
-def both(wire, redis_url):
+def redis_wire(redis_url):
+    with closing(Wire(int(redis_url.rpartition(":")[2]))) as wire:
+        yield wire
+
+
+@pytest.fixture
+def both(wire, redis_wire):
     """Sends a command to a node and to redis-server, and returns the reply, which must be the same."""
-    with closing(Wire(int(redis_url.rpartition(":")[2]))) as theirs:
 
-        def ask(*command):
-            reply = wire.ask(*command)
-            assert reply == theirs.ask(*command), command
-            return reply
+    def ask(*command):
+        reply = wire.ask(*command)
+        assert reply == redis_wire.ask(*command), command
+        return reply
 
-        yield ask
+    return ask
 
 
 @pytest.mark.needs("redis-server")
-def test_cjson_takes_and_refuses_the_same_texts_as_on_redis(both):
+def test_cjson_takes_and_refuses_the_same_texts_as_on_redis(wire, redis_wire):
     script = b"""local json = cjson.new()
         json.encode_invalid_numbers(true) json.decode_invalid_numbers(ARGV[2])
         local is_taken, value = pcall(json.decode, ARGV[1])
@@ -260,10 +265,18 @@ def test_cjson_takes_and_refuses_the_same_texts_as_on_redis(both):
     )
     pieces += [b"true", b"false", b"null", b" ", b"\t", b"\n", b"\0", b"\x7f", b"\xff"]
     chance = random.Random(1)
-    for _ in range(3000):
+
+    def random_command():
         inner = b"".join(chance.choices(pieces, k=chance.randrange(5)))
         text = chance.choice([b"%b", b'"%b"', b"[%b]", b"[1%b]", b'{"a":%b}', b"{%b:1}"]) % inner
-        both(b"EVAL", script, b"0", text, chance.choice([b"on", b"off"]))
+        return [b"EVAL", script, b"0", text, chance.choice([b"on", b"off"])]
+
+    for _ in range(30):
+        pipeline = [random_command() for _ in range(100)]
+        wire.send(pipeline)
+        redis_wire.send(pipeline)
+        for command in pipeline:
+            assert wire.read() == redis_wire.read(), command
 
 
 @pytest.mark.needs("redis-server")

@@ -15,7 +15,7 @@ from tests.kit import deadlines
 from tests.kit.durations import recorded_costs
 
 DIRECTORIES = ("tests/core/", "tests/scenarios/", "tests/sim/", "tests/wire/")
-NICENESS = 10
+NICENESS = 15  # also yields to `riverbus backup`, which has 10
 
 
 def pytest_addoption(parser):

@@ -2,6 +2,7 @@
 
 import json
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import dramatiq
 import redis
@@ -15,8 +16,8 @@ client = redis.Redis.from_url(URL)
 
 def dead_worker_of_dramatiq(count=9000, at_once=1000):
     dead = RedisBroker(url=URL, maintenance_chance=0)
-    for number in range(count):
-        dead.enqueue(dramatiq.Message("default", "job", (number,), {}, {}))
+    with ThreadPoolExecutor(30) as pool:  # so that many jobs share each write to the disk
+        list(pool.map(dead.enqueue, [dramatiq.Message("default", "job", (number,), {}, {}) for number in range(count)]))
     held = sum(len(dead.do_fetch("default", at_once)) for _ in range(count // at_once))
     living = RedisBroker(url=URL, maintenance_chance=1_000_000, heartbeat_timeout=1)
     for _ in range(100):  # every call of this broker looks for workers that have been silent for 1 ms
