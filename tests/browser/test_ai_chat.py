@@ -123,7 +123,9 @@ async def press(tab, label):
     await tab.run(f"{BUTTON % label}.click()")
 
 
-@pytest.fixture(params=["javascript", pytest.param("python", marks=pytest.mark.needs(FRAMEWORKS))])
+@pytest.fixture(
+    params=["javascript", pytest.param("python", marks=[pytest.mark.variation, pytest.mark.needs(FRAMEWORKS)])]
+)
 def project(request, tmp_path):
     """The built example, in a folder with its backend's name."""
     folder = shutil.copytree(CHAT, tmp_path / request.param, ignore=shutil.ignore_patterns("node_modules", "dist"))

@@ -17,6 +17,7 @@ from tests.client.test_writer import answer_with, fail_after, shown
 from tests.kit.cluster import running
 from tests.kit.deadlines import deadline, within
 from tests.kit.edges import with_edges
+from tests.kit.plugin import variation
 from tests.kit.waiting import until
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(90)]
@@ -91,7 +92,7 @@ async def front_of(kind, path, config):
             yield cluster.url
 
 
-@pytest.mark.parametrize("kind", ["node", "worker", "edge"])
+@pytest.mark.parametrize("kind", ["node", variation("worker"), "edge"])
 async def test_dead_writers_are_abandoned_and_repeated_while_a_blocked_one_keeps_its_streams(tmp_path, kind):
     events, lease = {}, deadline(2)
     async with within(60), AsyncExitStack() as stack:

@@ -11,6 +11,7 @@ import pytest
 from tests.kit.cluster import Node, running
 from tests.kit.deadlines import deadline
 from tests.kit.edges import with_edges
+from tests.kit.plugin import variation
 
 MODULES = Path(__file__).parents[2] / ".venv-clients/node/node_modules"
 TESTS = 250
@@ -51,13 +52,12 @@ async def run_suite(folder: Path, server: Node) -> None:
 
 
 @pytest.mark.full
-async def test_all_pass_at_a_follower_and_through_an_edge(tmp_path):
+@pytest.mark.parametrize("place", ["follower", variation("edge")])
+async def test_all_pass_in_a_cluster(tmp_path, place):
     async with with_edges(tmp_path, config=APART) as (cluster, [edge]):
         leader = await cluster.busiest_leader()
         follower = next(node for node in cluster.nodes if node is not leader)
-        async with asyncio.TaskGroup() as suites:
-            suites.create_task(run_suite(tmp_path / "follower", follower))
-            suites.create_task(run_suite(tmp_path / "edge", edge))
+        await run_suite(tmp_path / place, edge if place == "edge" else follower)
 
 
 @pytest.mark.variation

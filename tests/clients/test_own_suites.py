@@ -29,8 +29,13 @@ from tests.kit.cluster import Cluster
 from tests.kit.programs import need
 
 LONG = pytest.mark.long, pytest.mark.timeout(1900)
+MARKS = {"channels_redis standard layer": pytest.mark.variation}  # it sleeps for 40 s; tests/programs has this layer
 CASES = [
-    *(pytest.param(suite, False, id=suite.name.replace(" ", "-")) for suite in SUITES if suite.short),
+    *(
+        pytest.param(suite, False, id=suite.name.replace(" ", "-"), marks=MARKS.get(suite.name, ()))
+        for suite in SUITES
+        if suite.short
+    ),
     *(pytest.param(suite, True, id=suite.name.replace(" ", "-") + "-long", marks=LONG) for suite in SUITES),
 ]
 

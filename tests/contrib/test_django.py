@@ -13,6 +13,7 @@ from tests.contrib.django_project import Project, settings_of
 from tests.kit.cluster import running
 from tests.kit.databases import database_server, execute, kinds
 from tests.kit.deadlines import deadline
+from tests.kit.plugin import variation
 from tests.kit.waiting import until
 
 SETTINGS = """DATABASES["replica"] = DATABASES["default"] | {"TEST": {"MIRROR": "default"}}"""
@@ -31,9 +32,9 @@ PRELOADING = "gunicorn mysite.wsgi --preload --workers 2 --bind"
     [
         ("sqlite", PRELOADING, 2),
         ("postgresql", PRELOADING, 2),
-        ("pgbouncer", "gunicorn mysite.wsgi --bind", 1),
+        variation("pgbouncer", "gunicorn mysite.wsgi --bind", 1),
         ("mariadb", "python manage.py runserver", 1),
-        ("mysql", "gunicorn mysite.wsgi --bind", 1),
+        variation("mysql", "gunicorn mysite.wsgi --bind", 1),
     ],
 )
 async def test_a_project_passes_its_tests_and_each_worker_relays(tmp_path, kind, command, relay_count):

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.faults.scenarios import SCENARIOS, SEED, SHORT_S, Scenario, run_scenario
+from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 
@@ -19,8 +20,8 @@ SEEDS = 5  # whether a fault meets a moment in which the bug shows is luck, of o
     ("mutant", "name", "rules"),
     [
         ("acknowledged before quorum", "isolated leader", "C1 |C2 |C3 "),
-        ("resume off by one", "kill", "C6 |C7 "),
-        ("read without barrier", "one way", "C10 "),
+        variation("resume off by one", "kill", "C6 |C7 "),
+        variation("read without barrier", "one way", "C10 "),
     ],
 )
 async def test_a_seeded_bug_in_real_nodes_is_found(mutant: str, name: str, rules: str, tmp_path: Path) -> None:

@@ -12,9 +12,11 @@ from tests.kit.plugin import variation
 
 pytestmark = pytest.mark.full
 
-# Each scenario runs on every change: one with 1 shard, the next with 4. Its other shard count is a variation.
+# The full tier has partitions in "isolated leader" and "all together", and a slow disk in test_slow_disk.py.
+ONLY_AS_VARIATIONS = ("halves", "ring and bridge", "one way", "slow disk")
+# The other scenarios run on every change, with either 1 shard or 4. The other shard count is a variation.
 CASES = [
-    (scenario, shards) if at % 2 == turn else variation(scenario, shards)
+    (scenario, shards) if at % 2 == turn and scenario.name not in ONLY_AS_VARIATIONS else variation(scenario, shards)
     for at, scenario in enumerate(SCENARIOS)
     for turn, shards in enumerate((1, 4))
 ]

@@ -33,7 +33,12 @@ def remove(path, *texts):
 
 @pytest.mark.parametrize(
     ("language", "is_whole", "seed"),
-    [("javascript", True, 1), ("python", True, 2), ("javascript", False, 3), variation("python", False, 4)],
+    [
+        variation("javascript", True, 1),
+        ("python", True, 2),
+        variation("javascript", False, 3),
+        variation("python", False, 4),
+    ],
 )
 async def test_histories_agree_and_no_effect_happens_twice(language, is_whole, seed, tmp_path):
     """Unless the example `is_whole`, it uses the bus alone, and pays without approval."""

@@ -38,8 +38,12 @@ AS_NOBODY = {"user": "nobody"} if os.geteuid() == 0 else {}
 
 
 def kinds(*names):
-    """Returns these kinds of databases as a test's parameters. All but SQLite belong to the full tier."""
-    return [name if name == "sqlite" else pytest.param(name, marks=pytest.mark.full) for name in names]
+    """Returns these kinds of databases as a test's parameters. All but SQLite belong to the full tier.
+
+    MySQL is a variation, because it is slow to set up and shares its dialect with MariaDB.
+    """
+    marks = {"sqlite": (), "mysql": pytest.mark.variation}
+    return [pytest.param(name, marks=marks.get(name, pytest.mark.full)) for name in names]
 
 
 def program(name):

@@ -22,6 +22,7 @@ from tests.kit.cluster import KEEP_EVERYTHING, make_cluster, supervised
 from tests.kit.databases import database_server, with_port
 from tests.kit.deadlines import within
 from tests.kit.js import MODULES, link_modules
+from tests.kit.plugin import variation
 from tests.kit.tcp_proxy import tcp_proxy
 from tests.kit.waiting import until
 from tests.outbox import accounts
@@ -207,17 +208,20 @@ async def run_trial(path, kind, shards=1, node_program=None, breaks_servers=True
 
 
 @pytest.mark.parametrize(
-    ("kind", "shards"), [("postgresql", 1), ("pgbouncer", 3), ("mariadb", 1), ("mysql", 1), ("sqlite", 1)]
+    ("kind", "shards"),
+    [("pgbouncer", 3), ("mysql", 1), *(variation(kind, 1) for kind in ("postgresql", "mariadb", "sqlite"))],
 )
 async def test_every_screen_ends_equal_to_its_database(tmp_path, kind, shards):
     await run_trial(tmp_path, kind, shards)
 
 
+@pytest.mark.variation
 async def test_a_receipt_that_lets_a_batch_pass_twice_is_noticed(tmp_path):
     with pytest.raises(AssertionError, match="must come once"):
         await run_trial(tmp_path, "sqlite", node_program=("tests.outbox.forgetful_node",), breaks_servers=False)
 
 
+@pytest.mark.variation
 async def test_a_position_without_the_waiting_rows_is_noticed(tmp_path, monkeypatch):
     monkeypatch.setattr(snapshots, "position_of", lambda rows: position_of(rows) | {"pending": []})
     with pytest.raises(AssertionError, match="pages must be right"):

@@ -16,7 +16,7 @@ from tests.kit.waiting import until
 NCHAN = Sample("nginx", "docs/reference/tested-programs.md")
 PATIENCE_S = 20
 
-pytestmark = pytest.mark.needs(HAPROXY, NCHAN_MODULE)
+pytestmark = [pytest.mark.variation, pytest.mark.needs(HAPROXY, NCHAN_MODULE)]
 
 
 async def publish(web, nchan, text):

@@ -14,24 +14,35 @@ from benchmarks.harness import PEERS
 from tests.kit.cluster import running
 from tests.kit.deadlines import deadline
 from tests.kit.haproxy import HAPROXY, haproxy
-from tests.kit.plugin import variation
+from tests.kit.programs import need
 from tests.programs.scenario import CLIENTS, HERE, NODE, PATIENCE_S, node_script, started
 
 SCRIPTS = {
     "channels_redis": "channel_layer.py",
-    "centrifugo": "centrifugo.mjs",
     "colyseus": "colyseus.mjs",
     "moleculer": "moleculer.mjs",
     "assistant-stream": "assistant_stream.mjs",
     "bull": "bull.mjs",
     "bullmq": "bull.mjs",
 }
+ALL_SCRIPTS = SCRIPTS | {"centrifugo": "centrifugo.mjs"}  # only `make test-variations` spends minutes on its build
+SETUPS = {
+    "proxy": ("proxy", 1, SCRIPTS),
+    "proxy-all": ("proxy", 1, ALL_SCRIPTS),
+    "sentinel-all": ("sentinel", 1, ALL_SCRIPTS),
+    "shards-all": ("sentinel", 4, ALL_SCRIPTS),
+}
+CASES = [
+    pytest.param(setup, name, marks=() if scripts is SCRIPTS else pytest.mark.variation)
+    for setup, (_, _, scripts) in SETUPS.items()
+    for name in scripts
+]
 CHANNELS = {
     "without_namespace": {"history_size": 10_000, "history_ttl": "1h", "force_recovery": True, "presence": True}
 }
 
 pytestmark = [
-    pytest.mark.needs("node", NODE / "node_modules", PEERS / "centrifugo", HAPROXY),
+    pytest.mark.needs("node", NODE / "node_modules", HAPROXY),
     pytest.mark.timeout(600),
 ]
 
@@ -55,15 +66,10 @@ async def kill_each(nodes, scenarios):
     await nodes[-1].start()
 
 
-@pytest_asyncio.fixture(
-    scope="module",
-    loop_scope="module",
-    params=[("proxy", 1), variation(("sentinel", 1)), ("sentinel", 4)],
-    ids=["proxy", "sentinel", "shards"],
-)
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def scenarios(request, tmp_path_factory):
     """The proxy leads to a follower, whose clients see the leader die first, and then their own node."""
-    (route, shards), path = request.param, tmp_path_factory.mktemp("programs")
+    (route, shards, scripts), path = SETUPS[request.param], tmp_path_factory.mktemp("programs")
     async with running(path, shards=shards, config="") as cluster, AsyncExitStack() as stack:
         leader = await cluster.busiest_leader()
         followers = [node for node in cluster.nodes if node is not leader]
@@ -76,10 +82,12 @@ async def scenarios(request, tmp_path_factory):
             address = f"redis+sentinel://{nodes}&sentinel_master_name=mymaster"
             if shards > 1:
                 address = f"redis+cluster://{nodes}"  # only then has Centrifugo hash tags
-        given["centrifugo"] = [stack.enter_context(peers.centrifugo(address, CHANNELS)).pages for _ in range(2)]
+        if "centrifugo" in scripts:
+            need(PEERS / "centrifugo")
+            given["centrifugo"] = [stack.enter_context(peers.centrifugo(address, CHANNELS)).pages for _ in range(2)]
         by_name = {
             name: await stack.enter_async_context(started(command_of(script), name, given, path))
-            for name, script in SCRIPTS.items()
+            for name, script in scripts.items()
         }
         await kill_each([leader, *followers], by_name.values())
         await cluster.wait_ready(PATIENCE_S)
@@ -88,7 +96,7 @@ async def scenarios(request, tmp_path_factory):
     return by_name
 
 
-@pytest.mark.parametrize("name", SCRIPTS)
+@pytest.mark.parametrize(("scenarios", "name"), CASES, indirect=["scenarios"], scope="module")
 def test_nothing_acknowledged_is_lost(scenarios, name):
     scenario = scenarios[name]
     assert scenario.process.returncode == 0, scenario.output.read_text()[-6000:]

@@ -14,6 +14,7 @@ from riverbus.core.model.levels import SERVED_MIN
 from riverbus.core.state.operations import refusal_at
 from riverbus.runtime import driver
 from riverbus.runtime.peers import links
+from tests.kit.plugin import variation
 from tests.runtime.call_counts import BUDGETS, COUNTS
 
 ABOVE_MAX, BELOW_MAX = 0.03, 0.1  # of a budget; versions of Python and of libraries differ a little
@@ -33,7 +34,7 @@ async def test_a_load_stays_close_to_its_budget(name: str) -> None:
 
 @pytest.mark.full
 @pytest.mark.virtual_time
-@pytest.mark.parametrize("name", COUNTS)
+@pytest.mark.parametrize("name", [name if name == "rooms" else variation(name) for name in COUNTS])
 async def test_a_load_costs_only_a_check_more_before_finalize(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     of_newest_level = json.loads(BUDGETS.read_text())[name]
     for founder in (driver, links):

@@ -5,6 +5,7 @@ No row relies on what one seed does. `pytest -rP` shows how many seeds each took
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
@@ -43,6 +44,7 @@ DRAWN = Options(
     is_slow=None,
 )
 DRAWN_PARTS = 6
+DRAWN_SEEDS = 10 if "TEST_SEED" in os.environ else 3  # the variations continue the fixed seeds
 LOSSES = MINORITIES | {"browsers": 0}  # the checker of pages takes each event that it has seen for final
 MAJORITIES = LOSSES | {"publishers": 1, "fault_kinds": ("crash_majority",)}
 EVERYONE = LOSSES | {"fault_kinds": ("crash_everyone",)}
@@ -158,7 +160,7 @@ QUICK = {
 
 FULL = {
     # In parts, which pytest's workers share.
-    **{f"drawn_{part}": Kind(DRAWN, seeds=10, reach={"faults": 20, "acked": 1000}) for part in range(DRAWN_PARTS)},
+    **{f"drawn_{part}": Kind(DRAWN, DRAWN_SEEDS, reach={"faults": 20, "acked": 1000}) for part in range(DRAWN_PARTS)},
     "prompt_replies": Kind(calm(12), seeds=2, reach={"acked": 500}),
     "calm_upgrade": Kind(calm(6, has_upgrade=True, browsers=0), never=("left_at_old_level",), measure=upgrades),
     "calm_newcomer": Kind(calm(12, has_operator=True, browsers=0), reach={"newcomers": 1}, measure=newcomers),
