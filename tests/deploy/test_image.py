@@ -1,6 +1,6 @@
 """The real Dockerfile and real containers, by the lines that the guides print.
 
-`make image-from-wheel` takes the crate that is already compiled, and `make image-from-source` compiles it.
+The full tier and `make image-from-wheel` reuse the compiled crate, and `make image-from-source` compiles it.
 """
 
 import json
@@ -41,13 +41,12 @@ print(b" ".join(client.lrange("sent", 0, -1)).decode())
 """
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.timeout(BUILD_S),
     pytest.mark.needs("node", "caddy", "curl", "redis-cli", "dpkg-query", NODE_MODULES, base_images.PYTHON),
 ]
 
 
-@pytest.fixture(scope="module", params=["from_wheel", "from_source"])
+@pytest.fixture(scope="module", params=["from_wheel", pytest.param("from_source", marks=pytest.mark.long)])
 def host_with_image(request, tmp_path_factory):
     with docker_host(tmp_path_factory.mktemp("host")) as host:
         clone = host.folder / "clone"
@@ -93,6 +92,7 @@ def test_a_first_run_gives_a_healthy_node_that_needs_its_password(host):
     assert host.retry(f"RIVERBUS_PASSWORD={password} {redis_py(6380)}").split() == ["hello"]
 
 
+@pytest.mark.long
 def test_the_compose_file_for_development_serves_at_nodes_and_edges(host):
     clone = host.folder / "clone"
     export, start, publish, read = commands(block("install", "COMPOSE_FILE"))

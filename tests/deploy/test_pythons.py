@@ -1,6 +1,6 @@
 """A wheel on the newest Python serves a cluster of `riverbus init`, with workers, and with warnings as errors.
 
-`make newest-wheel` fetches the interpreter, and runs this test.
+`make newest-wheel` fetches the interpreter, and runs only this test.
 """
 
 import os
@@ -27,7 +27,7 @@ NODE_MODULES = ROOT / ".venv-clients/node/node_modules"
 PORTS_PER_NODE = 4
 WARNING = re.compile(r"Traceback|Exception ignored|\w+Warning")  # in a finalizer, even an error is only printed
 
-pytestmark = [pytest.mark.long, pytest.mark.needs("node", NODE_MODULES)]
+pytestmark = pytest.mark.needs("node", NODE_MODULES)
 
 
 @pytest.fixture(autouse=True)

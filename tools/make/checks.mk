@@ -17,7 +17,7 @@ check-go:  ## Check Go formatting, if Go is installed
 		then changes=$$("$$(go env GOROOT)/bin/gofmt" -d benchmarks tests) && test -z "$$changes" || { echo "$$changes"; exit 1; }; \
 		else echo "there is no go: the Go code is not checked" >&2; fi
 
-# These tools have a folder of their own, because .ci/run makes `check` and `clients` at the same time.
+# These tools have a folder of their own, because .ci/run may make `check` and `clients` at the same time.
 JS_TOOLS := .venv-js
 JS_BIN := $(JS_TOOLS)/node_modules/.bin
 DEMO_PAGES := src/riverbus/runtime/pusher/static

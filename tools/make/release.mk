@@ -60,14 +60,14 @@ $(PYTHONS)/%/bin/python:
 	@$@ --version
 
 newest-wheel: setup $(CLIENTS)/.node $(PYTHONS)/newest/bin/python  ## Start a TLS cluster from a wheel on the newest Python
-	$(PYTEST) -m long tests/deploy/test_pythons.py -k newest_python $(PYTEST_FLAGS)
+	$(PYTEST) tests/deploy/test_pythons.py $(PYTEST_FLAGS)
 
 # These need podman, and root.
-IMAGE_NEEDS := setup $(CLIENTS)/.node $(PYTHONS)/$(IMAGE_PYTHON)/bin/python $(PEERS)/docker-compose/bin/docker-compose \
-	$(PEERS)/weed/bin/weed
+IMAGE_PROGRAMS := $(PYTHONS)/$(IMAGE_PYTHON)/bin/python $(PEERS)/docker-compose/bin/docker-compose $(PEERS)/weed/bin/weed
+IMAGE_NEEDS := setup $(CLIENTS)/.node $(IMAGE_PROGRAMS)
 
 image-from-wheel: $(IMAGE_NEEDS)  ## Build the image from the compiled extension, and test the guides' containers
-	$(PYTEST) -m long tests/deploy/test_image.py -k 'from_wheel and not for_development' $(PYTEST_FLAGS)
+	$(PYTEST) tests/deploy/test_image.py $(PYTEST_FLAGS)
 
 image-from-source: $(IMAGE_NEEDS)  ## Build the image as a fresh clone does, and also test deploy/compose.yaml
 	$(PYTEST) -m long tests/deploy/test_image.py -k from_source $(PYTEST_FLAGS)
@@ -89,6 +89,8 @@ PACKAGE_weed := seaweedfs>=4.18,<4.19
 $(PEERS)/helm/bin/helm $(PEERS)/actionlint/bin/actionlint $(PEERS)/docker-compose/bin/docker-compose $(PEERS)/weed/bin/weed:
 	@test -n "$(MAMBA)" || { echo "$(@F) comes from conda-forge: install micromamba, mamba or conda" >&2; exit 1; }
 	$(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(PEERS)/$(@F) '$(PACKAGE_$(@F))' >/dev/null
+
+test-programs: helm mysql $(PEERS)/.valkey $(IMAGE_PROGRAMS) $(PYTHONS)/newest/bin/python  ## Install the servers, tools and Pythons that the full tier runs
 
 helm: $(PEERS)/helm/bin/helm  ## Install Helm, for the chart's tests and `python -m tools.manifests`
 

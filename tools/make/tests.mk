@@ -20,12 +20,12 @@ test-rest: bytecode  ## Run the quick tests that `make test` leaves out
 test-crate: setup  ## Run the Rust tests
 	$(CARGO) test $(CARGO_FLAGS)
 
-# A test is skipped without a program that it needs. .ci/install installs them all.
+# A test is skipped without a program that it needs. .ci/install installs those of this tier.
 # One more worker runs the simulations at a low priority, in the time that the others leave.
 test-full: bytecode test-crate  ## Run the Rust tests, the slower tests, and the tests that need other programs
 	$(TIER) -n $$(($(TEST_JOBS) + 1)) --background-worker -m 'full and not variation and not seeded_bug and not long'
 
-test-variations: bytecode peers  ## Test other shard counts, older format versions, the benchmarks and the packages
+test-variations: bytecode peers  ## Test other shard counts, databases, programs and format versions, the benchmarks and the packages
 	$(TIER) -m 'variation and not seeded_bug and not long'
 
 seeded-bugs: bytecode  ## Check that the simulator finds every planted bug
