@@ -109,3 +109,20 @@ async def test_a_node_below_the_served_level_refuses_everybody_and_logs_its_rais
         await node.close()
     raises = [call.kwargs for call in log.info.call_args_list if "was raised" in call.args[0]]
     assert raises == [{"from_level": 5, "to_level": 13}]
+
+
+async def test_a_promise_runs_on_the_uptime_and_not_on_the_time_of_the_turn(tmp_path: Path, monkeypatch) -> None:
+    uptime_s = Mock(return_value=100.0)
+    monkeypatch.setattr("riverbus.system.uptime_s", uptime_s)
+    flags = {"node": {"data": tmp_path / "data"}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT}
+    node = Node(load(flags=flags, environ={}))
+    try:
+        await node.start()
+        promise, steps = node.engine.shards[0].promise, []
+        promise.on_restart()
+        promise.when_free(2, lambda: steps.append("during the promise"))
+        uptime_s.return_value += 1
+        promise.when_free(2, lambda: steps.append("after the promise"))
+        assert steps == ["after the promise"]
+    finally:
+        await node.close()

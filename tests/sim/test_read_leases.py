@@ -1,10 +1,11 @@
-"""What reads under a lease cost in messages and virtual time. read_lease_stories.py has their safety."""
+"""Reads under a lease in a simulated cluster: their safety, and their cost in messages and virtual time."""
 
 import pytest
 
 from riverbus import limits
 from riverbus.messages.peer import AskPromise, AskReadIndex, Promised, RaftMessage, ReadIndexAnswer, ReleasePromise
 from riverbus.sim.backups import save
+from tests.sim.read_lease_mutants import DIRECTED_LEASE_MUTANTS
 from tests.sim.read_lease_stories import ROUND_TRIP_S, ask, begin, close_links, shard_at, take_lease
 from tests.sim.stories import Stage
 
@@ -27,6 +28,11 @@ def watch_messages(stage):
 
 def lease_reads(stage):
     return stage.leader.engine.registry.counters.lease_reads
+
+
+@pytest.mark.parametrize("story", dict.fromkeys(DIRECTED_LEASE_MUTANTS.values()))
+def test_no_read_is_stale_when(story):
+    Stage().perform(story)
 
 
 def test_steady_reads_keep_the_lease_and_an_idle_cluster_sends_nothing_for_it(stage):

@@ -19,11 +19,12 @@ STORIES = [
     script_stories.a_lone_node_was_screening_an_empty_entry,
     script_stories.a_reservation_holds_up_no_other_script_of_the_turn,
 ]
+LEASE_STORIES = set(DIRECTED_LEASE_MUTANTS.values())  # test_read_leases.py runs them without a bug, in `make test`
 OTHER_SEEDS = range(2, 7)
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("story", STORIES)
+@pytest.mark.parametrize("story", [story for story in STORIES if story not in LEASE_STORIES])
 def test_without_a_bug_the_story_passes(story):
     Stage().perform(story)
 

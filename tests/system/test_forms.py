@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -144,3 +145,12 @@ def test_the_figures_of_the_machine_are_plausible(form):
     assert form.thread_waited_s(threading.get_native_id()) >= 0
     assert not form.is_thread_asleep(threading.get_native_id())
     assert form.suspended_s() > -DEADLINE_S
+
+
+@pytest.mark.linux
+def test_the_uptime_includes_the_time_in_which_the_machine_was_suspended(monkeypatch):
+    """A read lease must expire during a suspension."""
+    linux = importlib.import_module("riverbus.system.linux")
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "clock_gettime", {time.CLOCK_MONOTONIC: 10.0, time.CLOCK_BOOTTIME: 70.0}.get)
+        assert linux.uptime_s() == 70.0

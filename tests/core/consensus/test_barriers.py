@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.core.consensus.barriers import Barriers
+from riverbus.core.consensus.barriers import Barriers, last_of
 from riverbus.messages import BusError, NotAccepted
 
 
@@ -144,3 +144,20 @@ def test_requests_are_strict_for_as_long_as_a_strict_read_has_no_index():
     shard.barriers.ask_again(0.0)
     assert shard.told == []
     assert shard.were_strict[-1]
+
+
+def test_a_read_of_several_shards_waits_for_all_of_them():
+    outcomes = []
+    one_done = last_of(2, outcomes.append)
+    one_done(None)
+    assert outcomes == []
+    one_done(None)
+    assert outcomes == [None]
+
+
+def test_a_read_of_several_shards_fails_if_any_of_them_fails():
+    outcomes, error = [], NotAccepted("no leader")
+    one_done = last_of(2, outcomes.append)
+    one_done(error)
+    one_done(None)
+    assert outcomes == [error]

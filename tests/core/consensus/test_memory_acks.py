@@ -255,3 +255,19 @@ def test_followers_that_count_for_themselves_are_seldom_told_and_others_each_tim
             node.acks.on_received(peer, 7, node.log.last)
         node.acks.on_turn()
     assert sum(peer == 2 for peer, _ in node.sent) == told
+
+
+def test_a_restarted_node_keeps_the_mark_until_its_whole_log_is_committed() -> None:
+    node = Node(metas={MARK_KEY: b"1"}, has_rule=False)
+    node.append()
+    assert node.log.metas == {MARK_KEY: b"1"}
+
+
+def test_the_mark_stays_for_entries_that_were_counted_after_the_first_turn() -> None:
+    node = Node()
+    node.append(0)
+    node.append()
+    node.replica.machine.store.has_memory_rules = False
+    node.acks.on_rules()
+    node.acks.on_turn()
+    assert node.log.metas == {MARK_KEY: b"1"}

@@ -108,3 +108,27 @@ def test_it_is_over_after_a_time_in_which_others_would_have_elected_a_leader() -
     assert node.recovery.is_under_way
     node.recovery.on_tick()
     assert not node.recovery.is_under_way
+
+
+def test_a_log_that_is_long_enough_but_ends_in_an_earlier_term_has_not_recovered() -> None:
+    node = Node()
+    node.replica.leader, node.replica.raft.term_of = 3, lambda _: 6
+    node.recovery.on_recalled(3, Recalled(2, 7, 10))
+    node.recovery.on_turn()
+    assert node.recovery.is_under_way
+
+
+def test_the_log_of_a_deposed_leader_is_no_target() -> None:
+    node = Node()
+    node.replica.leader, node.replica.raft.term_of = 3, lambda _: 7
+    node.recovery.on_recalled(3, Recalled(2, 7, 10))
+    node.replica.term = 8
+    node.recovery.on_turn()
+    assert node.recovery.is_under_way
+
+
+def test_slow_elections_extend_the_recovery() -> None:
+    node = Node()
+    for _ in range(COMEBACK_TICKS + 9):
+        node.recovery.on_tick(vote_ticks=5)
+    assert node.recovery.is_under_way

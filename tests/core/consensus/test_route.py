@@ -17,7 +17,7 @@ from riverbus.core.model.counters import Counters
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import MEMORY, QUORUM, Rules
 from riverbus.core.ports.writes import Write
-from riverbus.core.state.entries import DamagedEntry, encode_entry
+from riverbus.core.state.entries import IN_MEMORY, DamagedEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.limits import KIB, MESSAGE_BYTES_MAX, MIB
 from riverbus.messages import (
@@ -547,3 +547,64 @@ def test_what_a_snapshot_may_hide_is_unknown_at_once_though_no_client_writes(siz
     assert [type(outcome) for outcome in hidden.outcomes] == [OutcomeUnknown]
     route.on_tick(0.2, -1.0, None)
     assert (route.is_waiting, route.pending_bytes) == (False, 0)
+
+
+def test_a_node_that_leads_again_receives_nothing_while_a_batch_of_its_earlier_term_has_no_outcome():
+    route = new_route()
+    submit(route)
+    take(route)
+    submit(route)
+    assert route.next_batch((LEADER[0], LEADER[1] + 2)) is None
+
+
+def test_a_rejection_by_a_deposed_leader_does_not_let_a_batch_be_sent_again_in_the_same_term():
+    route = new_route()
+    submit(route)
+    route.on_rejected(take(route)[0], NotAccepted.code, "this node no longer leads the shard")
+    assert route.next_batch(LEADER) is None
+
+
+def test_only_the_oldest_batch_in_flight_is_flagged_as_first():
+    route = new_route()
+    seqs = [(submit(route), take(route)[0])[1] for _ in range(2)]
+    assert [route.is_first(seq) for seq in seqs] == [True, False]
+
+
+@pytest.mark.parametrize("is_named_first", [False, True])
+def test_a_batch_in_the_last_entry_of_a_snapshot_has_an_unknown_outcome(is_named_first):
+    route = new_route()
+    waiter = submit(route)
+    seq, _ = take(route)
+    steps = [lambda: route.on_proposed(seq, 20), lambda: route.on_snapshot(20)]
+    for step in steps if is_named_first else reversed(steps):
+        step()
+    assert list(map(type, waiter.outcomes)) == [OutcomeUnknown]
+
+
+def test_a_batch_that_a_full_disk_rejects_is_not_sent_again_behind_a_later_batch():
+    route = new_route()
+    waiters = [submit_write(route, SetString(b"k", b"1")), submit_write(route, Del((b"k",)))]
+    seq, _ = take(route)
+    submit(route)
+    take(route)
+    route.on_rejected(seq, DiskFull.code, "the disk is full")
+    assert [list(map(type, waiter.outcomes)) for waiter in waiters] == [[DiskFull], [DiskFull]]
+
+
+def test_a_withdrawn_batch_is_not_sent_again_before_the_permissions_are_current():
+    route = new_route()
+    route._rights._backend.time.return_value = 1.0
+    submit(route)
+    route.on_rejected(take(route)[0], StaleRights.code, "users have changed")
+    assert route.next_batch(LEADER) is None
+    _, done = route._rights._backend.await_strict_read_index.call_args.args
+    done(None)
+    assert route.next_batch(LEADER) is not None
+
+
+@pytest.mark.parametrize(("second", "flag"), [(submit_early, IN_MEMORY), (submit, 0)])
+def test_a_batch_may_be_applied_early_only_if_all_its_writes_have_durability_memory(second, flag):
+    route = new_route()
+    submit_early(route)
+    second(route)
+    assert take(route)[0] & IN_MEMORY == flag

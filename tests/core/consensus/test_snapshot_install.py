@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus._native import Volume
+from riverbus._native import ENTRY_CONF_CHANGE, Volume
 from riverbus.core.consensus import snapshot_install
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.model.rules import Rules
@@ -126,3 +127,58 @@ def test_a_new_leader_that_offers_a_snapshot_during_a_fetch_hears_when_to_try_ag
     follower.done("the peer has gone" if is_failed else None)
     follower.tick()
     assert (follower.told, follower.said) == ([1, 2], [SnapshotStatus(0, not is_failed), SnapshotStatus(0, False)])
+
+
+def test_a_snapshot_that_raft_no_longer_wants_is_not_reported_as_installed():
+    follower = Follower()
+    follower.advance = lambda: None
+    follower.file = SLICES
+    follower.done(None)
+    follower.tick()
+    assert follower.said == [SnapshotStatus(0, False)]
+
+
+def test_the_end_of_an_abandoned_fetch_does_not_complete_the_next_fetch():
+    follower = Follower()
+    abandoned = follower.done
+    abandoned("the peer has gone")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(snapshot_install, "Raft", SimpleNamespace(peek_snapshot=lambda _: (INDEX + 1,)))
+        follower.install.on_raft_snapshot(1, b"a message")
+    abandoned(None)
+    assert not follower.install.is_restoring
+
+
+def test_a_snapshot_that_is_not_newer_than_the_state_is_not_fetched(monkeypatch):
+    monkeypatch.setattr(snapshot_install, "Raft", SimpleNamespace(peek_snapshot=lambda _: (INDEX,)))
+    replica = Mock(applied_index=INDEX)
+    install = SnapshotInstall(replica, Mock(), Mock(indexes=lambda _: []), Volume.in_memory(0), Mock(), Mock())
+    install.on_raft_snapshot(1, b"a message")
+    assert not install.is_under_way
+
+
+def replica_after_copy(applied=INDEX - 1, early=0, commit=INDEX, persisted=INDEX, conf_state=b"members"):
+    """Offers a replica a peer's copy of the state at INDEX, where its own log has a membership change."""
+    raft = Mock(status=lambda: {"commit": commit, "persisted": persisted}, conf_state=lambda _: conf_state)
+    replica = Mock(raft=raft, applied_index=applied, logged_bytes=0, is_early_paused=False)
+    replica.machine.applied_index, replica.prefetcher.is_stepping = applied + early, False
+    log = Mock(entry=lambda *_: (7, ENTRY_CONF_CHANGE, b"change"))
+    install = SnapshotInstall(replica, log, Mock(fetch=lambda *_: iter(SLICES)), Volume.in_memory(0), Mock(), Mock())
+    install.on_copy_offered(2, INDEX)
+    for _ in range(len(SLICES) + 2):
+        install.on_turn()
+    return replica
+
+
+def test_a_copy_comes_with_the_membership_changes_that_it_skips():
+    copy, changes = replica_after_copy().take_copy.call_args.args
+    assert (copy.running_hash, changes) == (STATE.running_hash, [(INDEX, ENTRY_CONF_CHANGE, b"change")])
+
+
+@pytest.mark.parametrize(
+    "obstacle",
+    [{"commit": INDEX - 1}, {"persisted": INDEX - 1}, {"applied": INDEX, "early": 1}, {"conf_state": None}],
+    ids=["not_committed", "not_on_disk", "behind_early_entries", "membership_has_changed"],
+)
+def test_a_copy_does_not_replace_the_state_too_early(obstacle):
+    replica_after_copy(**obstacle).take_copy.assert_not_called()

@@ -1,4 +1,4 @@
-"""Snapshots that a backup or a new member asks for."""
+"""Snapshots that a backup or a new member asks for, and the order in which snapshots and the log change on disk."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from riverbus._native import Log
+from riverbus._native import Log, LogDamaged
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.consensus.snapshot_keeper import read_descriptor
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.restore import Restore
 from riverbus.limits import GIB, KIB, MIB
@@ -195,3 +196,93 @@ def test_the_log_is_kept_for_a_peer_that_has_yet_to_fetch_the_history(monkeypatc
     else:
         node.send(("DEL", "s"))
     assert first_after_writes() > first
+
+
+def write_snapshot(node: Node, shard: Shard):
+    """Writes a snapshot's file, and returns the callback that reports whether the file is durable."""
+    assert shard.keeper.begin(node.now)
+    for _ in range(100):
+        shard.keeper.on_turn()
+    [done] = node.snapshots.committed
+    node.snapshots.committed = []
+    return done
+
+
+def publish_more(node: Node) -> None:
+    Client(node).send(request("PUBLISH", "news", "more"))
+    for _ in range(5):
+        node.turn()
+
+
+@pytest.mark.parametrize("failure", [None, "the disk is full"])
+def test_the_log_names_a_snapshot_only_when_its_file_is_durable(failure) -> None:
+    node, shard = node_with_a_message()
+    done = write_snapshot(node, shard)
+    assert read_descriptor(node.log, 0) is None
+    done(failure)
+    assert (read_descriptor(node.log, 0) is None) == bool(failure)
+
+
+def test_a_snapshot_records_the_term_of_its_last_entry() -> None:
+    node, shard = node_with_a_message()
+    shard.replica.term += 1
+    write_snapshot(node, shard)(None)
+    assert shard.keeper.last.term == shard.replica.applied_term
+
+
+@pytest.mark.parametrize("obstacle", ["a half-applied entry", "a later membership"])
+def test_no_snapshot_begins_from_a_state_that_belongs_to_no_single_entry(monkeypatch, obstacle) -> None:
+    node, shard = node_with_a_message()
+    replica = shard.replica
+    if obstacle == "a half-applied entry":
+        monkeypatch.setattr(replica.machine.store, "is_midway", True)
+    else:
+        monkeypatch.setattr(replica, "raft", Mock(wraps=replica.raft, conf_state=lambda _: None))
+    assert not shard.keeper.begin(node.now)
+
+
+def test_a_snapshot_that_an_installed_snapshot_has_overtaken_is_not_recorded() -> None:
+    node, shard = node_with_a_message()
+    done = write_snapshot(node, shard)
+    publish_more(node)
+    shard.keeper.on_installed(shard.replica.applied_index)
+    done(None)
+    assert read_descriptor(node.log, 0).index == shard.replica.applied_index
+
+
+def test_the_previous_snapshot_is_deleted_only_when_the_record_of_the_next_is_on_disk(monkeypatch) -> None:
+    node, shard = node_with_a_message()
+    stored = [shard.replica.applied_index - 1]
+    monkeypatch.setattr(node.snapshots, "indexes", lambda _: list(stored))
+    monkeypatch.setattr(node.snapshots, "delete", lambda _, index: stored.remove(index))
+    for batch in (100, 200):  # the log batch that contains the record
+        previous, newest = stored[0], shard.replica.applied_index
+        stored.append(newest)
+        write_snapshot(node, shard)(None)
+        for flushed in (batch - 1, batch):
+            shard.keeper.on_tick(node.now, flushed, completed=batch - 1)
+            assert stored == [previous, newest]
+        shard.keeper.on_tick(node.now, batch, completed=batch)
+        assert stored == [newest]
+        publish_more(node)
+
+
+@pytest.mark.parametrize("trailing_bytes", [0, MIB])
+def test_the_log_keeps_every_entry_after_the_newest_snapshot(monkeypatch, trailing_bytes) -> None:
+    monkeypatch.setattr("riverbus.core.consensus.snapshot_keeper._MARK_BYTES", 1)
+    node, shard = node_with_a_message()
+    monkeypatch.setattr(shard.keeper, "_trailing_bytes", trailing_bytes)
+    done = write_snapshot(node, shard)
+    publish_more(node)
+    shard.keeper.on_tick(node.now, 0, 0)
+    done(None)
+    assert node.log.first_index(0) <= shard.keeper.last_index + 1
+    shard.keeper.cut()
+    assert node.log.first_index(0) == shard.keeper.last_index + 1 <= shard.replica.applied_index
+
+
+def test_a_node_does_not_start_if_its_snapshot_cannot_be_read() -> None:
+    node, shard = node_with_a_message()
+    write_snapshot(node, shard)(None)
+    with pytest.raises(LogDamaged, match="cannot be read"):
+        node.restart()  # this node's snapshots keep no data

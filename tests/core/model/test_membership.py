@@ -111,9 +111,10 @@ def test_a_node_alone_may_always_leave() -> None:
 
 def test_of_two_changes_of_one_membership_one_has_an_effect() -> None:
     machine = StateMachine(Rules())
-    for index, membership in enumerate((THREE.invite(4), THREE.invite(5), THREE.invite(4).invite(5)), 1):
-        machine.apply(index, entry_of(index, MembershipSet(to_bytes(membership))))
-    assert machine.keyspace.tables.membership == THREE.invite(4).invite(5)
+    first, rival, later = THREE.invite(4), THREE.invite(5), THREE.invite(4).invite(5)
+    for index, (proposed, in_force) in enumerate(((first, first), (rival, first), (later, later)), 1):
+        machine.apply(index, entry_of(index, MembershipSet(to_bytes(proposed))))
+        assert machine.keyspace.tables.membership == in_force
     assert machine.keyspace.tables.membership.version == 2
 
 

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -373,3 +374,13 @@ def test_a_directory_that_is_a_file_is_an_error_with_its_path(tmp_path: Path) ->
     (tmp_path / "file").write_text("")
     with pytest.raises(LogError, match="file"):
         Log.open(str(tmp_path / "file"))
+
+
+def test_each_batch_of_the_log_is_synced_before_it_is_completed(tmp_path):
+    with closing(Log.open(str(tmp_path))) as log:
+        for _ in range(3):
+            before = log.statistics()["syncs"]
+            log.put_meta(0, b"key", b"value")
+            batch = log.flush()
+            assert log.sync() == batch
+            assert log.statistics()["syncs"] > before

@@ -13,6 +13,7 @@ from riverbus._native import (
     RaftError,
 )
 from tests.native.raft.cluster import GROUP, Cluster, Node, make_raft
+from tests.native.raft.test_messages import APPEND, SNAPSHOT, VOTE, entry, message, snapshot
 
 
 def test_a_single_voter_commits_and_never_gets_stuck() -> None:
@@ -66,8 +67,8 @@ def test_entries_sent_again_behind_a_commit_notice_follow_the_right_index() -> N
     cluster = Cluster()
     leader, second, third = cluster.elect(1), cluster.nodes[2], cluster.nodes[3]
     leader.raft.propose(b"lost on its way to node 2")
-    for message in [data for to, data in leader.take() if to == 3]:
-        third.raft.step(message, 1)
+    for append in [data for to, data in leader.take() if to == 3]:
+        third.raft.step(append, 1)
     for _, data in third.take():
         leader.raft.step(data, 3)  # it is committed: a notice of that is queued for node 2
     leader.raft.report(2, "unreachable")
@@ -395,3 +396,63 @@ def test_applied_must_be_within_the_log() -> None:
     assert leader.entries[0][0] == 6
     with pytest.raises(LogError, match="crashed"):
         leader.raft.tick()
+
+
+def test_a_leader_that_is_cut_off_confirms_no_read_index() -> None:
+    cluster = Cluster()
+    leader = cluster.elect(1)
+    cluster.cut = {1}
+    assert leader.raft.read_index(b"read")
+    cluster.deliver()
+    assert leader.reads == []
+
+
+def test_a_vote_and_a_request_for_votes_are_sent_only_when_the_vote_is_on_disk() -> None:
+    cluster = Cluster()
+    candidate, voter = cluster.nodes[1], cluster.nodes[2]
+    candidate.raft.campaign()
+    voter.raft.step(dict(candidate.take())[2], 1)  # the pre-vote
+    candidate.raft.step(dict(voter.take())[1], 2)
+    for sender, receiver in ((candidate, voter), (voter, candidate)):
+        while (ready := sender.raft.ready()) is not None:
+            assert ready.send_now == []
+        receiver.raft.step(dict(sender.take())[receiver.number], sender.number)
+    assert candidate.raft.status()["role"] == LEADER
+    voter.crash()
+    assert voter.raft.hard_state()[:2] == (candidate.raft.status()["term"], 1)
+
+
+def test_a_snapshot_with_an_uncommitted_entry_is_refused() -> None:
+    leader = Cluster().elect(1)
+    index, term = leader.raft.propose(b"x")
+    leader.take()
+    with pytest.raises(ValueError, match="commit index"):
+        leader.raft.offer_snapshot(index, term, leader.raft.conf_state(index), b"")
+
+
+def test_no_entry_is_applied_while_the_snapshot_before_it_is_not_on_disk() -> None:
+    follower = Cluster().nodes[1]
+    follower.raft.step(message(type=SNAPSHOT, snapshot=snapshot(9, 6, b"\x01\x02\x03")), 2)
+    assert follower.raft.ready().snapshot is not None
+    follower.raft.step(message(type=APPEND, index=9, log_term=6, commit=10, entries=[entry(10, 6)]), 2)
+    assert follower.raft.ready().committed == []
+    follower.raft.persisted(follower.flush())
+    assert [index for index, *_ in follower.raft.ready().committed] == [10]
+
+
+@pytest.mark.parametrize(("log_term", "index", "vote"), [(6, 7, 3), (7, 6, 3), (6, 6, 0), (5, 100, 0)])
+def test_a_node_votes_only_for_a_candidate_whose_log_is_not_behind_its_own(log_term, index, vote) -> None:
+    voter = Cluster().nodes[1]
+    voter.raft.step(message(type=APPEND, index=5, log_term=5, entries=[entry(6, 6), entry(7, 6)]), 2)
+    voter.raft.report(2, "unreachable")
+    voter.raft.step(message(type=VOTE, sender=3, term=8, log_term=log_term, index=index), 3)
+    assert voter.raft.hard_state()[:2] == (8, vote)
+
+
+def test_a_node_votes_once_in_a_term_even_across_a_restart() -> None:
+    voter = Cluster().nodes[1]
+    for candidate in (2, 3):
+        voter.raft.step(message(type=VOTE, sender=candidate, log_term=5, index=5), candidate)
+        voter.take()
+        assert voter.raft.hard_state()[:2] == (6, 2)
+        voter.crash()

@@ -249,3 +249,15 @@ def test_a_node_that_joins_may_crash_at_every_moment() -> None:
             assert joiner.raft.status()["learners"] == [4]
         moment += 1
     assert moment > 10
+
+
+def test_a_restarted_node_does_not_return_to_an_older_membership_while_it_replays_its_log() -> None:
+    cluster = Cluster([1])
+    node = cluster.elect(1)
+    for change in ("learner", "remove"):
+        node.raft.propose_conf([(change, 4)], b"")
+        cluster.deliver()
+    node.crash()
+    index, _, kind, data = next(each for each in node.raft.ready().committed if each[3])
+    node.raft.apply_conf(index, kind, data)
+    assert node.raft.status()["learners"] == []

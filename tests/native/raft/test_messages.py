@@ -56,6 +56,7 @@ BAD = {
     "not protobuf": b"\xff\xff\xff",
     "empty": b"",
     "from another": message(type=HEARTBEAT, sender=3),
+    "vote from another": message(type=VOTE, sender=3),
     "to another": message(type=HEARTBEAT, to=3),
     "term 0": message(type=VOTE, term=0),
     "far term": message(type=VOTE, term=2**64 - 1),

@@ -4,6 +4,7 @@ import pytest
 
 from riverbus._native import Raft
 from tests.native.raft.cluster import Cluster, Node
+from tests.native.raft.test_messages import HEARTBEAT, SNAPSHOT, encoded, entry, message
 
 MSG_APPEND = 3
 Messages = list[tuple[int, bytes]]
@@ -144,3 +145,40 @@ def test_a_follower_that_has_committed_by_itself_is_heard_again_after_its_answer
     cluster.cut = {3}
     cluster.tick(2)
     assert commit_of(leader) == index
+
+
+def test_a_leader_reports_as_stored_only_what_its_disk_has_and_not_all_that_it_has_sent() -> None:
+    cluster = Cluster()
+    leader, follower = cluster.elect(1), cluster.nodes[2]
+    stored, _ = leader.raft.propose(b"on disk")
+    give(follower, leader, sent_now(leader))
+    batch = leader.flush()
+    leader.raft.propose(b"in memory")
+    give(follower, leader, sent_now(leader))
+    give(follower, leader, leader.raft.persisted(batch))
+    follower.take()
+    assert commit_of(follower) == stored
+
+
+def test_what_a_leader_has_on_disk_commits_no_entry_of_an_earlier_term_at_the_same_index() -> None:
+    follower = Cluster().nodes[1]
+    follower.raft.step(message(type=MSG_APPEND, index=5, log_term=5, entries=[entry(6, 6)]), 2)
+    follower.raft.step(message(type=HEARTBEAT, sender=3, term=7), 3)
+    follower.take()
+    follower.raft.step(message(type=MSG_APPEND, sender=3, term=7, index=6, log_term=7, context=b"s"), 3)
+    assert commit_of(follower) == 5
+
+
+def test_nobody_commits_by_itself_in_a_joint_configuration_whose_new_half_is_small() -> None:
+    cluster = Cluster(range(1, 6))
+    joint = encoded({1: bytes([1, 2]), 3: bytes([1, 2, 3, 4, 5])})  # the new voters, and the outgoing voters
+    snapshot = encoded({2: encoded({1: joint, 2: 9, 3: 6})})
+    for number, node in cluster.nodes.items():
+        node.raft.step(message(type=SNAPSHOT, to=number, sender=9, snapshot=snapshot), 9)
+        node.take()
+        node.raft.report(9, "unreachable")
+    leader, follower = cluster.elect(1), cluster.nodes[2]
+    index, _ = leader.raft.propose(b"x")
+    give(follower, leader, leader.take())
+    follower.take()
+    assert commit_of(follower) == index - 1

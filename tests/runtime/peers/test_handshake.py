@@ -128,6 +128,12 @@ def test_a_wiped_member_is_refused_for_good_by_whoever_knows_it(wiped_dials: boo
     assert "if the old one is lost, run `riverbus member replace" in told.reason
 
 
+def test_a_directory_that_knows_the_cluster_but_is_not_the_recorded_one_is_refused() -> None:
+    dialer, _ = meet(identity_of(1, incarnation="ff" * 16), identity_of(2))
+    assert dialer.verdict is not None
+    assert dialer.verdict.code == Refusal.WIPED
+
+
 def test_a_fresh_member_that_is_on_record_is_accepted_but_not_a_fresh_founder() -> None:
     dialer, _ = meet(identity_of(1), identity_of(2, False))
     assert dialer.state is State.DONE
