@@ -55,6 +55,17 @@ def recorded_costs(config):
     return {name: {column: float(value) for column, value in row.items()} for name, row in rows.items()}
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(fixturedef):
+    """Does not count the launcher, which would keep a worker's first file out of the background worker."""
+    before = _started["processes"]
+    try:
+        return (yield)
+    finally:
+        if fixturedef.scope == "session":
+            _started["processes"] = before
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item):
     item.stash[SPENT_BEFORE] = _spent()

@@ -1,5 +1,6 @@
 """The background worker runs only the files that ignore real time, and every test runs once."""
 
+import csv
 import os
 import subprocess
 import sys
@@ -31,9 +32,10 @@ def test_only_recorded_files_without_processes_run_at_a_low_priority(tmp_path):
     (tmp_path / "costs.csv").write_text("".join(["file,seconds,cpu_seconds,processes\n", *rows]))
 
     options = "-n2", "--dist=loadfile", "--no-loadscope-reorder", "--slowest-first=costs.csv", "--background-worker"
+    outputs = f"--rootdir={tmp_path}", "--file-durations=new.csv"
     command = [sys.executable, "-m", "pytest", "-p", "tests.kit.plugin", "--import-mode=importlib", *options]
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
-    subprocess.run([*command, f"--rootdir={tmp_path}"], cwd=tmp_path, env=environment, check=True, timeout=deadline(60))
+    subprocess.run([*command, *outputs], cwd=tmp_path, env=environment, check=True, timeout=deadline(60))
 
     ran = [line.split() for line in (tmp_path / "ran").read_text().splitlines()]
     assert sorted(test for test, _ in ran) == sorted(f"{name}::test_report[{at}]" for name in names for at in range(3))
@@ -41,3 +43,5 @@ def test_only_recorded_files_without_processes_run_at_a_low_priority(tmp_path):
     in_background = {test.partition("::")[0] for test, niceness in ran if int(niceness) > ours}
     assert in_background
     assert in_background <= {"tests/sim/test_pure.py", "tests/core/test_pure.py"}
+    with (tmp_path / "new.csv").open() as file:
+        assert {row["processes"] for row in csv.DictReader(file)} == {"0"}, "new records keep the files eligible"
