@@ -8,11 +8,11 @@ NATS_PY := nats-py==2.16.0
 DURABLE_STREAMS := durable-streams@0.1.5
 SOCKUDO := sockudo@5.2.0
 
-servers: $(PEERS)/bin/centrifugo $(PEERS)/.valkey $(PEERS)/weed/bin/weed  ## Install Centrifugo, Valkey and an S3 server for the full tier
+servers: $(PEERS)/bin/centrifugo $(PEERS)/.valkey $(PEERS)/weed/bin/weed  ## Install Centrifugo, Valkey and an S3 server
 
 peers: servers $(PEERS)/.nats $(PEERS)/bin/durable-streams-server $(PEERS)/bin/visitors  ## Install the servers that the benchmarks compare with, except Sockudo
 
-sockudo: $(PEERS)/bin/sockudo  ## Build Sockudo for the busy-site benchmark (about 15 minutes)
+sockudo: $(PEERS)/bin/sockudo  ## Build Sockudo for the busy-site and failure benchmarks (about 15 minutes)
 
 $(PEERS)/bin/sockudo:
 	@protoc --descriptor_set_out=/dev/null google/protobuf/timestamp.proto 2>/dev/null \
