@@ -34,6 +34,10 @@ _SOCKUDO_RECOVERY = (
     "CLUSTER_HEALTH_CLEANUP_INTERVAL=1000",
     "CLUSTER_HEALTH_NODE_TIMEOUT=8000",
     "SHUTDOWN_GRACE_PERIOD=3",
+    # The defaults, because the faster settings of the busy site make presence and occupancy eventually consistent.
+    "ADAPTER_AGGREGATE_COUNTS=false",
+    "ADAPTER_FAST_PRESENCE_TRANSITIONS=false",
+    "ADAPTER_ENABLE_SOCKET_COUNTING=true",
 )
 _CENTRIFUGO_RECOVERY = {"history_size": 1000, "history_ttl": "300s", "force_recovery": True}
 _CENTRIFUGO_CLIENTS = {

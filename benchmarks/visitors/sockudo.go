@@ -67,9 +67,8 @@ func (c *sockudoClient) onFrame(text []byte) error {
 			}
 		}
 	case "sockudo:resume_failed":
-		channel := dataOf[struct{ Channel string }](frame.pusherFrame).Channel
-		delete(c.positions, channel)
-		audit.reportGap(c.tab, channel)
+		delete(c.positions, frame.Channel)
+		audit.reportGap(c.tab, frame.Channel)
 	}
 	return err
 }
