@@ -265,10 +265,12 @@ def _stream_leader(port: int, seconds: float = REPLY_SECONDS_MAX) -> str:
 
 def push_consumer(cluster: Cluster) -> None:
     """Have the stream's leader push what is committed to DELIVERED: a core NATS subscriber gets it before that."""
+    stored = nats_call(cluster.leader, "$JS.API.STREAM.INFO.BENCH", {})["state"]["last_seq"]
     consumer: dict[str, object] = {
         "durable_name": "reader",
         "deliver_subject": DELIVERED,
-        "deliver_policy": "new",
+        "deliver_policy": "by_start_sequence",  # "new" would include old messages on a replica that is behind
+        "opt_start_seq": stored + 1,
         "ack_policy": "none",
         "replay_policy": "instant",
         "num_replicas": 1,
