@@ -17,7 +17,7 @@ from benchmarks.site_load import BATCHED, SINGLE, SOCKUDO, VISITORS, Period, app
 VIEWS = 100  # a second, where delays are compared
 OVERLOAD_VIEWS = 250  # a second, where the search for one node's limit begins
 STEP = 1.25
-STEPS_MAX = 10
+STEPS_MAX = 20
 EVENT_P99_MS_MAX = 100
 PROMPT_SHARE_MIN = 0.98  # a few events are for a visitor who has just left
 VIEW_P50_MS_MAX = 250  # above this, newcomers queue
@@ -147,7 +147,9 @@ def highest_rate(holds: Callable[[float], bool]) -> float:
             failures += 1
         if failures == 2:
             break
-    lower = (VIEWS / STEP**step for step in range(1, STEPS_MAX))
+    else:
+        raise BenchmarkError(f"the search needs two rates that fail, but the server kept up with {best:.0f} views/s")
+    lower = (VIEWS / STEP**step for step in range(1, STEPS_MAX // 2))
     return best or next(filter(holds, lower), 0.0)
 
 

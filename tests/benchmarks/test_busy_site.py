@@ -3,7 +3,7 @@
 import pytest
 
 from benchmarks.busy_site import highest_rate, keeps_up
-from benchmarks.harness import PEERS, free_ports
+from benchmarks.harness import PEERS, BenchmarkError, free_ports
 from benchmarks.peers import riverbus_node
 from benchmarks.site_load import BATCHED, Delays, app_config, run, visiting
 
@@ -11,6 +11,11 @@ from benchmarks.site_load import BATCHED, Delays, app_config, run, visiting
 @pytest.mark.parametrize(("limit", "stalled", "found"), [(200, 0, 195), (200, 125, 195), (70, 0, 64), (0, 0, 0)])
 def test_the_search_outlasts_one_stall(limit, stalled, found):
     assert int(highest_rate(lambda views: views <= limit and views != stalled)) == found
+
+
+def test_the_end_of_the_search_is_not_reported_as_a_servers_limit():
+    with pytest.raises(BenchmarkError, match="kept up with"):
+        highest_rate(lambda _: True)
 
 
 @pytest.mark.parametrize("kind", ["view", "event", "webhook"])
