@@ -18,6 +18,7 @@ import subprocess
 import tempfile
 import time
 import traceback
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -315,11 +316,16 @@ def scratch_directory() -> Iterator[Path]:
         yield Path(name)
 
 
+_recent_ports: deque[int] = deque(maxlen=200)  # these still look free until their servers have started
+
+
 def free_ports(count: int) -> int:
     """The first of `count` consecutive free ports on loopback, below those of the tests and of clients."""
     for _ in range(200):
         base = random.randrange(10_000, 11_900 - count)
-        if all(_is_free(base + offset) for offset in range(count)):
+        ports = range(base, base + count)
+        if all(port not in _recent_ports and _is_free(port) for port in ports):
+            _recent_ports.extend(ports)
             return base
     raise BenchmarkError(f"no {count} consecutive free ports")
 

@@ -48,6 +48,7 @@ _MACHINE = (
     "Measured on {measured} at commit {riverbus}, on {cores} cores ({cpu}) with {memory} of memory. Linux {kernel}, "
     "Python {python}, Redis {redis-server}, Valkey {valkey-server}, NATS {nats-server}."
 )
+_REPEATED = "Measured again after the other benchmarks, because the first attempt ended in an error: {}."
 _RATIOS = """\
 A *peer* is another server that ran the same load. **A ratio above 1 always means that Riverbus is better.** For a rate,
 the ratio is Riverbus's result divided by the peer's. For a time or a size, the ratio is the peer's result divided by
@@ -77,7 +78,10 @@ def readme_tables(results: Results) -> str:
 def results_page(results: Results) -> str:
     """Returns results.md. Every benchmark has a heading even if it has no rows, because the manual links to them."""
     rows = [row for row in results.rows if row.kind != "check"]
-    lines = [_INTRODUCTION, "", _MACHINE.format_map(results.machine), "", _RATIOS]
+    lines = [_INTRODUCTION, "", _MACHINE.format_map(results.machine)]
+    if results.repeated:
+        lines += ["", _REPEATED.format(", ".join(f"*{TITLES[name]}*" for name in results.repeated))]
+    lines += ["", _RATIOS]
     for name, title in TITLES.items():
         section = [row for row in rows if row.benchmark == name]
         body = OWN_SECTIONS.get(name, _tables)(section) if section else ["This run has no results for this benchmark."]

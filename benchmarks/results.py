@@ -28,20 +28,30 @@ class Results:
 
     machine: dict[str, str]
     rows: Sequence[Row]
+    repeated: Sequence[str] = ()  # the benchmarks that ended in an error, and were therefore measured again
 
     @classmethod
     def load(cls, path: Path = PUBLISHED / FILE_NAME) -> Results:
         stored = json.loads(path.read_text())
         rows = [Row(**{name: value for name, value in row.items() if name != "verdict"}) for row in stored["rows"]]
-        return cls(stored["machine"], rows)
+        return cls(stored["machine"], rows, stored.get("repeated", ()))
 
     def save(self, path: Path) -> None:
         """Writes the file atomically. A detail that JSON cannot represent is stored as text."""
         rows = [asdict(row) | {"verdict": row.verdict} for row in self.rows]
         path.parent.mkdir(parents=True, exist_ok=True)
         unfinished = path.with_suffix(".tmp")
-        unfinished.write_text(json.dumps({"machine": self.machine, "rows": rows}, indent=1, default=str) + "\n")
+        stored = {"machine": self.machine, "repeated": self.repeated, "rows": rows}
+        unfinished.write_text(json.dumps(stored, indent=1, default=str) + "\n")
         unfinished.replace(path)
+
+    def differences_from_now(self) -> list[str]:
+        """Returns what has changed since the run. Commits that change neither the package nor the crate are ignored."""
+        now = this_machine()
+        names = [name for name, value in self.machine.items() if name != "riverbus" and now[name] != value]
+        command = ["git", "-C", str(TREE), "diff", "--quiet", self.machine["riverbus"], "--", "src", "native"]
+        has_changed = subprocess.run(command, capture_output=True, check=False).returncode != 0
+        return [*names, "riverbus"] if has_changed else names
 
 
 def this_machine() -> dict[str, str]:

@@ -2,6 +2,7 @@
 
 Runs the named benchmarks, or all of them, and prints one table. Only a complete run replaces the published results in
 docs/benchmarks/ and in the README, so that they always come from one machine. Any other run writes only to `--out`.
+`--repeat-errors` completes the published run, by repeating only the benchmarks that ended in an error.
 A quick run is a smoke test: its figures are noise, and only errors fail it.
 Exit code 1: a row has an error or, unless the run is quick, is below its floor.
 """
@@ -32,18 +33,38 @@ def measure(name: str, budget: Budget) -> list[Row]:
     return [guards.guarded(row) for row in rows]
 
 
+def repeat_errors() -> int:
+    """Replaces the published rows of the benchmarks with an error. A merely bad figure is never measured again."""
+    results = Results.load(PUBLISHED / FILE_NAME)
+    if changed := results.differences_from_now():
+        sys.exit(f"--repeat-errors needs the day, machine and source of the published run, but these differ: {changed}")
+    names = list(dict.fromkeys(row.benchmark for row in results.rows if row.error))
+    repeated = [row for name in names for row in measure(name, FULL)]
+    kept = [row for row in results.rows if row.benchmark not in names]
+    rows = sorted(kept + repeated, key=lambda row: report.NAMES.index(row.benchmark))
+    Results(results.machine, rows, list(dict.fromkeys([*results.repeated, *names]))).save(PUBLISHED / FILE_NAME)
+    terminal.show(repeated, terminal.new_console())
+    report.publish()
+    return 1 if any(row.fails(FULL) for row in rows) else 0
+
+
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.run", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(report.NAMES))
     parser.add_argument("--quick", action="store_true", help="a few seconds each; the figures mean nothing")
     parser.add_argument("--out", type=Path, help="write the results to this directory, and publish nothing")
+    parser.add_argument("--repeat-errors", action="store_true", help="repeat the published benchmarks with an error")
     options = parser.parse_args(arguments)
+    if options.repeat_errors and (options.names or options.quick or options.out):
+        parser.error("--repeat-errors takes no other arguments")
     unknown = [name for name in options.names if name not in report.NAMES]
     if unknown:
         parser.error(f"no benchmark is called {', '.join(unknown)}; there are {', '.join(report.NAMES)}")
     if options.out and options.out.resolve() == PUBLISHED.resolve():
         parser.error(f"only a complete run without --out writes to {PUBLISHED}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # leave every `with`: the servers stop
+    if options.repeat_errors:
+        return repeat_errors()
     budget = QUICK if options.quick else FULL
     console = terminal.new_console()
     publishes = not (options.names or options.quick or options.out)

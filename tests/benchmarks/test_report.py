@@ -14,7 +14,7 @@ import pytest
 from benchmarks import answers, applications, chart, cost_table, guards, model, report, retained, run
 from benchmarks.harness import FULL, Budget, Pairs, Row
 from benchmarks.peers import CENTRIFUGO, NATS_SYNCED, REDIS, VALKEY_SYNCED
-from benchmarks.results import FILE_NAME, PUBLISHED, Results
+from benchmarks.results import FILE_NAME, PUBLISHED, Results, this_machine
 
 MACHINE = Results.load().machine
 
@@ -76,6 +76,22 @@ def test_any_other_run_publishes_nothing(published, arguments):
     assert names_in(published) == {"README.md"}
     with pytest.raises(SystemExit, match="2"):
         run.main([*arguments, "--out", str(published)])
+
+
+def test_only_benchmarks_with_an_error_are_repeated_and_the_page_names_them(published, monkeypatch):
+    below_floor = a_row(floor=1)
+    Results(MACHINE, [below_floor, a_row(benchmark="pause", error="no port")]).save(published / FILE_NAME)
+    monkeypatch.setattr(Results, "differences_from_now", lambda _: [])
+    assert run.main(["--repeat-errors"]) == 1
+    assert Results.load(published / FILE_NAME).rows == [below_floor, a_row(benchmark="pause")]
+    assert "ended in an error: *Pauses*." in (published / "results.md").read_text()
+
+
+@pytest.mark.parametrize("name", ["cpu", "measured", "riverbus"])
+def test_errors_are_not_repeated_on_another_machine_or_day_or_with_another_source(published, name):
+    Results(this_machine() | {name: "other"}, [a_row(error="no port")]).save(published / FILE_NAME)
+    with pytest.raises(SystemExit, match=name):
+        run.main(["--repeat-errors"])
 
 
 def test_an_interrupted_run_keeps_its_rows_but_publishes_nothing(published, monkeypatch):

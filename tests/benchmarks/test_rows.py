@@ -108,3 +108,8 @@ def test_steal_counts_only_for_the_side_and_the_load_that_suffered_it(monkeypatc
     assert {row.steal_ours for row in rows} == {0}
     disturbed = [(row.key, row.peer_name, row.steal_peer) for row in rows if row.steal_peer]
     assert disturbed == [("10000 p50", NATS_SYNCED, 10), ("10000 p99", NATS_SYNCED, 10)]
+
+
+def test_a_port_is_not_handed_out_again_before_its_server_has_started() -> None:
+    ports = [first + offset for first in (harness.free_ports(4) for _ in range(50)) for offset in range(4)]
+    assert len(set(ports)) == len(ports)
