@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
+from random import Random
 
 import pytest
 
 from riverbus import limits
 from riverbus.sim.campaign import GATEWAYS
-from riverbus.sim.swarm import FEED_KINDS, HOME_KINDS
+from riverbus.sim.clients import SimConnection, command
+from riverbus.sim.network import ways_between
+from riverbus.sim.swarm import FEED_KINDS, HOME_KINDS, Weather
 from riverbus.sim.world import Options, World
 from tests.kit.processes import riverbus
 from tests.sim.gateway_mutants import LAG, QUIET
+from tests.sim.mutant_search import PLAIN
 from tests.sim.mutants import NO_DISK
 
 
@@ -55,3 +59,22 @@ def test_the_bounds_of_feeds_are_as_usual_after_a_world_with_tight_ones() -> Non
     usual = limits.FEED_RING_BYTES
     World(Options(1, chaos_s=0.1, changes=NO_DISK | LAG)).run()
     assert usual == limits.FEED_RING_BYTES
+
+
+@pytest.mark.parametrize("seed", range(1, 17))
+def test_an_edge_moves_a_waiting_read_before_its_isolated_home_fails_it(seed) -> None:
+    """The edge's clock is slow, and the seeds vary the phase of both processes' ticks."""
+    edge_only = {"gateways": 1, "workers": 0, "drift": 0.0, "weather": Weather(), "wait_s": limits.FAILOVER_WAIT_S}
+    world = World(Options(seed, changes=PLAIN | edge_only))
+    [edge] = world.gateways
+    edge._tick_s *= 1.1
+    world.begin()
+    world.clock.run_for(3.0)
+    home = edge.home
+    world.network.cut(ways_between([home.id], [node.id for node in world.nodes if node is not home]))
+    world.clock.run_for(1.0)
+    replies = []
+    SimConnection(world.clock, Random(seed), edge, "reader", replies.append, lambda: None).send(command(b"GET", b"a"))
+    world.clock.run_for(limits.FAILOVER_WAIT_S, lambda: bool(replies))
+    assert replies == [None]
+    assert edge.home is not home

@@ -57,7 +57,9 @@ _BEAT_TICKS = 10  # the home hears from the gateway at least so often
 _LEADERLESS_TICKS = 30  # longer than any election: this home is cut off from the leader, and another may not be
 _BEHIND_TICKS = 2  # a healthy follower catches up within so many ticks
 _NAMES_PER_TICK = 2000  # a busy home learns at least so many of a new gateway's interests
-_LEAVE_TICKS = 5  # an edge that leaves its home waits so long for forwarded commands
+# An edge that leaves its home waits this long for forwarded commands. It needs up to 3 ticks to learn that its home has
+# no quorum, and must be gone before that home fails the commands, after `limits.CUT_OFF_S`.
+_LEAVE_TICKS = 4
 _STAY_TICKS = 10  # ... and it stays at least so long at one that was unfit from the start, as all may be
 
 
