@@ -15,10 +15,11 @@ from riverbus.messages import ErrorReply, MessageId, NotAccepted
 from riverbus.sim.backups import Saved, inherited, save
 from riverbus.sim.checkers import TWIN, Event
 from riverbus.sim.eviction_checker import EvictionChecker
+from riverbus.sim.network import ways_between
 from riverbus.sim.presence_checkers import ROOM, PresenceChecker
 from riverbus.sim.scripts import Paced, lasting
 from riverbus.sim.slow_world import is_split
-from riverbus.sim.swarm import Window
+from riverbus.sim.swarm import Weather, Window
 from riverbus.sim.wait_checker import WaitChecker
 from riverbus.sim.workload import DurableSubscriber, Publisher
 from riverbus.sim.world import Options, World
@@ -31,6 +32,17 @@ def lone_node(**changes):
     world = World(Options(1, changes=PLAIN | {"nodes": 1} | changes))
     world.begin()
     return world
+
+
+@pytest.mark.parametrize(("is_partitioned", "broken"), [(False, []), (True, ["C15"])])
+def test_a_founding_is_late_only_if_it_also_stalls_without_message_loss(is_partitioned, broken):
+    weather = Weather(loss=1.0)
+    world = World(Options(1, changes=PLAIN | {"weather": weather}))
+    if is_partitioned:
+        world.network.cut(ways_between([1, 2], [3]) + ways_between([1], [2]))
+    world.begin()
+    assert [violation.rule for violation in world.violations] == broken
+    assert world.network.weather == weather
 
 
 @pytest.mark.parametrize(("is_stopped", "repeats"), [(False, 1), (True, 0)])

@@ -131,9 +131,9 @@ class World(SimCluster):
         for node in self.nodes:
             node.start()
         self.network.watch()
-        if not self.clock.run_for(FOUNDING_S, lambda: self.is_led(self.nodes)):
+        if not self._run_founding(lambda: self.is_led(self.nodes)):
             self.violations.append(Violation("C15", "", f"not founded and led within {FOUNDING_S} s"))
-        elif not self.clock.run_for(FOUNDING_S, lambda: all(node.takes_clients for node in self.nodes)):
+        elif not self._run_founding(lambda: all(node.takes_clients for node in self.nodes)):
             self.violations.append(Violation("C15", "", f"not at a served level within {FOUNDING_S} s"))
         for gateway in self.gateways:
             gateway.start()
@@ -141,6 +141,22 @@ class World(SimCluster):
         self.waits.poll()
         if self.gateways:
             self.gateway_checker.poll()
+
+    def _run_founding(self, is_done: Callable[[], bool]) -> bool:
+        """Runs until a step of the founding is done, and returns False if the step misses its deadline.
+
+        Random message loss can defeat any number of elections. If the step stalls on a lossy network, the loss
+        therefore pauses, and the deadline for recovering from a fault applies.
+        """
+        if self.clock.run_for(FOUNDING_S, is_done):
+            return True
+        weather = self.network.weather
+        if not weather.loss:
+            return False
+        self.network.weather = replace(weather, loss=0.0)
+        has_recovered = self.clock.run_for(LED_S, is_done)
+        self.network.weather = weather
+        return has_recovered
 
     def run(self) -> Report:
         """Runs the whole simulation, and returns its report.
