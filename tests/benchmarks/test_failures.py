@@ -6,12 +6,16 @@ import urllib.request
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import httpx2
 import pytest
 
 from benchmarks import failure_report, failures
 from benchmarks.harness import PEERS, Row, free_ports
 from benchmarks.peers import resp_call, riverbus_node
-from benchmarks.site_load import BATCHED, app_config, visiting
+from benchmarks.site_load import BATCHED, KEY, SECRET, app_config, visiting
+from riverbus.conformance.pusher.site import Backend
+from riverbus.messages.pusher import App
+from tests.kit.waiting import until
 
 FAULTS = ("lost", "reported", "duplicated", "reordered", "false_departures", "failed_publishes", "lost_webhooks")
 PLANTED = 3
@@ -115,8 +119,8 @@ def test_a_planted_fault_is_counted_for_the_members_of_a_room(fault, count):
     assert faults[count] >= PLANTED
 
 
-def counts_after_outage(config, clients, hook_port=0):
-    with riverbus_node(config) as node, visiting([node.pages], 20, hook_port, clients=clients) as site:
+def counts_after_outage(config, clients):
+    with riverbus_node(config) as node, visiting([node.pages], 20, clients=clients) as site:
         site.do("start", 20, 60)
         site.do("cut", 0.5, 2)
         site.do("await", 200)  # as many as are due during the outage
@@ -143,17 +147,32 @@ def test_a_loss_beyond_the_history_counts_as_reported():
     assert counts["lost"] == counts["reported"] > 0
 
 
+async def room_has(node, members):
+    async with httpx2.AsyncClient(base_url=f"http://127.0.0.1:{node.pages}") as client:
+        backend = Backend(client, App(id="1", key=KEY, secret=SECRET, prefix=b"1:"))
+        answer = await backend.get("/channels/presence-room.0/users")
+    return len(answer["users"]) == members
+
+
 @with_generator
-def test_a_missing_webhook_and_a_false_departure_are_counted():
+async def test_a_missing_webhook_and_a_false_departure_are_counted():
     port = free_ports(1)
     config = (
         app_config(port, BATCHED)
         .replace('"member_added", ', "")
         .replace("client_events", 'grace = "0s"\nclient_events')
     )
-    counts = counts_after_outage(config, "riverbus", port)
+    with riverbus_node(config) as node, visiting([node.pages], 5, port, clients="riverbus") as site:
+        # Even without a grace period, a visitor who returns before the node has removed it does not depart.
+        site.do("route", [free_ports(1)])
+        site.do("cut", 0.4, 0)
+        await until(lambda: room_has(node, 3), "two visitors have departed")
+        site.do("route", [node.pages])
+        site.do("start", 5, 60)
+        site.do("await", 50)
+        counts = failures.finish(site, 5)
     assert counts["lost_webhooks"] == counts["webhooks"] / 4
-    assert 0 < counts["false_departures"] <= 10
+    assert counts["false_departures"] == 2
 
 
 @with_generator
