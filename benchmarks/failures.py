@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import argparse
 import json
+import signal
+import sys
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -137,16 +139,20 @@ def _row(system: System, scenario: Scenario, budget: Budget) -> Row:
     return row
 
 
-def main() -> None:
+def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--system", choices=SYSTEMS, action="append")
     parser.add_argument("--scenario", choices=SCENARIOS, action="append")
-    options = parser.parse_args()
+    options = parser.parse_args(arguments)
+    has_failed = False
     for scenario in options.scenario or SCENARIOS:
         for system in options.system or SYSTEMS:
             row = _row(SYSTEMS[system], SCENARIOS[scenario], FULL)
             print(row.error or json.dumps(row.details), flush=True)
+            has_failed |= row.fails(FULL)
+    return int(has_failed)
 
 
 if __name__ == "__main__":
-    main()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # exit every `with` block, so that the servers stop
+    sys.exit(main())

@@ -206,3 +206,22 @@ def test_a_count_that_a_run_lacks_is_not_shown_as_zero():
     lines = failure_report.section(RUNS)
     assert "| Lost deliveries | 0 | - |" in lines
     assert "| Longest pause | 0.1 s | **error**: it did not start |" in lines
+
+
+@pytest.mark.parametrize(
+    ("system", "outcome", "status"),
+    [
+        ("riverbus", {"lost": 0}, 0),
+        ("riverbus", {"lost": 1}, 1),
+        ("riverbus-plain", {"lost": 1}, 0),
+        ("sockudo", FileNotFoundError("sockudo"), 1),
+    ],
+)
+def test_the_command_fails_after_an_error_or_a_missed_floor(monkeypatch, system, outcome, status):
+    def drill(*_):
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome | {"pause_s": 0.1, "steal_percent": 0}
+
+    monkeypatch.setattr(failures, "drill", drill)
+    assert failures.main(["--system", system, "--scenario", "server"]) == status
