@@ -16,7 +16,7 @@ HEADLINES = (
     ("busy_site", "capacity", SOCKUDO),
     ("busy_site", "p50", SOCKUDO),
     ("publish_channels", "many", NATS_SYNCED),
-    ("latency", "1000 p50", NATS_SYNCED),
+    ("latency", "1000 p99", NATS_SYNCED),
     ("fanout", "100 subscribers", REDIS),
     ("fanout", "10 subscribers", REDIS),
 )
@@ -26,7 +26,7 @@ _SYNCED_TO_QUORUM = (NATS_SYNCED, VALKEY_SYNCED)
 def cost_table(rows: Sequence[Row]) -> list[str]:
     """Returns the table's lines. A fixed load whose measurement failed stays in the table, and says so."""
     results = {(row.benchmark, row.key, row.peer_name): row for row in rows if row.kind == "peer"}
-    compared = [row for row in rows if row.kind == "peer" and row.ratio is not None and not row.error]
+    compared = _comparisons(rows)
     synced_to_quorum = [row for row in compared if row.peer_name in _SYNCED_TO_QUORUM]
     shown = [("", results[name]) for name in HEADLINES if name in results]
     for title, candidates in (
@@ -37,6 +37,20 @@ def cost_table(rows: Sequence[Row]) -> list[str]:
             worst = min(candidates, key=lambda row: row.ratio or 0)
             shown = [*(each for each in shown if each[1] is not worst), (f"**{title}:** ", worst)]
     return table(HEAD, (_cells(title, row) for title, row in shown), "---")
+
+
+def tally(rows: Sequence[Row]) -> list[str]:
+    """Returns a sentence about all comparisons, so that the choice of the fixed loads cannot flatter Riverbus."""
+    ranked = sorted(_comparisons(rows), key=lambda row: row.ratio or 0)
+    if not ranked:
+        return []
+    wins = sum((row.ratio or 0) > 1 for row in ranked)
+    median = labels.ratio(ranked[(len(ranked) - 1) // 2])
+    return [f"Riverbus is better in {wins} of the {len(ranked)} comparisons, and the median ratio is {median}."]
+
+
+def _comparisons(rows: Sequence[Row]) -> list[Row]:
+    return [row for row in rows if row.kind == "peer" and row.ratio is not None and not row.error]
 
 
 def _cells(title: str, row: Row) -> list[str]:

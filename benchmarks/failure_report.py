@@ -12,7 +12,9 @@ from benchmarks.tables import table
 
 _SUMMARY = """\
 **What survives a failure** on a site with 1,000 visitors and 500 events per second. Each cell shows how many times a
-subscriber never received an acknowledged event, and the longest pause in delivery."""
+subscriber never received an acknowledged event, out of the deliveries that were due, and the longest pause in delivery.
+A loss is *reported* if the server told the subscriber about the gap. A *false presence departure* is a member who
+appeared to leave, but had stayed."""
 _SECTION = """\
 Each column is one run of the busy site's load with one failure. The [method](failures.md) defines the counts."""
 _COUNTS = {
@@ -34,7 +36,7 @@ _OTHER_FAULTS = ("duplicated", "reordered", "lost_webhooks", "false_departures",
 
 def headline_table(rows: Sequence[Row]) -> list[str]:
     """Returns a table with a line for each system and a column for each scenario."""
-    head = ["Server", *_grouped(rows, "scenario"), "Other faults, in all runs"]
+    head = ["Server", *_grouped(rows, "scenario"), "Other faults, summed over the runs"]
     lines = ([system, *map(_outcome, runs), _other_faults(runs)] for system, runs in _grouped(rows, "system").items())
     return [_SUMMARY, "", *table(head, lines, "---")]
 
@@ -64,7 +66,7 @@ def _outcome(run: Row) -> str:
     if run.error:
         return "**error**"
     reported = f" ({_count(run, 'reported'):,} reported)" if _count(run, "reported") else ""
-    return f"{_count(run, 'lost'):,} lost{reported}, {_pause(run)}"
+    return f"{_count(run, 'lost'):,} of {_count(run, 'owed'):,} lost{reported}, {_pause(run)}"
 
 
 def _other_faults(runs: Sequence[Row]) -> str:

@@ -188,17 +188,17 @@ def run_of(scenario, system, error="", **counts):
 
 
 RUNS = [
-    run_of("Kill", "A", lost=0, reported=0, duplicated=0, failed_publishes=2, pause_s=0.31),
-    run_of("Kill", "B", lost=1200, reported=7, duplicated=4, failed_publishes=0, pause_s=4.26),
-    run_of("Restart", "A", lost=0, reported=0, duplicated=0, failed_publishes=3, pause_s=0.1),
+    run_of("Kill", "A", owed=900, lost=0, reported=0, duplicated=0, failed_publishes=2, pause_s=0.31),
+    run_of("Kill", "B", owed=5000, lost=1200, reported=7, duplicated=4, failed_publishes=0, pause_s=4.26),
+    run_of("Restart", "A", owed=800, lost=0, reported=0, duplicated=0, failed_publishes=3, pause_s=0.1),
     run_of("Restart", "B", error="it did not start"),
 ]
 
 
 def test_the_summary_shows_every_systems_faults():
     assert failure_report.headline_table(RUNS)[-2:] == [
-        "| A | 0 lost, 0.31 s | 0 lost, 0.1 s | failed publishes: 5 |",
-        "| B | 1,200 lost (7 reported), 4.26 s | **error** | duplicates: 4 |",
+        "| A | 0 of 900 lost, 0.31 s | 0 of 800 lost, 0.1 s | failed publishes: 5 |",
+        "| B | 1,200 of 5,000 lost (7 reported), 4.26 s | **error** | duplicates: 4 |",
     ]
 
 
