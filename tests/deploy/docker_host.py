@@ -23,8 +23,11 @@ NAMESPACES = ("unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-ch
 COMMAND_S = 240
 SOCKET = "/run/podman.sock"
 
+# The bridge of netavark 1.4 takes the MAC address of a container's port, and loses it when that container is removed.
+# Without arp_notify, the other containers cannot reach the host until their ARP entries expire.
 BOOT = f"""
 ip link set lo up
+echo 1 > /proc/sys/net/ipv4/conf/all/arp_notify
 for folder in /run /var/lib /dev/shm; do mount -t tmpfs tmpfs $folder; done
 podman system service --time 0 unix://{SOCKET} >&2 &
 until test -S {SOCKET}; do kill -0 $!; sleep 0.1; done
