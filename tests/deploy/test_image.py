@@ -1,6 +1,7 @@
 """The real Dockerfile and real containers, by the lines that the guides print.
 
-The full tier and `make image-from-wheel` reuse the compiled crate, and `make image-from-source` compiles it.
+The full tier and `make image-from-wheel` reuse the compiled crate. `make image-from-source` compiles it, and also runs
+the long tests.
 """
 
 import json
@@ -129,6 +130,7 @@ def test_a_small_server_grows_to_three_nodes_loses_one_and_is_restored(host):
     check_backend(server)
 
 
+@pytest.mark.long
 @pytest.mark.needs(WEED)
 def test_a_small_server_of_0_5_takes_the_new_file_and_outlives_a_full_disk_and_its_loss(host):
     server = SmallServer(host)
@@ -152,6 +154,7 @@ def test_a_small_server_of_0_5_takes_the_new_file_and_outlives_a_full_disk_and_i
     assert server.status_of("PUT", "after-the-loss") == 201
 
 
+@pytest.mark.long
 def test_a_small_server_starts_as_three_beside_a_proxy_and_a_backend_and_moves_to_three_hosts(host):
     server = SmallServer(host)
     server.set("COMPOSE_PROFILES=three", inline("small-server", "own-proxy"), inline("small-server", "ADVERTISE"))

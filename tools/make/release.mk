@@ -69,7 +69,7 @@ IMAGE_NEEDS := setup $(CLIENTS)/.node $(IMAGE_PROGRAMS)
 image-from-wheel: $(IMAGE_NEEDS)  ## Build the image from the compiled extension, and test the guides' containers
 	$(PYTEST) tests/deploy/test_image.py $(PYTEST_FLAGS)
 
-image-from-source: $(IMAGE_NEEDS)  ## Build the image as a fresh clone does, and also test deploy/compose.yaml
+image-from-source: $(IMAGE_NEEDS)  ## Build the image as a fresh clone does, and also run the long container tests
 	$(PYTEST) -m long tests/deploy/test_image.py -k from_source $(PYTEST_FLAGS)
 
 # Installs the newest dependencies instead of the locked ones. The package is the one that `setup` built in place.
