@@ -1,4 +1,4 @@
-"""`--extra-workers` reserves pytest's last two workers for files that hardly delay the other workers' tests.
+"""`--extra-workers` reserves pytest's last two workers for files that can use the cores' idle time.
 
 Tests with real processes often wait, so the cores are partly idle. More ordinary workers would use that time, but would
 also delay the nodes of those tests when the cores are busy. The two extra workers choose their files by the records of
@@ -21,11 +21,10 @@ from tests.kit.durations import recorded_costs
 DIRECTORIES = ("tests/core/", "tests/scenarios/", "tests/sim/", "tests/wire/")
 NICENESS = 15  # also yields to `riverbus backup`, which has 10
 WAITING_CPU_SHARE = 0.25
-WORKERS_MIN = 3
 
 
 def pytest_addoption(parser):
-    parser.addoption("--extra-workers", action="store_true", help="reserve the last two workers for undemanding files")
+    parser.addoption("--extra-workers", action="store_true", help="reserve the last two workers for idle time")
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -52,5 +51,7 @@ def pytest_collection_finish(session):
 
 
 def _extra_workers(count):
-    """Returns the ids of the waiting worker and the background worker, or no ids if no ordinary worker would remain."""
-    return (f"gw{count - 2}", f"gw{count - 1}") if count >= WORKERS_MIN else (None, None)
+    """Returns the ids of the waiting worker and the background worker."""
+    if count < 3:
+        raise pytest.UsageError(f"--extra-workers requires at least 3 workers, got {count}")
+    return f"gw{count - 2}", f"gw{count - 1}"
