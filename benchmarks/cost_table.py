@@ -21,6 +21,7 @@ HEADLINES = (
     ("fanout", "10 subscribers", REDIS),
 )
 _SYNCED_TO_QUORUM = (NATS_SYNCED, VALKEY_SYNCED)
+_TIE_MAX = 1.25
 
 
 def cost_table(rows: Sequence[Row]) -> list[str]:
@@ -40,13 +41,19 @@ def cost_table(rows: Sequence[Row]) -> list[str]:
 
 
 def tally(rows: Sequence[Row]) -> list[str]:
-    """Returns a sentence about all comparisons, so that the choice of the fixed loads cannot flatter Riverbus."""
+    """Returns a summary of all comparisons, so that the choice of the fixed loads cannot flatter Riverbus."""
     ranked = sorted(_comparisons(rows), key=lambda row: row.ratio or 0)
     if not ranked:
         return []
-    wins = sum((row.ratio or 0) > 1 for row in ranked)
+    ratios = [row.ratio or 0 for row in ranked]
+    better = sum(ratio > 1 for ratio in ratios)
+    wins = sum(ratio > _TIE_MAX for ratio in ratios)
+    losses = sum(ratio < 1 / _TIE_MAX for ratio in ratios)
     median = labels.ratio(ranked[(len(ranked) - 1) // 2])
-    return [f"Riverbus is better in {wins} of the {len(ranked)} comparisons, and the median ratio is {median}."]
+    return [
+        f"Riverbus is better in {better} of the {len(ranked)} comparisons, and the median ratio is {median}.",
+        f"If a difference of a quarter or less counts as a tie, Riverbus wins {wins} and loses {losses}.",
+    ]
 
 
 def _comparisons(rows: Sequence[Row]) -> list[Row]:

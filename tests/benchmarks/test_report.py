@@ -189,6 +189,11 @@ def test_the_readme_sums_up_all_comparisons_and_names_the_repeated_benchmarks():
     assert "the first attempt ended in an error: *Fan-out*." in text
 
 
+def test_the_readme_counts_a_small_difference_as_neither_a_win_nor_a_loss():
+    rows = [a_row(ratio, 1) for ratio in (1.3, 1.25, 1.1, 0.8, 0.75, 0.5)]
+    assert "Riverbus wins 1 and loses 2." in report.readme_tables(Results(MACHINE, rows))
+
+
 def test_a_headline_that_failed_stays_in_the_readme():
     benchmark, key, peer = cost_table.HEADLINES[0]
     *_, line = cost_table.cost_table([Row(benchmark, "a load", "/s", peer, key, error="it crashed")])
