@@ -59,20 +59,23 @@ EARLY_STOPS = 13  # a stream that is closed before its first writer or message h
 EVICTION = 13  # a leader evicts keys, and nodes report reads to each other
 RESERVES = 13  # keys can't take all memory from history and streams, and a write that adds none is never refused
 LONE_DELETIONS = 13  # a long transaction is admitted without a rehearsal of the DELs that concern no other command
+OUTBOXES = 14  # adds BUS.OUTBOX, and its receipts
+HISTORY_STARTS = 14  # a shard knows where its ids start, and so which are of an earlier cluster
+DEFERRED_READS = 14  # the log has a sequence's read in place of its large reply
 
 # --- what holds from the newest level on ------------------------------------------------------------------------------
 
-PROXY_STOPS = 14  # a gateway can keep its proxy from starting more commands
-OUTBOXES = 14  # adds BUS.OUTBOX, and its receipts
-HISTORY_STARTS = 14  # a shard knows where its ids start, and so which are of an earlier cluster
-HOOK_CONCURRENCY = 14  # the webhooks of an added app can state `concurrency`
-DEFERRED_READS = 14  # the log has a sequence's read in place of its large reply
+WHOLE_COMMANDS = 15  # a command with many keys, IDs or members is one operation in the log
+APART_BY_DEFAULT = 15  # a stream and the channel of its name are separate unless a rule says otherwise
+PARTIAL_RULES = 15  # a change of a rule keeps the fields that it omits
+KEPT_KEYS = 15  # a full idempotency table refuses new keys instead of forgetting old keys
+CLOCK_STEPS = 15  # the log's time follows a correction of the majority's clocks at once
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES: tuple[tuple[int, str], ...] = (
-    (PROXY_STOPS, "clean closes at workers and edges"),
-    (OUTBOXES, "outboxes"),
-    (HISTORY_STARTS, "gaps in quiet channels after a loss of all data"),
-    (HOOK_CONCURRENCY, "the concurrency of added apps' webhooks"),
-    (DEFERRED_READS, "large reads in pipelines without their replies in the log"),
+    (WHOLE_COMMANDS, "atomic commands of any size"),
+    (APART_BY_DEFAULT, "streams apart from channels by default"),
+    (PARTIAL_RULES, "changes to single fields of a rule"),
+    (KEPT_KEYS, "idempotency keys that last for their whole window"),
+    (CLOCK_STEPS, "prompt clock corrections"),
 )

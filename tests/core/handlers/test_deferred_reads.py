@@ -8,7 +8,6 @@ from riverbus import limits
 from riverbus._native import HistoryDamaged
 from riverbus.commands import Increase, LoggedRead, PartialAnswers
 from riverbus.core.consensus import drafting
-from riverbus.core.model.levels import DEFERRED_READS
 from riverbus.core.state.drafts import deferred_reads
 from riverbus.core.state.entries import encode_batch, encode_entry
 from riverbus.wire.redis.table import command_of
@@ -156,14 +155,6 @@ def test_a_gateway_gets_the_replies_of_a_full_entry():
     logged = replica.logged_bytes
     assert client.do(*REQUEST.split("; ") * 40)[2::3] == [PAGE * 2] * 40
     assert replica.logged_bytes - logged < 4000
-
-
-def test_the_level_before_logs_the_reply():
-    client = FakeNode(level=DEFERRED_READS - 1).connect()
-    set_page(client)
-    replies, _, logged = measure(client, REQUEST)
-    assert replies == [1, -1, PAGE]
-    assert logged > len(PAGE)
 
 
 def test_the_log_takes_no_write_as_a_deferred_read():

@@ -5,7 +5,6 @@ import pytest
 from riverbus import limits
 from riverbus.commands import OutboxPart
 from riverbus.core.local.write_prefetch import WritePrefetcher
-from riverbus.core.model.levels import OUTBOXES
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.model.status import Status
 from riverbus.core.observe.health import node_warnings, outboxes_status
@@ -227,15 +226,6 @@ def test_one_outbox_too_many_waits_until_another_is_forgotten(node, client, monk
     assert (ask(client, batch(2)), heard()) == ([1, 2, []], [])
     ask(client, "BUS.OUTBOX FORGET shop")
     assert (ask(client, line), heard()) == (FIRST_TAKEN, [b"x"])
-
-
-def test_outboxes_wait_for_the_upgrade():
-    node = FakeNode(level=OUTBOXES - 1)
-    client = node.connect()
-    for line in (batch(1), "BUS.OUTBOX FORGET shop"):
-        assert "riverbus upgrade finalize" in error_text(ask(client, line))
-    node.finish_upgrade()
-    assert ask(client, batch(1)) == FIRST_TAKEN
 
 
 def test_a_batch_in_a_transaction_has_its_usual_reply(client):

@@ -18,13 +18,11 @@ from websockets.asyncio.client import connect
 from riverbus import limits
 from riverbus.cli.main import app as command_line
 from riverbus.commands import AppSet
-from riverbus.core.model.levels import HOOK_CONCURRENCY
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.served_apps import UNSERVED_APPS
 from riverbus.messages import NotAccepted, OutcomeUnknown
 from riverbus.messages.pusher import App
 from riverbus.runtime.admin import apps as operations
-from riverbus.runtime.config import added_apps
 from riverbus.runtime.config.apps import BUILT_IN, AppSection
 from riverbus.runtime.config.config import ConfigError, load
 from riverbus.runtime.node import Node
@@ -404,17 +402,10 @@ async def test_stream_idle_of_an_added_app_abandons_a_stream_at_the_printed_url(
         assert (shown["text"], shown["writer"]["end"]) == ("Hel", "abandoned")
 
 
-async def test_a_webhooks_concurrency_is_set_by_command_once_the_level_allows_it(tmp_path, monkeypatch) -> None:
+async def test_a_webhooks_concurrency_is_set_by_command(tmp_path) -> None:
     usual, wide = ([{"url": HOOK, "concurrency": count}] for count in (16, 64))
     async with running(tmp_path) as site:
-        with monkeypatch.context() as patched:
-            patched.setattr(added_apps, "HOOK_CONCURRENCY", site.node.engine.view.level + 1)
-            assert "must be 16 until" in await site.post(status=400, **SHOP, webhooks=wide)
-            await site.post(**SHOP, webhooks=usual)  # as the console sends it
-            assert "must be 16 until" in await site.post("/7", status=400, webhooks=wide)
-        stored = site.node.engine.view.apps.present["7"].settings
-        assert b"concurrency" not in stored
-        assert stored == added_apps.changed({}, SHOP | {"webhooks": usual}, HOOK_CONCURRENCY - 1)
+        await site.post(**SHOP, webhooks=usual)  # as the console sends it
         await site.command("app", "set", "7", f"webhooks={json.dumps(wide)}")
         assert site.node.engine.pusher.by_id["7"].webhooks[0].concurrency == 64
         assert (await site.get("/7"))["settings"]["webhooks"][0]["concurrency"] == 64

@@ -51,7 +51,6 @@ from riverbus.core.gateway.placement import (
     runs_at_gateway,
 )
 from riverbus.core.model.counters import CLIENTS_MEMORY
-from riverbus.core.model.levels import PROXY_STOPS
 from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.messages import NULL_ARRAY, ErrorReply, NotAccepted, Reply
@@ -392,9 +391,9 @@ class GatewaySession(Session):
         super().stop()
 
     def _stop_proxy(self) -> None:
-        """Asks a busy proxy to start no more commands. Below PROXY_STOPS, it finishes its batch."""
+        """Asks a busy proxy to start no more commands."""
         if self._is_proxy_busy:
-            self.forwarding.end(self, "stop" if self.backend.view.level >= PROXY_STOPS else "drain")
+            self.forwarding.end(self, "stop")
 
     @property
     def close_after_flush(self) -> bool:

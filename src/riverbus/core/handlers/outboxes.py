@@ -34,27 +34,21 @@ from riverbus.commands import (
     Publish,
 )
 from riverbus.core.access.rights import COMMAND, Denial
-from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.parts import together
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.local.state import keyspace_of
-from riverbus.core.model.levels import OUTBOXES
 from riverbus.core.model.receipts import REPORTS_SHARD, Receipt
 from riverbus.core.model.rules import NONE, QUORUM
 from riverbus.core.ports.writes import Write, ack_of, first_error
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, write_by_plan
 from riverbus.core.state.outboxes import TOO_MANY_OUTBOXES
-from riverbus.messages import OK, ErrorReply, NotAccepted, Reply
-
-_TOO_EARLY = error_reply(NotAccepted(f"outboxes need level {OUTBOXES}: run `riverbus upgrade finalize`"))
+from riverbus.messages import OK, ErrorReply, Reply
 
 
 def publish(session: Session, command: OutboxPublish) -> Reply:
     """Splits a batch by shard, and submits the parts."""
     backend = session.backend
-    if backend.view.level < OUTBOXES:
-        return _TOO_EARLY
     denials = _denials(session, command.runs)
     for denial in denials.values():
         session.on_denied(denial, "toplevel")
@@ -76,8 +70,6 @@ def publish(session: Session, command: OutboxPublish) -> Reply:
 
 
 def forget(session: Session, command: OutboxForget) -> Reply:
-    if session.backend.view.level < OUTBOXES:
-        return _TOO_EARLY
     plan = together(dict.fromkeys(session.backend.view.shards, command), lambda found: int(any(found)))
     return write_by_plan(session, command, plan, is_alone=True)
 

@@ -112,7 +112,7 @@ async def add_app(node: AdminNode, given: Given) -> AppChange:
     engine = await _current(node)
     with _checked():
         made = {"id": new_id(), "key": new_key(), "secret": new_secret()}
-        settings = added_apps.changed({}, {**made, **given}, engine.view.level)
+        settings = added_apps.changed({}, {**made, **given})
     section = added_apps.section_of(fields_of(settings))
     await _check_configurations(node, section)
     has_built_in = engine.pusher.built_in is not None
@@ -152,9 +152,7 @@ async def set_app(node: AdminNode, given: Given) -> AppChange:
             if str(changes.get(name, stored[name])) != stored[name]:
                 raise Refusal(f"{name}: must stay as it is: for a new id or key, add another app", status=400)
         with _checked():
-            settings = added_apps.changed(
-                stored, changes | _old_secret(stored, changes, rotates, drops), engine.view.level
-            )
+            settings = added_apps.changed(stored, changes | _old_secret(stored, changes, rotates, drops))
         if settings == row.settings or await _write(node, AppSet(row.id, row.key, row.version, settings), unknown):
             return await _changed(node, added_apps.section_of(fields_of(settings)), has_secret=rotates)
         if node.loop.time() >= until:

@@ -17,7 +17,6 @@ from pydantic import BaseModel, HttpUrl, SecretStr, ValidationError
 
 from riverbus import limits
 from riverbus.core.access.apps import prefix_of
-from riverbus.core.model.levels import HOOK_CONCURRENCY, LEVEL
 from riverbus.messages.credentials import trim_secret
 from riverbus.messages.pusher import App
 from riverbus.quoting import echoed
@@ -59,8 +58,8 @@ def section_of(fields: Mapping[str, Any], new: Collection[str] = ()) -> AppSecti
     raise BadSettings(*(f"{'.'.join(map(str, it['loc']))}: {complaint(it, AppSection)}" for it in found))
 
 
-def changed(stored: Mapping[str, Any], changes: Mapping[str, Any], level: int = LEVEL) -> bytes:
-    """Applies changes to an app's stored fields, and returns the settings to store at this level.
+def changed(stored: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
+    """Applies changes to an app's stored fields, and returns the settings to store.
 
     None gives a field its default. Raises BadSettings.
     """
@@ -69,8 +68,6 @@ def changed(stored: Mapping[str, Any], changes: Mapping[str, Any], level: int = 
     stated = _written(section, is_stored=True)
     if "webhooks" in stated:
         _keep_hidden(stated["webhooks"], stored.get("webhooks", []))
-        if level < HOOK_CONCURRENCY:
-            _drop_concurrency(stated["webhooks"])
     try:
         settings = msgspec.json.encode(fields | stated, order="sorted")
         for_gateways = msgspec.msgpack.encode(read_app(settings))
@@ -150,14 +147,3 @@ def _keep_hidden(webhooks: list[Fields], stored: list[Fields]) -> None:
             if len(meant) != 1:
                 raise BadSettings(f"webhooks.{at}.url: write it in full, without {_HIDDEN}")
             [webhook["url"]] = meant
-
-
-def _drop_concurrency(webhooks: list[Fields]) -> None:
-    """Removes a field that the previous release can't read. Raises BadSettings unless it has its default."""
-    for at, webhook in enumerate(webhooks):
-        concurrency = webhook.pop("concurrency", limits.HOOKS_AT_ONCE)
-        if concurrency != limits.HOOKS_AT_ONCE:
-            raise BadSettings(
-                f"webhooks.{at}.concurrency: must be {limits.HOOKS_AT_ONCE} until `riverbus upgrade finalize`, "
-                f"got {concurrency}"
-            )

@@ -49,7 +49,7 @@ from riverbus.core.local.state import read_time_ms
 from riverbus.core.local.write_prefetch import warm
 from riverbus.core.loop.cold_reads import waiting_for, without_blocking
 from riverbus.core.loop.steps import Task, whole
-from riverbus.core.model.levels import DEFERRED_READS, LEVEL
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.refusals import INTERNAL_ERROR, SCRIPT_KILLED
 from riverbus.core.ports.interfaces import Script, ScriptAborted
 from riverbus.core.sessions.registry import Registry
@@ -98,8 +98,6 @@ def read_on_draft(registry: Registry, shard: int, reads: ScriptCalls) -> Task[An
 
 def _deferrable_in(store: Store) -> Container[type]:
     """Returns the types of read that may be deferred. No node could fetch ahead what a listing needs from its disk."""
-    if store.level < DEFERRED_READS:
-        return ()
     return KEY_READS if store.absent else _DEFERRABLE
 
 
