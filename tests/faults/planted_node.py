@@ -1,12 +1,12 @@
-"""A node with a seeded bug: `python -m tests.faults.planted_node MUTANT serve ...`. For test_planted.py only."""
+"""A node with a seeded bug: `python -m tests.faults.planted_node MUTANT serve ...`."""
 
 from __future__ import annotations
 
 import sys
 
 from riverbus.cli.main import main
-from tests.sim.mutants import MUTANTS
+from tests.sim.mutant_search import ALL
 
 if __name__ == "__main__":
-    with MUTANTS[sys.argv.pop(1)].plant():
+    with ALL[sys.argv.pop(1)].plant():
         main()

@@ -1,13 +1,14 @@
 """Seeded bugs in sequences, each with the story or the checker that finds it."""
 
+from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus import limits
-from riverbus.commands import LoggedRead, Order
+from riverbus.commands import LoggedRead, Order, keys_of
 from riverbus.core.handlers.scripting import answering, leader, sending, sequence
 from riverbus.core.handlers.scripting.gathering import GatheredPipeline
 from riverbus.core.handlers.scripting.sequence import CommandSequence
-from riverbus.core.sessions import pipeline
+from riverbus.core.sessions import pipeline, writing
 from riverbus.core.sessions.pipeline import Pipeline
 from tests.sim import sequence_stories as stories
 from tests.sim.mutants import Mutant
@@ -118,6 +119,26 @@ def full_disk_fails_the_whole_sequence():
     return patch.object(sequence, "DiskFull", ())
 
 
+@contextmanager
+def reads_wait_only_for_their_keys():
+    submit, waits_by_order = writing._submit, Pipeline.waits_by_order
+    written = {}  # the keys of each session's plain writes, since it last had none in flight
+
+    def noting(registry, writers, writes, ack):
+        written.update({session: set() for session in writers if not session.writes_in_flight})
+        for session, write in zip(writers, writes, strict=True):
+            written.setdefault(session, set()).update(keys_of(write))
+        submit(registry, writers, writes, ack)
+
+    def hasty(waiting, order, names):
+        keys = written.get(waiting._session)
+        is_elsewhere = order is Order.READ and names and keys and keys.isdisjoint(names)
+        return not is_elsewhere and waits_by_order(waiting, order, names)
+
+    with patch.object(writing, "_submit", noting), patch.object(Pipeline, "waits_by_order", hasty):
+        yield
+
+
 DIRECTED_SEQUENCE_MUTANTS = {
     sequence_waits_for_no_write: stories.a_sequence_follows_a_write,
     sequence_waits_for_no_read: stories.a_sequence_follows_a_slow_read,
@@ -139,6 +160,7 @@ DIRECTED_SEQUENCE_MUTANTS = {
 
 _ISOLATIONS = {"transactors": 2, "fault_kinds": ("isolate",), "fault_pace_s": 2.0}
 SEQUENCE_MUTANTS = {
+    "a read overtakes the write of another key": Mutant(reads_wait_only_for_their_keys, ("Q4",), {"transactors": 1}),
     "a sequence of reads awaits no read index": Mutant(reads_await_no_read_index, ("Q1",), _ISOLATIONS),
     "a transaction is sent back in part": Mutant(transaction_is_sent_back_in_part, ("Q2",), {"transactors": 1}),
     "the reads of a sequence fail as writes": Mutant(reads_fail_as_writes, ("Q3",), _ISOLATIONS),

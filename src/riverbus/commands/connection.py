@@ -117,7 +117,7 @@ class ClientList(NamedTuple):
     type: str | None  # normal | pubsub | master | replica
 
 
-@command("client|kill", Order.AFTER_WRITES)
+@command("client|kill", Order.ALONE)
 class ClientKill(NamedTuple):
     """CLIENT KILL: closes connections.
 

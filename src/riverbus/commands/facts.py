@@ -32,9 +32,8 @@ class Order(IntEnum):
 
     FREE = 0  # nothing: it reads and changes nothing that is in flight
     WRITE = 1  # earlier reads, which must not see it
-    AFTER_WRITES = 2  # earlier writes: a later SUBSCRIBE must not receive them
     READ = 3  # earlier writes, which it must see
-    ALONE = 4  # everything
+    ALONE = 4  # everything: for example, SUBSCRIBE must neither receive earlier publishes nor precede earlier reads
 
 
 class Subjects(NamedTuple):

@@ -107,9 +107,7 @@ class PublishRuns(NamedTuple):
     runs: Annotated[tuple[Payloads, ...], NOT_EMPTY]  # one list of payloads for each item of `channels`
 
 
-@command(
-    lambda it: _PREFIXES[it.space] + "subscribe", Order.AFTER_WRITES, subjects=_subscribed_to, is_for_subscribers=True
-)
+@command(lambda it: _PREFIXES[it.space] + "subscribe", Order.ALONE, subjects=_subscribed_to, is_for_subscribers=True)
 class Subscribe(NamedTuple):
     """SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE. `space` is "channel", "pattern" or "shard", respectively."""
 
@@ -117,13 +115,13 @@ class Subscribe(NamedTuple):
     names: tuple[bytes, ...]
 
 
-@command(lambda it: _PREFIXES[it.space] + "unsubscribe", Order.AFTER_WRITES, is_for_subscribers=True)
+@command(lambda it: _PREFIXES[it.space] + "unsubscribe", Order.ALONE, is_for_subscribers=True)
 class Unsubscribe(NamedTuple):
     space: str
     names: tuple[bytes, ...]  # if empty, ends all subscriptions in `space`
 
 
-@command("bus.subscribe", Order.AFTER_WRITES, subjects=_its_channel, is_for_subscribers=True, cost_us=30)
+@command("bus.subscribe", Order.ALONE, subjects=_its_channel, is_for_subscribers=True, cost_us=30)
 class BusSubscribe(NamedTuple):
     """`BUS.SUBSCRIBE channel [SINCE id]`: delivers the messages after `since` and then live ones, with IDs and
     no gap.
@@ -133,7 +131,7 @@ class BusSubscribe(NamedTuple):
     since: MessageId | None
 
 
-@command("bus.unsubscribe", Order.AFTER_WRITES, subjects=nothing, is_for_subscribers=True)
+@command("bus.unsubscribe", Order.ALONE, subjects=nothing, is_for_subscribers=True)
 class BusUnsubscribe(NamedTuple):
     channel: bytes
 

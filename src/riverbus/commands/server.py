@@ -9,7 +9,7 @@ from riverbus.commands.facts import EXISTS, Order, command
 from riverbus.features import DATABASES_AND_SCRIPTS
 
 
-@command("time")
+@command("time", Order.ALONE)
 class Time(NamedTuple): ...
 
 
@@ -17,7 +17,7 @@ class Time(NamedTuple): ...
 class LastSave(NamedTuple): ...
 
 
-@command("info", cost_us=500)
+@command("info", Order.READ, cost_us=500)
 class Info(NamedTuple):
     sections: tuple[bytes, ...]  # lower case
 
@@ -27,7 +27,7 @@ class ConfigGet(NamedTuple):
     patterns: tuple[bytes, ...]
 
 
-@command("config|set", Order.AFTER_WRITES)
+@command("config|set", Order.ALONE)
 class ConfigSet(NamedTuple):
     settings: tuple[tuple[bytes, bytes], ...]
 
@@ -39,22 +39,22 @@ class SettingsChange(NamedTuple):
     settings: tuple[tuple[Name, Name], ...]
 
 
-@command("config|resetstat")
+@command("config|resetstat", Order.ALONE)
 class ConfigResetStat(NamedTuple): ...
 
 
-@command("slowlog|get", cost_us=500)
+@command("slowlog|get", Order.READ, cost_us=500)
 class SlowlogGet(NamedTuple):
     """SLOWLOG GET: lists the newest slow commands. A `limit` of -1 means all."""
 
     limit: int = 10
 
 
-@command("slowlog|len")
+@command("slowlog|len", Order.READ)
 class SlowlogLen(NamedTuple): ...
 
 
-@command("slowlog|reset")
+@command("slowlog|reset", Order.READ)
 class SlowlogReset(NamedTuple): ...
 
 
@@ -72,11 +72,11 @@ class MemoryUsage(NamedTuple):
     key: bytes
 
 
-@command("memory|stats", cost_us=500)
+@command("memory|stats", Order.READ, cost_us=500)
 class MemoryStats(NamedTuple): ...
 
 
-@command("monitor", Order.AFTER_WRITES)
+@command("monitor", Order.ALONE)
 class Monitor(NamedTuple): ...
 
 
@@ -98,7 +98,7 @@ class ClientPause(NamedTuple):
 class ClientUnpause(NamedTuple): ...
 
 
-@command("client|unblock")
+@command("client|unblock", Order.ALONE)
 class ClientUnblock(NamedTuple):
     id: int
     with_error: bool

@@ -26,7 +26,7 @@ class Exec(NamedTuple):
 class Discard(NamedTuple): ...
 
 
-@command("watch", Order.AFTER_WRITES, keys=EXISTS, is_immediate=True)
+@command("watch", Order.ALONE, keys=EXISTS, is_immediate=True)
 class Watch(NamedTuple):
     keys: tuple[bytes, ...]
 

@@ -73,7 +73,7 @@ class AclLog(NamedTuple):
     limit: int | None = 10  # None: RESET
 
 
-@command("acl|dryrun", cost_us=500)
+@command("acl|dryrun", Order.READ, cost_us=500)
 class AclDryRun(NamedTuple):
     """ACL DRYRUN: asks whether `user` may run `command`.
 

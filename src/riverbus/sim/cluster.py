@@ -22,6 +22,7 @@ from riverbus.sim.group_checkers import GroupEvent
 from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
 from riverbus.sim.observer import Observer
+from riverbus.sim.order_checker import CounterStep
 from riverbus.sim.process import SimProcess
 from riverbus.sim.read_checker import ReadChecker
 from riverbus.sim.swarm import (
@@ -149,6 +150,7 @@ class SimCluster:
         self.group_history: list[GroupEvent] = []
         self.accesses: list[Access] = []
         self.audits: list[Audit] = []
+        self.counter_steps: list[CounterStep] = []
         self.tally = Tally()
         self.memory_losses: list[float] = []  # when a majority lost its memory at once
         self._has_only_drains = self.swarm.fault_kinds == DRAIN_KINDS

@@ -38,7 +38,7 @@ INVARIANTS = (
         "C21 C22", "Durable subscribers resume at their stored offsets.", lambda it: it.swarm.durable_subscribers
     ),
     Invariant(
-        "C23 C30 C31 Q1 Q2 Q3",
+        "C23 C30 C31 Q1 Q2 Q3 Q4",
         "Transactions and scripts are atomic, and pipelined commands keep their order.",
         lambda it: it.swarm.transactors,
     ),

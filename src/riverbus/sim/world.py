@@ -51,6 +51,8 @@ from riverbus.sim.listing_workload import ListingClient
 from riverbus.sim.node import ObservedEngine, SimNode
 from riverbus.sim.observer import count_unread, without_excused, without_lost
 from riverbus.sim.operator import Operator, Upgrader
+from riverbus.sim.order_checker import check_order
+from riverbus.sim.order_workload import counter_clients
 from riverbus.sim.reconnecting import Reconnecting, Subscribing
 from riverbus.sim.slow_world import SlowWorld
 from riverbus.sim.stream_workload import StreamClients
@@ -190,7 +192,7 @@ class World(SimCluster):
         history, excused = without_excused(self.history, self.memory_losses)
         history, lost = without_lost(history, self.observer.uncommitted.values(), self.memory_losses)
         self.violations += [*lost, *self.observed(), *check(history), *check_transactions(self.audits)]
-        self.violations += check_collections(self.accesses)
+        self.violations += [*check_collections(self.accesses), *check_order(self.counter_steps)]
         self.violations += check_groups(
             self.group_history, history, is_drained=True, is_trimmed=not self.swarm.window.is_unlimited
         )
@@ -301,6 +303,7 @@ class World(SimCluster):
             self.clients.append(Transactor(self, f"t{number}"))
         if swarm.transactors:
             self.clients.append(ListingClient(self, "lister", Random(f"listings of {self.options.seed}")))
+            self.clients += counter_clients(self, Random(f"counters of {self.options.seed}"))
         if swarm.eviction != NO_EVICTION:
             self.clients.append(CacheClient(self, "cache", Random(f"items of {self.options.seed}")))
         self.clients += collection_clients(self, Random(self.options.seed * 7 + 1))

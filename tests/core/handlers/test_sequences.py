@@ -56,7 +56,7 @@ def test_each_command_sees_those_before_it_and_none_behind_it(client):
 
 
 @pytest.mark.parametrize(
-    "text", ["SET a 1; SET a 2; PUBLISH a 3", "SET a 1; GET b; GET c", "INCR a; GET a", "MULTI; INCR a; INCR b; EXEC"]
+    "text", ["SET a 1; SET a 2; PUBLISH a 3", "SET a 1; PING; SET b 1", "INCR a; GET a", "MULTI; INCR a; INCR b; EXEC"]
 )
 def test_commands_that_would_gain_little_keep_their_own_ways(node, client, text):
     client.send(*parsed(text))
@@ -251,9 +251,18 @@ def test_reads_of_missing_keys_beside_cold_streams_stay_in_their_sequence():
 # --- memory -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("text", ["SET a 1; GET b; GET c", "GET a; SET b 1; PING", "SET a 1; TIME; SET b 1"])
+def test_commands_that_must_wait_for_each_other_share_one_commit_whatever_their_keys(client, text):
+    under_way(client, text)
+    assert len(client.session.pipeline.sequence.gathered.commands) == 3
+
+
+@pytest.mark.usefixtures("own_ways")
 def test_replies_behind_an_unanswered_write_are_bounded(node, client):
     client.do(SetString(b"large", LARGE))
     client.send(SetString(b"other", b"v"), *[GetString(b"large")] * 200)
+    node.commit()
+    node.end_turn()
     assert client.session.reads_in_flight == 200
     node.release_reads()
     for _ in range(100):

@@ -23,13 +23,14 @@ from riverbus.commands import (
     Quit,
     SetString,
     Subscribe,
+    Time,
     Unsubscribe,
     XLen,
     XRead,
     stored_name,
 )
 from riverbus.messages import ID_MIN
-from tests.core.fakes import FakeNode, publish
+from tests.core.fakes import FakeNode, ask, publish
 from tests.core.shapes import SHAPES
 
 CHANNELS = [b"a", b"b", b"c", b"d"]
@@ -152,24 +153,27 @@ def test_ten_thousand_publishes_are_in_flight_at_once(make_node) -> None:
 @pytest.mark.parametrize(
     ("commands", "count"),
     [
-        ([publish(b"a", b"x"), XLen(b"b"), SetString(b"k", b"v"), GetString(b"l"), publish(b"c", b"x")], 5),
+        ([publish(b"a", b"x"), SetString(b"k", b"v"), Ping(None), publish(b"c", b"x"), GetString(b"l")], 3),
         ([publish(b"a", b"x"), XLen(b"a"), Ping(None)], 1),
-        ([XLen(b"a"), publish(b"b", b"x"), publish(b"a", b"x")], 2),
+        ([XLen(b"a"), GetString(b"l"), publish(b"b", b"x")], 2),
         ([SetString(b"k", b"v"), Keys(b"*")], 1),
         ([GetString(b"k"), Keys(b"*"), SetString(b"l", b"v")], 2),
         ([MGet((b"k", b"l")), SetString(b"l", b"v")], 1),
         ([Move(b"k", 1), GetString(stored_name(b"k", 1))], 1),
+        ([GetString(b"k"), Subscribe("channel", (b"a",))], 1),
+        ([GetString(b"k"), Time()], 1),
+        ([GetString(b"k"), XRead((b"s",), (ID_MIN,), 1, 0)], 1),
     ],
-    ids=["elsewhere", "its own", "a read first", "of all", "behind one of all", "one of two", "moved"],
+    ids=["other keys", "same key", "reads", "all", "behind all", "one of two", "moved", "subscribe", "time", "block"],
 )
 @pytest.mark.usefixtures("own_ways")
-def test_only_what_is_about_the_same_names_waits(make_node, commands: list[Command], count: int) -> None:
-    """So an application that shares one connection does many things at once."""
+def test_only_reads_overlap_with_reads_and_writes_with_writes(make_node, commands: list[Command], count: int) -> None:
     node = make_node()
     client = node.connect()
     client.session.handle(commands)
     assert client.session.commands_in_flight == count
     assert client.session.pipeline.has_backlog == (count < len(commands))
+    ask(node.connect(), "XADD s * f v")
     node.settle()
     assert len(client.read()) == len(commands)
 

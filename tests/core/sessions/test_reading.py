@@ -11,10 +11,13 @@ def batched_keys(node):
     return [read.command.key for read in node.registry.batched]
 
 
-def test_a_batch_ends_before_the_read_of_a_key_that_is_being_written(node, client):
+def test_a_batch_starts_once_the_writes_before_it_are_done(node, client):
     ask(client, NO_SEQUENCES)
     receive(node, (client, "SET k v", "GET a", "STRLEN b", "GET k", "GET a"))
-    assert batched_keys(node) == [b"a", b"b"]
+    assert batched_keys(node) == []
+    node.commit()
+    node.end_turn()
+    assert batched_keys(node) == [b"a", b"b", b"k", b"a"]
     assert client.do() == [b"OK", None, 0, b"v", None]
 
 

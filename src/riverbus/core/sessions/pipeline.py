@@ -1,7 +1,7 @@
 """Decides when each command of a connection may start. core/handlers/ executes the command.
 
-Pipelined commands must appear to run in order, but waiting for each commit would be slow. Writes therefore overlap, and
-a command starts as soon as no row of this table, the **start rule**, applies. The rows are checked in order.
+Pipelined commands must take effect in the order sent, whatever their keys. Writes overlap because the log orders them,
+and reads because they are answered in order. A command starts when no row of this table, the **start rule**, applies.
 
 | row     | which commands wait       | condition                                                                    |
 |---------|---------------------------|------------------------------------------------------------------------------|
@@ -15,7 +15,7 @@ a command starts as soon as no row of this table, the **start rule**, applies. T
 | pause   | all, or only writes       | CLIENT PAUSE is active                                                       |
 | socket  | reads                     | the socket's buffer is full                                                  |
 | work    | writes that are not plain | the connection has too much work in flight (work_window.py)                  |
-| order   | depends on the `Order`    | earlier commands are in flight (reads and writes of different keys overlap)  |
+| order   | depends on the `Order`    | earlier commands are in flight: for example, any write before a read         |
 | shard   | writes behind others      | the write's shard is full (backpressure.py)                                  |
 | pops    | reads and scripts         | a blocked client's pop from one of the same keys is in flight                |
 | turn    | all                       | the turn's CPU budget is exhausted                                           |
@@ -56,6 +56,7 @@ from riverbus.commands import (
     declared_names,
     in_database,
     is_plain,
+    may_block,
     name_of,
     touched_by,
 )
@@ -312,6 +313,8 @@ class Pipeline:
             order = _WRITE
         if order is _READ and session.is_blocked:
             return True
+        if order is _READ and may_block(command):  # its first attempt would not queue behind earlier reads
+            order = _ALONE
         has_much_work = self.window.in_flight >= limits.SESSION_INFLIGHT_WORK
         if order is _WRITE and has_much_work and not is_plain(command):
             return True
@@ -320,7 +323,7 @@ class Pipeline:
     def waits_by_order(self, order: Order, names: tuple[bytes, ...]) -> bool:
         """True if a command with this order and these keys must wait for earlier commands or for a full shard."""
         session = self._session
-        if not session.may_start(order, names):
+        if not session.may_start(order, ()):
             return True
         is_pipelined_write = order is _WRITE and session.commands_in_flight > 0
         if is_pipelined_write and self._backend.view.full_shards:

@@ -260,7 +260,8 @@ class Registry(Delivery):
             if facts.order is _READ:
                 would_overtake_pop = bool(claimed) and not claimed.keys().isdisjoint(touched_by(command))
                 would_overtake_batch = kind is None and session is last_batched  # batches start after this loop
-                needs_pipeline = would_overtake_pop or would_overtake_batch
+                would_overtake_read = kind is not None and kind.is_alone and session.reads_in_flight > 0
+                needs_pipeline = would_overtake_pop or would_overtake_batch or would_overtake_read
             else:
                 needs_pipeline = kind is None or bool(self.backend.view.full_shards)
             # An earlier command in this input may have changed the session since the Rust extension checked it.
@@ -301,7 +302,7 @@ class Registry(Delivery):
             facts = FACTS[type(asked)]
             command = in_database(asked, session.database) if session.database else asked
             keys = facts.keys_of(command)
-            must_wait = not session.may_start(_READ, keys) or not claimed.isdisjoint(keys)
+            must_wait = not session.may_start(_READ, ()) or not claimed.isdisjoint(keys)
             if must_wait or (session.rights is not None and not is_allowed_now(session, asked)):
                 break
             name = facts.name if isinstance(facts.name, str) else facts.name(command)

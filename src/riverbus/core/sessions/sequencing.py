@@ -4,9 +4,8 @@ A **sequence** is a group of consecutive commands from one connection that the l
 log entry. core/handlers/scripting/ implements sequences.
 
 A sequence costs more CPU than the commands' normal execution paths, and it writes their replies to the log. Commands
-therefore form a sequence only if they would otherwise wait for each other, as a GET must wait for an earlier SET of the
-same key. The decision is a heuristic based on the commands' types and keys. A wrong decision costs time, but never
-changes a reply.
+therefore form a sequence only if they would otherwise wait for each other, as a GET must wait for an earlier SET. The
+decision is a heuristic based on the commands' types. A wrong decision costs time, but never changes a reply.
 
 A transaction that both reads and writes keys always forms a sequence, even on its own, because queueing and planning
 the transaction would cost more.
@@ -71,8 +70,9 @@ MAY_BLOCK = frozenset(kind for kind in ON_KEYS if hasattr(kind, "block_ms") or h
 
 # The commands of one of these sets don't wait for each other.
 _LIGHT_WRITES = frozenset(kind for kind in ON_KEYS if FACTS[kind].is_plain)
-_ONLY_WRITES = _LIGHT_WRITES | _KEYLESS
-_ONLY_READS = KEY_READS | _KEYLESS | {*LISTINGS}
+_FREE = frozenset(kind for kind in _KEYLESS if FACTS[kind].order is Order.FREE)
+_ONLY_WRITES = _LIGHT_WRITES | _FREE
+_ONLY_READS = KEY_READS | _FREE | {*LISTINGS}
 SHORT_TRANSACTIONS = _LIGHT_WRITES - {Publish} | {Multi, Exec}
 
 _READ_AND_WRITE = {Order.READ, Order.WRITE}
@@ -127,12 +127,11 @@ class _ImaginedFlight:
         self.has_wait = False
         self.has_mixed_transaction = False  # a whole one, which reads and writes keys
         self._window = window
-        self._count = 0  # of the commands that use keys. A transaction is one
+        self._count = 0  # of the commands that may wait for others. A transaction is one
         self._has_exclusive = False  # one of those is in flight with no other
         self._is_queueing = False
         self._queued_orders: set[Order] = set()  # of the queued commands on keys
-        self._read: set[bytes] = set()
-        self._written: set[bytes] = set()
+        self._orders: set[Order] = set()  # of the commands in flight
         self._work = 0
 
     def add(self, command: Command) -> bool:
@@ -151,9 +150,9 @@ class _ImaginedFlight:
 
         if self._is_queueing:
             self._add_queued(command)
-        elif kind in MAY_OPEN:
+        elif kind not in _FREE:
             self._add_started(command)
-        if self._has_exclusive and self._count > 1:
+        if self._orders == _READ_AND_WRITE or (self._has_exclusive and self._count > 1):
             self.has_wait = True
         return True
 
@@ -171,19 +170,15 @@ class _ImaginedFlight:
         self._count += 1
         if kind is Multi:
             self._is_queueing = True
-        elif kind in KEY_READS:
-            names = FACTS[kind].keys_of(command)
-            self.has_wait = not self._written.isdisjoint(names)
-            self._read.update(names)
+        elif FACTS[kind].order is Order.READ:
+            self._orders.add(Order.READ)
         elif kind in ON_KEYS:
             self._add_write(command)
         else:
             self._has_exclusive = True
 
     def _add_write(self, command: Command) -> None:
-        names = FACTS[type(command)].keys_of(command)
-        self.has_wait = not self._read.isdisjoint(names)
-        self._written.update(names)
+        self._orders.add(Order.WRITE)
         if not is_plain(command):
             self.has_wait |= self._work >= limits.SESSION_INFLIGHT_WORK
             self._work += self._window.estimate(type(command))

@@ -244,7 +244,7 @@ class Execution:
             return not self.slots
         if order is Order.WRITE:
             return not reads
-        return not writes and (order is Order.AFTER_WRITES or reads < limits.SESSION_READS_PENDING_MAX)
+        return not writes and reads < limits.SESSION_READS_PENDING_MAX
 
     def _start_batch(self, first: Command) -> int:
         """Submits the plain writes of one name and ack at the head of the queue. Returns how many."""

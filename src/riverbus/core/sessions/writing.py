@@ -88,20 +88,17 @@ def start_batch(session: Session, command: Command, behind: Sequence[Command], a
     Returns the number of commands submitted. Every other command, including a rejected write, is left to its handler.
     """
     writes = session.registry.connections.plain_writes(command, behind, at)
-    left = start_all(session.registry, [session] * len(writes), writes, session.reads_in_flight > 0)
+    left = start_all(session.registry, [session] * len(writes), writes)
     return len(writes) - len(left.get(session, ()))
 
 
-def start_all(
-    registry: Registry, writers: list[Session], writes: list[Command], is_checked: bool = False
-) -> dict[Session, list[Command]]:
+def start_all(registry: Registry, writers: list[Session], writes: list[Command]) -> dict[Session, list[Command]]:
     """Submits plain writes. `writers` and `writes` are parallel lists, with the sending session for each write.
 
-    Returns, by session, the first write that is rejected or must wait, followed by that session's later writes. Pass
-    `is_checked` if a writer may have reads in flight, which its writes must not overtake.
+    Returns, by session, the first write that is rejected or must wait, followed by that session's later writes.
     """
     view = registry.backend.view
-    is_checked = is_checked or bool(view.full_shards) or view.has_special_rules or needs_node_size(registry)
+    is_checked = bool(view.full_shards) or view.has_special_rules or needs_node_size(registry)
     left: dict[Session, list[Command]] = {}
     if not (is_checked or any(map(_RIGHTS, writers)) or any(map(_DATABASE, writers))):
         _submit(registry, writers, writes, QUORUM)
@@ -136,8 +133,6 @@ def admit(session: Session, command: Command) -> tuple[Command, str] | None:
     """
     backend = session.backend
     view = session.backend.view
-    if session.reads_in_flight and not session.may_start(_WRITE, keys_of(command)):
-        return None
     if view.full_shards and backend.shard_of(keys_of(command)[0]) in view.full_shards:
         return None
     ack = ack_of(command, view.rule_of) if view.has_special_rules else QUORUM
