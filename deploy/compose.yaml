@@ -63,14 +63,12 @@ services:
       - |
         umask 077
         cd /data
-        test -s secret || touch lease-reads # only for a new cluster: see docs/operate/lease-reads.md
         for file in secret app-secret; do
           test -s $$file || od -An -N32 -tx1 /dev/urandom | tr -d ' \n' > $$file
         done
         hash=$$(printf '%s\n' "$$PASSWORD" | riverbus config password)
         printf '[[user]]\nname = "default"\npassword = "%s"\n' "$$hash" > riverbus.toml
         printf '[[app]]\nid = "1"\nkey = "app-key"\nsecret = "%s"\n' "$$(cat app-secret)" >> riverbus.toml
-        test ! -e lease-reads || printf '[node]\nlease_reads = true\n' >> riverbus.toml
     healthcheck: {disable: true}
     volumes: ["settings:/data"]
 

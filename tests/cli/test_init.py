@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 
 from riverbus import system
 from riverbus.cli.main import app
-from riverbus.runtime.config.config import edge_problems, load
+from riverbus.runtime.config.config import Config, edge_problems, load
 from riverbus.runtime.security.accounts import read_edge_secrets
 from riverbus.runtime.security.tls import server_context
 from tests.runtime.certificates import strict_client
@@ -145,6 +145,13 @@ def test_nothing_is_overwritten_or_left_half_written(monkeypatch):
     with pytest.raises(OSError, match="full"):
         init("--add", "b")
     assert contents() == before
+
+
+def test_settings_that_affect_results_keep_their_built_in_defaults():
+    init("a")
+    config, built_in = load(CLUSTER / "node-1/riverbus.toml", environ={}), Config()
+    assert (config.node.lease_reads, config.app[0].stream_ttl, config.channel) == (False, None, ())
+    assert (config.history, config.eviction, config.limits) == (built_in.history, built_in.eviction, built_in.limits)
 
 
 def test_only_the_files_paths_follow_a_moved_folder():

@@ -85,7 +85,7 @@ def test_the_chart_of_an_earlier_release_is_upgraded_in_place(kubernetes, commit
     before = kubernetes.objects()
     notes = kubernetes.deploy(CHART, values, option)
     check_upgraded_in_place(before, kubernetes.objects())
-    assert lease_reads(kubernetes) == (["true"] if commit == PREVIOUS else [])
+    assert lease_reads(kubernetes) == []
     assert "riverbus upgrade finalize" in notes
     assert ("riverbus-edge still publishes the Redis port" in notes) == (commit == WITH_PUBLIC_REDIS_PORT)
 
@@ -93,10 +93,10 @@ def test_the_chart_of_an_earlier_release_is_upgraded_in_place(kubernetes, commit
     assert public_ports(kubernetes.objects()) == {"riverbus-edge-public": [6001]}
 
 
-def test_an_installation_turns_lease_reads_on_and_an_upgrade_keeps_the_choice(kubernetes):
-    for value, expected in [("auto", "true"), ("auto", "true"), (False, "false"), ("auto", "false")]:
+def test_the_chart_turns_lease_reads_on_only_on_request(kubernetes):
+    for value, expected in [("auto", []), (True, ["true"]), (False, ["false"]), ("auto", [])]:
         kubernetes.deploy(CHART, {"nodes": {"leaseReads": value}})
-        assert lease_reads(kubernetes) == [expected]
+        assert lease_reads(kubernetes) == expected
 
 
 def test_a_restore_with_all_options_is_installed_and_its_pods_are_admitted(kubernetes):

@@ -140,7 +140,6 @@ def test_a_small_server_gets_private_secrets_once_and_only_for_a_domain(tmp_path
     said(script, "bus.example.com")
     written = settings.read_text()
     variables = dict(line.split("=") for line in written.splitlines())
-    assert variables.pop("RIVERBUS_NODE_LEASE_READS") == "true"
     assert set(variables) == set(re.findall(r"\$\{(\w+):\?", (DEPLOY / "server/compose.yaml").read_text()))
     assert len(set(variables.values())) == len(variables)
     assert settings.stat().st_mode & 0o777 == 0o600
@@ -149,15 +148,16 @@ def test_a_small_server_gets_private_secrets_once_and_only_for_a_domain(tmp_path
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-def test_compose_turns_lease_reads_on_only_for_a_new_cluster(tmp_path: Path, is_new: bool) -> None:
+def test_compose_writes_only_credentials_for_a_new_or_an_existing_cluster(tmp_path: Path, is_new: bool) -> None:
     (script,) = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]["settings"]["command"]
     script = script.replace("$$", "$").replace("cd /data", "").replace("riverbus config password", "cat")
     if not is_new:
         (tmp_path / "secret").write_text("of an earlier release")
+        (tmp_path / "lease-reads").touch()  # release 0.8 left this marker
     for _ in range(2):
         subprocess.run(["sh", "-euc", script], cwd=tmp_path, env={**os.environ, "PASSWORD": "a"}, check=True)
         settings = tomllib.loads((tmp_path / "riverbus.toml").read_text())
-        assert settings.get("node") == ({"lease_reads": True} if is_new else None)
+        assert (set(settings), set(settings["app"][0])) == ({"user", "app"}, {"id", "key", "secret"})
 
 
 def test_a_small_server_overrides_only_those_settings_that_its_upgrade_refuses() -> None:

@@ -24,7 +24,7 @@ nodes:
   founders: 3 # the nodes that start the cluster; the others join. Don't change it after the installation.
   machines: 3 # the nodes must be spread over at least so many; 1 for a test cluster on one machine
   workers: auto # processes that serve a node's clients: auto, or 0 to 64
-  leaseReads: auto # node.lease_reads: true, false, or auto, which `helm install` turns on and an upgrade leaves as it is
+  leaseReads: auto # node.lease_reads: true, false, or auto to leave it to riverbus.toml, where it is off by default
   retained: auto # limits.retained: a size, or auto for as much as fits the memory limit (1GiB if there is none)
   secretName: "" # has secret, admin-token, operator-token and riverbus.toml; default: NAME
   storage: # Kubernetes refuses a later change

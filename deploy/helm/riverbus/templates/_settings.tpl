@@ -20,28 +20,6 @@
 {{ .leaveSeconds | default 280 | int }}
 {{- end }}
 
-{{/* The value of node.lease_reads, or nothing if the chart leaves that to the user's settings. */}}
-{{- define "riverbus.leaseReads" -}}
-{{- $variable := "RIVERBUS_NODE_LEASE_READS" }}
-{{- $hasOwn := false }}
-{{- range .Values.nodes.env }}
-  {{- $hasOwn = or $hasOwn (eq .name $variable) }}
-{{- end }}
-{{- if kindIs "bool" .Values.nodes.leaseReads }}
-  {{- .Values.nodes.leaseReads }}
-{{- else if $hasOwn }}
-{{- else if .Release.IsInstall }}
-  {{- /* `helm template` calls every run an installation. But only an API server answers with a list. */}}
-  {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end }}
-{{- else }}
-  {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "riverbus.name" .) }}
-  {{- $container := dig "spec" "template" "spec" "containers" (list dict) $installed | first }}
-  {{- range $container.env }}
-    {{- if eq .name $variable }}{{ .value }}{{ end }}
-  {{- end }}
-{{- end }}
-{{- end }}
-
 {{- define "riverbus.nodeSettings" -}}
 {{- $name := include "riverbus.name" . -}}
 {{- $founders := dict "name" $name "count" .Values.nodes.founders "port" 7380 -}}
@@ -66,8 +44,8 @@
 - {name: RIVERBUS_NODE_WORKERS, value: "{{ .Values.nodes.workers }}"} # auto follows the machine's cores, or a limit for cpu
 - {name: RIVERBUS_NODE_LEAVE, value: {{ include "riverbus.leaveSeconds" .Values.nodes }}s} # within the grace period above
 - {name: RIVERBUS_LIMITS_RETAINED, value: "{{ include "riverbus.retained" .Values.nodes }}"} # 0 follows the memory limit below
-{{- with include "riverbus.leaseReads" . }}
-- {name: RIVERBUS_NODE_LEASE_READS, value: "{{ . }}"}
+{{- if kindIs "bool" .Values.nodes.leaseReads }}
+- {name: RIVERBUS_NODE_LEASE_READS, value: "{{ .Values.nodes.leaseReads }}"}
 {{- end }}
 {{- $hasOwnToken := false }}
 {{- range .Values.nodes.env }}

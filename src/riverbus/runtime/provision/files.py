@@ -168,22 +168,20 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
             "data": "data",
             "secret_file": "secret",
             "workers": "auto",
-            "lease_reads": True,
         },
         "resp": {},
         "tls": tls,
         "http": {"tls": tls},
         "admin": {"token": credentials["admin-token"], "operator_token": credentials["operator-token"], "tls": tls},
         "peer": {"tls": tls | {"ca": "ca.pem"}},
-        "history": {"streams": "apart"},
         "user": [{"name": "default", "password": f"sha256:{digest}", "rules": "~* &* +@all"}],
-        "app": [app | {"origins": [], "stream_ttl": "7d"}],
+        "app": [app | {"origins": []}],
     }
 
 
 def _with_inherited(settings: Settings, inherited: Inherited) -> Settings:
-    """Adds an old node's settings. A new cluster's choices for history and the app go: they would change its data."""
-    kept = settings | {"history": {}, "app": [inherited.app]}
+    """Adds an old node's settings. Its app replaces the generated app."""
+    kept = settings | {"app": [inherited.app]}
     return kept | {name: kept.get(name, {}) | section for name, section in inherited.sections.items()}
 
 
