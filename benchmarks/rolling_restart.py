@@ -230,7 +230,7 @@ def kept(port: int, channel: str, is_nats: bool) -> int:
     """How many messages the channel has."""
     if is_nats:
         return int(nats_call(port, f"$JS.API.STREAM.INFO.{channel}", {})["state"]["messages"])
-    return int(resp_call(port, "XLEN", channel).removeprefix(":"))
+    return int(resp_call(port, "BUS.LEN", channel).removeprefix(":"))
 
 
 # --- the measurement --------------------------------------------------------------------------------------------------

@@ -16,7 +16,7 @@ from tests.kit.plugin import variation
 MODULES = Path(__file__).parents[2] / ".venv-clients/node/node_modules"
 TESTS = 250
 SUITE_S = 240
-APART = '[history]\nstreams = "apart"\n'  # as `riverbus init` writes it
+SHARED = '[history]\nstreams = "shared"\n'
 # Two tests wait 20 s for a long poll to end. Meanwhile the others go on.
 OPTIONS = ["--testNamePattern=^(?!Fork - )", "--testTimeout=60000", "--sequence.concurrent", "--maxConcurrency=4"]
 pytestmark = pytest.mark.needs("node", MODULES / "@durable-streams/server-conformance-tests")
@@ -54,7 +54,7 @@ async def run_suite(folder: Path, server: Node) -> None:
 @pytest.mark.full
 @pytest.mark.parametrize("place", ["follower", variation("edge")])
 async def test_all_pass_in_a_cluster(tmp_path, place):
-    async with with_edges(tmp_path, config=APART) as (cluster, [edge]):
+    async with with_edges(tmp_path, config=SHARED) as (cluster, [edge]):
         leader = await cluster.busiest_leader()
         follower = next(node for node in cluster.nodes if node is not leader)
         await run_suite(tmp_path / place, edge if place == "edge" else follower)

@@ -1,19 +1,22 @@
 """BUS.RULE, which sets the rules for channels, and the operations that copy these rules from shard to shard.
 
-The log stores RuleSet, RuleDel, RulesCopy and MemoryShare, so their fields follow the rules in `__init__.py`.
+The log stores RuleChange, RuleSet, RuleDel, RulesCopy and MemoryShare, so their fields follow the rules in
+`__init__.py`.
 """
 
 from __future__ import annotations
 
-from typing import Annotated, NamedTuple, get_args
+from typing import Annotated, Literal, NamedTuple, get_args
 
 from riverbus.commands.bounds import Count, Durability, Name, Pattern
 from riverbus.commands.facts import Order, command, name_of
-from riverbus.features import ON_DISK, STREAMS_APART
+from riverbus.features import ON_DISK, PARTIAL_RULES, STREAMS_APART
 
 DURABILITIES = get_args(Durability)
-STREAM_MODES = ("shared", "apart")
-STORAGE_CLASSES = ("memory", "disk")
+_StreamMode = Literal["shared", "apart"]
+_StorageClass = Literal["memory", "disk"]
+STREAM_MODES = get_args(_StreamMode)
+STORAGE_CLASSES = get_args(_StorageClass)
 
 
 @command("bus.rule|get", Order.READ)
@@ -32,16 +35,31 @@ class BusRuleList(NamedTuple): ...
 class BusRuleOfApp(NamedTuple):
     """BUS.RULE SET or DEL with APP: the same command, with the app's prefix before its pattern."""
 
-    rule: RuleSet | RuleSetStreams | RuleSetStorage | RuleDel
+    rule: RuleChange | RuleDel
     app: bytes
 
 
 # --- replicated -------------------------------------------------------------------------------------------------------
 
 
+@command("bus.rule|set", Order.WRITE, log=89, level=PARTIAL_RULES, frees_space=True)
+class RuleChange(NamedTuple):
+    """BUS.RULE SET, on shard 0. A field that is None keeps its value (model/rule_changes.py). Reply: Status OK."""
+
+    pattern: Pattern
+    messages: Count | None = None
+    age_ms: Count | None = None
+    size: Count | None = None  # bytes of the window
+    durability: Durability | None = None
+    window_ms: Count | None = None
+    payload: Count | None = None
+    streams: _StreamMode | None = None
+    storage: _StorageClass | None = None
+
+
 @command("bus.rule|set", Order.WRITE, log=90, frees_space=True)
 class RuleSet(NamedTuple):
-    """BUS.RULE SET, on shard 0. None: as in the configuration's [history], or the default. Reply: Status OK."""
+    """Replaces a whole rule, as BUS.RULE SET does below PARTIAL_RULES. None: as in [history], or the default."""
 
     pattern: Pattern
     messages: Count | None = None

@@ -18,7 +18,6 @@ from riverbus.core.local.state import keyspace_of, machine_of, machines_of
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.glob import Glob
-from riverbus.core.model.rules import SHARED
 from riverbus.core.sessions.clients import listeners_of
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.scanning import Scanner
@@ -206,7 +205,8 @@ def _described(registry: Registry, name: bytes) -> dict[str, object]:
         "is_on_disk": channel is not None and channel.is_on_disk,
         "added": 0 if channel is None else channel.added,
         "last_id": str(machine.last_id(machine.shown_log(name))),
-        "rule": msgspec.structs.asdict(rule) | {"streams": rule.streams or SHARED, "storage": rule.storage or None},
+        "rule": msgspec.structs.asdict(rule)
+        | {"streams": rule.streams_at(machine.level), "storage": rule.storage or None},
         "groups": [worded(group) for group in groups] if isinstance(groups, list) else [],
     }
 

@@ -1,7 +1,7 @@
 """Says how to let a channel keep more, in a way that makes no channel keep less.
 
 The advice changes the rule that holds, where that rule is. A new rule could shadow one that keeps more, or be shadowed
-itself. It names every field, because what a rule leaves out comes from [history], and not from the rule before.
+itself. It names every field, so that the operator sees the whole rule.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from msgspec import UNSET, UnsetType
 
 from riverbus import limits
 from riverbus.core.model.eviction import NO_EVICTION, POLICIES, Policy
-from riverbus.core.model.rules import APART, DISK, MEMORY, QUORUM, UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import APART, DISK, MEMORY, QUORUM, SHARED, UNLIMITED, ChannelRule, Rules
 
 FAULT_KINDS = (
     "crash",
@@ -61,7 +61,7 @@ class Window:
     def rules(self, durability: str = QUORUM, is_apart: bool = False, storage: str | UnsetType = UNSET) -> Rules:
         rule = ChannelRule(
             durability=durability,
-            streams=APART if is_apart else UNSET,
+            streams=APART if is_apart else SHARED,
             storage=storage,
             count=self.count or 10**6,
             age_ms=UNLIMITED if self.age_ms is None else self.age_ms,

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import msgspec
+import pytest
+
 from riverbus.core.consensus.config_agreement import ConfigAgreement
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.model.levels import Levels
+from riverbus.core.model.levels import APART_BY_DEFAULT, Levels
 from riverbus.core.model.membership import OLDER, NodeFacts
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import ChannelRule, Rules
@@ -50,6 +53,20 @@ def test_a_voter_alone_decides_though_a_learner_is_lost() -> None:
     assert members.voters == (1,)
     asked = agreement_of(members, NodeFacts())
     assert asked.rules == asked.expected_rules == Rules()
+
+
+@pytest.mark.parametrize("level", [APART_BY_DEFAULT - 1, APART_BY_DEFAULT])
+def test_shared_streams_are_stated_only_where_they_differ_from_the_default(level):
+    def start(number, rules, ask):
+        membership = msgspec.structs.replace(Members.founding(number, (1, 2)).membership, level=level)
+        settings = Settings(members=Members(number, membership), shards=1, rules=rules, origin=1, seed=1)
+        return ConfigAgreement(settings, ask, lambda: None)
+
+    shared = Rules(default=ChannelRule(streams="shared"))
+    expected = shared if level >= APART_BY_DEFAULT else Rules()  # the previous release states the latter
+    first = start(1, shared, lambda *_: None)
+    start(2, expected, lambda _, question, __: first.on_question(2, question)).send_to(1)
+    assert (first.rules, first.own_rules, first.warnings()) == (expected, expected, {})
 
 
 def test_nodes_without_rules_do_not_outvote_a_restored_one():

@@ -20,19 +20,19 @@ from riverbus.commands import (
     Subscribe,
     XAdd,
     XLen,
-    XRange,
 )
 from riverbus.commands.fields import encode_fields
 from riverbus.core.model.counters import EPHEMERAL_UNREAD
+from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.refusals import NO_HISTORY
 from riverbus.core.model.rules import ChannelRule, Rules, commanded_to_bytes, rules_to_bytes
 from riverbus.core.ports.writes import NO_KEYS
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.limits import RULES_MAX
-from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
+from riverbus.messages import Kind, MessageId
 from riverbus.wire.redis.table import command_of
-from tests.core.fakes import FakeClient, FakeNode, error_text, publish
+from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
 from tests.core.shapes import several_shards
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import Shard
@@ -62,8 +62,8 @@ def test_a_publish_to_a_channel_of_durability_none_is_answered_and_delivered_wit
     client.send(publish(b"live.a", b"3", style="id"))
     assert client.read() == [b"0-0"]
     assert node.registry.counters.published_messages == 3
-    assert client.do(XLen(b"live.a")) == 0
-    assert client.do(XRange(b"live.a", ID_MIN, ID_MAX, None, False)) == []
+    assert ask(client, "BUS.LEN live.a") == 0
+    assert ask(client, "XRANGE live.a - + CHANNEL") == []
 
 
 def test_replies_and_messages_keep_their_order_behind_what_waits_for_the_log(node: FakeNode) -> None:
@@ -112,7 +112,7 @@ def test_in_a_transaction_it_is_delivered_and_not_kept(node: FakeNode, client: F
     assert error_text(client.do(Exec())).endswith(NO_KEYS.text)
     assert client.do(Multi(), SetString(key, b"v"), publish(key, b"3"), Exec())[-1] == [b"OK", 1]
     assert [message[2] for message in listener.read()] == [b"1", b"2", b"3"]
-    assert client.do(XLen(b"live.b")) == 0
+    assert ask(client, "BUS.LEN live.b") == 0
 
 
 def test_a_stream_is_kept_whatever_the_rule(client: FakeClient) -> None:
@@ -128,12 +128,12 @@ def test_what_is_larger_than_the_rule_allows_is_refused_alone(client: FakeClient
     texts = [each if isinstance(each, int) else str(each) for each in replies]
     limit = "the limit of this channel's rule is 4"
     assert texts == [0, f"ERR message of 5 bytes, {limit}", 0, f"ERR message of 6 bytes, {limit}"]
-    assert client.do(XLen(b"small.a")) == 2
+    assert ask(client, "BUS.LEN small.a") == 2
     assert limit in error_text(client.do(PublishRun(b"small.a", b"p", 0, (b"1", b"55555"))))
     assert limit in error_text(client.do(XAdd(b"small.s", encode_fields([b"f", b"v" * 9]))))
     client.do(Multi(), SetString(b"small.a2", b"v"), publish(b"small.a", b"12345", b"2"))
     assert limit in error_text(client.do(Exec())), "but a transaction is refused as a whole"
-    assert client.do(XLen(b"small.a")) == 2
+    assert ask(client, "BUS.LEN small.a") == 2
 
 
 # --- BUS.RULE ---------------------------------------------------------------------------------------------------------
@@ -147,12 +147,15 @@ def rule(client: FakeClient, text: str) -> object:
 def test_a_rule_that_is_set_holds_in_every_shard_before_it_is_answered(node: FakeNode, client: FakeClient) -> None:
     assert rule(client, "BUS.RULE SET fast.* DURABILITY none WINDOW 10m PAYLOAD 1KiB") == b"OK"
     assert [machine.store.window_for(b"fast.x").rule.durability for machine in node.machines] == ["none", "none"]
-    assert rule(client, "BUS.RULE SET live.b* COUNT 5 AGE 2s BYTES 1MiB") == b"OK"  # before the configuration's
+    assert (
+        rule(client, "BUS.RULE SET live.b* COUNT 5 AGE 2s BYTES 1MiB DURABILITY quorum") == b"OK"
+    )  # before the configuration's
     assert [machine.store.window_for(b"live.b1").rule.durability for machine in node.machines] == ["quorum", "quorum"]
     shown = node.connect(3, "other").do(BusRuleGet(b"live.b*"))
     assert shown == {
         b"pattern": b"live.b*", b"count": 5, b"age": 2000, b"bytes": 2**20, b"durability": b"quorum",
         b"window": 300_000, b"payload": 8 * 2**20, b"source": b"command",
+        **({b"streams": b"apart"} if node.machines[0].level >= APART_BY_DEFAULT else {}),
     } if isinstance(shown, dict) else [*shown]  # fmt: skip
     patterns = [each[1] for each in client.do(BusRuleList())]
     assert patterns == [b"fast.*", b"live.b*", b"live.*", b"small.*", b"*"]

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from riverbus.commands import Pairs, XAdd
 from riverbus.commands.fields import encode_fields
 from riverbus.core.model.levels import LEVEL
-from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import SHARED, UNLIMITED, ChannelRule, Rules
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.entries import encode_entry, message_fields
 from riverbus.core.state.machine import StateMachine
@@ -16,7 +16,9 @@ from riverbus.messages import NULL_ARRAY, Entries, ErrorReply, Kind, MessageId, 
 from tests.core.state.batches import BatchBuilder, Result, results_in
 
 START_MS = 1_000_000
-FOREVER = Rules(default=ChannelRule(count=UNLIMITED, age_ms=UNLIMITED, bytes=UNLIMITED), shard_bytes_max=UNLIMITED)
+# Streams are shared, so that a test can inspect what it has published with stream commands.
+_KEEP_ALL = ChannelRule(count=UNLIMITED, age_ms=UNLIMITED, bytes=UNLIMITED, streams=SHARED)
+FOREVER = Rules(default=_KEEP_ALL, shard_bytes_max=UNLIMITED)
 NO_KEY_FOR_GROUP = (
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option "
     "to create an empty stream automatically."

@@ -96,4 +96,4 @@ def test_a_restored_node_keeps_its_messages_and_its_password(tmp_path, source):
     with node(new, "--config", str(config)) as (url, _), redis.Redis.from_url(url, password="pw") as client:
         riverbus("config", "reload", "--data", str(new))
         client.publish("news", "more")
-        assert client.xlen("news") == 15_001
+        assert client.execute_command("BUS.LEN", "news") == 15_001

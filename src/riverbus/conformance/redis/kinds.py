@@ -91,7 +91,8 @@ def what_was_published_can_be_read(server: Server) -> None:
     client, channel = server.connect(), server.name("channel")
     for number in range(3):
         client("PUBLISH", channel, number)
-    same([entry[1] for entry in client("XRANGE", channel, "-", "+")], [["message", str(number)] for number in range(3)])
+    history = client("XRANGE", channel, "-", "+", "CHANNEL")
+    same([entry[1] for entry in history], [["message", str(number)] for number in range(3)])
 
 
 @durability.check
@@ -111,7 +112,7 @@ def a_publish_that_is_sent_again(server: Server) -> None:
     """BUS.PUBLISH with a KEY has one effect, however often it is sent."""
     client, channel = server.connect(), server.name("channel")
     first, again = (client("BUS.PUBLISH", channel, "order 7", "KEY", "order-7") for _ in range(2))
-    same([again, client("XLEN", channel)], [first, 1])
+    same([again, client("BUS.LEN", channel)], [first, 1])
 
 
 @durability.check

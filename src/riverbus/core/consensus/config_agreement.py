@@ -23,9 +23,18 @@ from functools import partial
 import msgspec
 
 from riverbus.core.consensus.shard import Settings
+from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.membership import OLDER, NodeFacts, name_of
 from riverbus.core.model.request_budget import RequestBudget
-from riverbus.core.model.rules import Capacity, ChannelRule, DiskCapacity, Rules, rules_from_bytes, rules_to_bytes
+from riverbus.core.model.rules import (
+    SHARED,
+    Capacity,
+    ChannelRule,
+    DiskCapacity,
+    Rules,
+    rules_from_bytes,
+    rules_to_bytes,
+)
 from riverbus.limits import REQUEST_BYTES_MAX
 
 AskNodes = Callable[[Sequence[int], bytes, Callable[[list[bytes]], None]], None]  # nodes, a question; their answers
@@ -42,6 +51,8 @@ class Statement(msgspec.Struct, tag=True, frozen=True):
     capacity: Capacity | msgspec.UnsetType = msgspec.UNSET
     disk: DiskCapacity | msgspec.UnsetType = msgspec.UNSET
     request_bytes: int | msgspec.UnsetType = msgspec.UNSET  # only if its memory allows less than the full size
+    # `history.streams = "shared"`. It is not part of `rules`, because nodes at format version 14 do not state it.
+    shares_streams: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -70,7 +81,7 @@ class ConfigAgreement:
     @property
     def own_rules(self) -> Rules:
         """Returns the channel rules in this node's own configuration, which may not be those in force."""
-        return self._settings.rules
+        return self._own_rules
 
     @property
     def is_complete(self) -> bool:
@@ -89,7 +100,7 @@ class ConfigAgreement:
         own = self._capacity
         if own is not None and own.is_followed and self.rules == self.own_rules:
             return True
-        agreeing = (each for each in self._voters_statements if each is not None and each.rules == self._most_stated)
+        agreeing = (each for each in self._voters_statements if each and self._rules_in(each) == self._most_stated)
         return self.rules is not None and any(each.capacity and each.capacity.is_followed for each in agreeing)
 
     @property
@@ -211,11 +222,13 @@ class ConfigAgreement:
 
     def _statement(self) -> Statement:
         settings = self._settings
-        rules = rules_to_bytes(self.own_rules)
+        shares_streams = settings.rules.default.streams == SHARED
+        rules = rules_to_bytes(settings.rules.with_default_streams(msgspec.UNSET) if shares_streams else settings.rules)
         room = self._capacity or msgspec.UNSET, self.own_disk or msgspec.UNSET
         own_bytes = self._request_budget.own_bytes
         request_bytes = own_bytes if own_bytes < REQUEST_BYTES_MAX else msgspec.UNSET
-        return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, *room, request_bytes)
+        rest = *room, request_bytes, shares_streams or msgspec.UNSET
+        return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, *rest)
 
     def _on_answers(self, peer: int, answers: Sequence[bytes]) -> None:
         for answer in answers:
@@ -233,20 +246,27 @@ class ConfigAgreement:
         """Derives the majority's channel rules, and the size limit of requests, from the nodes' configurations."""
         sizes = [each.request_bytes for each in self._heard.values() if each is not None and each.request_bytes]
         self._request_budget.follow(min(sizes, default=REQUEST_BYTES_MAX))
-        stated = Counter(each.rules for each in self._voters_statements if each is not None)
+        stated = Counter(self._rules_in(each) for each in self._voters_statements if each is not None)
         rules, nodes = stated.most_common(1)[0] if stated else (b"", 0)
         self._most_stated = rules
+        self._own_rules = rules_from_bytes(self._rules_in(self._mine))
         self.rules = rules_from_bytes(rules) if 2 * nodes > len(self._settings.members.voters) else None
         self._is_omission = self._most_omit_rules() and self._is_restored()
         if self._is_omission:
             self.rules = None
+
+    def _rules_in(self, statement: Statement) -> bytes:
+        """Returns the encoded rules that a statement requests at the format version in force."""
+        if statement.shares_streams and self._settings.members.membership.level >= APART_BY_DEFAULT:
+            return rules_to_bytes(rules_from_bytes(statement.rules).with_default_streams(SHARED))
+        return statement.rules
 
     def _most_omit_rules(self) -> bool:
         """True if most voters configure no history rules, but another one does, or has not been heard."""
         omitting = sum(
             each is not None
             and "[[channel]] 1" not in each.settings
-            and rules_from_bytes(each.rules).default == ChannelRule()
+            and rules_from_bytes(self._rules_in(each)).default == ChannelRule()
             for each in self._voters_statements
         )
         return omitting < len(self._settings.members.voters) < 2 * omitting

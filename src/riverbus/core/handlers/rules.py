@@ -9,19 +9,33 @@ GET and LIST wait for a read index, so every node returns the same answer.
 
 from __future__ import annotations
 
+from typing import cast
+
 from riverbus.commands import (
     BusRuleGet,
     BusRuleList,
     BusRuleOfApp,
+    RuleChange,
     RuleDel,
     RulesCopy,
     RuleSet,
     RuleSetStorage,
     RuleSetStreams,
 )
+from riverbus.commands.bounds import Durability
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.model.glob import literal
-from riverbus.core.model.rules import COMMANDED, CONFIGURED, DEFAULT, RULES_SHARD, ChannelRule, commanded_to_bytes
+from riverbus.core.model.levels import APART_BY_DEFAULT, PARTIAL_RULES
+from riverbus.core.model.rule_changes import changed_rule
+from riverbus.core.model.rules import (
+    COMMANDED,
+    CONFIGURED,
+    DEFAULT,
+    RULES_SHARD,
+    ChannelRule,
+    Rules,
+    commanded_to_bytes,
+)
 from riverbus.core.ports.queries import LatestRules
 from riverbus.core.ports.writes import first_error
 from riverbus.core.sessions.session import Session
@@ -33,9 +47,16 @@ _NO_APP = ErrorReply("ERR there is no app with this id")
 _TOO_LONG = ErrorReply(f"ERR with the app's prefix, the pattern is longer than {PATTERN_BYTES_MAX} bytes")
 
 
-def change(session: Session, command: RuleSet | RuleSetStreams | RuleSetStorage | RuleDel) -> Reply:
+def change(session: Session, command: RuleChange | RuleDel) -> Reply:
     def plan() -> Plan:
-        results = yield {RULES_SHARD: command}
+        if isinstance(command, RuleChange) and session.backend.view.level < PARTIAL_RULES:
+            # This copy changes nothing. Once it is applied, this node knows all changes that were acknowledged before.
+            if error := first_error((yield {RULES_SHARD: RulesCopy(0, commanded_to_bytes(Rules()))})):
+                return error
+            rule = changed_rule(session.backend.query(RULES_SHARD, LatestRules()), command)
+            results = yield {RULES_SHARD: _replacement(rule)}
+        else:
+            results = yield {RULES_SHARD: command}
         others = [shard for shard in session.backend.view.shards if shard != RULES_SHARD]
         if first_error(results) or not others:
             return results[0]
@@ -43,7 +64,16 @@ def change(session: Session, command: RuleSet | RuleSetStreams | RuleSetStorage 
         copies = yield dict.fromkeys(others, RulesCopy(rules.version, commanded_to_bytes(rules)))
         return first_error(copies) or results[0]
 
-    return write_by_plan(session, command, plan())
+    return write_by_plan(session, command, plan(), is_alone=True)
+
+
+def _replacement(rule: ChannelRule) -> RuleSet | RuleSetStreams | RuleSetStorage:
+    """Returns the operation that sets all fields of a rule, for a log that cannot yet store a `RuleChange`."""
+    durability = cast("Durability", rule.durability)
+    plain = RuleSet(rule.match.encode(), rule.count, rule.age_ms, rule.bytes, durability, rule.window_ms, rule.payload)
+    if rule.storage:
+        return RuleSetStorage(plain, rule.streams or "", rule.storage)
+    return RuleSetStreams(plain, rule.streams) if rule.streams else plain
 
 
 def change_for_app(session: Session, command: BusRuleOfApp) -> Reply:
@@ -51,13 +81,9 @@ def change_for_app(session: Session, command: BusRuleOfApp) -> Reply:
 
     The log gets the pattern with the app's prefix, so the rule stays with that prefix if the app gets another.
     """
-    rule = command.rule
-    plain = rule.rule if isinstance(rule, RuleSetStreams | RuleSetStorage) else rule
-    if isinstance(pattern := _with_prefix(session, plain.pattern, command.app), ErrorReply):
+    if isinstance(pattern := _with_prefix(session, command.rule.pattern, command.app), ErrorReply):
         return pattern
-    if isinstance(rule, RuleSetStreams | RuleSetStorage):
-        return change(session, rule._replace(rule=rule.rule._replace(pattern=pattern)))
-    return change(session, rule._replace(pattern=pattern))
+    return change(session, command.rule._replace(pattern=pattern))
 
 
 def get(session: Session, command: BusRuleGet) -> Reply:
@@ -68,7 +94,7 @@ def get(session: Session, command: BusRuleGet) -> Reply:
     def produce() -> Reply:
         rules = session.backend.query(RULES_SHARD, LatestRules())
         found = [rule for rule in rules.commanded if rule.match.encode() == pattern]
-        return _shown(rules.completed(found[0]), COMMANDED) if found else None
+        return _shown(session, rules.completed(found[0]), COMMANDED) if found else None
 
     return read_shards(session, (RULES_SHARD,), produce)
 
@@ -78,9 +104,9 @@ def list_(session: Session, _: BusRuleList) -> Reply:
 
     def produce() -> Reply:
         rules = session.backend.query(RULES_SHARD, LatestRules())
-        shown = [_shown(rules.completed(rule), COMMANDED) for rule in rules.commanded]
-        shown += [_shown(rules.completed(rule), CONFIGURED) for rule in rules.uncommanded]
-        return [*shown, _shown(rules.default, DEFAULT)]
+        shown = [_shown(session, rules.completed(rule), COMMANDED) for rule in rules.commanded]
+        shown += [_shown(session, rules.completed(rule), CONFIGURED) for rule in rules.uncommanded]
+        return [*shown, _shown(session, rules.default, DEFAULT)]
 
     return read_shards(session, (RULES_SHARD,), produce)
 
@@ -94,8 +120,10 @@ def _with_prefix(session: Session, pattern: bytes, app_id: bytes) -> bytes | Err
     return whole if len(whole) <= PATTERN_BYTES_MAX else _TOO_LONG
 
 
-def _shown(rule: ChannelRule, source: str) -> Reply:
+def _shown(session: Session, rule: ChannelRule, source: str) -> Reply:
     """Returns a rule as the map that BUS.RULE shows."""
+    level = session.backend.view.level
+    streams = rule.streams_at(level) if level >= APART_BY_DEFAULT else rule.streams
     return {
         b"pattern": rule.match.encode(),
         b"count": rule.count,
@@ -105,6 +133,6 @@ def _shown(rule: ChannelRule, source: str) -> Reply:
         b"window": rule.window_ms,
         b"payload": rule.payload,
         b"source": source.encode(),
-        **({b"streams": rule.streams.encode()} if rule.streams else {}),
+        **({b"streams": streams.encode()} if streams else {}),
         **({b"storage": rule.storage.encode()} if rule.storage else {}),
     }

@@ -47,7 +47,8 @@ def expects_one_log(session: Session, name: bytes) -> bool:
 
     The Python client 0.1 knows no CHANNEL: its stream commands are meant for the channel, whatever the rule.
     """
-    return is_client_0_1(session) and session.backend.view.rule_of(name).streams == APART
+    view = session.backend.view
+    return is_client_0_1(session) and view.rule_of(name).streams_at(view.level) == APART
 
 
 def is_client_0_1(session: Session) -> bool:

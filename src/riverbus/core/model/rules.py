@@ -23,17 +23,19 @@ from typing import NamedTuple
 import msgspec
 
 from riverbus import limits
+from riverbus.core.model.levels import APART_BY_DEFAULT
 
 UNLIMITED = 2**62
 RULES_SHARD = 0  # where BUS.RULE changes the commanded rules
 QUORUM, MEMORY, NONE = "quorum", "memory", "none"
-DURABILITIES = (QUORUM, MEMORY, NONE)
+DURABILITIES = (QUORUM, MEMORY, NONE)  # the safest comes first
 SHARED, APART = "shared", "apart"
 DISK = "disk"
 COMMANDED, CONFIGURED, DEFAULT = "command", "configuration", "default"  # where a rule comes from
 CACHE_AGE_MS = 30 * 60 * 1000  # as Pusher keeps the event of a cache channel
 # One rule serves all added apps: each entry examines every rule, and each new rule moves all channels.
 _OF_ADDED_APPS = "?*:"
+_OF_CACHES = "*cache-*"
 _HEADROOM_PARTS = 8  # a budget that stored data holds up is an eighth above it, so that the next write drops nothing
 
 
@@ -44,7 +46,8 @@ class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     The key of a publish is known for `window_ms`. A message may have `payload` bytes. `streams` says whether a stream
     shares the log of the channel of its name. If unset, the default rule decides, and the field is not stored. The same
-    holds for `storage`. Without any, streams are on disk and other channels in memory.
+    holds for `storage`. If the default rule does not decide either, `streams_at` gives the mode, and streams are on
+    disk and other channels in memory.
     """
 
     match: str = "*"
@@ -73,11 +76,19 @@ class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if not all(0 <= limit <= UNLIMITED for limit in (self.count, self.age_ms, self.bytes)):
             raise ValueError(f"limits of {self.match!r} must be from 0 to {UNLIMITED}")
 
+    def streams_at(self, level: int) -> str:
+        """Returns the mode of streams under this completed rule, at a format version."""
+        return self.streams or (APART if level >= APART_BY_DEFAULT else SHARED)
+
 
 def cache_rule(prefix: str, default: ChannelRule) -> ChannelRule:
     """Returns the rule for an app's cache channels. `prefix` is a pattern."""
     age_ms = max(default.age_ms, CACHE_AGE_MS)
-    return ChannelRule(match=f"{prefix}*cache-*", count=default.count, age_ms=age_ms, bytes=default.bytes)
+    return ChannelRule(match=prefix + _OF_CACHES, count=default.count, age_ms=age_ms, bytes=default.bytes)
+
+
+def is_cache_rule(rule: ChannelRule, default: ChannelRule) -> bool:
+    return rule == cache_rule(rule.match.removesuffix(_OF_CACHES), default)
 
 
 class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -130,6 +141,9 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def with_memory(self, shard_bytes_max: int) -> Rules:
         return msgspec.structs.replace(self, shard_bytes_max=shard_bytes_max)
+
+    def with_default_streams(self, streams: str | msgspec.UnsetType) -> Rules:
+        return msgspec.structs.replace(self, default=msgspec.structs.replace(self.default, streams=streams))
 
     def with_commands_of(self, other: Rules) -> Rules:
         return msgspec.structs.replace(self, commanded=other.commanded, version=other.version, has_apps=other.has_apps)

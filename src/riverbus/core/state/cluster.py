@@ -15,6 +15,7 @@ import msgspec
 from riverbus import commands
 from riverbus.core.model import membership
 from riverbus.core.model.levels import HISTORY_STARTS, USER_VERSIONS
+from riverbus.core.model.rule_changes import changed_rule
 from riverbus.core.model.rules import ChannelRule, commanded_from_bytes
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.limits import RULES_MAX
@@ -83,11 +84,17 @@ def change_settings(space: Keyspace, command: commands.SettingsChange) -> Reply:
 # --- rules and memory -------------------------------------------------------------------------------------------------
 
 
-def rule_set(space: Keyspace, command: commands.RuleSet | commands.RuleSetStreams | commands.RuleSetStorage) -> Reply:
-    """Adds a channel rule, or replaces the one with the same pattern.
+def rule_change(space: Keyspace, command: commands.RuleChange) -> Reply:
+    """Changes the given fields of a channel rule, or adds the rule."""
+    try:
+        rule = changed_rule(space.store.latest_rules, command)
+    except ValueError as error:
+        return _invalid(error)
+    return _put_rule(space, rule)
 
-    A new rule comes after the other commanded ones.
-    """
+
+def rule_set(space: Keyspace, command: commands.RuleSet | commands.RuleSetStreams | commands.RuleSetStorage) -> Reply:
+    """Adds a channel rule, or replaces all fields of the one with the same pattern."""
     rules = space.store.latest_rules
     streams = storage = ""
     if isinstance(command, commands.RuleSetStorage):
@@ -113,10 +120,20 @@ def rule_set(space: Keyspace, command: commands.RuleSet | commands.RuleSetStream
             **{**kept, **changes},
         )
     except ValueError as error:
-        return ErrorReply(f"ERR {error}".replace("\r", " ").replace("\n", " "))
+        return _invalid(error)
+    return _put_rule(space, rule)
+
+
+def _invalid(error: ValueError) -> Reply:
+    return ErrorReply(f"ERR {error}".replace("\r", " ").replace("\n", " "))
+
+
+def _put_rule(space: Keyspace, rule: ChannelRule) -> Reply:
+    """Replaces the commanded rule with the same pattern. A new rule comes after the other commanded ones."""
+    rules = space.store.latest_rules
     known = [each.match for each in rules.commanded]
-    if match in known:
-        at = known.index(match)
+    if rule.match in known:
+        at = known.index(rule.match)
         _change_rules(space, (*rules.commanded[:at], rule, *rules.commanded[at + 1 :]))
     elif len(known) < RULES_MAX:
         _change_rules(space, (*rules.commanded, rule))

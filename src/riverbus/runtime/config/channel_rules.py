@@ -40,7 +40,7 @@ def rules_of(config: Config, shards: int) -> Rules:
         count=default.count,
         age_ms=default.age,
         bytes=default.bytes,
-        streams=APART if default.streams == APART else UNSET,
+        streams=_stated_streams(config) or UNSET,
         storage=default.storage or UNSET,
     )
     cached = tuple(cache_rule(literal(app.app().prefix).decode(), rest) for app in config.app)
@@ -57,7 +57,7 @@ def stated_of(config: Config, secret: bytes) -> dict[str, str]:
     secret = forms_of(secret)[0]
     stated = {**texts_of("history", config.history), **texts_of("durable", config.durable)}
     # An older release does not state the following, and has the same configuration as long as they are not set.
-    if config.history.streams != APART:
+    if _stated_streams(config) != APART:
         del stated["history.streams"]
     if config.history.storage is None:
         del stated["history.storage"]
@@ -73,6 +73,11 @@ def stated_of(config: Config, secret: bytes) -> dict[str, str]:
         stated[f"[[channel]] {number}"] = f"{config.pattern_of(channel)} {rest}"
     stated |= {f"[[app]] {app.id}": _app_text(app, secret) for app in config.app}
     return stated | {f"[[user]] {user.name}": _user_text(user, secret) for user in config.user}
+
+
+def _stated_streams(config: Config) -> str | None:
+    """Returns `history.streams` if the configuration states it. Otherwise the format version in force decides."""
+    return config.history.streams if "streams" in config.history.model_fields_set else None
 
 
 def _budget_of(config: Config) -> int:

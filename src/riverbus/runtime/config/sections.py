@@ -382,9 +382,9 @@ class History(Section):
         description="The maximum total size of the messages that a channel retains.",
     )
     streams: Streams = Field(
-        default=SHARED,
-        description='Whether a stream and a channel with the same name are one log ("shared"), or separate as in '
-        'Redis ("apart").',
+        default=APART,
+        description='Whether a stream and a channel with the same name are separate as in Redis ("apart"), or one log '
+        '("shared").',
     )
     storage: StorageClass | None = Field(
         default=None,

@@ -33,7 +33,7 @@ _TAIL = """\
 # payload = "64KiB"      # maximum size of a message
 # window = "10m"         # how long the idempotency keys of publishes are remembered
 # storage = "disk"       # or "memory"; defaults to history.storage
-# streams = "apart"      # keep a stream separate from the channel of the same name; defaults to history.streams
+# streams = "shared"     # give a stream and the channel of the same name one log; defaults to history.streams
 # [[channel]]
 # match = "cursors.*"
 # durability = "none"    # deliver at most once and keep no history; the default is "quorum"

@@ -15,10 +15,8 @@ from riverbus.commands import (
     BusRuleGet,
     BusRuleList,
     BusRuleOfApp,
+    RuleChange,
     RuleDel,
-    RuleSet,
-    RuleSetStorage,
-    RuleSetStreams,
 )
 from riverbus.limits import MESSAGE_BYTES_MAX, PUBLISH_WINDOW_MS_MAX, PUBLISH_WINDOW_MS_MIN
 from riverbus.units import parse_bytes, parse_duration
@@ -26,7 +24,8 @@ from riverbus.wire.redis.grammar import Option, Options
 from riverbus.wire.redis.parsing import CommandError, checked_pattern, text_of
 from riverbus.wire.redis.row import container, row
 
-_Rule = TypeVar("_Rule", bound=RuleSet | RuleSetStreams | RuleSetStorage | RuleDel)
+_Rule = TypeVar("_Rule", bound=RuleChange | RuleDel)
+_Word = TypeVar("_Word", bound=str)
 _LIMIT_MAX = 2**62  # core/model/rules.py UNLIMITED
 _BARE = re.compile(rb"[0-9]{1,18}")
 
@@ -56,21 +55,20 @@ _SET = Options(*[Option(form, is_once=True) for form in _SET_FORMS])
 _APP = Options(Option("APP <id>", is_once=True))
 
 
-def parse_set(args: list[bytes]) -> RuleSet | RuleSetStreams | RuleSetStorage | BusRuleOfApp:
+def parse_set(args: list[bytes]) -> RuleChange | BusRuleOfApp:
     given = _SET.read(args, 3)
-    rule = RuleSet(
+    rule = RuleChange(
         pattern=_pattern(args[2]),
         messages=_amount(given, "count", None, 0, _LIMIT_MAX),
         age_ms=_amount(given, "age", _TIMES, 0, _LIMIT_MAX),
         size=_amount(given, "bytes", _SIZES, 0, _LIMIT_MAX),
-        durability=_choice("durability", given.get("durability", b"quorum"), DURABILITIES),
+        durability=_choice(given, "durability", DURABILITIES),
         window_ms=_amount(given, "window", _TIMES, PUBLISH_WINDOW_MS_MIN, PUBLISH_WINDOW_MS_MAX),
         payload=_amount(given, "payload", _SIZES, 0, MESSAGE_BYTES_MAX),
+        streams=_choice(given, "streams", STREAM_MODES),
+        storage=_choice(given, "storage", STORAGE_CLASSES),
     )
-    streams = _choice("streams", given["streams"], STREAM_MODES) if "streams" in given else ""
-    if "storage" in given:
-        return _of_app(RuleSetStorage(rule, streams, _choice("storage", given["storage"], STORAGE_CLASSES)), given)
-    return _of_app(RuleSetStreams(rule, streams), given) if streams else _of_app(rule, given)
+    return _of_app(rule, given)
 
 
 def parse_del(args: list[bytes]) -> RuleDel | BusRuleOfApp:
@@ -96,12 +94,15 @@ def _pattern(argument: bytes) -> bytes:
     return argument
 
 
-def _choice(option: str, argument: bytes, words: tuple[str, ...]) -> str:
+def _choice(given: dict[str, bytes], option: str, words: tuple[_Word, ...]) -> _Word | None:
+    argument = given.get(option)
+    if argument is None:
+        return None
     word = text_of(argument).lower()
     if word not in words:
         known = f"{', '.join(words[:-1])} or {words[-1]}"
         raise CommandError(f"ERR {option} must be {known}, got '{text_of(argument)}'")
-    return word
+    return words[words.index(word)]
 
 
 def _amount(given: dict[str, bytes], option: str, units: _Units | None, least: int, most: int) -> int | None:
@@ -128,7 +129,7 @@ _bus = partial(row, group="bus")
 
 RULES = container(_bus, "bus.rule", "0.1.0", "What holds for channels, by pattern.", [
     _bus(parse_set, "admin write noscript", "0.1.0", "O(N) over the rules",
-         "Set a rule for the channels that match; what is left out is as in the configuration's [history].",
+         "Set a rule for the channels that match; omitted fields keep their values.",
          f"<pattern> {_SET.usage}"),
     _bus(parse_del, "admin write noscript", "0.1.0", "O(N) over the rules",
          "Delete the rule that was set for exactly this pattern.", f"<pattern> {_APP.usage}"),

@@ -1,4 +1,4 @@
-"""The rule `streams = "apart"`, through a node's sessions."""
+"""Streams that are apart from their channels, which is the default, through a node's sessions."""
 
 from random import Random
 
@@ -7,7 +7,8 @@ import redis.asyncio as redis
 
 import riverbus
 from riverbus.commands import FlushAll, RuleSet
-from riverbus.core.model.rules import APART, ChannelRule, Rules
+from riverbus.core.model.levels import APART_BY_DEFAULT
+from riverbus.core.model.rules import SHARED, ChannelRule, Rules
 from riverbus.core.state.channels.store import MIGRATE_STEPS
 from riverbus.core.state.restore import fed_with
 from riverbus.core.state.streams.append import append
@@ -18,7 +19,7 @@ from tests.core.state.shard import Shard
 from tests.kit.cluster import running
 from tests.kit.redis_server import redis_server
 
-RULES = Rules(default=ChannelRule(streams=APART))
+SHARING = Rules(default=ChannelRule(streams=SHARED))
 ON, OFF = "BUS.RULE SET * STREAMS apart", "BUS.RULE DEL *"
 
 
@@ -41,7 +42,7 @@ def logs(client, name="k"):
     "removal", ["DEL k", "XTRIM k MAXLEN 0", "RENAME k other", "MOVE k 1", "FLUSHDB", "EXPIRE k 0"]
 )
 def test_commands_on_the_stream_leave_the_channel_alone(removal):
-    client = FakeNode(RULES).connect()
+    client = FakeNode().connect()
     run(client, "BUS.RULE SET k COUNT 5", "PUBLISH k x", "XADD k 1-1 f a", "PUBLISH k y", "XADD k * f b")
     assert logs(client) == ("ab", "xy")
     run(client, removal)
@@ -52,7 +53,7 @@ def test_commands_on_the_stream_leave_the_channel_alone(removal):
 @pytest.mark.parametrize("read", ["XREAD BLOCK 0 STREAMS k $", "XREADGROUP GROUP g c BLOCK 0 STREAMS k >"])
 @pytest.mark.parametrize("id_", ["*", "1-1"])
 def test_a_blocked_reader_waits_for_an_entry(read, id_):
-    node = FakeNode(RULES)
+    node = FakeNode()
     reader, writer = node.connect(), node.connect()
     run(writer, "XGROUP CREATE k g 0 MKSTREAM", "PUBLISH k x")
     assert ask(reader, read) == []
@@ -60,8 +61,21 @@ def test_a_blocked_reader_waits_for_an_entry(read, id_):
     assert reader.read() == [[[b"k", [[added, [b"f", b"a"]]]]]]
 
 
+@pytest.mark.parametrize("source", ["built in", "configured", "commanded"])
+def test_a_rule_without_the_field_keeps_a_notice_out_of_the_stream(source):
+    client = FakeNode(Rules((ChannelRule("k", count=5),) if source == "configured" else ())).connect()
+    if source == "commanded":
+        run(client, "BUS.RULE SET k COUNT 5")
+    run(client, "PUBLISH k w")
+    assert [run(client, line) for line in ("TYPE k", "EXISTS k", "KEYS *", "XLEN k", "DEL k")] == [b"none", 0, [], 0, 0]
+    run(client, "XGROUP CREATE k g 0 MKSTREAM", "PUBLISH k x", "XADD k MAXLEN 1 * f a", "PUBLISH k y")
+    [[_, [[_, job]]]] = run(client, "XREADGROUP GROUP g c STREAMS k >")
+    assert (job, logs(client)) == ([b"f", b"a"], ("a", "wxy"))
+    assert MIXED not in client.node.warnings()
+
+
 def test_a_change_of_the_rule_keeps_what_is_stored():
-    client = FakeNode().connect()
+    client = FakeNode(SHARING).connect()
     run(client, "XADD k 1-1 f a", "PUBLISH k x", "XGROUP CREATE jobs g 0 MKSTREAM", "PUBLISH jobs 1")
     run(client, "XADD late 99999999999999-0 f a", ON, "PUBLISH k y", "XADD k * f b", "PUBLISH jobs 2", "PUBLISH late x")
     assert [logs(client, name) for name in ("k", "jobs", "late")] == [("axb", "xy"), ("12", "12"), ("a", "x")]
@@ -72,7 +86,7 @@ def test_a_change_of_the_rule_keeps_what_is_stored():
 
 
 def test_tools_list_a_name_once_and_erase_both_logs():
-    client = FakeNode(RULES).connect(3)
+    client = FakeNode().connect(3)
     run(client, "XADD k * f a", "PUBLISH k x", "XADD stream * f a")
     assert [next(iter(row.values())) for row in run(client, "BUS.CHANNELS SORT name")] == [b"k", b"stream"]
     assert "apart" in str(ask(client, "XGROUP CREATE k g 0 MKSTREAM CHANNEL"))
@@ -81,7 +95,7 @@ def test_tools_list_a_name_once_and_erase_both_logs():
 
 
 def test_a_durable_pattern_catches_up_without_a_gap_for_the_trimmed_stream():
-    node = FakeNode(RULES)
+    node = FakeNode()
     first, second, writer = (node.connect() for _ in range(3))
     run(first, "CLIENT SETNAME durable:d", "PSUBSCRIBE *")
     first.disconnect()
@@ -91,7 +105,7 @@ def test_a_durable_pattern_catches_up_without_a_gap_for_the_trimmed_stream():
 
 
 def test_a_publisher_needs_no_right_to_the_key():
-    client = FakeNode().connect()
+    client = FakeNode(SHARING).connect()
     run(client, "XADD k * f a", ON, "ACL SETUSER u on nopass &* +publish", "AUTH u any")
     assert [ask(client, "PUBLISH k x") for _ in range(2)] == [0, 0]
 
@@ -99,7 +113,7 @@ def test_a_publisher_needs_no_right_to_the_key():
 @pytest.mark.parametrize("order", [1, -1])
 @pytest.mark.parametrize("cure", [ON, "BUS.RULE SET k STREAMS shared"])
 def test_a_node_names_the_rule_until_one_is_chosen(order, cure):
-    client = FakeNode().connect()
+    client = FakeNode(level=APART_BY_DEFAULT - 1).connect()
     run(client, "XGROUP CREATE jobs g 0 MKSTREAM", "PUBLISH jobs x", "XADD stream * f a")
     assert MIXED not in client.node.warnings()
     run(client, *["XADD k * f a", "PUBLISH k x"][::order])
@@ -109,14 +123,14 @@ def test_a_node_names_the_rule_until_one_is_chosen(order, cure):
 
 
 def test_both_commands_on_one_name_raise_no_alert():
-    client = FakeNode().connect()
+    client = FakeNode(level=APART_BY_DEFAULT - 1).connect()
     run(client, "XADD k * f a", "PUBLISH k x")
     status = client.node.status()
     assert (list(status.warnings_by_subject), status.warning_count) == ([MIXED], 0)
 
 
 async def test_the_python_client_reads_the_channel():
-    async with riverbus.embedded(settings={"history": {"streams": "apart"}}) as bus:
+    async with riverbus.embedded() as bus:
         await bus.execute("XADD", "k", "*", "f", "a")
         for name in ("k", "k", "jobs"):
             await bus.publish(name, b"x")
@@ -131,7 +145,7 @@ async def test_the_python_client_reads_the_channel():
     ("library", "version", "count"), [("riverbus", "0.1.0", 1), ("riverbus", "0.10.0", 0), ("other", "0.1.0", 0)]
 )
 def test_the_python_client_0_1_reads_the_channel_with_stream_commands(library, version, count):
-    client = FakeNode(RULES).connect()
+    client = FakeNode().connect()
     run(client, f"CLIENT SETINFO LIB-NAME {library}", f"CLIENT SETINFO LIB-VER {version}", "PUBLISH k x")
     assert run(client, "XLEN k") == len(run(client, "XRANGE k - +")) == len(run(client, "XREVRANGE k + -")) == count
     run(client, "XGROUP CREATE k g 0 MKSTREAM", "PUBLISH k y", "XREADGROUP GROUP g c STREAMS k >")
@@ -153,7 +167,10 @@ def draw(random, lines, number):
 
 @pytest.mark.parametrize("seed", range(4))
 def test_snapshots_and_replays_agree_while_the_rule_changes(seed, is_long):
-    random, node = Random(seed), FakeNode(Rules(default=ChannelRule(count=5, age_ms=40), shard_bytes_max=8000))
+    random, node = (
+        Random(seed),
+        FakeNode(Rules(default=ChannelRule(count=5, age_ms=40, streams=SHARED), shard_bytes_max=8000)),
+    )
     client = node.connect()
     lines = [*AS_IN_REDIS, *[ON, OFF, "XADD {k} * f a"] * 3, "FLUSHALL", "PEXPIRE {k} 9", "BUS.ACK {k} g"]
     lines += ["XGROUP CREATE {k} h 0 MKSTREAM CHANNEL", "XADD {k} 99999999999999-* f a", "MULTI", *["EXEC"] * 4]
@@ -207,7 +224,7 @@ async def answer(connection, words):
 async def test_random_commands_get_the_answers_of_redis(tmp_path, is_long):
     random = Random(1)
     with redis_server(tmp_path) as port:
-        async with running(tmp_path, count=1, config='[history]\nstreams = "apart"\n') as cluster:
+        async with running(tmp_path, count=1) as cluster:
             theirs, ours = (redis.Connection(host="127.0.0.1", port=it) for it in (port, cluster.nodes[0].resp_port))
             for round_ in range(5000 if is_long else 300):
                 lines = [draw(random, AS_IN_REDIS, 4 * round_ + number) for number in range(4)]

@@ -10,6 +10,7 @@ import msgspec
 from riverbus._native import Archive, Channel, ChannelStore, Volume
 from riverbus.commands import APART_PREFIX, OTHERS, split_name
 from riverbus.commands.bounds import Count
+from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.windows import RestoreGaps, Window
@@ -40,7 +41,7 @@ class BaseStore(ChannelStore, ABC):
         self.volume = volume
         self.partitions = partitions
         self.restore_gaps = restore_gaps
-        self.level = 1  # of the shard's log
+        self._level = 1
         self.window_ms_max = 0  # the longest time for which a rule remembers idempotency keys
         self.stream_key_bytes = 0  # the part of `key_bytes` that streams have; a draft's is not kept exact
         self.hidden = 0  # streams in the catalog that FLUSHALL has deleted, and no sweep has freed yet
@@ -48,12 +49,24 @@ class BaseStore(ChannelStore, ABC):
         self.disk_refusals = 0  # appends refused at `stored_max`; not replicated
         self.mixed: tuple[bytes, int] | None = None  # a log that got both XADD and PUBLISH, and when; not replicated
 
+    @property
+    def level(self) -> int:
+        """The format version of the shard's log."""
+        return self._level
+
+    @level.setter
+    def level(self, level: int) -> None:
+        self._level = level
+        self.may_have_apart |= level >= APART_BY_DEFAULT
+
     def keeps_apart(self, name: bytes) -> bool:
         """True if a new stream of this name gets a log apart from its channel's.
 
         A key of another database has one by its prefix.
         """
-        return self.may_have_apart and self.window_for(name).rule.streams == APART and not name.startswith(OTHERS)
+        if not self.may_have_apart or name.startswith(OTHERS):
+            return False
+        return self.window_for(name).rule.streams_at(self._level) == APART
 
     def keeps_on_disk(self, name: bytes, is_stream: bool) -> bool:
         """True if a new channel, or a new stream, of this name is stored on disk."""

@@ -4,9 +4,9 @@ A stream consists of a key and a channel. The `StreamKey` stores metadata such a
 time, and the channel named by the key's `log_name` stores the messages. Only commands remove messages from a stream
 (trimming.py), so a write that would exceed the shard's limits is rejected.
 
-By default, a stream shares one message log with the pub/sub channel of the same name. Under the rule
-`streams = "apart"`, the stream has a separate log (decision 39). The key and the pub/sub channel keep their name, and
-only the stream's log is stored under `APART_PREFIX`. The log is chosen when the stream is created (`Store.log_name`). A
+By default, a stream has a log of its own (decision 39). Under the rule `streams = "shared"`, it shares one message log
+with the pub/sub channel of the same name. The key and the pub/sub channel keep their name, and only a separate
+stream's log is stored under `APART_PREFIX`. The log is chosen when the stream is created (`Store.log_name`). A
 name can therefore have two logs, of which at most one belongs to a key.
 """
 
@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from riverbus._native import CHANNEL_COST, CHUNK_COST, CHUNK_FRAMING_BYTES, Channel
 from riverbus.commands import APART_PREFIX, OTHERS, XCfgSet, XSetId
-from riverbus.core.model.levels import STREAM_ORIGINS, STREAMS_OF_8_8
+from riverbus.core.model.levels import APART_BY_DEFAULT, STREAM_ORIGINS, STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import pieces_from, read_range
 from riverbus.core.state.keys import stream_generations
@@ -217,13 +217,17 @@ def _separate_on_disk(space: BaseKeyspace, key: StreamKey, channel: Channel, log
 def note_mixed(space: BaseKeyspace, key: StreamKey) -> None:
     """Notes for a warning that the stream's log has got both XADD and PUBLISH.
 
-    If its rule has `streams`, the operator has decided.
+    There is no warning unless the name is shared only because an upgrade has not been finalized.
     """
     store = space.store
     if store.mixed == (key.name, space.entry.time_ms):
         return
-    if key.log_name == key.name and not key.name.startswith(OTHERS) and not store.window_for(key.name).rule.streams:
+    if key.log_name == key.name and not key.name.startswith(OTHERS) and _is_shared_by_default(space, key.name):
         store.mixed = key.name, space.entry.time_ms
+
+
+def _is_shared_by_default(space: BaseKeyspace, name: bytes) -> bool:
+    return space.level < APART_BY_DEFAULT and not space.store.window_for(name).rule.streams
 
 
 def mixed_warnings(spaces: Iterable[tuple[BaseKeyspace, int]]) -> dict[str, str]:
@@ -235,10 +239,10 @@ def mixed_warnings(spaces: Iterable[tuple[BaseKeyspace, int]]) -> dict[str, str]
         if space.store.mixed is None:
             continue
         name, at_ms = space.store.mixed
-        if now_ms - at_ms < MIXED_WARNING_MS and not space.store.window_for(name).rule.streams:
+        if now_ms - at_ms < MIXED_WARNING_MS and _is_shared_by_default(space, name):
             return {
                 MIXED: f"XADD and PUBLISH write to one log, {redis_word(name[:_NAME_SHOWN_BYTES])}: to separate them "
-                'as in Redis, set streams = "apart" under [history]; if it is intended, add streams = "shared" to the '
-                "channel's rule, and keep its other fields"
+                'as in Redis, finalize the upgrade or set streams = "apart" under [history]; if it is intended, add '
+                'streams = "shared" to the channel\'s rule before you finalize'
             }
     return {}
