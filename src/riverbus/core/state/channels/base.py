@@ -10,6 +10,7 @@ import msgspec
 from riverbus._native import Archive, Channel, ChannelStore, Volume
 from riverbus.commands import APART_PREFIX, OTHERS, split_name
 from riverbus.commands.bounds import Count
+from riverbus.core.model.clock_steps import NO_STEPS
 from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED
 from riverbus.core.model.slots import PARTITIONS
@@ -41,6 +42,7 @@ class BaseStore(ChannelStore, ABC):
         self.volume = volume
         self.partitions = partitions
         self.restore_gaps = restore_gaps
+        self.clock = NO_STEPS  # how the log's time relates to the time of day
         self._level = 1
         self.window_ms_max = 0  # the longest time for which a rule remembers idempotency keys
         self.stream_key_bytes = 0  # the part of `key_bytes` that streams have; a draft's is not kept exact
