@@ -33,7 +33,7 @@ docs: $(DOCS_TOOLS)/.installed  ## Build the manual as a searchable site in buil
 	@echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory build/docs/site"
 
 clean:  ## Remove environments, builds and caches
-	rm -rf $(VENV) $(CLIENTS) $(PEERS) $(PREVIOUS) $(PREVIOUS_FORMAT) $(LOWEST) $(NEWEST) $(PYTHONS) $(JS_TOOLS) $(DOCS_TOOLS) native/target src/riverbus/_native*.so .mypy_cache .ruff_cache .pytest_cache
+	rm -rf $(VENV) $(CLIENTS) $(PEERS) $(PREVIOUS) $(LOWEST) $(NEWEST) $(PYTHONS) $(JS_TOOLS) $(DOCS_TOOLS) native/target src/riverbus/_native*.so .mypy_cache .ruff_cache .pytest_cache
 
 LIST_TARGETS := awk -F ':.*\#\# ' 'FNR == 1 && NR > 1 { print "\n" FILENAME } /^[a-z-]+:.*\#\# / { printf "make %-18s %s\n", $$1, $$2 }'
 

@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from benchmarks.harness import processor_time, scratch_directory, steal_since
-from tests.upgrade.test_rolling_upgrade import LAST, NEXT, THIS, go_up_back_and_up
+from tests.upgrade.test_rolling_upgrade import BEFORE, NEXT, THIS, go_up_back_and_up
 
 GAP_S_MAX = 0.25
 
@@ -21,7 +21,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="benchmarks.rolling_upgrade", description=__doc__)
     parser.add_argument("--from-before", action="store_true", help="upgrade from the release before to this one")
     options = parser.parse_args()
-    old, new = (LAST, THIS) if options.from_before else (THIS, NEXT)
+    old, new = (BEFORE, THIS) if options.from_before else (THIS, NEXT)
     if not Path(old.python).exists():
         parser.error("the release before is not built: run `make upgrade`")
     gc.freeze()  # a collection of all that is imported would look like a gap

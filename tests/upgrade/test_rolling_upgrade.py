@@ -1,7 +1,7 @@
 """Three nodes get another release, one after the other, while clients publish. One goes back in between.
 
 The short form upgrades to a stand-in for the next release, and kills nodes to be quick. `make upgrade` builds the
-two releases before this one, upgrades from those, and stops nodes in good order.
+release before this one, upgrades from that, and stops nodes in good order.
 benchmarks/rolling_upgrade.py measures the longest gap.
 """
 
@@ -45,20 +45,8 @@ class Release(NamedTuple):
     python: str = sys.executable
 
 
-def built_in(directory):
-    return Release(("riverbus.cli",), str(Path(__file__).parents[2] / directory / ".venv/bin/python"))
-
-
-LAST = built_in(".venv-previous")  # the previous release, which has the same format version as this one
-BEFORE = built_in(".venv-previous-format")  # the last release with the previous format version
-LEVEL_BEFORE = 13  # the highest that it knows
-each_old_release = pytest.mark.parametrize(
-    "old",
-    [
-        pytest.param(LAST, id="from_last", marks=pytest.mark.needs(Path(LAST.python))),
-        pytest.param(BEFORE, id="from_before", marks=pytest.mark.needs(Path(BEFORE.python))),
-    ],
-)
+BEFORE = Release(("riverbus.cli",), str(Path(__file__).parents[2] / ".venv-previous/.venv/bin/python"))
+LEVEL_BEFORE = 14  # the highest that the previous release knows
 THIS = Release(("riverbus.cli",))
 NEXT = Release(("tests.upgrade.next_release",))
 
@@ -197,7 +185,6 @@ async def go_up_back_and_up(old: Release, new: Release, path: Path) -> Load:
     ("old", "new"),
     [
         pytest.param(THIS, NEXT, id="to_next"),
-        pytest.param(LAST, THIS, id="from_last", marks=pytest.mark.needs(Path(LAST.python))),
         pytest.param(BEFORE, THIS, id="from_before", marks=pytest.mark.needs(Path(BEFORE.python))),
     ],
 )

@@ -15,15 +15,13 @@ wheel: setup $(VENV)/.zig  ## Build the release packages in dist/, and test them
 		--config-settings native=false --wheel-dir dist dist/*.tar.gz
 	$(PYTEST) -m long -v tests/deploy/test_packages.py
 
-# The previous release, and the last release with the previous format version. A rolling upgrade can start from either.
-# They are identified by commit because there are no tags yet. Their builds reuse our compiled Rust crates.
+# The previous release, from which a rolling upgrade starts. It is identified by commit because there are no tags yet.
+# Its build reuses our compiled Rust crates.
 PREVIOUS := .venv-previous
-PREVIOUS_COMMIT := c64262f8
-PREVIOUS_FORMAT := .venv-previous-format
-PREVIOUS_FORMAT_COMMIT := e9620846
-OLD_RELEASES := $(PREVIOUS)/.built-$(PREVIOUS_COMMIT) $(PREVIOUS_FORMAT)/.built-$(PREVIOUS_FORMAT_COMMIT)
+PREVIOUS_COMMIT := 409feb24
+OLD_RELEASE := $(PREVIOUS)/.built-$(PREVIOUS_COMMIT)
 
-$(OLD_RELEASES): | $(VENV)/.python
+$(OLD_RELEASE): | $(VENV)/.python
 	rm -rf $(@D)
 	mkdir $(@D)
 	@# --touch: with their old dates, cargo would take these sources for built.
@@ -34,7 +32,7 @@ $(OLD_RELEASES): | $(VENV)/.python
 
 # Tests a rolling upgrade and a rollback, and runs each release's command line against the other release's nodes.
 # It also runs the Python and JavaScript clients of 0.4 to 0.7, which it takes from git.
-upgrade: setup clients $(OLD_RELEASES)  ## Build the previous releases, and test rolling upgrades from them
+upgrade: setup clients $(OLD_RELEASE)  ## Build the previous release, and test a rolling upgrade from it
 	$(PYTEST) -m long -s tests/upgrade
 
 # pip can't resolve to the lowest versions, so uv does. The package itself is the one that `setup` built in place.
