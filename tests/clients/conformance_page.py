@@ -42,12 +42,7 @@ _OF_BOTH = {
 }
 _SEES_MISTAKES = "soketi does not report an error."
 EXPLAINED: dict[str, dict[str, tuple[Verdict, str]]] = {
-    RIVERBUS: {
-        "a channel is no stream": (
-            Verdict.NOT_SUPPORTED,
-            "The channel's history can be read as a stream ([more](differences-from-redis.md#commands)).",
-        ),
-    },
+    RIVERBUS: {},
     REDIS: {
         "the library tells its name": (Verdict.NOT_SUPPORTED, _NEWER),
         "a message to oneself": (Verdict.DIFFERS, "The message precedes the reply. Redis 7.2 fixed this."),
