@@ -6,10 +6,11 @@ from functools import partial
 
 import pytest
 
-from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.model.rules import SHARED, UNLIMITED
 from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.scripting import Scripting
 from tests.core.fakes import FakeClient, FakeNode
+from tests.core.lone_node import LoneNode
 from tests.core.shapes import SHARDED_OLD, SHIPPED, name_of
 from tests.kit.plugin import variation
 
@@ -17,6 +18,12 @@ from tests.kit.plugin import variation
 @pytest.fixture(params=[SHIPPED, variation(SHARDED_OLD)], ids=name_of)
 def shape(request):
     return request.param
+
+
+@pytest.fixture
+def shared_streams(monkeypatch):
+    """Configures each node of the test so that a stream shares the log of the channel with its name."""
+    monkeypatch.setattr(LoneNode, "streams", SHARED)
 
 
 @pytest.fixture

@@ -50,12 +50,14 @@ class LoneNode:
     """Subclasses decide what a turn is. `settings` are further fields of `Settings`."""
 
     start_ms = 1_700_000_000_000  # the wall clock when `now` is 0
+    streams = None  # if set, the mode of streams in the default rule
 
     def __init__(self, rules, shards, access, level=LEVEL, touch=lambda: None, **settings) -> None:
         self.log = Log.in_memory(0)
         self.snapshots = _Snapshots()
         self._now, self._access, self._touch = 100.0, access, touch
         members = Members(1, founded({1: f"{1:032x}"}, {}, level))
+        rules = rules.with_default_streams(self.streams) if self.streams else rules
         self._start(Settings(members, shards, rules, origin=1, seed=1, **settings))
 
     def restart(self) -> None:

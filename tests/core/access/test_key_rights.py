@@ -51,6 +51,7 @@ def state(owner):
 
 
 @pytest.mark.parametrize("line", WRITES)
+@pytest.mark.usefixtures("shared_streams")
 def test_a_write_is_refused_alone_and_in_pipelines_transactions_and_scripts(line):
     def script(keys, arguments):
         return (yield command)
@@ -88,6 +89,7 @@ def test_no_other_row_changes_a_key():
 
 
 @pytest.mark.parametrize("line", [*PUBLISHES, "BUS.ERASE s"])
+@pytest.mark.usefixtures("shared_streams")
 def test_a_channel_needs_no_key_until_it_becomes_a_stream(line):
     node = FakeNode()
     owner, publisher = prepared(node, "SET s unrelated"), user(node, "&* +@all")
@@ -102,6 +104,7 @@ def test_a_channel_needs_no_key_until_it_becomes_a_stream(line):
 
 
 @pytest.mark.parametrize("line", PUBLISHES)
+@pytest.mark.usefixtures("shared_streams")
 def test_publishers_to_a_shared_channel_keep_working(node, line):
     owner, publisher = prepared(node, "XGROUP CREATE s g 0 MKSTREAM; XADD jobs * f v"), user(node, "&* +@all")
     ask(publisher, line)
@@ -120,6 +123,7 @@ def test_publishers_to_a_shared_channel_keep_working(node, line):
         ("XGROUP CREATE s g 0 MKSTREAM; PUBLISH s m; XTRIM s MAXLEN 0; XGROUP DESTROY s g", False),
     ],
 )
+@pytest.mark.usefixtures("shared_streams")
 def test_a_stream_remembers_how_it_began(story, needs_key):
     node = FakeNode()
     prepared(node, story)

@@ -128,7 +128,7 @@ def test_other_databases_and_patterns_streams_and_history_stay():
         measure(client.node)
     assert (present(client, "lock"), present(client, "view"), ask(client, "XLEN page:stream")) == (5, 0, 1)
     ask(client, "SELECT 0")
-    assert (present(client, "page"), ask(client, "XLEN room")) == (5, 80)
+    assert (present(client, "page"), ask(client, "BUS.LEN room")) == (5, 80)
 
 
 def test_a_full_cache_is_no_full_budget():

@@ -17,7 +17,9 @@ from tests.core.state.shard import body, machine_at
 from tests.core.state.test_on_disk import PLENTY, entry_of, finished, make_cold, replies_of, some_setting, some_write
 
 BODY = body(bytes(1000))
-RULES = Rules((ChannelRule("room", 400, 10**9, 10**9, storage="disk"), ChannelRule("apart", streams="apart")))
+RULES = Rules(
+    (ChannelRule("room", 400, 10**9, 10**9, storage="disk"), ChannelRule("apart", streams="apart"))
+).with_default_streams("shared")
 IDS = tuple(MessageId(1, seq) for seq in (0, 150, 299))
 
 

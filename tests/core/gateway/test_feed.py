@@ -70,6 +70,7 @@ def test_a_subscribers_ping_is_answered_while_the_home_is_silent(home, linked):
     assert subscriber.read() == [[b"pong", b""]]
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_ids_and_keys_of_publishes(home, linked):
     client = linked.connect()
     first, second, keyed, again = client.do("BUS.PUBLISH a 1", "BUS.PUBLISH a 2", *["BUS.PUBLISH a 3 KEY k"] * 2)

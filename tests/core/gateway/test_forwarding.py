@@ -131,6 +131,7 @@ def test_logins_are_the_homes_and_a_right_that_is_taken_ends_the_subscription(ho
     assert client.is_cut
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_user_without_rights_on_keys_publishes_to_channels_and_not_to_streams(home, linked):
     home.connect().do("ACL SETUSER ann on >secret &* +@all", "XADD stream * a 1")
     client = linked.connect()

@@ -32,6 +32,7 @@ def read_since(where, id_):
         "PUBLISH c 1;PUBLISH c 2;PUBLISH c 3;PUBLISH c 4",
     ],
 )
+@pytest.mark.usefixtures("shared_streams")
 def test_a_new_subscriber_gets_what_it_would_get_at_the_home(removal):
     home = Home(Rules(default=ChannelRule(count=4)))
     linked, admin = home.add_gateway(is_worker=True), home.connect()

@@ -117,6 +117,7 @@ def story(has_gateway, changes):
 
 
 @pytest.mark.parametrize("changes", CHANGES.values(), ids=CHANGES)
+@pytest.mark.usefixtures("shared_streams")
 def test_readers_see_what_they_would_at_a_node(changes):
     seen = story(True, changes)
     assert seen == story(False, changes)

@@ -23,6 +23,7 @@ def run(home, steps, count):
 
 
 @pytest.mark.usefixtures("slow_path")
+@pytest.mark.usefixtures("shared_streams")
 def test_a_gateways_batches_wait_for_the_second_attempt_and_keep_their_order(home, linked):
     steps = []
     home.registry.interpreter = LineInterpreter(steps.append)
@@ -41,6 +42,7 @@ def test_a_gateways_batches_wait_for_the_second_attempt_and_keep_their_order(hom
 
 
 @pytest.mark.usefixtures("slow_path")
+@pytest.mark.usefixtures("shared_streams")
 def test_a_write_behind_a_parked_batch_waits_only_until_its_deadline(home, linked, monkeypatch):
     for limit in ("SCRIPT_RESERVATION_S", "SCRIPT_RESERVATION_S_MAX"):  # as if the script renewed it
         monkeypatch.setattr(limits, limit, 60)

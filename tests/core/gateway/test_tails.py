@@ -98,6 +98,7 @@ def test_a_stream_whose_time_is_over_is_not_read(home, linked, writer):
     assert reader.do(READ) == []
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_commands_behind_it_wait_also_when_the_proxy_goes_on(home, linked, writer):
     reader = linked.connect()
     assert reader.do(READ, "INCR k", "PING") == []

@@ -82,6 +82,7 @@ def assert_refused_whole(client, run, line, why, first="DEL a"):
     ],
 )
 @pytest.mark.usefixtures("no_reserves")
+@pytest.mark.usefixtures("shared_streams")
 def test_a_write_without_memory_refuses_all(run, shards, line):
     client = connect("SET a 1", "XGROUP CREATE d g 0 MKSTREAM", shards=shards)
     fill(client)
@@ -152,6 +153,7 @@ def test_a_full_disk_refuses_all(run):
 
 @pytest.mark.parametrize("shards", [1, 2])
 @pytest.mark.parametrize("line", ["XADD {} * f {}", "XADD {} MAXLEN 99 * f {}", "PUBLISH {} {}"])
+@pytest.mark.usefixtures("shared_streams")
 def test_a_transaction_that_only_appends_is_refused_whole(line, shards):
     client = connect("XADD c * f 1", "XADD d * f 1", shards=shards)
     fill(client, room=5000)
@@ -213,6 +215,7 @@ def overtaken(client, commands, line):
 
 @pytest.mark.parametrize(("setup", "line"), [("PING", "PUBLISH b news"), ("XADD b 1 f 0", "XSETID b 9999999")])
 @pytest.mark.usefixtures("slow_path")
+@pytest.mark.usefixtures("shared_streams")
 def test_a_script_whose_id_was_taken_runs_again(setup, line):
     client = connect(setup)
     id_ = overtaken(client, [eval_of("INCR a", "XADD b * f 1")], line)
@@ -229,6 +232,7 @@ def test_a_script_gets_the_entries_that_it_was_told(option):
     assert ask(client, "GET a") == b"1"
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_at_the_leader_a_script_sees_the_ids_that_its_messages_take():
     client = connect()
     assert script(client, "PUBLISH b 1", "XADD b * f 2", "XTRIM b MAXLEN 1") == 1
@@ -237,6 +241,7 @@ def test_at_the_leader_a_script_sees_the_ids_that_its_messages_take():
 
 
 @pytest.mark.usefixtures("slow_path")
+@pytest.mark.usefixtures("shared_streams")
 def test_a_script_that_publishes_to_its_own_stream():
     client = connect()
     assert script(client, "PUBLISH b 1", "XADD b * f 2", "XTRIM b MAXLEN 1", "INCR a") == 1
@@ -244,12 +249,14 @@ def test_a_script_that_publishes_to_its_own_stream():
     assert (ask(client, "GET a"), ask(client, "XLEN d")) == (b"1", 0)
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_the_shard_of_a_script_s_stream_decides():
     client = connect(shards=2)
     id_ = overtaken(client, [eval_of("INCR a", "XADD b * f 1")], "PUBLISH b news")
     assert (ask(client, "GET a"), ask(client, "XRANGE b - +")[1:]) == (b"1", [[id_, [b"f", b"1"]]])
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_conflict_in_a_later_shard_is_reported_and_the_script_is_completed():
     client = connect(shards=2)
     client.send(eval_of("XADD a * f 1", "XADD b * f 1"))

@@ -74,6 +74,7 @@ def test_more_channels_than_one_turn_looks_at(node: FakeNode) -> None:
     assert len(channels(client, limit=count + 5)) == count
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_who_comes_back_does_not_get_what_was_erased(node: FakeNode, client: FakeClient) -> None:
     node.finish_upgrade()
     ids = client.do(publish(b"c", b"1", b"password", b"3", style="id"))

@@ -28,6 +28,7 @@ def test_bus_close_needs_a_stream(client):
 
 @pytest.mark.parametrize("line", ["XADD s * f v", "XADD s MAXLEN 5 * f v", "PUBLISH s m", "BUS.PUBLISH s m"])
 @newest_level
+@pytest.mark.usefixtures("shared_streams")
 def test_an_append_to_a_closed_stream_says_why_it_is_refused(client, line):
     ask(client, "XADD s * f v")
     assert (ask(client, "BUS.CLOSE s"), ask(client, "BUS.CLOSE s")) == (1, 0)

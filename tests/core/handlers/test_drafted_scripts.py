@@ -88,6 +88,7 @@ def test_an_aborted_script_has_changed_only_copies(line):
     assert client.do(*reads) == before
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_publish_to_a_stream_takes_an_id():
     client = connect("XADD a * f 1")
     last = script(client, "PUBLISH a news", "XADD a * f 2")
@@ -277,7 +278,7 @@ def cold_client(cache_bytes=10**7):
         ("XDEL s 2 30", 38),
         ("XTRIM s MINID 20", 21),
         ("XADD s MAXLEN 25 * f 1", 25),
-        ("PUBLISH s 1", 41),
+        ("PUBLISH s 1", 40),
         ("XGROUP CREATE s g 0\nXREADGROUP GROUP g ann COUNT 3 STREAMS s >", 40),
     ],
 )

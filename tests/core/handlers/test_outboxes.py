@@ -77,6 +77,7 @@ def test_only_the_next_batch_or_a_later_reset_is_taken(node, client):
     assert heard() == [b"reset", b"other"]
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_refused_rows_hold_up_no_other_and_every_repeat_names_them(node, client):
     ask(client, "XADD closed * f v")
     ask(client, "BUS.CLOSE closed")
@@ -172,6 +173,7 @@ def test_channels_on_disk_are_fetched_before_a_batch_needs_them():
     assert ask(node.connect(), "BUS.LEN news7") == 2
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_user_of_one_app_reaches_only_its_channels_and_receipts(node, client):
     ask(client, batch(1, outbox="2:shop"))
     ask(client, "XADD 1:shop * f v")

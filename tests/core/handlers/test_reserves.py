@@ -103,6 +103,7 @@ def test_overdrafts_and_reserves_together_have_a_bound():
 
 
 @pytest.mark.parametrize("percent", [95, 100])
+@pytest.mark.usefixtures("shared_streams")
 def test_an_application_that_filled_the_budget_before_the_upgrade_goes_on(percent):
     client = application(room=BUDGET * (100 - percent) // 100, level=RESERVES - 1)
     assert kept_of(client, 1) == (percent < 100)

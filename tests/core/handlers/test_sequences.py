@@ -153,6 +153,7 @@ def test_after_a_refusal_for_room_each_command_is_judged_alone(client, error):
 
 @pytest.mark.parametrize("first", ["GET k", "WATCH k"], ids=["sequence", "slow path"])
 @pytest.mark.parametrize("make_node", [FakeNode, ColdNode])
+@pytest.mark.usefixtures("shared_streams")
 def test_a_publish_to_a_closed_stream_fails_alone_beside_a_script(make_node, first):
     client = with_lua(make_node()).connect()
     client.do(*parsed("XADD s * f v; BUS.CLOSE s"))

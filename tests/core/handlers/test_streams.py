@@ -46,6 +46,7 @@ def as_id(data: bytes) -> MessageId:
     return MessageId(int(ms), int(seq))
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_ranges_of_messages_that_came_in_both_ways(node: FakeNode, client: FakeClient) -> None:
     one, two = client.do(publish(b"c", b"1", b"2", style="id"))
     three = client.do(xadd(b"c", b"f", b"v", b"g", b"w"))
@@ -68,6 +69,7 @@ def read_in_chunks_of(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
     monkeypatch.setattr(limits, "QUANTUM_US", 2 * count)
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_long_ranges_are_read_by_pages(client: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:
     read_in_chunks_of(monkeypatch, 3)
     payloads = [b"%d" % at for at in range(10)]
@@ -79,6 +81,7 @@ def test_long_ranges_are_read_by_pages(client: FakeClient, monkeypatch: pytest.M
 
 @pytest.mark.parametrize("is_stream", [False, True])
 @pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.usefixtures("shared_streams")
 def test_a_long_reply_is_made_over_several_turns_and_is_of_one_moment(
     make_node, monkeypatch: pytest.MonkeyPatch, is_stream: bool, reverse: bool
 ) -> None:
@@ -106,6 +109,7 @@ def test_a_long_reply_is_made_over_several_turns_and_is_of_one_moment(
     assert len(other.do(everything(b"c"))) == (5 if is_stream else 10)
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_whoever_reads_many_channels_at_length_gets_all_of_each(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
     read_in_chunks_of(monkeypatch, 3)
     node = make_node()
@@ -120,6 +124,7 @@ def test_whoever_reads_many_channels_at_length_gets_all_of_each(make_node, monke
     assert [len(found) for _, found in client.do(Multi(), xread(b"a", b"c"), everything(b"b"), Exec())[-1][0]] == [7, 9]
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_client_that_leaves_in_the_middle_of_a_long_reply_is_forgotten(
     make_node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -135,6 +140,7 @@ def test_a_client_that_leaves_in_the_middle_of_a_long_reply_is_forgotten(
     assert client.read() == []
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_reply_too_large_is_an_error_that_says_what_to_do(
     client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -156,6 +162,7 @@ def test_reads_wait_until_the_replica_is_fresh_and_fail_without_a_majority(node:
         assert error_text(client.do(command)) == "CLUSTERDOWN no majority"
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_xread_shapes_in_both_protocols(node: FakeNode, client: FakeClient) -> None:
     one = client.do(publish(b"a", b"1", style="id"))
     two, three = client.do(publish(b"b", b"2", b"3", style="id"))
@@ -184,11 +191,13 @@ def test_nothing_comes_after_the_last_id(client: FakeClient) -> None:
     assert client.do(xread(b"c", after=None, block=10)) == []  # it waits
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_xread_block_answers_at_once_if_there_is_something(client: FakeClient) -> None:
     one = client.do(publish(b"a", b"1", style="id"))
     assert client.do(xread(b"a", block=1000)) == [[b"a", [[one, [b"message", b"1"]]]]]
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_blocked_reads_wake_in_order_of_arrival_for_each_kind(node: FakeNode, client: FakeClient) -> None:
     readers = [node.connect() for _ in range(3)]
     woken: list[int] = []
@@ -205,6 +214,7 @@ def test_blocked_reads_wake_in_order_of_arrival_for_each_kind(node: FakeNode, cl
     assert not node.registry.blocked.waiting
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_blocked_reads_time_out_and_hold_up_their_own_connection_only(node: FakeNode, client: FakeClient) -> None:
     reader = node.connect()
     reader.do(xread(b"c", b"c", after=None, block=500), Ping(None), publish(b"x", b"1"))
@@ -218,6 +228,7 @@ def test_blocked_reads_time_out_and_hold_up_their_own_connection_only(node: Fake
     assert client.do(XLen(b"x")) == 1
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_stream_that_has_expired_is_gone_before_an_entry_frees_it(node: FakeNode, client: FakeClient) -> None:
     old = client.do(xadd(b"c", b"f", b"old"))
     client.do(publish(b"log", b"no key, and stays"))
@@ -251,6 +262,7 @@ def test_dollar_of_a_stream_that_was_deleted_is_the_beginning(node: FakeNode, cl
     assert reader.read() == []
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_dollar_is_taken_behind_the_barrier(node: FakeNode, client: FakeClient) -> None:
     reader = node.connect()
     client.send(publish(b"c", b"acked before"))
@@ -279,6 +291,7 @@ def test_a_disconnect_ends_a_blocked_read(node: FakeNode, client: FakeClient) ->
     node.settle()
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_xinfo_stream(node: FakeNode, client: FakeClient) -> None:
     assert error_text(client.do(XInfoStream(b"c", False, 10))) == "ERR no such key"
     one = client.do(publish(b"c", b"1", style="id"))

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus._native import catalog_partition
-from riverbus.commands import Subscribe
+from riverbus.commands import APART_PREFIX, Subscribe
 from riverbus.core.local.write_prefetch import WritePrefetcher
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import whole
@@ -131,7 +131,7 @@ def test_fetches_are_bounded_and_readers_may_leave(node):
 def test_a_read_blocks_after_too_many_misses_or_without_a_driver(monkeypatch):
     node, found = filled(), []
     node.cool()
-    volume, read = node.storage.volume, lambda: len(node.machines[0].range(b"long", ID_MIN, ID_MAX))
+    volume, read = node.storage.volume, lambda: len(node.machines[0].range(APART_PREFIX + b"long", ID_MIN, ID_MAX))
     monkeypatch.setattr(limits, "COLD_READ_TRIES_MAX", 2)
     node.storage.reads.call(read, found.append, pytest.fail)
     node.settle()

@@ -100,7 +100,7 @@ async def test_client_snapshot_and_console_of_a_real_node(tmp_path):
         await node.start()
         await node.wait_ready()
         with redis.Redis("127.0.0.1", node.resp_port) as client:
-            assert client.xlen(name) == 1
+            assert client.execute_command("BUS.LEN", name) == 1
         with closing(HTTPConnection("127.0.0.1", node.admin_port)) as console:
             console.request("GET", f"/api/history?channel={quote(name)}", headers={"Authorization": "Bearer t"})
             assert b"kept" in console.getresponse().read()

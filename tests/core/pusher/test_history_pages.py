@@ -54,6 +54,7 @@ def test_pages_from_disk_have_all_events_within_their_bounds(sizes, is_newest_fi
 
 
 @both_directions
+@pytest.mark.usefixtures("shared_streams")
 def test_entries_of_xadd_are_skipped_a_bounded_number_at_a_time(is_newest_first, monkeypatch):
     monkeypatch.setattr(limits, "HISTORY_PAGE_EVENTS_MAX", 4)
     node = ColdNode(rules=Rules())
@@ -103,6 +104,7 @@ def test_one_page_reports_a_restore(is_newest_first):
 
 @both_directions
 @pytest.mark.parametrize("removal", ["BUS.ERASE news", "DEL news", "FLUSHALL"])
+@pytest.mark.usefixtures("shared_streams")
 def test_removed_events_are_not_served(removal, is_newest_first):
     node = ColdNode()
     client = node.connect()

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from riverbus.commands import Exec, Multi, Publish, XLen
+from riverbus.commands import BusLen, Exec, Multi, Publish
 from riverbus.core.engine import Engine
 from riverbus.core.model.counters import MEMORY_UNCONFIRMED
 from riverbus.core.model.rules import ChannelRule, Rules
@@ -58,7 +58,7 @@ def test_it_is_answered_before_the_log_and_once(node: Early, client: FakeClient)
     node.settle()
     assert client.read() == []
     assert node.registry.counters.early_answers == node.registry.counters.published_messages == 3
-    assert client.do(XLen(b"ticks.a")) == 3
+    assert client.do(BusLen(b"ticks.a")) == 3
 
 
 def test_one_that_is_applied_first_is_answered_by_that(node: Early, client: FakeClient) -> None:
@@ -93,7 +93,7 @@ def test_replies_keep_the_order_of_their_commands(node: Early, client: FakeClien
 
 
 def test_a_read_behind_it_on_its_connection_sees_it(node: Early, client: FakeClient) -> None:
-    client.send(publish(b"ticks.a", b"1"), XLen(b"ticks.a"))
+    client.send(publish(b"ticks.a", b"1"), BusLen(b"ticks.a"))
     held(node)
     assert client.read() == [0]
     node.release_reads()

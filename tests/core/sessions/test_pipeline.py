@@ -98,6 +98,7 @@ steps = st.one_of(
 @settings(max_examples=150, deadline=None)
 @given(st.sampled_from(SHAPES), st.lists(steps, min_size=3, max_size=20))
 @pytest.mark.full
+@pytest.mark.usefixtures("shared_streams")
 def test_replies_are_those_of_a_server_that_does_one_thing_after_the_other(shape, plan: list[tuple[str, Any]]) -> None:
     node = FakeNode(None, *shape)
     client = node.connect(3)

@@ -31,6 +31,7 @@ from tests.core.shapes import several_shards
 UNKNOWN = Answered(ErrorReply("ERR unknown command 'x', with args beginning with: "))
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_pipeline_of_redis_py_is_answered_by_one_array(node: FakeNode, client: FakeClient) -> None:
     client.send(Multi(), publish(b"a", b"1", b"2"), publish(b"b", b"3", style="id"), Ping(None), XLen(b"a"), Exec())
     assert client.read() == [b"OK", *[b"QUEUED"] * 5]
@@ -43,6 +44,7 @@ def test_a_pipeline_of_redis_py_is_answered_by_one_array(node: FakeNode, client:
     assert id_ == str(node.machine(b"b").last_id(b"b")).encode()
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_publishes_of_a_transaction_keep_their_order(node: FakeNode, client: FakeClient) -> None:
     client.do(Multi(), publish(b"a", b"1"), publish(b"b", b"x"), publish(b"a", b"2", b"3"), XLen(b"a"), Exec())
     client.do(publish(b"a", b"4"))
@@ -198,6 +200,7 @@ def test_a_transaction_has_limits(client: FakeClient, monkeypatch: pytest.Monkey
     assert error_text(client.do(Multi(), publish(b"a", b"x" * 1000), Discard())[1]).startswith("ERR transaction")
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_the_array_has_a_limit(client: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 5000)
     client.do(publish(b"a", b"x" * 1500))

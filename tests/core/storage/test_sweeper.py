@@ -16,6 +16,7 @@ from tests.core.sweeping_node import SweepingNode
 KILOBYTE = "x" * 1000
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_the_first_write_of_a_new_cluster_goes_to_the_disk():
     node = SweepingNode()
     node.do("XADD s * f v", "PUBLISH c x")
@@ -61,6 +62,7 @@ def test_streams_and_channels_that_are_not_due_cost_no_scans():
     assert node.machines[0].applied_index == index
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_cold_channels_are_freed_when_an_eighth_overdue():
     node = SweepingNode(Rules(default=ChannelRule(age_ms=80_000, storage="disk")))
     node.do(*[f"PUBLISH c{n} x" for n in range(300)], "XADD s * f v")
@@ -72,6 +74,7 @@ def test_cold_channels_are_freed_when_an_eighth_overdue():
     assert node.after(40).on_disk() == [b"s"]
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_lowered_rule_reaches_cold_channels_though_a_proposal_is_lost():
     node = SweepingNode(Rules(default=ChannelRule(storage="disk")))
     node.do(*[f"PUBLISH {name} x" for name in "ab" * 10])
@@ -102,6 +105,7 @@ def test_a_full_shard_takes_entries_soon_after_flushall():
     node.machines[0].invariants()
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_near_the_budget_the_oldest_messages_go_and_streams_stay():
     node = SweepingNode(Rules(default=ChannelRule(storage="disk")), stored=100_000)
     node.do(*[f"XADD s * f {KILOBYTE}"] * 20)

@@ -151,6 +151,7 @@ def test_saves_are_batched_and_no_more_frequent_than_their_interval(make_node) -
 
 
 @pytest.mark.parametrize("space", ["channel", "pattern"])
+@pytest.mark.usefixtures("shared_streams")
 def test_a_steady_flow_is_saved_within_the_interval(make_node, space: str) -> None:
     node = make_node(shards=1)
     publisher = node.connect()

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from riverbus.commands import BusAck, MemoryShare, RuleSet, XAck, XGroupCreate, XGroupDestroy, XLen, XReadGroup
-from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import SHARED, UNLIMITED, ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
 from tests.core.seeds import seeds
 from tests.core.state.shard import Shard, id_
@@ -19,7 +19,7 @@ CHUNK = 20  # so many of these messages, or a few less, go at once
 
 
 def shard_with(rule: ChannelRule, *groups: bytes) -> Shard:
-    shard = Shard(Rules(default=rule))
+    shard = Shard(Rules(default=rule).with_default_streams(SHARED))
     for group in groups:
         shard.do(XGroupCreate(KEY, group, ID_MIN, mkstream=True))
     return shard

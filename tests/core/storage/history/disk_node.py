@@ -118,7 +118,8 @@ class DiskNode(LoneNode):
         return self.send(*[("XADD", name, "*", "f", "x" * size) for name in names])
 
     def read(self, name):
-        return self.engine.machine(name.encode()).range(name.encode(), ID_MIN, ID_MAX)
+        machine = self.engine.machine(name.encode())
+        return machine.range(machine.shown_log(name.encode()), ID_MIN, ID_MAX)
 
     def snapshot(self):
         told = []

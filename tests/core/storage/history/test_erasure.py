@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from riverbus._native import Export, Import
+from riverbus.commands import APART_PREFIX
 from riverbus.core.state.snapshot.trees import trees_in
 from riverbus.limits import KIB
 from tests.core.storage.history.disk_node import DiskNode
@@ -55,7 +56,7 @@ def test_only_the_segment_with_the_message_is_rewritten():
 
 def test_an_erasure_lasts_while_a_reader_holds_the_old_trees():
     node = node_with_a_secret()
-    view = node.engine.machines[0].view(b"s").frozen()
+    view = node.engine.machines[0].view(APART_PREFIX + b"s").frozen()
     node.send(("BUS.ERASE", "s"))
     node.rest(30)
     assert node.engine.status().erased_on_disk

@@ -150,6 +150,7 @@ COMMANDS = [
 
 
 @pytest.mark.parametrize("is_in_log", [False, True])
+@pytest.mark.usefixtures("shared_streams")
 def test_each_kind_of_command_gets_the_error(tmp_path, is_in_log):
     node = cold_node(tmp_path)
     node.ask(*["XADD s * f v"] * is_in_log)

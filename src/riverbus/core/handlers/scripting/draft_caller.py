@@ -30,6 +30,7 @@ from riverbus.core.sessions.sequencing import ON_KEYS
 from riverbus.core.sessions.writing import needs_node_size
 from riverbus.core.state.drafts.effects import draft_of_entry
 from riverbus.core.state.drafts.listing import DraftLister
+from riverbus.core.state.probing import names_needed
 from riverbus.core.state.replies import WRONG_TYPE
 from riverbus.core.state.streams.stream import COST_MAX, lack_of_room
 from riverbus.messages import XADD, ErrorReply, Reply, Several
@@ -74,6 +75,7 @@ class DraftCaller(ScriptCaller):
         self._checks_names = len(view.shards) > 1 or has_reservations or self.real.store.absent > 0
         self._checks_appends = view.has_special_rules or needs_node_size(registry)
         self._opened: set[bytes] = set()  # names that any script may use
+        self._holds: list[object] = []  # they keep the opened names in memory while a script waits for a page
 
     def undo(self, kept: int, is_damaged: bool) -> None:
         """Rebuilds the draft with only its first `kept` effects.
@@ -177,7 +179,9 @@ class DraftCaller(ScriptCaller):
             elif name not in names_awaited_by(self.scripts):
                 raise SentBack("again", (name,))
             if self.real.store.absent:
-                yield from fetching(self.real.store.volume, partial(self.real.store.log_of, name))
+                for log_name in names_needed(self.real, [(name, None)]):
+                    self._holds.append(self.real.store.catalog.hold_for_read(log_name))
+                    yield from fetching(self.real.store.volume, partial(self.real.store.get, log_name))
         return None
 
     def _execute(self, command: Command, names: Sequence[bytes]) -> Reply | Steps:
