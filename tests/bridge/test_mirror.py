@@ -216,7 +216,7 @@ async def test_riverbus_goes_down_and_comes_back_and_nothing_is_lost(there: Scen
         await node.start()
         await node.wait_ready()
         await until(lambda: is_all_back(bridge), "all is mirrored")
-    kept = [payload for _, payload in await there.new.xrange("down")]
+    kept = [payload for _, payload in await there.new.execute_command("XRANGE", "down", "-", "+", "CHANNEL")]
     assert [each[b"message"] for each in kept] == [b"before", *(b"%d" % number for number in range(1000))]
     assert bridge.report()["is_clean"], bridge.report()
 

@@ -202,11 +202,14 @@ def test_each_server_has_its_own_counts_and_a_reset_hides_no_use():
 
 
 @needs_redis
-async def test_a_name_with_xadd_and_publish_is_reported_until_it_has_the_rule(there):
+async def test_a_name_with_xadd_and_publish_is_reported_while_its_rule_shares_them(there):
+    await there.new.execute_command("BUS.RULE SET b* STREAMS shared")
     async with bridge_to(there, there.redis_port) as bridge:
         await there.old.xadd("both", {"a": 1})
         await there.old.publish("both", "x")
         await there.old.publish("channel", "x")
+        await there.old.xadd("other", {"a": 1})
+        await there.old.publish("other", "x")
         await until(lambda: bridge.report()["stream_and_channel"] == ["both"], "it is named")
         await there.new.execute_command("BUS.RULE SET b* STREAMS apart")
         await until(lambda: not bridge.report()["stream_and_channel"], "the rule is seen")

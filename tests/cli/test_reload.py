@@ -33,7 +33,7 @@ def test_users_rules_and_limits_are_taken_while_the_node_runs(tmp_path: Path) ->
         assert all(name in line for name in (b"history.count", b"[[user]]", b"node.leave"))
         assert redis.Redis(port=ports["resp"], username="ann", password="two").ping()
         assert default.publish("news", "more") == 0
-        assert default.xlen("news") == 5
+        assert default.execute_command("BUS.LEN", "news") == 5
         with pytest.raises(redis.AuthenticationError):
             redis.Redis(port=ports["resp"], username="eve", password="three").ping()
 

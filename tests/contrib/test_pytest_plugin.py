@@ -88,7 +88,7 @@ def test_fixtures_leave_the_module_its_name_and_a_url_outlives_event_loops(pytes
             for _ in range(2):
                 asyncio.run(publish())
             with redis.Redis.from_url(riverbus_url) as client:
-                assert client.xlen("c") == 2
+                assert client.execute_command("BUS.LEN", "c") == 2
 
         @pytest.mark.riverbus(nodes=2, settings={"history": {"count": 1}})
         def test_sync(riverbus_url):

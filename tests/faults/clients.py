@@ -191,7 +191,7 @@ async def read_tail(node: Node, channel: str, reader: str) -> list[Event]:
     begun = loop.time()
     client = impatient_client_of(node)
     try:
-        rows: Any = await client.xrevrange(channel, "+", "-", count=TAIL_COUNT)
+        rows: Any = await client.execute_command("XREVRANGE", channel, "+", "-", "COUNT", TAIL_COUNT, "CHANNEL")
     finally:
         await client.aclose()
     now = loop.time()

@@ -64,7 +64,7 @@ class Load:
         await cluster.wait_ready(PATIENCE_S)
         await cluster.wait_converged(PATIENCE_S)
         for node in cluster.nodes:
-            assert (length := resp_call(node.resp_port, "XLEN", CHANNEL)) == f":{self._acknowledged}", length
+            assert (length := resp_call(node.resp_port, "BUS.LEN", CHANNEL)) == f":{self._acknowledged}", length
         print(f"    all {self._acknowledged:,} messages are at each of {len(cluster.nodes)} nodes", flush=True)
 
 

@@ -123,7 +123,7 @@ async def publish_into_memory(cluster: Cluster, controls: list[Control], node: N
 
 async def history_of(node: Node) -> set[bytes]:
     async with client_of(node) as client:
-        entries: Any = await client.xrange("ticks.a")
+        entries: Any = await client.execute_command("XRANGE", "ticks.a", "-", "+", "CHANNEL")
         return {fields[b"message"] for _, fields in entries}
 
 

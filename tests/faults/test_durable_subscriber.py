@@ -208,7 +208,7 @@ async def until_saved(port: int, saves: Path) -> None:
     async with riverbus.connect(f"redis://127.0.0.1:{port}", deadline=deadline(READY_S)) as bus:
 
         async def last_id(channel: str) -> MessageId:
-            newest = "XREVRANGE", channel, "+", "-", "COUNT", 1
+            newest = "XREVRANGE", channel, "+", "-", "COUNT", 1, "CHANNEL"
             [(id_, _)] = await until(lambda: bus.execute(*newest, is_read=True), f"{channel} has a message")
             return id_from_bytes(id_)
 

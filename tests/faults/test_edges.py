@@ -139,7 +139,8 @@ async def history_of(cluster):
     async with redis.asyncio.Redis(host="127.0.0.1", port=cluster.nodes[0].resp_port) as client:
         for channel in CHANNELS:
             await client.publish(channel, f"end-{channel}")
-        return {name: [fields[b"message"].decode() for _, fields in await client.xrange(name)] for name in CHANNELS}
+        histories = {name: await client.execute_command("XRANGE", name, "-", "+", "CHANNEL") for name in CHANNELS}
+        return {name: [fields[b"message"].decode() for _, fields in history] for name, history in histories.items()}
 
 
 def check_effects(publishers, history):

@@ -278,7 +278,7 @@ async def test_a_client_that_never_reads_its_replies_is_stopped(is_long: bool, t
             asked, ends_at = 0, asyncio.get_running_loop().time() + 5
             try:
                 while asked < 2000 and asyncio.get_running_loop().time() < ends_at:  # 10 GiB of replies
-                    writer.write(b"XRANGE long - +\r\n" * 10)
+                    writer.write(b"XRANGE long - + CHANNEL\r\n" * 10)
                     asked += 10
                     async with asyncio.timeout(0.1):
                         await writer.drain()
@@ -327,7 +327,7 @@ async def test_clients_that_together_hold_too_much_are_held_back_and_the_others_
     data = {
         "behind MULTI": encode_command(b"MULTI") + encode_command(b"PUBLISH", b"c", payload) * 2,
         "unfinished payload": encode_command(b"PUBLISH", b"c", bytes(HOG_BYTES))[:-3],
-        "unread replies": encode_command(b"XRANGE", b"long", b"-", b"+"),
+        "unread replies": encode_command(b"XRANGE", b"long", b"-", b"+", b"CHANNEL"),
     }[kind]
 
     async with running_fresh(tmp_path, config=CLIENT_MEMORY) as cluster:

@@ -53,5 +53,5 @@ async def test_clients_of_other_nodes_see_no_error_when_a_leader_is_killed(shard
         print(f"longest wait: {longest_s:.3f} s")
         async with Redis(port=others[0].resp_port) as client:
             for number, done in enumerate(counts):
-                history: Any = await client.xrange(f"channel {number}")
+                history: Any = await client.execute_command("XRANGE", f"channel {number}", "-", "+", "CHANNEL")
                 assert [fields[b"message"] for _, fields in history] == [b"%d" % at for at in range(1, done + 1)]

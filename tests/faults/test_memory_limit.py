@@ -27,7 +27,7 @@ async def test_a_start_does_not_load_the_whole_log_at_once(tmp_path):
         await node.start()
         await node.wait_ready()
         with redis.Redis.from_url(cluster.url, socket_timeout=deadline(30)) as client:
-            assert client.xlen("flood") == 16
+            assert client.execute_command("BUS.LEN", "flood") == 16
         assert peak_bytes(node.process.pid) < 200 * MIB
 
 

@@ -80,7 +80,7 @@ async def test_a_leader_with_a_bad_disk_fails_no_publish_and_hands_over(disks, i
     await leader.wait_ready()
     await cluster.wait_converged()
     async with client_of(leader, READY_S) as client:
-        assert await client.xlen("c") == len(took)
+        assert await client.execute_command("BUS.LEN", "c") == len(took)
 
 
 async def term_at(node: Node) -> int:

@@ -36,7 +36,7 @@ async def test_a_clock_three_hours_ahead_moves_nobody_and_is_named(tmp_path: Pat
             for number, channel in enumerate(CHANNELS):
                 await client.publish(channel, "younger")
                 await client.set(f"k{number}", "v", px=500)
-            assert [await client.xlen(channel) for channel in CHANNELS] == [2] * len(CHANNELS)
+            assert [await client.execute_command("BUS.LEN", channel) for channel in CHANNELS] == [2] * len(CHANNELS)
             async with within(20):
                 while await client.exists(*(f"k{number}" for number in range(len(CHANNELS)))):
                     pass

@@ -277,7 +277,7 @@ async def read_everything(node: Node, channel: str, reader: str) -> list[Event]:
     start = "-"
     try:
         while True:
-            page: Any = await client.xrange(channel, start, "+", count=PAGE_COUNT)
+            page: Any = await client.execute_command("XRANGE", channel, start, "+", "COUNT", PAGE_COUNT, "CHANNEL")
             now = loop.time()
             for id_, fields in page:
                 ms, _, seq = id_.partition(b"-")

@@ -23,13 +23,13 @@ async def test_a_node_publishes_runs_a_script_snapshots_and_restarts(tmp_path, m
                 await bus.publish("chat", b"%4000d" % number)
             await until(lambda: any(node.data.rglob("*.snap")), "there is a snapshot")
             assert await bus.execute("EVAL", "return redis.call('INCRBY', KEYS[1], 7)", 1, "count") == 7
-            history = await bus.execute("XRANGE", "chat", "-", "+")
+            history = await bus.execute("XRANGE", "chat", "-", "+", "CHANNEL")
             assert len(history) == 50
         riverbus("backup", "save", str(tmp_path / "backup"), "--data", str(node.data))
         await node.kill()
         await cluster.start()
         async with cluster.connect() as bus:
-            assert await bus.execute("XRANGE", "chat", "-", "+") == history
+            assert await bus.execute("XRANGE", "chat", "-", "+", "CHANNEL") == history
             assert await bus.execute("GET", "count") == b"7"
         assert await node.stop() == 0
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import tarfile
 import time
 from contextlib import closing
@@ -47,8 +48,10 @@ def cluster(commit, count, tmp_path, library):
 async def assert_serves(nodes):
     """Checks that each node replies as the old release did, and takes writes that all nodes see."""
     recorded = json.loads(nodes[0].data.with_name("replies.json").read_text())
+    # Stream commands read a channel's history only on request, unlike in the old release.
+    reads = [re.sub(r"^XRANGE \S*chat - \+$", r"\g<0> CHANNEL", read) for read in recorded["reads"]]
     for node in nodes:
-        assert await ask(node, recorded["reads"]) == recorded["replies"]
+        assert await ask(node, reads) == recorded["replies"]
         for name in ("snapshot{a}", "tail{b}"):
             [added] = await ask(node, [f"XADD {name}new * node {node.id}"])
             assert await ask(nodes[0], [f"XRANGE {name}new {added} +"]) == [[[added, ["node", str(node.id)]]]]

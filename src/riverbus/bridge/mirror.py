@@ -394,14 +394,14 @@ class SharedNames:
             with suppress(BusError, TimeoutError):
                 async with asyncio.timeout(RULES_S):
                     self._rules = await self._bus.execute("BUS.RULE", "LIST", is_read=True)
-            self.found = sorted(self._undecided(names.union(self.found)))[:SHARED_SHOWN_MAX]
+            self.found = sorted(self._sharing(names.union(self.found)))[:SHARED_SHOWN_MAX]
 
-    def _undecided(self, names: set[bytes]) -> set[bytes]:
-        """Returns the names that have no channel rule, or one that does not say `streams`."""
+    def _sharing(self, names: set[bytes]) -> set[bytes]:
+        """Returns the names that have no channel rule, or one that does not keep streams apart."""
         found: set[bytes] = set()
         for rule in self._rules:
             matching = set(filter(compile_glob(rule[b"pattern"]).fullmatch, names))
             names = names - matching
-            if b"streams" not in rule:
+            if rule.get(b"streams") != b"apart":
                 found |= matching
         return found | names
