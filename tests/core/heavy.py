@@ -108,7 +108,7 @@ def group_with_pending(client: FakeClient) -> None:
     for _ in range(PENDING // 10_000):
         client.do(Publish(b"s", Kind.XADD, [ENTRY] * 10_000, "id"))
     client.do(XGroupCreate(b"s", b"g", ID_MIN))
-    for _ in range(0, PENDING, limits.READ_GROUP_NEW_MAX):
+    for _ in range(0, PENDING, limits.READ_GROUP_NEW_MAX):  # below WHOLE_COMMANDS, one read returns no more
         client.do(XReadGroup(b"g", b"c", (b"s",), (None,), PENDING))
 
 
@@ -188,6 +188,7 @@ HEAVY = {
         XClaim(b"s", b"g", b"d", 0, tuple(MessageId(0, seq) for seq in range(1, 20_000)), just_id=True),
         0,
     ),
+    "DEL of many keys": Heavy(many_keys, Del(MANY_NAMES), len(MANY_NAMES)),
     "KEYS of all": Heavy(many_keys, Keys(b"*"), KEYS),
     "KEYS that finds nothing": Heavy(many_keys, Keys(b"*x*y*z"), 0),
     "SUBSCRIBE to many": Heavy(nothing, Subscribe("channel", CHANNELS), len(CHANNELS)),
@@ -219,7 +220,7 @@ HEAVY = {
         530,
     ),
     "EXEC of reads of a group": Heavy(
-        queued(*[XReadGroup(b"g", b"c", (b"s",), (ID_MIN,))] * 100, behind=group_with_pending), Exec(), 100
+        queued(*[XReadGroup(b"g", b"c", (b"s",), (ID_MIN,), 10)] * 100, behind=group_with_pending), Exec(), 100
     ),
     "XREADGROUP of a consumer's own entries": Heavy(group_with_pending, XReadGroup(b"g", b"c", (b"s",), (ID_MIN,)), 1),
     "XREADGROUP of all in many groups": Heavy(

@@ -25,7 +25,7 @@ from riverbus.commands import (
     XRange,
     XRead,
 )
-from riverbus.core.model.levels import LEVEL, SERVED_MIN
+from riverbus.core.model.levels import LEVEL, SERVED_MIN, WHOLE_COMMANDS
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeNode, words_of
@@ -45,6 +45,7 @@ TURN_LINES_MAX = {
     "EXEC of XPENDING again and again, and a write": 12_000,
     "EXEC of FLUSHALL again and again": 60_000,
     "XCLAIM of many": 40_000,
+    "DEL of many keys": 220_000,
     "KEYS of all": 160_000,
     "KEYS that finds nothing": 120_000,
     "SUBSCRIBE to many": 220_000,
@@ -65,7 +66,7 @@ TURN_LINES_MAX = {
     "EXEC of a DEL of many keys": 220_000,
     "EXEC of reads of a group": 240_000,
     "XREADGROUP of a consumer's own entries": 100_000,
-    "XREADGROUP of all in many groups": 10_000,
+    "XREADGROUP of all in many groups": 30_000,
     "XTRIM that asks the groups": 10_000,
     "XADD that asks the groups": 10_000,
     "SCAN of all": 80_000,
@@ -81,6 +82,8 @@ TURN_LINES_MAX = {
 @pytest.mark.parametrize(("shards", "level"), [(1, LEVEL), variation(2, SERVED_MIN)])
 @pytest.mark.parametrize("name", TURNS)
 def test_no_turn_is_long(name, shards, level):
+    if name in ("XCLAIM of many", "XTRIM that asks the groups") and level < WHOLE_COMMANDS:
+        pytest.skip("the nodes of the previous release apply this operation in one step, and so do the others")
     TURNS[name](lines := Lines(), shards=shards, level=level)
     print(f"at most {lines.most} lines: {name}")
     assert 0 < lines.most < TURN_LINES_MAX[name]
@@ -112,14 +115,14 @@ def test_searches_of_many_clients_take_turns_though_their_replies_are_short(make
 def test_a_long_subscribe_keeps_the_order_of_its_connection_and_lets_others_in_between(make_node) -> None:
     node = make_node()
     client, other = node.connect(3), node.connect()
-    names = CHANNELS[:6144]
+    names = CHANNELS
     client.send(Subscribe("channel", names), Ping(b"behind"), Publish(names[-1], Kind.PUBLISH, [b"m"]))
     other.send(Ping(b"between"))
     assert other.read() == [b"between"]
-    confirmed = client.read()
-    assert 0 < len(confirmed) < len(names)
+    assert 0 < client.session.subscription_count < len(names)
+    assert client.read() == []
     node.settle()
-    replies = confirmed + client.read()
+    replies = client.read()
     assert replies[: len(names)] == [[b"subscribe", name, at] for at, name in enumerate(names, 1)]
     assert replies[len(names) :] == [b"behind", 1, [b"message", names[-1], b"m"]]
 
@@ -135,7 +138,7 @@ def test_pipelined_questions_to_the_cluster_take_several_turns(make_node) -> Non
 
 def test_a_long_subscribe_in_a_transaction_is_answered_in_its_array(make_node) -> None:
     client = make_node().connect(3)
-    names = CHANNELS[:1536]
+    names = CHANNELS
     client.do(Multi(), Ping(b"before"), Subscribe("channel", names), Ping(b"behind"))
     reply = client.do(Exec())
     assert [reply[0], reply[-1], len(reply)] == [b"before", b"behind", 2 + len(names)]
@@ -168,10 +171,10 @@ def test_one_entry_for_many_that_wait_is_told_to_some_in_each_turn(make_node) ->
     assert all(len(each.read()) == 1 for each in clients)
 
 
-def test_a_command_with_many_keys_is_several_operations_and_nothing_overtakes_it(make_node) -> None:
+def test_nothing_overtakes_a_command_with_many_keys(make_node) -> None:
     node = make_node()
     client = node.connect()
-    names = tuple(b"key:%d" % number for number in range(3 * limits.WRITE_ITEMS_MAX))
+    names = tuple(b"key:%d" % number for number in range(2 * limits.STEPPED_FROM_WORK))
     many_keys(client)
     client.session.handle([Del(names), SetString(names[-1], b"new"), GetString(names[-1])])
     node.settle()

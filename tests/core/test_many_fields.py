@@ -58,11 +58,12 @@ def fields_by_turn(monkeypatch: pytest.MonkeyPatch, node: Node) -> Counter[float
         requests("XCLAIM s g c 0 2-0") * 12,
         requests("XAUTOCLAIM s g c 0 0 COUNT 1") * 12,
         requests("XREADGROUP GROUP g c COUNT 1 STREAMS s 0") * 12,
+        requests("XREADGROUP GROUP g c STREAMS s 0"),
         requests(f"XCLAIM s g c 0 {IDS}"),
         requests("XRANGE s 2 +"),
         requests("XREAD COUNT 1 STREAMS" + " s" * 12 + " 1-9999" * 12),
     ],
-    ids=["XCLAIMs", "XAUTOCLAIMs", "own entries", "XCLAIM of all", "XRANGE", "XREAD"],
+    ids=["XCLAIMs", "XAUTOCLAIMs", "own entries", "all own entries", "XCLAIM of all", "XRANGE", "XREAD"],
 )
 def test_wide_entries_among_narrow_ones_are_read_in_several_turns(
     monkeypatch: pytest.MonkeyPatch, commands: bytes
@@ -74,9 +75,7 @@ def test_wide_entries_among_narrow_ones_are_read_in_several_turns(
     assert max(counts.values()) <= 2 * COPIED_FIELDS_MAX
 
 
-@pytest.mark.parametrize(
-    "command", ["XAUTOCLAIM s g c 0 0", "XREADGROUP GROUP g c STREAMS s 0", "XREADGROUP GROUP g c CLAIM 0 STREAMS s >"]
-)
+@pytest.mark.parametrize("command", ["XAUTOCLAIM s g c 0 0", "XREADGROUP GROUP g c CLAIM 0 STREAMS s >"])
 def test_a_command_that_may_leave_entries_over_takes_few_wide_ones(
     monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:

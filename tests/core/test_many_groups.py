@@ -42,6 +42,10 @@ GROUPS = requests(*[f"XGROUP CREATE s g{number} 0 MKSTREAM" for number in range(
 IDS = "IDS 64 " + " ".join([f"1-{seq}" for seq in range(64)])
 
 
+def length_of_stream(node: Node) -> int:
+    return node.engine.machines[0].query(XLen(b"s"), 0)
+
+
 def entries_for(node: Node, client: Client, data: bytes) -> int:
     before = node.engine.host.applied_entries
     send(node, client, data)
@@ -60,17 +64,20 @@ def test_writes_that_ask_many_groups_share_a_step_with_few(command: str, is_made
 
 
 @pytest.mark.parametrize("command", [f"XDELEX s DELREF {IDS}", f"XACKDEL s g0 DELREF {IDS}", "XTRIM s MAXLEN 0 DELREF"])
-def test_a_write_that_asks_many_groups_about_many_ids_is_several_operations(command: str) -> None:
+def test_a_write_that_asks_many_groups_about_many_ids_is_one_operation_in_several_steps(command: str) -> None:
     node, client = node_with(ADD * 64, GROUPS, requests("XREADGROUP GROUP g0 c STREAMS s >"))
-    assert entries_for(node, client, requests(command)) >= 4
-    assert node.engine.machines[0].length(b"s") == 0
+    before = node.engine.host.applied_entries
+    assert steps_for(node, client, requests(command)) >= 4
+    assert (node.engine.host.applied_entries - before, node.counts["errors"]) == (1, 0)
+    assert length_of_stream(node) == 0
 
 
-def test_a_transaction_that_asks_many_groups_about_many_ids_is_refused(monkeypatch) -> None:
-    monkeypatch.setattr("riverbus.limits.COMMAND_WORK_MAX", 4096)
+@pytest.mark.parametrize("lines", [[f"XDELEX s DELREF {IDS}"], ["MULTI", f"XDELEX s DELREF {IDS}", "EXEC"]], ids=len)
+def test_a_write_that_asks_too_many_groups_about_too_many_ids_is_refused(monkeypatch, lines: list[str]) -> None:
+    monkeypatch.setattr("riverbus.limits.TRANSACTION_WORK_MAX", 4096)
     node, client = node_with(ADD * 64, GROUPS)
-    send(node, client, requests("MULTI", f"XDELEX s DELREF {IDS}", "EXEC"))
-    assert (node.counts["errors"], node.engine.machines[0].length(b"s")) == (1, 64)
+    send(node, client, requests(*lines))
+    assert (node.counts["errors"], length_of_stream(node)) == (1, 64)
 
 
 @pytest.mark.parametrize("is_set_back_in_the_pipeline", [False, True])
@@ -91,7 +98,9 @@ def test_deleting_a_consumer_counts_the_pending_entries_of_its_group() -> None:
 def stream_of(count: int) -> tuple[FakeClient, list[MessageId]]:
     client = FakeNode().connect()
     client.do(*[XAdd(b"s", ENTRY)] * count)
-    return client, [message.id for message in client.node.machine(b"s").range(b"s", ID_MIN, ID_MAX, count, False)]
+    return client, [
+        message.id for message in client.node.machine(b"s").stream_view(b"s").range(ID_MIN, ID_MAX, count, False)
+    ]
 
 
 def test_a_trim_does_not_ask_each_group_about_each_id(monkeypatch: pytest.MonkeyPatch) -> None:

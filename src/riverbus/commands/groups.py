@@ -8,7 +8,7 @@ from typing import NamedTuple
 from riverbus.commands.bounds import I64, Count, NackMode, Name, References
 from riverbus.commands.facts import READ, WRITE, Order, ShardOf, command
 from riverbus.features import DATABASES_AND_SCRIPTS, STREAMS_APART
-from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS
+from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS, READ_GROUP_NEW_MAX
 from riverbus.messages import MessageId
 
 _REDELIVERY_WORK = 32  # the least that it takes to hand out pending entries
@@ -75,7 +75,9 @@ def _order_of_read(it: XReadGroup, shard_of: ShardOf) -> Order:
 
 
 def _work_of_read(it: XReadGroup) -> int:
-    return _REDELIVERY_WORK if it.claim_ms is not None or any(it.after) else 1 + (it.limit or 0) // 256
+    if it.claim_ms is not None or any(it.after):
+        return _REDELIVERY_WORK
+    return 1 + min(it.limit or READ_GROUP_NEW_MAX, READ_GROUP_NEW_MAX) // 256  # a replica measures further entries
 
 
 def _work_of_ack(it: XAck | BusAck) -> int:

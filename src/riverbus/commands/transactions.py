@@ -53,7 +53,7 @@ class Transaction(NamedTuple):
     stamps: tuple[tuple[Name, Name], ...] = ()  # from level 7 on: a script's keys, see core/state/drafts/stamps.py
     time_ms: Count = 0  # the time at which the script ran; below level 12 only with `stamps`
     drafted_for: Count = 0  # from level 11 on: it has the effects of scripts that ran just before this index
-    earlier_reply_bytes: Count = 0  # from level 11 on: the replies to the parts of its EXEC in other shards
+    earlier_reply_bytes: Count = 0  # from level 11 on: what other shards or its node take from the reply limit
     function_stamps: tuple[bytes, ...] = ()  # from level 12 on: it conflicts if one is gone (core/model/libraries.py)
     allows_oom: bool = False  # from level 12 on: it has the writes of scripts with that flag
 

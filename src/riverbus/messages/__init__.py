@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from itertools import chain
-from operator import length_hint
+from itertools import chain, compress
+from operator import length_hint, not_
 from types import NoneType
 from typing import Annotated, Any, NamedTuple, TypeAlias
 
@@ -272,6 +272,7 @@ Reply: TypeAlias = object
 
 _PART_BYTES = 16  # what each part of a reply counts beside its string
 _FEW_ITEMS = 32
+_ARRAYS = frozenset((list, tuple))
 
 
 def reply_bytes(reply: Reply) -> int:
@@ -301,11 +302,16 @@ def reply_bytes(reply: Reply) -> int:
 
 
 def _flat_bytes(items: list[Any]) -> int | None:
-    """Sums up `reply_bytes` of scalars, or of arrays of them, without a loop in Python. None for other items."""
+    """Sums up `reply_bytes` of scalars, or of nested arrays of them, with a loop over the depth only.
+
+    Returns None for other items.
+    """
     kinds, count = set(map(type, items)), len(items)
-    if kinds <= {list, tuple}:
-        items = list(chain.from_iterable(items))
-        kinds, count = set(map(type, items)), count + len(items)
+    if not kinds.isdisjoint(_ARRAYS):
+        is_array = list(map(_ARRAYS.__contains__, map(type, items)))
+        nested = _flat_bytes(list(chain.from_iterable(compress(items, is_array))))
+        scalars = _flat_bytes(list(compress(items, map(not_, is_array))))
+        return None if nested is None or scalars is None else nested + scalars + _PART_BYTES * sum(is_array)
     if not kinds <= {bytes, int, float, NoneType}:
         return None
     lengths = map(len, items) if kinds == {bytes} else map(length_hint, items)

@@ -7,7 +7,6 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import ZAdd, is_plain
-from riverbus.core.handlers import keys as key_handlers
 from riverbus.core.state.operations import DamagedEntry
 from tests.core.fakes import ask, error_text
 from tests.core.handlers.test_admission import assert_refused_whole, commands_of, connect, each_form, fill, multi
@@ -134,9 +133,9 @@ def test_a_pop_above_the_limit_refuses_its_whole_transaction(run, monkeypatch):
 
 
 @pytest.mark.full
-def test_a_long_removal_runs_in_parts_with_the_same_result(monkeypatch):
-    monkeypatch.setattr(limits, "SHORT_WORK_MAX", 0)
-    monkeypatch.setattr(key_handlers, "_PART_MEMBERS", 4)
+def test_a_long_removal_runs_in_steps_with_the_same_result(monkeypatch):
+    monkeypatch.setattr(limits, "DRAFT_WORK", 0)
+    monkeypatch.setattr(limits, "CHUNK_ELEMENTS", 4)
     random = Random(1)
     for _ in range(150):
         client, by = filled(20), random.choice(["RANK", "RANK", "SCORE"])
@@ -145,5 +144,5 @@ def test_a_long_removal_runs_in_parts_with_the_same_result(monkeypatch):
         selected = ask(client, f"ZRANGE z {ends}" + " BYSCORE" * (by == "SCORE"))
         before = client.node.machine(b"z").applied_index
         assert ask(client, f"ZREMRANGEBY{by} z {ends}") == len(selected)
-        assert client.node.machine(b"z").applied_index - before >= len(selected) / 4
+        assert client.node.machine(b"z").applied_index == before + 1
         assert ask(client, "ZRANGE z 0 -1") == [member for member in everything if member not in selected]

@@ -74,7 +74,7 @@ LOOKING = {
     "two shards": commands_of("XREADGROUP GROUP g ann STREAMS j a > >"),
     "xdelex": commands_of("XDELEX a ACKED IDS 1 2"),
     "exec": commands_of("MULTI", "XADD a 9 f v", "XRANGE a - +", "EXEC"),
-    "publishes": commands_of("MULTI", "PUBLISH a x", "PUBLISH new x", "EXEC"),
+    "publishes": commands_of("MULTI", "PUBLISH a x", "PUBLISH a y", "XLEN a", "EXEC"),
     "rights": commands_of("AUTH ann any", "PUBLISH a x"),
     "scripts": [eval_of("XADD a MAXLEN 3 9 f v", "XLEN a"), eval_of("INCR n", "XRANGE b - +")],
 }

@@ -37,6 +37,7 @@ from riverbus.commands import (
     XSetId,
     XTrim,
 )
+from riverbus.core.model.levels import WHOLE_COMMANDS
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import OUT_OF_MEMORY, effect_of
@@ -308,12 +309,13 @@ def test_the_running_hash_has_an_error_as_the_first_release_worded_it() -> None:
     assert effect_of(OUT_OF_MEMORY) == (194111310,)
 
 
-def test_one_read_hands_out_a_bounded_part_and_the_next_goes_on(shard: Shard, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_read_hands_out_more_than_one_step_may_copy(shard: Shard, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Below WHOLE_COMMANDS, it leaves the rest for the next read."""
     monkeypatch.setattr("riverbus.core.state.streams.deliveries.READ_GROUP_BYTES_MAX", 500)
     shard.do(XGroupCreate(b"s", b"g", ID_MIN, mkstream=True))
     for number in range(1, 6):
         shard.add(b"s", str(number), b"x" * 200)
-    for expected in (["1", "2"], ["3", "4"], ["5"]):
+    for expected in ["12345"] if shard.machine.level >= WHOLE_COMMANDS else ["12", "34", "5"]:
         reply = shard.do(XReadGroup(b"g", b"c", (b"s",), (None,)))
         assert reply == [[b"s", [entry(each, b"x" * 200) for each in expected]]]
 
@@ -325,7 +327,9 @@ def test_pending_entries_are_moved_a_bounded_part_at_a_time(shard: Shard, monkey
         shard.add(b"s", str(number), b"x")
     reply = shard.do(XReadGroup(b"g", b"c", (b"s",), (None,)))
     assert reply == [[b"s", [entry(str(number), b"x") for number in range(1, 6)]]]
-    for after, expected in (("0", ["1", "2"]), ("2", ["3", "4"]), ("4", ["5"]), ("5", [])):
+    most = None if shard.machine.level >= WHOLE_COMMANDS else 2
+    for after in "0245":
+        expected = "12345"[int(after) :][:most]
         own = shard.do(XReadGroup(b"g", b"c", (b"s",), (id_(after),)))
         assert own == [[b"s", [entry(each, b"x") for each in expected]]]
     for start, claimed, then in (

@@ -6,7 +6,8 @@ decides which commands must be logged together:
 - A transaction that writes or watches keys must become an operation. With WATCH the transaction is all or nothing, so
   it is rejected if its keys span several shards. Without WATCH, each shard receives its own operation, and the
   operations are submitted one after another.
-- A transaction of plain XADDs becomes an operation if a single operation can hold all of them.
+- A transaction with several reads or messages, which include plain XADDs, becomes an operation if they all belong to
+  one shard. Otherwise another client's write could come between two reads, or a failover between two messages.
 - In a cluster with one shard, a transaction that lists or counts keys also becomes an operation.
 - Any other transaction runs command by command (transactions.py).
 
@@ -24,6 +25,7 @@ commands per step.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import compress, islice
 from typing import NamedTuple, TypeAlias
 
 from riverbus import commands, limits
@@ -38,7 +40,6 @@ from riverbus.core.handlers.parts import (
     foreseen_refusal,
     steps_of,
 )
-from riverbus.core.local.state import machine_of
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE, TRANSACTION_TOO_LONG
 from riverbus.core.model.rules import NONE
@@ -71,30 +72,30 @@ Planned: TypeAlias = list[Operation] | ErrorReply | None  # None: it needs no op
 
 
 def atomic_plan(
-    session: Session, queued: Sequence[Command], watched: Mapping[bytes, int], size: int, work_max: int
+    session: Session, queued: Sequence[Command], watched: Mapping[bytes, int], work_max: int
 ) -> Task[Planned]:
-    """Returns a transaction's operations, its refusal, or None if it runs command by command.
+    """Returns a transaction's operations, each with at most `work_max`, or its refusal.
 
-    Its commands take `size` bytes, and each operation may do `work_max`.
+    Returns None if the transaction runs command by command.
     """
     kinds = set(map(type, queued))
     must_be_atomic = bool(watched) or not _WRITES.isdisjoint(kinds)
     if not kinds.isdisjoint(LISTINGS) and isolates_listings(session.backend.view):
         queued = yield from _with_logged_listings(session, queued)
         must_be_atomic = True
-    if not must_be_atomic:
-        if Publish not in kinds:
-            return None
-        if not (yield from _has_xadd(queued)):
-            return (yield from _publishes_to_streams(session, queued, size, work_max))
+    # A subscription would start after the operation, and so miss the messages that follow the transaction's reads.
+    if not must_be_atomic and (commands.Subscribe in kinds or not _has_several_parts(queued)):
+        return None
     if len(queued) > work_max:
-        return (yield from _plan_if_too_long(session, queued, must_be_atomic))
+        return TRANSACTION_TOO_LONG
     if not watched:
         operation = yield from _of_plain_writes(session, queued, work_max)
         if operation is not None:
             return [operation]
 
     shards, keyed = yield from _shards_of_keys(session, queued, watched)
+    if not shards and not must_be_atomic:
+        shards = yield from _shards_of_messages(session, queued)
     if len(shards) > 1:
         if watched:
             return CROSS_SHARD
@@ -104,12 +105,14 @@ def atomic_plan(
 
     parts, outside = yield from _by_operation(session, queued, shards)
     watch_work = len(watched) // 4
+    # A node with little memory has a lower limit for the replies to reads.
+    withheld = 0 if must_be_atomic else limits.OUTBOX_REPLIES_BYTES_MAX - session.registry.request_budget.reply_bytes
     operations = []
     for shard, (positions, pieces) in parts.items():
         prepared = yield from _prepared(session, pieces, watch_work, work_max)
         if prepared is None:
-            return (yield from _plan_if_too_long(session, queued, must_be_atomic))
-        transaction = commands.Transaction(tuple(watched.items()), prepared)
+            return TRANSACTION_TOO_LONG
+        transaction = commands.Transaction(tuple(watched.items()), prepared, earlier_reply_bytes=withheld)
         operations.append(Operation(shard, transaction, positions))
 
     refusal = yield from _refusal_of_publishes(session, outside)
@@ -127,11 +130,10 @@ def _with_logged_listings(session: Session, queued: Sequence[Command]) -> Task[l
     return logged
 
 
-def _plan_if_too_long(session: Session, queued: Sequence[Command], must_be_atomic: bool) -> Task[ErrorReply | None]:
-    """Returns the refusal of a transaction that no operation can hold. None if it may run command by command."""
-    if must_be_atomic:
-        return TRANSACTION_TOO_LONG
-    return (yield from _refusal_of_publishes(session, queued))
+def _has_several_parts(queued: Sequence[Command]) -> bool:
+    """True if the transaction has more than one read or message. A single one is atomic without an operation."""
+    parts = islice(compress(queued, map(PARTS.__contains__, map(type, queued))), 2)
+    return sum(map(commands.count_of, parts)) > 1
 
 
 def _shards_of_keys(
@@ -152,12 +154,14 @@ def _shards_of_keys(
     return shards, keyed
 
 
-def _has_xadd(queued: Sequence[Command]) -> Task[bool]:
+def _shards_of_messages(session: Session, queued: Sequence[Command]) -> Task[dict[int, None]]:
+    """Returns the shards in whose logs a transaction publishes."""
+    shards: dict[int, None] = {}
     for some in steps_of(queued):
-        if XADD in [command.kind for command in some if type(command) is Publish]:
-            return True
-        yield QUANTUM_US // 16
-    return False
+        logged = [each for each in some if type(each) is Publish and not _is_ephemeral(session, each)]
+        shards.update(dict.fromkeys([session.backend.shard_of(each.channel) for each in logged]))
+        yield QUANTUM_US
+    return shards
 
 
 def _by_operation(
@@ -277,30 +281,6 @@ def _refusal_of_operations(session: Session, operations: list[Operation], work_m
         return refusal
     are_too_large = yield from are_replies_too_large(session, parts, work_max)
     return REPLY_TOO_LARGE if are_too_large else None
-
-
-def _publishes_to_streams(session: Session, queued: Sequence[Command], size: int, work_max: int) -> Task[Planned]:
-    """Plans a transaction whose only writes are publishes: as one operation if any goes to a stream, and all fit.
-
-    A full shard refuses a PUBLISH to a stream, and should then refuse the others too.
-    """
-    if not (yield from _has_publish_to_stream(session, queued)):
-        return None
-    if size <= limits.TRANSACTION_BYTES_MAX:
-        operation = yield from _of_plain_writes(session, queued, work_max)
-        if operation is not None:
-            return [operation]
-    return (yield from _refusal_of_publishes(session, queued))
-
-
-def _has_publish_to_stream(session: Session, queued: Sequence[Command]) -> Task[bool]:
-    for some in steps_of(queued):
-        for name in {command.channel for command in some if type(command) is Publish}:
-            channel = machine_of(session.registry, name).store.get(name)
-            if channel is not None and channel.is_explicit:
-                return True
-        yield QUANTUM_US
-    return False
 
 
 def _refusal_of_publishes(session: Session, queued: Sequence[Command]) -> Task[ErrorReply | None]:

@@ -10,26 +10,23 @@ operations, and KEYS reads the shards one after another. A SCAN cursor encodes t
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
-from itertools import repeat
 from types import GeneratorType
 from typing import Any, Self
 
 from riverbus import commands, limits
 from riverbus._native import NotYet
-from riverbus.commands import FACTS, SCORED_PER_WRITE
+from riverbus.commands import FACTS
 from riverbus.core.handlers.parts import (
     LOOKUP_US,
     SEEDED,
     bounded,
     by_shard,
     foreseen_refusal,
-    in_turn,
     is_across_shards,
     joined,
     new_seed,
-    parts_of,
     put_together,
     together,
 )
@@ -43,18 +40,11 @@ from riverbus.core.sessions.long_replies import CHUNK_BYTES
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_by_plan, write_to
-from riverbus.core.state.collections.sorted_sets import removal_work
 from riverbus.core.state.execute import READS
 from riverbus.core.state.scanning import all_keys, any_key, some_keys
-from riverbus.core.state.streams.deliveries import claimed_ids_max, measure
-from riverbus.core.state.streams.trimming import asked_ids_max
-from riverbus.limits import BYTES_PER_US, COLLECTION_ELEMENTS_MAX, READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
+from riverbus.core.state.streams.deliveries import measure
+from riverbus.limits import BYTES_PER_US, READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import BusError, ErrorReply, Reply
-
-_TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
-_ASKED_IDS_MIN = limits.GROUPS_ASKED_MAX // limits.GROUPS_PER_STREAM_MAX  # a trim that takes fewer has ended
-_PART_MEMBERS = WRITE_ITEMS_MAX * SCORED_PER_WRITE  # of a sorted set, removed by one operation
-
 
 # --- of one shard -----------------------------------------------------------------------------------------------------
 
@@ -64,33 +54,6 @@ def write(session: Session, command: Any) -> Reply:
     if FACTS[type(command)].one_shard and is_across_shards(session.backend, command):
         return CROSS_SHARD
     return write_to(session, None, bounded(session.registry, command))
-
-
-def write_entries(session: Session, command: Any) -> Reply:
-    """Carries out a write that names entries by their ids."""
-    if session.pipeline.execution is not None or len(command.ids) <= _ids_max(session, command):
-        return write_to(session, None, command)
-    return write_by_plan(session, command, in_turn(_parts_by_ids(session, command)), is_alone=True)
-
-
-def _ids_max(session: Session, command: Any) -> int:
-    """Returns how many of a command's first ids go into one operation."""
-    if type(command) is commands.XClaim:
-        return claimed_ids_max(machine_of(session.registry, command.key).store.log_of(command.key), command)
-    if type(command) is commands.BusAck or getattr(command, "references", "keepref") != "keepref":
-        return asked_ids_max(machine_of(session.registry, command.key).keyspace.find(command.key))
-    return WRITE_ITEMS_MAX
-
-
-def _parts_by_ids(session: Session, rest: Any) -> Iterator[tuple[int, Any]]:
-    """Yields the command in parts with some of its ids, each with its shard.
-
-    Each part is cut when the one before it is done.
-    """
-    while rest.ids:
-        most = _ids_max(session, rest)
-        yield session.backend.shard_of(rest.key), rest._replace(ids=rest.ids[:most])
-        rest = rest._replace(ids=rest.ids[most:])
 
 
 def xclaim(session: Session, command: commands.XClaim) -> Reply:
@@ -107,49 +70,7 @@ def xclaim(session: Session, command: commands.XClaim) -> Reply:
             size = sum(measure(channel, list(dict.fromkeys(command.ids)))[0])
         if size > READ_GROUP_BYTES_MAX:
             return CLAIM_TOO_LARGE
-    return write_entries(session, command)
-
-
-def xtrim(session: Session, command: commands.XTrim) -> Reply:
-    """Handles XTRIM. An exact trim with DELREF or ACKED runs as a series of writes, each of a limited size."""
-    part = bounded(session.registry, command)
-    if command.trim.is_approximate or not part.trim.is_approximate:
-        return write_to(session, None, part)
-    shard = session.backend.shard_of(command.key)
-    full_count = _ASKED_IDS_MIN if part.trim.references == "delref" else part.trim.limit
-    parts = repeat((shard, part), _TRIMMED_MAX // full_count)
-    return write_by_plan(session, command, in_turn(parts, until_below=full_count), is_alone=True)
-
-
-def zremrange(session: Session, command: commands.ZRemRange) -> Reply:
-    """Removes a range of a sorted set, in several operations if it is long.
-
-    It is atomic if it would fit into a short transaction. A million members at once would stall every node.
-    """
-    key = machine_of(session.registry, command.key).keyspace.find(command.key)
-    if session.pipeline.execution is not None or removal_work(key, command) < limits.SHORT_WORK_MAX:
-        return write_to(session, None, command)
-    shard = session.backend.shard_of(command.key)
-    parts = ((shard, part) for part in _parts_by_rank(command))
-    return write_by_plan(session, command, in_turn(parts, until_below=_PART_MEMBERS), is_alone=True)
-
-
-def _parts_by_rank(command: commands.ZRemRange) -> Iterator[commands.ZRemRange]:
-    """Yields the parts of a long removal, each limited to _PART_MEMBERS members.
-
-    A rank that is counted across the range moves by what earlier parts have removed.
-    """
-    low, high = command.low, command.high
-    for _ in range(COLLECTION_ELEMENTS_MAX // _PART_MEMBERS):
-        yield command._replace(low=low, high=high, limit=_PART_MEMBERS)
-        if isinstance(low.at, int) and low.at < 0:
-            if low.at >= -_PART_MEMBERS:
-                return
-            low = low._replace(at=low.at + _PART_MEMBERS)
-        if isinstance(high.at, int) and high.at >= 0:
-            if high.at < _PART_MEMBERS:
-                return
-            high = high._replace(at=high.at - _PART_MEMBERS)
+    return write_to(session, None, command)
 
 
 def read(session: Session, command: Any) -> Reply:
@@ -240,11 +161,16 @@ def mset(session: Session, command: commands.MSet) -> Reply:
 
 
 def delete(session: Session, command: commands.Del) -> Reply:
+    """Handles DEL and UNLINK. A long one is logged as a transaction, which the replicas apply in steps."""
     parts = by_shard(session, command)
-    if len(command.keys) > WRITE_ITEMS_MAX and session.pipeline.execution is None:
-        some = [(shard, each) for shard, part in parts.items() for each in parts_of(part, "keys")]
-        return write_by_plan(session, command, in_turn(some), is_alone=True)
-    return write_by_plan(session, command, together(parts, joined))
+    if len(command.keys) <= limits.STEPPED_FROM_WORK:
+        return write_by_plan(session, command, together(parts, joined))
+    transactions: dict[int, Any] = {shard: commands.Transaction((), (part,)) for shard, part in parts.items()}
+    return write_by_plan(session, command, together(transactions, _deleted_count))
+
+
+def _deleted_count(results: list[Any]) -> Reply:
+    return joined([count for [count] in results])
 
 
 def exists(session: Session, command: commands.Exists) -> Reply:

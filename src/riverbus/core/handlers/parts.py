@@ -1,12 +1,8 @@
-"""Splits a command into parts if its keys span several shards, or if it writes a very large number of keys or IDs.
+"""Prepares commands for the log, and splits a command into parts if its keys span several shards.
 
-Every node applies a log operation without interruption. Deleting 60,000 keys in one operation would stop every node
-from serving clients for 0.2 s. A long write is therefore split into several operations, and each operation is submitted
-after the previous one has finished.
-
-A split write is not atomic, just as a DEL across several shards is not atomic. The order of commands on the connection
-is still preserved, because later commands do not start until all parts have finished. Inside a transaction, a long
-write is not split.
+Each shard's part of a command is one operation in that shard's log, however many keys or IDs it has. A replica applies
+a long operation in steps, but no client can observe the state between two steps (state/work.py). The parts of different
+shards commit independently.
 """
 
 from __future__ import annotations
@@ -37,7 +33,7 @@ from riverbus.commands import (
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.local.state import keyspace_of, machines_of
 from riverbus.core.loop.steps import Made, Task
-from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.levels import LEVEL, WHOLE_COMMANDS
 from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import ack_of, first_error
@@ -47,9 +43,10 @@ from riverbus.core.sessions.writing import Plan, with_node_size
 from riverbus.core.state.admission import refusal_of, rehearse
 from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.reply_bounds import may_reply_too_much, may_return_data
+from riverbus.core.state.streams.trimming import one_by_one
 from riverbus.core.state.work import Lookups
 from riverbus.limits import WRITE_ITEMS_MAX
-from riverbus.messages import OK, BusError, ErrorReply, Reply
+from riverbus.messages import OK, ErrorReply, Reply
 
 LOOKUP_US = 5  # to look up a stored entry
 SEEDED = frozenset(kind for kind in FACTS if hasattr(kind, "seed"))
@@ -65,7 +62,8 @@ def new_seed(registry: Registry) -> int:
 def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
     """Returns the command with a random seed if it needs one, and a cap on the entries it reads, claims or trims.
 
-    The cap is its share of an operation that has `among` such commands.
+    The cap is its share of an operation that has `among` such commands. An exact XTRIM and an XREADGROUP without CLAIM
+    have no cap, because their replies could not show that entries are left.
     """
     if type(command) in SEEDED:
         command = command._replace(seed=new_seed(registry))
@@ -73,23 +71,25 @@ def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
         return command
     share = WRITE_ITEMS_MAX // among or 1
     if type(command) is XReadGroup:
-        return _bounded_read(command, among)
+        return _bounded_read(command, among, registry.backend.view.level)
     if type(command) is XAutoClaim:
         return command._replace(limit=min(command.limit, share))
     command = with_node_size(registry, command)
-    if (trim := command.trim) is None or trim.references == "keepref":
+    trim = command.trim
+    if trim is None or trim.references == "keepref" or (type(command) is XTrim and not trim.is_approximate):
         return command
-    # Such entries go one by one, even with `~`, as in Redis 8.6: the trim gets nodes of one entry, and a limit.
     limit = min(trim.limit or share, share, limits.ADD_TRIMS_MAX if type(command) is XAdd else share)
-    return command._replace(trim=trim._replace(is_approximate=True, node_entries=1, limit=limit))
+    return command._replace(trim=one_by_one(trim, limit))  # even with `~`, as in Redis 8.6
 
 
-def _bounded_read(command: XReadGroup, among: int) -> XReadGroup:
-    """Returns the read without BLOCK, and with a COUNT that fits its share of an operation.
+def _bounded_read(command: XReadGroup, among: int, level: int) -> XReadGroup:
+    """Returns the read without BLOCK. If it must take a single step, its COUNT fits its share of an operation.
 
     That holds for each stream; with CLAIM, for all streams together.
     """
     group, consumer, keys, afters, limit, _, no_ack, claim_ms = command
+    if claim_ms is None and level >= WHOLE_COMMANDS:
+        return tuple.__new__(XReadGroup, (group, consumer, keys, afters, limit, None, no_ack, None))
     is_new = claim_ms is None and not any(afters)
     shares = among * len(keys) if claim_ms is None else among
     most = (limits.READ_GROUP_NEW_MAX if is_new else WRITE_ITEMS_MAX) // shares or 1
@@ -155,19 +155,6 @@ def together(parts: dict[int, Command], combine: Callable[[list[Reply]], Reply] 
     """Writes each part to its shard. They commit separately: none waits for another."""
     results = yield parts
     return first_error(results) or combine(list(results))
-
-
-def in_turn(parts: Iterable[tuple[int, Command]], until_below: int = 0) -> Plan:
-    """Writes one part after the other, each to its shard. An error ends it, and so does a count below `until_below`."""
-    replies: list[Reply] = []
-    for shard, part in parts:
-        [result] = yield {shard: part}
-        if isinstance(result, BusError | ErrorReply):
-            return result
-        replies.append(result)
-        if isinstance(result, int) and result < until_below:
-            break
-    return joined(replies)
 
 
 # --- what a node checks before any part of a transaction or script is proposed ----------------------------------------

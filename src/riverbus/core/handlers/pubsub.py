@@ -18,6 +18,7 @@ from riverbus import commands
 from riverbus.commands import DurableTarget
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.durable.connection import Begin, DurableConnection
+from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
 from riverbus.core.handlers.reads import answer_after, answer_later, expect
@@ -29,6 +30,7 @@ from riverbus.core.sessions.writing import write_to
 from riverbus.limits import DURABLE_TARGETS_MAX, QUANTUM_US, SUBSCRIPTIONS_PER_SESSION_MAX
 from riverbus.messages import ID_MIN, START_SEQ, ErrorReply, MessageId, Push, Reply, Several
 
+SUBSCRIBE_AT_ONCE_US = 100_000
 _SUBSCRIBED = {"channel": b"subscribe", "pattern": b"psubscribe", "shard": b"ssubscribe"}
 _UNSUBSCRIBED = {"channel": b"unsubscribe", "pattern": b"punsubscribe", "shard": b"sunsubscribe"}
 
@@ -64,13 +66,47 @@ def subscribe(session: Session, command: commands.Subscribe) -> Reply:
         return refusals.SUBSCRIPTIONS_FULL
     if session.durable is not None:
         return _subscribe_durably(session, session.durable, space, names)
-    names = _first_part(session, command)
-    pushes = []
+    cost_us = len(names) * _cost_us(command)
+    if cost_us <= SUBSCRIBE_AT_ONCE_US:
+        session.registry.queue.spend(cost_us)
+        return Several(tuple(_subscribe_now(session, command)))
+    pending = expect(session, is_alone=True)
+    pending.is_muted = False
+    if session.pipeline.execution is None:  # EXEC already holds messages back
+        session.hold_behind(pending.slot)
+    session.registry.spawn(_subscribe_in_steps(session, command, pending))
+    return NOTHING
+
+
+def _subscribe_now(session: Session, command: commands.Subscribe) -> list[Reply]:
+    """Subscribes to all names, and returns the confirmations."""
+    space, names = command
+    pushes: list[Reply] = []
     for name in names:
         session.subscribe(space, name)
         pushes.append(Push((_SUBSCRIBED[space], name, _count(session, space))))
     session.pipeline.update_ordinary()
-    return Several(tuple(pushes))
+    return pushes
+
+
+def _subscribe_in_steps(session: Session, command: commands.Subscribe, pending: PendingReply) -> Task[None]:
+    """Subscribes to very many names over several turns, and sends all confirmations after the last turn.
+
+    A client that has seen the first confirmation can therefore rely on all of its subscriptions, as in Redis.
+    """
+    replies: list[Reply] = []
+    for part in parts_of(command, "names", max(1, QUANTUM_US // _cost_us(command))):
+        if not _is_ready(session):
+            return
+        if session.rights is not None and (denial := session.rights.denial(part)) is not None:
+            replies.append(denial.reply(session.user))  # the user has lost a permission meanwhile
+            break
+        if not session.registry.has_room_for_subscriptions:
+            replies.append(refusals.SUBSCRIPTIONS_FULL)
+            break
+        replies += _subscribe_now(session, part)
+        yield QUANTUM_US
+    pending.resolve(Several(tuple(replies)))
 
 
 def _subscribe_durably(session: Session, durable: DurableConnection, space: str, names: tuple[bytes, ...]) -> Reply:
@@ -102,10 +138,16 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
     return NOTHING
 
 
-def _first_part(session: Session, command: commands.Subscribe | commands.Unsubscribe) -> tuple[bytes, ...]:
+def _cost_us(command: commands.Subscribe | commands.Unsubscribe) -> int:
+    """Returns about how long each of the command's names takes."""
+    space, names = command
+    return SUBSCRIPTION_US[space] + (max(map(len, names), default=0) if space == "pattern" else 0)
+
+
+def _first_part(session: Session, command: commands.Unsubscribe) -> tuple[bytes, ...]:
     """Returns as many of the command's names as one scheduling quantum allows, and queues the rest for later turns."""
     names = command.names
-    cost = SUBSCRIPTION_US[command.space] + (max(map(len, names), default=0) if command.space == "pattern" else 0)
+    cost = _cost_us(command)
     if len(names) > (most := max(1, QUANTUM_US // cost)):
         first, *others = parts_of(command, "names", most)
         session.pipeline.go_on_with(others)

@@ -23,7 +23,7 @@ from riverbus.core.sessions.sequencing import SHORT_TRANSACTIONS
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import FEW_WRITES, QUEUED, reply_of_exec
 from riverbus.core.sessions.writing import is_allowed_now, needs_node_size, with_node_size
-from riverbus.messages import OK, XADD, ErrorReply
+from riverbus.messages import OK, ErrorReply
 
 _EXEC = Exec()
 _COST_US = 15  # what a transaction is charged to the turn's budget, beside 1 us for each write
@@ -121,7 +121,7 @@ class ShortTransactions:
         shards = set(map(session.backend.shard_of, names))
         has_publishes = Publish in map(type, writes)
         count = sum(map(count_of, writes)) if has_publishes else len(writes)
-        if len(shards) != 1 or count > self._count_max or (has_publishes and not _changes_keys(writes)):
+        if len(shards) != 1 or count > self._count_max:
             return None
         if session.commands_in_flight or session.writes_in_flight:
             order = _ALONE if has_publishes else _WRITE  # as by `names_of_exec`
@@ -178,11 +178,6 @@ class ShortTransactions:
             write.plain_count = sum([1 + each.queued_count for each in batch])
             write.shards = [shard] * len(batch)
             registry.backend.submit(write)
-
-
-def _changes_keys(writes: list[Command]) -> bool:
-    """True unless all writes are messages for channels. Those need no transaction in the log."""
-    return any(type(write) is not Publish or write.kind == XADD for write in writes)
 
 
 def _on_results(write: Write) -> None:

@@ -12,7 +12,6 @@ serve all of these commands.
 from __future__ import annotations
 
 from types import FunctionType
-from typing import Any
 
 from riverbus.commands import FACTS, Eval, ListMove, Order, PopFirst, XRead, XReadGroup, types_taken_by
 from riverbus.core.handlers import (
@@ -85,15 +84,13 @@ def _carried_out_by(function: FunctionType) -> list[type]:
     return [each for each in types_taken_by(function) if each in FACTS]
 
 
-def _usual(command: Any, order: Order) -> Handler:
+def _usual(order: Order) -> Handler:
     """Returns the general handler for a type of command that has none of its own."""
-    if order is Order.WRITE:
-        return keys.write_entries if "ids" in command._fields else keys.write
-    return keys.read
+    return keys.write if order is Order.WRITE else keys.read
 
 
 HANDLERS: dict[type, Handler] = _own()
-HANDLERS |= {kind: _usual(kind, facts.order) for kind, facts in FACTS.items() if kind not in HANDLERS and facts.order}
+HANDLERS |= {kind: _usual(facts.order) for kind, facts in FACTS.items() if kind not in HANDLERS and facts.order}
 BATCHED: dict[type, type[Batched]] = {XRead: tails.TailReader, XReadGroup: groups.GroupRead}
 BATCHED[Eval] = CommandSequence
 BATCHED |= dict.fromkeys((PopFirst, ListMove), pops.BlockingPop)

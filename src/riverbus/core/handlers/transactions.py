@@ -232,7 +232,7 @@ def _planned(
     session: Session, queued: list[Command], watched: Mapping[bytes, int], size: int, work_max: int
 ) -> Task[Planned]:
     """Returns the result of `atomic_plan`, or an error if it is too large."""
-    plan = yield from atomic_plan(session, queued, watched, size, work_max)
+    plan = yield from atomic_plan(session, queued, watched, work_max)
     if not isinstance(plan, list):
         return plan
     if size > limits.TRANSACTION_BYTES_MAX:
@@ -273,7 +273,8 @@ class _OperationsInTurn:
     def _submitting(self) -> Plan:
         """Submits the next operation. Its shard refuses it if the earlier replies leave no room for its own."""
         shard, transaction, _ = self._operations[len(self._results)]
-        self._results += yield {shard: transaction._replace(earlier_reply_bytes=self._reply_bytes)}
+        taken = transaction.earlier_reply_bytes + self._reply_bytes
+        self._results += yield {shard: transaction._replace(earlier_reply_bytes=taken)}
         return None
 
     def _on_result(self, _: Reply) -> None:

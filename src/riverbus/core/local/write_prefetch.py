@@ -1,6 +1,6 @@
 """Loads from disk the data that a write needs before the write can be proposed.
 
-A write may read data to check permissions, to be split into operations, or to be rehearsed on copies of its keys.
+A write may read data to check permissions, to check the size of its reply, or to be rehearsed on copies of its keys.
 Unlike a read command, these steps cannot be restarted after a cache miss. The command therefore waits until the data
 has been loaded (consensus/prefetch.py), and is rejected if the disk is stuck.
 
@@ -29,7 +29,6 @@ _NEED_THEIR_KEY = (
     commands.BusAck,
     commands.XAckDel,
     commands.XDelEx,
-    commands.ZRemRange,
     commands.XAdd,
     commands.XTrim,
 )

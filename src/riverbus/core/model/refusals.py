@@ -86,7 +86,7 @@ TRANSACTION_TOO_LARGE = ErrorReply(
 )
 
 TRANSACTION_TOO_LONG = ErrorReply(
-    f"ERR a transaction that changes or watches keys can do as much work as {limits.TRANSACTION_WORK_MAX} small "
+    f"ERR a transaction can do as much work as {limits.TRANSACTION_WORK_MAX} small "
     f"writes, and one of its commands as much as "
     f"{limits.COMMAND_WORK_MAX}. Each key, id and entry of its commands counts. Send it in parts, or without MULTI"
 )

@@ -1,14 +1,12 @@
 """Queues the commands after MULTI, executes them at EXEC, and combines their replies into one array.
 
-If a transaction writes keys or uses WATCH, `atomic_plan` turns it into one Raft log operation per shard. An operation
-is all or nothing, and no other client's command runs in the middle of it. WATCH is checked by comparing key versions.
-With WATCH, all keys must be in one shard, or the transaction is rejected before anything runs. Commands that cannot be
-part of an operation, such as PING, SUBSCRIBE and INFO, run after the operations, but their replies keep their positions
-in the array.
+`atomic_plan` turns a transaction into one Raft log operation per shard. An operation is all or nothing, and no other
+client's command runs in the middle of it. WATCH is checked by comparing key versions. With WATCH, all keys must be in
+one shard, or the transaction is rejected before anything runs. Commands that cannot be part of an operation, such as
+PING, SUBSCRIBE and INFO, run after the operations, but their replies keep their positions in the array.
 
-A transaction that contains only publishes, subscriptions and reads may span any shards. Its commands follow the same
-ordering rules as commands outside a transaction (`Order`). For example, consecutive publishes are in flight together
-and keep their order, while a read waits for the publishes before it.
+Some transactions need no operation, for example one with a single read, or one that only reads and publishes in several
+shards. Their commands follow the same ordering rules as commands outside a transaction (`Order`).
 
 While EXEC runs, no other command of the connection starts, and messages for the connection are delivered after EXEC's
 reply. The exception is an EXEC of a few writes to one shard, which is ordered like any single write (see

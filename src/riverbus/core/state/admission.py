@@ -97,8 +97,10 @@ def execute_whole(space: Keyspace, command: Transaction) -> Lookups[Outcome]:
 def is_stale(space: Keyspace, stamps: Sequence[tuple[bytes, bytes]], ran_at_ms: int) -> Lookups[bool]:
     """True if a name that a script has used, or a listing, has changed since it ran.
 
-    To expire is a change, unless the script has a hold (keys/holds.py).
+    To expire is a change, unless the script has a hold (keys/holds.py). So is a step of the clocks.
     """
+    if 0 < ran_at_ms <= space.store.clock.last_ms:
+        return True
     now_ms = ran_at_ms if ran_at_ms in space.expiry_holds else space.entry.time_ms
     writes_at_ms = space.entry.time_ms - lag_of(space, ran_at_ms)
     earlier_ms, later_ms = sorted((writes_at_ms, now_ms))

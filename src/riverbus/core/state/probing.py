@@ -19,6 +19,7 @@ from zlib import crc32
 from riverbus import commands, limits
 from riverbus._native import Channel, ChannelStore, Excerpt, HistoryDamaged, Job, NotYet, Run
 from riverbus.commands import APART_PREFIX, FACTS, Transaction, Trim, XAdd, touched_by, types_taken_by
+from riverbus.core.model.levels import WHOLE_COMMANDS
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.history import read_range
@@ -31,6 +32,7 @@ from riverbus.core.state.streams import steps
 from riverbus.core.state.streams.ack_retention import read_done
 from riverbus.core.state.streams.deliveries import candidates, foresee, measure
 from riverbus.core.state.streams.ends import reported_failure
+from riverbus.core.state.streams.trimming import one_by_one
 from riverbus.core.state.sweeping import count_to_cut
 from riverbus.messages import ID_MAX, ID_MIN, XADD, MessageId
 
@@ -114,6 +116,8 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0,
         if cold and store.may_have_apart:
             uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
         if cold and (cold := _may_be_read(uses, cold, _appends_max(uses))):
+            if space.level >= WHOLE_COMMANDS:
+                uses = [(name, _first_piece(op)) for name, op in uses if name in cold]
             _Probe(space, time_ms or max(now_ms, space.entry.time_ms)).run(uses, cold)
     except HistoryDamaged:
         pass  # a name is in quarantine, and a read of it gets the error
@@ -122,6 +126,14 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0,
             unknown, _PAGES_AHEAD << min(tries, _DOUBLINGS_MAX), limits.PREFETCH_BYTES_MAX
         )
     return None if job is None else Missing(store.catalog, job, unknown, needed)
+
+
+def _first_piece(op: Any) -> Any:
+    """Returns the part of an operation that is applied before its first pause (streams/pieces.py)."""
+    size = limits.WRITE_ITEMS_MAX
+    if type(op) is commands.XTrim and op.trim.references != "keepref" and not op.trim.is_approximate:
+        return op._replace(trim=one_by_one(op.trim, size))
+    return op._replace(ids=op.ids[:size]) if len(getattr(op, "ids", ())) > size else op
 
 
 def has_many_keys(uses: list[Use]) -> bool:
@@ -375,7 +387,7 @@ def _xreadgroup(probe: _Probe, command: commands.XReadGroup, channel: Channel) -
     if group is not None and (after is not None or command.claim_ms is not None):
         measure(channel, sorted(candidates(group, command, after)))
     if after is None and (position := probe.positions.get(log_and_group, None if group is None else group.last_id)):
-        most = command.limit or limits.READ_GROUP_ENTRIES_MAX
+        most = min(command.limit or limits.READ_GROUP_ENTRIES_MAX, limits.READ_GROUP_ENTRIES_MAX)
         if new := Excerpt(channel, position, most, limits.READ_GROUP_BYTES_MAX):
             probe.positions[log_and_group] = new.last_id
 

@@ -22,7 +22,7 @@ from riverbus.commands import name_in_database
 from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state.entries import message_fields
-from riverbus.messages import NULL_ARRAY, ErrorReply, Message, Reply, reply_bytes
+from riverbus.messages import NULL_ARRAY, ErrorReply, Message, Reply
 
 WRONG_TYPE = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
 OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'limits.retained'.")
@@ -148,7 +148,7 @@ def _render(outcomes: Sequence[Outcome]) -> Reply:
     for outcome in outcomes:
         if type(outcome) is Deferred:
             found.append(outcome.render() if room >= 0 else REPLY_TOO_LARGE)
-            room -= reply_bytes(found[-1])
+            room -= outcome.size  # as in a rehearsal, so that an admitted transaction loses no reply
         else:
             found.append(outcome)
     return found

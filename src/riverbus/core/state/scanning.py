@@ -15,14 +15,13 @@ depend on where the command runs:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import chain, filterfalse
 from typing import Generic, TypeVar
 
 from riverbus import limits
 from riverbus._native import Channel, catalog_partition
-from riverbus.commands import APART_PREFIX, Keys, ListKeys, RandomKey, Scan, stored_name
-from riverbus.commands.bounds import I64_MAX
+from riverbus.commands import APART_PREFIX, Keys, ListKeys, RandomKey, Scan, name_in_database, stored_name
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Steps, Task, slices
 from riverbus.core.model.glob import Glob, literal_start
@@ -233,21 +232,80 @@ class Selection:
 
 
 def all_keys(source: Source, now_ms: int, command: Keys, room: int) -> Task[tuple[list[bytes], int]]:
-    """Returns the names that match a KEYS command, and what they leave of `room` bytes.
+    """Returns the names that match a KEYS command at one moment, and what they leave of `room` bytes.
 
-    It gives up below 0. Keys that are simply listed are one page.
+    It gives up below 0. The keys in memory are taken in one step, which is that moment. The catalog is too slow for
+    that, so it is read beforehand, and then corrected by the changes that the keyspace has recorded meanwhile.
     """
     selection = Selection(command.database, command.pattern, now_ms)
-    is_costly = source().cataloged or source().store.database_flushes
-    scanner = selection.scanner(source) if is_costly else Scanner(source, Page.keys)
+    space = source()
+    changes: dict[bytes, Key | None] = {}
+    space.catalog_changes[selection] = changes
+    try:
+        paged = _CatalogNames(space, selection)
+        scanner = selection.scanner(source)
+        while source() is space and space.cataloged and scanner.has_more and paged.size <= room:
+            yield from paged.add((yield from scanner.next_page()))
+        keys = yield from fetching(space.store.volume, lambda: _keys_at_once(source(), changes, command.database))
+        paged.forget_flushed()
+    finally:
+        del space.catalog_changes[selection]
+    if source() is not space:  # a snapshot has replaced the state
+        return (yield from all_keys(source, now_ms, command, room))
+    if paged.size > room:
+        return [], -1
     found: list[bytes] = []
-    while scanner.has_more and room >= 0:
-        keys = yield from scanner.next_page(limits.SCAN_NAMES_PER_STEP if is_costly else I64_MAX)
-        for some in slices(keys):
-            names = selection.as_shown((yield from selection.among(some)))
-            room -= sum(map(len, names)) + _KEY_BYTES * len(names)
-            found += names
+    for names in slices(paged.names):
+        found += [name_in_database(name) for name in names if name not in changes]
+        yield len(names)
+    room -= _reply_bytes(found)
+    for some in slices(keys):
+        names = selection.as_shown((yield from selection.among(some)))
+        found += names
+        if (room := room - _reply_bytes(names)) < 0:
+            break
     return found, room
+
+
+def _reply_bytes(names: Collection[bytes]) -> int:
+    return sum(map(len, names)) + _KEY_BYTES * len(names)
+
+
+class _CatalogNames:
+    """Collects the selected names of the catalog from the pages of a scan, except those that a flush has deleted."""
+
+    def __init__(self, space: Keyspace, selection: Selection) -> None:
+        self.names: list[bytes] = []
+        self.size = 0
+        self._store = space.store
+        self._selection = selection
+        self._flushes = self._store.flushes
+        self._database_flush = self._store.database_flushes.get(selection.database)
+
+    def add(self, keys: list[Key]) -> Task[None]:
+        listed = yield from self._selection.among([key for key in keys if type(key) is StreamKey and key.is_cataloged])
+        self.names += listed
+        self.size += _reply_bytes(listed)
+
+    def forget_flushed(self) -> None:
+        """Drops all names if the database has been flushed since the scan began.
+
+        The keys that were created after such a flush are among the recorded changes.
+        """
+        flush = self._store.database_flushes.get(self._selection.database)
+        if self._store.flushes != self._flushes or (flush is not None and flush is not self._database_flush):
+            self.names, self.size = [], 0
+
+
+def _keys_at_once(space: Keyspace, changes: dict[bytes, Key | None], database: int) -> list[Key]:
+    """Returns the keys in memory, and those that have entered the catalog. A flushed key of `database` is left out."""
+    store = space.store
+    check_scan(store)
+    keys = list(chain.from_iterable(map(dict.values, filter(None, space.partitions))))
+    keys += [key for key in changes.values() if isinstance(key, StreamKey) and key.flushes == store.flushes]
+    if (flush := store.database_flushes.get(database)) is None:
+        return keys
+    return [key for key in keys if key.version > flush.index or key.name in flush.spared]
 
 
 def some_keys(source: Source, now_ms: int, command: Scan) -> Task[tuple[int, list[bytes]]]:
@@ -364,7 +422,7 @@ class Lister:
             for span in spans_of(space, partitions):
                 listed = yield from self._list(selection, space, span)
                 names = selection.as_shown(listed, type_name)
-                room -= sum(map(len, names)) + _KEY_BYTES * len(names)
+                room -= _reply_bytes(names)
                 if room < 0:
                     return REPLY_TOO_LARGE
                 found += names

@@ -24,7 +24,7 @@ from typing import Any, TypeAlias
 
 from riverbus import limits
 from riverbus._native import reply_work, size_of
-from riverbus.commands import Transaction
+from riverbus.commands import Command, Transaction
 from riverbus.core.loop.cold_reads import Fetch
 from riverbus.core.loop.steps import LazyArray, Made, Steps, whole
 from riverbus.core.model.levels import MEASURED_WORK
@@ -48,6 +48,19 @@ def pause(space: BaseKeyspace, lookups: Transaction = NO_LOOKUPS) -> Transaction
     return lookups
 
 
+class _Ahead(int):
+    """A step of a task after which the entry pauses, so that the replica can prefetch `lookups`."""
+
+    lookups: Transaction
+
+
+def ahead_of(*commands: Command) -> int:
+    """Returns what a task yields before a step that reads the same data as these commands. It counts no work."""
+    step = _Ahead()
+    step.lookups = Transaction((), commands)
+    return step
+
+
 def shared(strings: dict[bytes, bytes], reply: Any) -> Any:
     """Returns an equal reply, in which each long string is the one from `strings`. It adds those that are new.
 
@@ -61,7 +74,7 @@ def shared(strings: dict[bytes, bytes], reply: Any) -> Any:
 
 
 def is_too_much(space: BaseKeyspace, work: int) -> bool:
-    """True if one command may not do this work. It then returns TOO_MUCH_WORK, before its first change."""
+    """True if a command may not do this work in one step. It then returns TOO_MUCH_WORK, before its first change."""
     return work > limits.COMMAND_WORK_MAX and space.level >= MEASURED_WORK
 
 
@@ -96,10 +109,12 @@ def with_pauses(space: BaseKeyspace, task: Steps, work_max: int = UNLIMITED) -> 
     steps = measured(space, task, work_max)
     while True:
         try:
-            next(steps)
+            step = next(steps)
         except StopIteration as end:
             return end.value
-        if space.work >= space.pause_at:
+        if type(step) is _Ahead:
+            yield pause(space, step.lookups)
+        elif space.work >= space.pause_at:
             yield pause(space)
 
 

@@ -48,7 +48,7 @@ _NO_AUTH = ErrorReply("NOAUTH Authentication required.")
 _ARITY_IN_SCRIPT = ErrorReply("ERR Wrong number of args calling Redis command from script")
 _NOT_IN_SCRIPT = ErrorReply("ERR This Redis command is not allowed from script")
 _WRITE_IN_SCRIPT = ErrorReply("ERR Write commands are not allowed from read-only scripts.")
-# They take more than COSTLY_ARGS_MAX arguments: they are split into parts, or the crate does their work.
+# They take more than COSTLY_ARGS_MAX arguments: they are applied in steps, or the crate does their work.
 _TAKE_MANY = {"del", "unlink", "xack", "xdel", "eval", "evalsha", "eval_ro", "evalsha_ro", "fcall", "fcall_ro"}
 _TAKE_MANY |= {"hset", "hmset", "hdel", "sadd", "srem", "zadd", "zrem", "lpush", "rpush"}
 

@@ -215,11 +215,7 @@ class GatheredPipeline:
                 raise _OwnWay
             if ack == NONE:
                 return None
-        step: Any = bounded(self._session.registry, command)
-        takes_several_writes = kind is commands.XTrim and step.trim.is_approximate != command.trim.is_approximate
-        if takes_several_writes:
-            raise _OwnWay
-        return step  # type: ignore[no-any-return]
+        return bounded(self._session.registry, command)  # type: ignore[no-any-return]
 
     def _step_without_keys(self, command: Any) -> Step:
         """Returns the step of a command that names no key. Raises _OwnWay."""

@@ -9,10 +9,11 @@ from riverbus import commands, limits
 from riverbus._native import Table, format_double
 from riverbus.commands import SCORED_PER_WRITE, ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZADD_XX
 from riverbus.core.loop.steps import Steps, Task
+from riverbus.core.model.levels import WHOLE_COMMANDS
 from riverbus.core.state import replies
 from riverbus.core.state.collections import common
 from riverbus.core.state.keys.base import BaseKeyspace
-from riverbus.core.state.keys.key import Key, SortedSetKey
+from riverbus.core.state.keys.key import SortedSetKey
 from riverbus.core.state.work import is_too_much, needs_steps
 from riverbus.messages import NULL_ARRAY, Couples, ErrorReply, Reply
 
@@ -90,7 +91,8 @@ def zremrange(space: BaseKeyspace, command: commands.ZRemRange) -> Reply:
         return key or 0
     if ranks := _ranks(key.items, command)[: command.limit]:
         if len(ranks) >= SCORED_PER_WRITE:
-            if is_too_much(space, work := removal_work(key, command)):
+            work = _removal_work(key, len(ranks))
+            if space.level < WHOLE_COMMANDS and is_too_much(space, work):
                 return replies.TOO_MUCH_WORK
             if needs_steps(work):
                 return _remove_in_steps(space, key, ranks, command.command)
@@ -100,11 +102,8 @@ def zremrange(space: BaseKeyspace, command: commands.ZRemRange) -> Reply:
     return len(ranks)
 
 
-def removal_work(key: Key | None, command: commands.ZRemRange) -> int:
+def _removal_work(key: SortedSetKey, count: int) -> int:
     """Returns the work of removing a range. If fewer members stay than go, the container copies those that stay."""
-    if not isinstance(key, SortedSetKey):
-        return 0
-    count = len(_ranks(key.items, command)[: command.limit])
     return min(count, len(key.items) - count) // SCORED_PER_WRITE
 
 

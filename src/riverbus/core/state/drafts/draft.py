@@ -207,7 +207,7 @@ class Draft(BaseKeyspace):
     def _charge_reply(self, outcome: Outcome, is_read: bool) -> Reply | Steps:
         """Renders an outcome and counts its work. Returns the reply, a task, or a refusal."""
         if type(outcome) is GeneratorType:
-            return self.read_in_steps(outcome)
+            return self.read_in_steps(outcome) if is_read else self._write_in_steps(outcome)
         reply = outcome.render() if type(outcome) is Deferred else outcome
         if type(reply) is ErrorReply:
             return self.refuse(reply) if reply in LIMIT_ERRORS else reply
@@ -215,6 +215,10 @@ class Draft(BaseKeyspace):
         self.work += work
         is_too_large = is_read and work > 0 and size_of((reply,)) > min(self.reply_max, limits.OUTBOX_REPLIES_BYTES_MAX)
         return self.refuse(REPLY_TOO_LARGE) if is_too_large else reply
+
+    def _write_in_steps(self, steps: Steps) -> Steps:
+        outcome = yield from self.read_in_steps(steps)
+        return self._charge_reply(outcome, is_read=False) if type(outcome) in (Deferred, ErrorReply) else outcome
 
     def read_in_steps(self, steps: Steps) -> Steps:
         """Runs a command's task within the script's limits of work and reply size."""

@@ -56,6 +56,7 @@ class Keyspace(BaseKeyspace):
     """The keys of a shard."""
 
     __slots__ = (
+        "catalog_changes",
         "deletions",
         "disk_keys",
         "evictable",
@@ -82,6 +83,8 @@ class Keyspace(BaseKeyspace):
         self.evictable: EvictableKeys | None = None  # None without an eviction policy
         self.promised_bytes = 0  # at a leader: the room that eviction has made for the next entry's plain writes
         self.garbage: list[Key] = []  # deleted, but not freed yet
+        # For each running KEYS: the names that have entered the catalog with their keys, or have left it (None).
+        self.catalog_changes: dict[object, dict[bytes, Key | None]] = {}
         self.disk_keys = store.catalog.keys = DiskKeys(store, self._expiries, self._find_resident)
 
     @property
@@ -228,6 +231,8 @@ class Keyspace(BaseKeyspace):
         catalog = self.store.catalog
         if key.is_cataloged:
             self.cataloged += 1 if is_there else -1
+            for changes in self.catalog_changes.values():
+                changes[key.name] = key if is_there else None
         elif is_there:
             catalog.pinned[key.log_name] = None
         else:

@@ -15,27 +15,30 @@ there, but consumer groups can still read the message.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 from riverbus._native import Channel, Excerpt
 from riverbus.commands import BusAck
+from riverbus.core.loop.steps import Steps
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.base import BaseKeyspace
-from riverbus.core.state.replies import TOO_MUCH_WORK
+from riverbus.core.state.replies import Outcome
 from riverbus.core.state.streams.groups import FoundGroup, find_group, touched
+from riverbus.core.state.streams.pieces import by_ids
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import (
     ASKS_PER_WRITE,
     ack_chunks_max,
     acknowledge,
+    asked_ids_max,
     delete,
     drop,
     is_referenced,
     unreferenced,
 )
-from riverbus.core.state.work import is_too_much
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId, Reply
 
 LEFT_BEHIND_EXAMINED = 256  # a command without ids examines so many messages
@@ -48,22 +51,27 @@ class Summary(NamedTuple):
     bytes: int
 
 
-def bus_ack(space: BaseKeyspace, command: BusAck) -> Reply:
+def bus_ack(space: BaseKeyspace, command: BusAck) -> Outcome | Steps:
     """Acknowledges messages, and drops those that neither a group nor the channel's rule keeps."""
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
         return target or 0
-    chunks_max = ack_chunks_max(command)
-    work = chunks_max * (len(target.key.groups) // ASKS_PER_WRITE)
-    if work and is_too_much(space, work):
-        return TOO_MUCH_WORK
-    space.work += work
+    apply = partial(_acknowledge_and_drop, space, target)
+    return by_ids(space, command, apply, asked_ids_max(target.key), _work_of(target, command))
+
+
+def _work_of(target: FoundGroup, command: BusAck) -> int:
+    return ack_chunks_max(command) * (len(target.key.groups) // ASKS_PER_WRITE)
+
+
+def _acknowledge_and_drop(space: BaseKeyspace, target: FoundGroup, command: BusAck) -> Reply:
+    space.work += _work_of(target, command)
     count = acknowledge(space, touched(space, target).key, command.group, command.ids)
     found = Found(target.key, target.channel)
     if _has_left_behind(found.channel):
         _drop_left_behind(space, found, command.ids)
     if found.channel.dropped_id != ID_MAX:  # there is no id above it
-        _drop_done(space, found, chunks_max)
+        _drop_done(space, found, ack_chunks_max(command))
     return count
 
 

@@ -4,8 +4,11 @@ XREADGROUP, XACK, XCLAIM and XAUTOCLAIM behave as in Redis 7.2. The module also 
 CLAIM option of XREADGROUP (8.4) and XNACK (8.8).
 
 An entry is assigned to a consumer when the command is applied, using the timestamp of the log entry, so all replicas
-agree on the assignment. One command delivers a limited number of bytes and fields (`_Budget`), and leaves the remaining
-entries for the next command.
+agree on the assignment.
+
+A client takes a short reply to XREADGROUP as a sign that no entries are left, so XREADGROUP delivers all the entries
+that were asked for, in several steps if necessary (pieces.py). XAUTOCLAIM, which returns a cursor, and XREADGROUP with
+CLAIM deliver a limited number of bytes and fields (`_Budget`), and leave the remaining entries for the next command.
 """
 
 from __future__ import annotations
@@ -15,14 +18,15 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, islice, takewhile
 from math import inf
-from typing import NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 from riverbus import limits
 from riverbus._native import Channel, Excerpt, PendingEntry
-from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup
+from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XGroupSetId, XNack, XReadGroup
 from riverbus.commands.fields import field_count
-from riverbus.core.loop.steps import Steps
-from riverbus.core.model.levels import ALL_OR_NOTHING, MEASURED_WORK, STREAMS_OF_8_8, UNREAD_ATTEMPTS
+from riverbus.core.loop.steps import Steps, Task
+from riverbus.core.model.levels import ALL_OR_NOTHING, MEASURED_WORK, STREAMS_OF_8_8, UNREAD_ATTEMPTS, WHOLE_COMMANDS
+from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
 from riverbus.core.state.entries import message_fields
@@ -31,14 +35,16 @@ from riverbus.core.state.keys.key import DELIVERIES_MAX, NOBODY, PENDING_COST, C
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.streams.groups import FoundGroup, advance, consumer_of, find_group, has_room_for, touched
+from riverbus.core.state.streams.pieces import by_ids, in_pieces, pieces_of, started
 from riverbus.core.state.streams.stream import Found
-from riverbus.core.state.streams.trimming import acknowledge, asking_work, delete_by_references
-from riverbus.core.state.work import is_too_much
+from riverbus.core.state.streams.trimming import acknowledge, asked_ids_max, asking_work, delete_by_references
+from riverbus.core.state.work import ahead_of, is_too_much
 from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
 from riverbus.messages import (
     ID_MAX,
     ID_MIN,
     NULL_ARRAY,
+    SEQ_MAX,
     XADD,
     Entries,
     EntryRun,
@@ -51,6 +57,7 @@ from riverbus.messages import (
 _new = tuple.__new__  # makes a named tuple in half the time
 _STREAM_US = 30  # to read one stream of a group
 _EXAMINED_PER_WRITE = 4  # pending entries
+_NEW_PER_WRITE = 16  # entries that a group has not read yet
 _UNREAD = history.Stored(ID_MIN, XADD, memoryview(b""))  # stands for a message that exists
 
 # --- XREADGROUP -------------------------------------------------------------------------------------------------------
@@ -101,6 +108,8 @@ def xreadgroup(space: BaseKeyspace, command: XReadGroup, *, shares: int = 0) -> 
     is_whole = len(targets) > 1 and space.level >= ALL_OR_NOTHING
     if is_whole and not all(has_room_for(target.group, consumer_name) for target in targets):
         return replies.TOO_MANY_CONSUMERS
+    if claim_ms is None and space.level >= WHOLE_COMMANDS and not _is_one_piece(command, targets[0]):
+        return started(space, _read_in_pieces(space, command, targets))
     has_many_streams = is_whole and len(names) > limits.KEYS_PER_STEP
     # A draft takes no steps: they count as work, by which a transaction or a script may be refused.
     if has_many_streams and claim_ms is None and type(space) is Keyspace:
@@ -132,6 +141,121 @@ def xreadgroup(space: BaseKeyspace, command: XReadGroup, *, shares: int = 0) -> 
             effect.append(len(found))
             size += reply_bytes(found)
     return Deferred(partial(_render, answers), (len(answers), *effect), size) if answers else NULL_ARRAY
+
+
+def _is_one_piece(command: XReadGroup, target: FoundGroup) -> bool:
+    """True if the command reads the new entries of one stream, and a single piece contains all that it asks for."""
+    if command.after != (None,):
+        return False
+    new = _new_piece(target, target.group.last_id, command.limit or SEQ_MAX)
+    return not new or len(new) == command.limit or new.is_last_in(target.channel)
+
+
+def _new_piece(target: FoundGroup, after: MessageId, count: int) -> Excerpt:
+    return Excerpt(target.channel, after, min(count, limits.READ_GROUP_NEW_MAX), READ_GROUP_BYTES_MAX)
+
+
+def _read_in_pieces(space: BaseKeyspace, command: XReadGroup, targets: Sequence[FoundGroup]) -> Steps:
+    """Delivers all entries that an XREADGROUP asks for, or none of them if they would not fit into one reply."""
+    if not all(has_room_for(target.group, command.consumer) for target in targets):
+        return replies.TOO_MANY_CONSUMERS
+    size = 0
+    repeats = len(command.keys) - len(set(command.keys))  # a stream that is named again delivers further entries
+    measured = command._replace(limit=command.limit and command.limit * (1 + repeats))
+    for target, after in zip(targets, command.after, strict=True):
+        for found in _pieces_to_read(space, measured, target, after):
+            if isinstance(found, int):
+                yield found
+            elif (size := size + found.size) > limits.OUTBOX_REPLIES_BYTES_MAX:
+                return REPLY_TOO_LARGE
+    answers: list[tuple[bytes, list[Excerpt] | list[Reply]]] = []
+    effect: list[int] = []
+    for target, after in zip(targets, command.after, strict=True):
+        consumer = consumer_of(space, touched(space, target), command.consumer)
+        if not isinstance(consumer, Consumer):
+            return consumer
+        consumer.seen_ms = space.entry.time_ms
+        delivered = yield from _deliver(space, command, target, consumer, after)
+        if after != ID_MAX and (delivered or after is not None):
+            answers.append((target.key.name, delivered))
+            effect.append(len(delivered))
+    return Deferred(partial(_render_pieces, answers), (len(answers), size, *effect), size) if answers else NULL_ARRAY
+
+
+class _Piece(NamedTuple):
+    """The entries that XREADGROUP handles in one step, and about their size in the reply."""
+
+    entries: Excerpt | list[tuple[PendingEntry, history.Stored | None]]  # new ones, or the consumer's pending ones
+    last_id: MessageId
+    size: int
+
+
+def _pieces_to_read(
+    space: BaseKeyspace, command: XReadGroup, target: FoundGroup, after: MessageId | None
+) -> Iterator[_Piece | int]:
+    """Yields the entries of one stream in pieces, without delivering them. A number marks the end of a step."""
+    name, group = target.key.name, target.group
+    position = group.last_id if after is None else after
+    left = command.limit or SEQ_MAX
+    space.work += _STREAM_US // limits.WORK_US
+    yield 0
+    while True:
+        if after is None:
+            new = _new_piece(target, position, left)
+            if not new:
+                return
+            piece = _Piece(new, new.last_id, new.bytes + replies.ENTRY_BYTES * len(new))
+            has_more = not new.is_last_in(target.channel)
+        else:
+            held = _own_entries(group, command.consumer, position, min(left, limits.WRITE_ITEMS_MAX + 1))
+            if not held:
+                return
+            piece = _pending_piece(space, target, held[: limits.WRITE_ITEMS_MAX])
+            has_more = len(piece.entries) < len(held)
+        space.work += len(piece.entries) // _NEW_PER_WRITE + piece.size // limits.COPIED_BYTES_OF_WRITE
+        position, left = piece.last_id, left - len(piece.entries)
+        yield piece
+        if not has_more or not left:
+            return
+        most = min(left, limits.READ_GROUP_NEW_MAX if after is None else limits.WRITE_ITEMS_MAX)
+        rest = command._replace(keys=(name,), after=(None if after is None else position,), limit=most)
+        yield ahead_of(XGroupSetId(name, command.group, position), rest)
+
+
+def _pending_piece(space: BaseKeyspace, target: FoundGroup, held: Sequence[PendingEntry]) -> _Piece:
+    """Reads the messages of the first of these pending entries, as many as one step may copy."""
+    budget = _Budget(space, len(held))
+    entries = []
+    for entry, message in _with_messages(target, held):
+        if budget.is_spent or not budget.admits(message):
+            break
+        entries.append((entry, message))
+        budget.take(1, replies.ENTRY_BYTES + (0 if message is None else len(message.body)))
+    return _Piece(entries, entries[-1][0].id, READ_GROUP_BYTES_MAX - budget.bytes)
+
+
+def _deliver(
+    space: BaseKeyspace, command: XReadGroup, target: FoundGroup, consumer: Consumer, after: MessageId | None
+) -> Task[list[Any]]:
+    """Delivers the entries of one stream. Returns excerpts for new entries, and replies for pending entries."""
+    delivered: list[Any] = []
+    for found in _pieces_to_read(space, command, target, after):
+        if isinstance(found, int):
+            yield found
+        elif isinstance(found.entries, Excerpt):
+            _hand_out(space, target, consumer, command.no_ack, found.entries)
+            delivered.append(found.entries)
+        else:
+            delivered += [_redeliver(space, target, entry, message) for entry, message in found.entries]
+    return delivered
+
+
+def _render_pieces(answers: Sequence[tuple[bytes, list[Any]]]) -> Reply:
+    items: list[tuple[bytes, Reply]] = []
+    for name, found in answers:
+        is_new = bool(found) and isinstance(found[0], Excerpt)
+        items.append((name, Entries(tuple([run for new in found for run in new.runs(EntryRun)])) if is_new else found))
+    return Pairs(tuple(items))
 
 
 def _read_in_steps(space: Keyspace, command: XReadGroup) -> Steps:
@@ -208,14 +332,27 @@ def _read_history(
     for entry, message in _with_messages(target, held):
         if budget.bytes <= 0 or not budget.admits(message):
             break
-        space.work += 1
-        if message is None:
-            found.append([entry.id.to_bytes(), NULL_ARRAY])
-            continue
-        found.append(replies.entry(message.copied()))
-        budget.take(1, len(message.body))
-        target.group.pending.put(PendingEntry(entry.id, space.entry.time_ms, entry.deliveries + 1, consumer.number))
+        found.append(_redeliver(space, target, entry, message))
+        if message is not None:
+            budget.take(1, len(message.body))
     return found
+
+
+def _redeliver(space: BaseKeyspace, target: FoundGroup, entry: PendingEntry, message: history.Stored | None) -> Reply:
+    """Counts another delivery of a pending entry to its consumer, and returns the entry for the reply."""
+    space.work += 1
+    if message is None:
+        return [entry.id.to_bytes(), NULL_ARRAY]
+    target.group.pending.put(PendingEntry(entry.id, space.entry.time_ms, entry.deliveries + 1, entry.consumer))
+    return replies.entry(message.copied())
+
+
+def _own_entries(group: Group, consumer_name: bytes, after: MessageId, count: int) -> list[PendingEntry]:
+    """Returns up to `count` of a consumer's pending entries above an id."""
+    consumer = group.consumers.get(consumer_name)
+    if after == ID_MAX or consumer is None or not consumer.pending:
+        return []
+    return list(islice(group.pending.entries(after.next(), ID_MAX, consumer.number), count))
 
 
 def _read_and_claim(
@@ -295,13 +432,16 @@ def xack(space: BaseKeyspace, command: XAck) -> Reply:
     return acknowledge(space, target.key, command.group, command.ids)
 
 
-def xackdel(space: BaseKeyspace, command: XAckDel) -> Reply:
+def xackdel(space: BaseKeyspace, command: XAckDel) -> Outcome | Steps:
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
         return target or [-1] * len(command.ids)
-    if is_too_much(space, work := asking_work(target.key, len(command.ids), command.references)):
-        return replies.TOO_MUCH_WORK
-    space.work += work
+    work = asking_work(target.key, len(command.ids), command.references)
+    return by_ids(space, command, partial(_xackdel, space, target), asked_ids_max(target.key, command.references), work)
+
+
+def _xackdel(space: BaseKeyspace, target: FoundGroup, command: XAckDel) -> Reply:
+    space.work += asking_work(target.key, len(command.ids), command.references)
     answers = []
     for id_ in command.ids:
         if not acknowledge(space, touched(space, target).key, command.group, [id_]):
@@ -312,10 +452,14 @@ def xackdel(space: BaseKeyspace, command: XAckDel) -> Reply:
     return answers
 
 
-def xnack(space: BaseKeyspace, command: XNack) -> Reply:
+def xnack(space: BaseKeyspace, command: XNack) -> Outcome | Steps:
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
         return target or replies.no_group(command.key, command.group)
+    return by_ids(space, command, partial(_xnack, space, target), limits.WRITE_ITEMS_MAX)
+
+
+def _xnack(space: BaseKeyspace, target: FoundGroup, command: XNack) -> Reply:
     group = touched(space, target).group
     nobody = group.nobody
     there = {each.id for each in history.read_ids(target.channel, command.ids) if each} if command.force else ()
@@ -341,7 +485,7 @@ def _deliveries_after(command: XNack, deliveries: int) -> int:
     return max(0, deliveries - (command.mode == "silent"))
 
 
-def xclaim(space: BaseKeyspace, command: XClaim) -> Reply:
+def xclaim(space: BaseKeyspace, command: XClaim) -> Outcome | Steps:
     """Gives the named pending entries to a consumer, and returns those that it got.
 
     An entry whose message is gone is acknowledged instead.
@@ -349,14 +493,45 @@ def xclaim(space: BaseKeyspace, command: XClaim) -> Reply:
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
         return target or replies.no_group(command.key, command.group)
-    if _claims_too_much(space, target.channel, command):
-        return replies.TOO_MUCH_WORK
+    if len(command.ids) > 1 and space.level >= WHOLE_COMMANDS:
+        return started(space, _claim_in_pieces(space, target, command))
+    return (
+        replies.TOO_MUCH_WORK if _claims_too_much(space, target.channel, command) else _xclaim(space, target, command)
+    )
+
+
+def _claim_in_pieces(space: BaseKeyspace, target: FoundGroup, command: XClaim) -> Steps:
+    """Claims all the named entries, or none of them if they would not fit into one reply."""
+    fields = [0] * len(command.ids) if command.just_id else []
+    room = limits.OUTBOX_REPLIES_BYTES_MAX
+    for piece in () if command.just_id else pieces_of(command, limits.WRITE_ITEMS_MAX):
+        if fields:
+            yield ahead_of(piece)
+        sizes, counts = measure(target.channel, piece.ids, room)
+        space.work += len(piece.ids) // _EXAMINED_PER_WRITE
+        fields += counts
+        if (room := room - sum(sizes)) < 0:
+            return replies.TOO_MUCH_WORK
+    return (yield from in_pieces(space, _pieces_of_claim(command, fields), partial(_xclaim, space, target)))
+
+
+def _pieces_of_claim(command: XClaim, fields: Sequence[int]) -> Iterator[XClaim]:
+    """Yields pieces whose entries one step may copy. `fields` has the number of names and values of each entry."""
+    start = 0
+    while start < len(fields):
+        totals = list(accumulate(fields[start : start + limits.WRITE_ITEMS_MAX]))
+        stop = start + max(1, bisect_right(totals, limits.COPIED_FIELDS_MAX))
+        yield command._replace(ids=command.ids[start:stop])
+        start = stop
+
+
+def _xclaim(space: BaseKeyspace, target: FoundGroup, command: XClaim) -> Reply:
     space.work += len(command.ids) // _EXAMINED_PER_WRITE
     group = touched(space, target).group
     now_ms = space.entry.time_ms
     if command.last_id is not None and command.last_id > group.last_id:
         group.last_id = command.last_id
-    time_ms = _claimed_at(command, now_ms)
+    time_ms = _claimed_at(command, now_ms, space.store.clock.ahead_ms)
     consumer = consumer_of(space, target, command.consumer)
     if isinstance(consumer, ErrorReply):
         return consumer
@@ -376,10 +551,15 @@ def xclaim(space: BaseKeyspace, command: XClaim) -> Reply:
     return found
 
 
-def _claimed_at(command: XClaim, now_ms: int) -> int:
+def _claimed_at(command: XClaim, now_ms: int, ahead_ms: int) -> int:
     """Returns the time of delivery that IDLE or TIME sets. If it is missing, negative or in the future, it is now."""
-    time_ms = command.time_ms if command.idle_ms is None else now_ms - command.idle_ms
-    return time_ms if time_ms is not None and 0 <= time_ms <= now_ms else now_ms
+    if command.idle_ms is not None:
+        time_ms = now_ms - command.idle_ms
+    elif command.time_ms is not None and command.time_ms >= 0:
+        time_ms = command.time_ms + ahead_ms
+    else:
+        return now_ms
+    return time_ms if 0 <= time_ms <= now_ms else now_ms
 
 
 def _may_claim(command: XClaim, entry: PendingEntry | None, now_ms: int) -> bool:
@@ -541,22 +721,7 @@ def foresee(space: BaseKeyspace, channel: Channel, command: XAutoClaim, now_ms: 
 
 def candidates(group: Group, command: XReadGroup, after: MessageId | None) -> list[MessageId]:
     """Returns the pending ids of which a read of history, or one with CLAIM, takes some. Any may be idle by then."""
-    most = command.limit or READ_GROUP_PENDING_MAX
+    most = min(command.limit or READ_GROUP_PENDING_MAX, READ_GROUP_PENDING_MAX)
     if after is None:
         return [entry.id for entry in group.pending.delivered_until(ID_MAX.ms, most)]
-    consumer = group.consumers.get(command.consumer)
-    if after == ID_MAX or consumer is None or not consumer.pending:
-        return []
-    return [entry.id for entry in islice(group.pending.entries(after.next(), ID_MAX, consumer.number), most)]
-
-
-def claimed_ids_max(channel: Channel | None, command: XClaim) -> int:
-    """Returns how many of an XCLAIM's first ids have few enough fields for one operation."""
-    ids = () if command.just_id else command.ids[: limits.WRITE_ITEMS_MAX]
-    _, fields = measure(channel, ids, inf)
-    return _fitting(fields, limits.COPIED_FIELDS_MAX)
-
-
-def _fitting(fields: list[int], most: int) -> int:
-    """Returns how many entries an operation may take from the front, for at most so many fields. At least one."""
-    return limits.WRITE_ITEMS_MAX if sum(fields) <= most else max(1, bisect_right(list(accumulate(fields)), most))
+    return [entry.id for entry in _own_entries(group, command.consumer, after, most)]

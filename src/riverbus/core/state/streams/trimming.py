@@ -13,20 +13,22 @@ Consumer groups are treated as in Redis 8.2:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import islice
 
 from riverbus import limits
 from riverbus._native import Channel
 from riverbus.commands import BusAck, Erase, Trim, XDel, XDelEx, XTrim
-from riverbus.core.model.levels import DERIVED_NODES, MEASURED_WORK, STREAMS_OF_8_8
+from riverbus.core.loop.steps import Steps
+from riverbus.core.model.levels import DERIVED_NODES, MEASURED_WORK, STREAMS_OF_8_8, WHOLE_COMMANDS
 from riverbus.core.ports.results import ERASED
 from riverbus.core.state.channels import history
 from riverbus.core.state.keys.base import BaseKeyspace
-from riverbus.core.state.keys.key import PENDING_COST, Key, StreamKey
-from riverbus.core.state.replies import TOO_MUCH_WORK
+from riverbus.core.state.keys.key import PENDING_COST, StreamKey
+from riverbus.core.state.replies import Outcome
+from riverbus.core.state.streams.pieces import by_ids, in_pieces, started
 from riverbus.core.state.streams.stream import Found, find
-from riverbus.core.state.work import is_too_much
 from riverbus.messages import ID_MIN, MessageId, Reply
 
 
@@ -134,10 +136,17 @@ def acknowledge(space: BaseKeyspace, key: StreamKey, group_name: bytes, ids: Seq
     return count
 
 
-def xtrim(space: BaseKeyspace, command: XTrim) -> Reply:
+def xtrim(space: BaseKeyspace, command: XTrim) -> Outcome | Steps:
     found = find(space, command.key)
     if not isinstance(found, Found):
         return found or 0
+    if command.trim.references == "keepref" or command.trim.is_approximate or space.level < WHOLE_COMMANDS:
+        return _xtrim(space, found, command)
+    pieces = _pieces_of_trim(found, command)
+    return started(space, in_pieces(space, pieces, partial(_xtrim, space, found)))
+
+
+def _xtrim(space: BaseKeyspace, found: Found, command: XTrim) -> int:
     key, channel = found
     count = channel.count_to_trim(command.trim, key.node_base, space.level >= DERIVED_NODES)
     if count and (count := trim(space, key, channel, command.trim, count)):
@@ -146,21 +155,44 @@ def xtrim(space: BaseKeyspace, command: XTrim) -> Reply:
     return count
 
 
-def xdel(space: BaseKeyspace, command: XDel) -> Reply:
+def one_by_one(how: Trim, limit: int) -> Trim:
+    """Returns a trim that removes up to `limit` single entries instead of whole nodes, as DELREF and ACKED do."""
+    return how._replace(is_approximate=True, node_entries=1, limit=limit)
+
+
+def _pieces_of_trim(found: Found, command: XTrim) -> Iterator[XTrim]:
+    """Yields the pieces of an exact trim with DELREF or ACKED, until a piece removes fewer entries than it may."""
+    size = asked_ids_max(found.key) if command.trim.references == "delref" else limits.WRITE_ITEMS_MAX
+    piece = command._replace(trim=one_by_one(command.trim, size))
+    while True:
+        length = found.channel.length
+        yield piece
+        if length - found.channel.length < size:
+            return
+
+
+def xdel(space: BaseKeyspace, command: XDel) -> Outcome | Steps:
     found = find(space, command.key)
     if not isinstance(found, Found):
         return found or 0
+    return by_ids(space, command, partial(_xdel, space, found), limits.WRITE_ITEMS_MAX)
+
+
+def _xdel(space: BaseKeyspace, found: Found, command: XDel) -> Reply:
     space.work += len(command.ids)
     return len(delete(space, found, command.ids))
 
 
-def xdelex(space: BaseKeyspace, command: XDelEx) -> Reply:
+def xdelex(space: BaseKeyspace, command: XDelEx) -> Outcome | Steps:
     found = find(space, command.key)
     if not isinstance(found, Found):
         return found or [-1] * len(command.ids)
-    if is_too_much(space, work := asking_work(found.key, len(command.ids), command.references)):
-        return TOO_MUCH_WORK
-    space.work += work
+    work = asking_work(found.key, len(command.ids), command.references)
+    return by_ids(space, command, partial(_xdelex, space, found), asked_ids_max(found.key, command.references), work)
+
+
+def _xdelex(space: BaseKeyspace, found: Found, command: XDelEx) -> Reply:
+    space.work += asking_work(found.key, len(command.ids), command.references)
     return delete_by_references(space, found, command.ids, command.references)
 
 
@@ -230,9 +262,9 @@ def asking_work(key: StreamKey, id_count: int, references: str = "acked") -> int
     return id_count + (0 if references == "keepref" else id_count * len(key.groups) // ASKS_PER_WRITE)
 
 
-def asked_ids_max(key: Key | None) -> int:
-    """Returns how many ids one operation may have, if all groups are asked about each."""
-    group_count = len(key.groups) if isinstance(key, StreamKey) else 0
+def asked_ids_max(key: StreamKey, references: str = "acked") -> int:
+    """Returns how many ids one step may have. Unless references are kept, each group is asked about each id."""
+    group_count = 0 if references == "keepref" else len(key.groups)
     return min(limits.WRITE_ITEMS_MAX, limits.GROUPS_ASKED_MAX // max(1, group_count))
 
 
