@@ -43,7 +43,7 @@ HELLO_SUBSCRIPTIONS_MAX = 512  # with more, HELLO can't change the protocol: it 
 SUBSCRIPTIONS_PER_SESSION_MAX = 65_536
 TRANSACTION_COMMANDS_MAX = 262_144
 TRANSACTION_WORK_MAX = 1_048_576  # small writes in one operation of the log: the shard's clients wait some seconds
-COMMAND_WORK_MAX = 65_536  # one command of those is applied in one turn: 0.3 s, well below an election timeout
+COMMAND_WORK_MAX = 65_536  # a command that takes no steps is applied in one turn: 0.3 s, below an election timeout
 SHORT_WORK_MAX = 4096  # a transaction that takes 20 ms
 STEPPED_FROM_WORK = SHORT_WORK_MAX  # the most of an entry's first turn. The simulator lowers this and the next
 WORK_US = 5  # a small write, which is the unit of work
@@ -280,7 +280,8 @@ APPLIED_PER_TURN = 1024  # publishes and writes that a node applies in one turn,
 UNAPPLIED_BYTES_MAX = 32 * MIB  # committed entries of a shard that wait for their turn
 PREFETCH_BYTES_MAX = 16 * MIB  # of cold messages that one entry waits for; it reads the rest on the event loop
 PREFETCH_JOBS_MAX = 32  # likewise the fetches that it waits for, one after the other
-WRITE_ITEMS_MAX = 1024  # keys or ids of one operation outside of transactions; a command with more is several
+SUBSCRIBE_AT_ONCE_US = 100_000  # a SUBSCRIBE with more estimated work takes several turns, and confirms after the last
+WRITE_ITEMS_MAX = 1024  # keys or ids in one step of a write; a command with more takes several steps
 CHANNELS_LISTED_MAX = 10_000  # one BUS.CHANNELS lists so many channels
 SCAN_NAMES_PER_STEP = 1024  # about so many channels or keys in memory are one page of a scan
 SCAN_RECORDS_MAX = 256  # of the catalog, in one page: 2 ms to decode
@@ -375,9 +376,9 @@ DEBUG_CHANNELS_SHOWN_MAX = 100  # of one connection that the search finds
 
 # --- keys -------------------------------------------------------------------------------------------------------------
 GROUPS_PER_STREAM_MAX = 1024  # each is examined when an entry is deleted by ACKED or DELREF
-GROUPS_ASKED_MAX = 16_384  # ids times groups in one operation with ACKED or DELREF: some 30 ms
+GROUPS_ASKED_MAX = 16_384  # ids times groups in one step with ACKED or DELREF: some 30 ms
 CONSUMERS_PER_GROUP_MAX = 65_536  # kept until XGROUP DELCONSUMER; a snapshot copies those of a group at once
-READ_GROUP_BYTES_MAX = 16 * MIB  # of a stream, in one XREADGROUP, XCLAIM or XAUTOCLAIM, unless one entry is larger
+READ_GROUP_BYTES_MAX = 16 * MIB  # of entries in one XCLAIM, XAUTOCLAIM or step of XREADGROUP, unless one is larger
 ATTEMPTS_PER_CLAIM = 10  # pending entries that XAUTOCLAIM examines for each one that it may claim
 # BUS.ACK drops at most one chunk for each id, as a message fills no more than one. It also drops so many chunks that
 # a slow group had held up. An entry may have thousands of such commands, and a chunk takes 5 us.
@@ -385,7 +386,7 @@ ACK_MORE_CHUNKS = 4
 ACK_CHUNKS_WITHOUT_IDS = 256
 REPEATS_MAX = 8  # keys of XREADGROUP, or ids of XCLAIM, that are given again: every replica copies entries for each
 READ_GROUP_ENTRIES_MAX = 65_536  # the new entries that one command hands out: 10 ms to apply, 100 ms to reply
-READ_GROUP_NEW_MAX = 4096  # one XREADGROUP asks for so many new entries: the encoding of more takes too long
+READ_GROUP_NEW_MAX = 4096  # new entries in one step of XREADGROUP. Below level 15, one command asks for no more
 READ_GROUP_PENDING_MAX = 4096  # the pending entries of one command, which are moved one by one: some 50 ms to apply
 IDMP_DURATION_S_DEFAULT = 100  # XADD IDMP: as Redis 8.6
 IDMP_SIZE_DEFAULT = 100  # keys of one producer: as Redis 8.6
