@@ -3,6 +3,7 @@
 //!
 //! No object is borrowed while Python runs, because any callback may come back to it.
 
+mod backlog;
 mod connection;
 mod fanout;
 mod flight;

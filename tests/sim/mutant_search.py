@@ -25,6 +25,7 @@ from tests.sim.mutants import MUTANTS
 from tests.sim.pusher_mutants import PUSHER_MUTANTS
 from tests.sim.read_lease_mutants import LEASE_MUTANTS
 from tests.sim.stream_mutants import STREAM_MUTANTS
+from tests.sim.subscriber_mutants import SUBSCRIBER_MUTANTS
 from tests.sim.transaction_mutants import TRANSACTION_MUTANTS
 from tests.sim.upgrade_mutants import UPGRADE_MUTANTS
 from tests.sim.withdrawal_mutants import WITHDRAWAL_MUTANTS
@@ -50,6 +51,7 @@ ALL = {
     **EVICTION_MUTANTS,
     **MEMBER_MUTANTS,
     **STREAM_MUTANTS,
+    **SUBSCRIBER_MUTANTS,
     **TRANSACTION_MUTANTS,
     **UPGRADE_MUTANTS,
     **WITHDRAWAL_MUTANTS,

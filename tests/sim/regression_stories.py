@@ -21,7 +21,7 @@ def messages_grow_too_old_before_a_snapshot_brings_them(stage):
     stage.begin("nodes=3 snapshot_bytes=200")
     behind = stage.followers[0]
     machine = replica_of(stage.leader).machine
-    stage.play("lea: BUS.RULE SET news AGE 1s", "ann: SUBSCRIBE news")
+    stage.play("lea: BUS.RULE SET news AGE 1s", f"ann: SUBSCRIBE news {GAP_CHANNEL.decode()}")
     stage.play(f"isolate {behind.id}", "wait 5", "lea: PUBLISH news one")
     stage.reach(lambda: b"news" not in machine.names())
     stage.play(*["lea: PUBLISH other x*1000", "wait 1"] * 5, "heal")

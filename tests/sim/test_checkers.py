@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import pytest
 
 from riverbus.limits import PUBLISH_WINDOW_MS_MAX
 from riverbus.messages import ID_MIN, MessageId
-from riverbus.sim.checkers import CHECKERS, TWIN, Event, check
+from riverbus.sim.checkers import CHECKERS, TWIN, Event, Operation, check
+from riverbus.sim.subscriber_checker import PLAIN
 from tests.faults.hashes import HashAt, check_hashes
 
 COUNT = 20
@@ -55,6 +56,14 @@ def with_changed(operation: str, value: int, **changes: object) -> Callable[[lis
         ]
 
     return plant
+
+
+def with_plain_subscriber(values: Iterable[int], *then: Operation) -> Callable[[list[Event]], list[Event]]:
+    """Adds a subscriber that is confirmed just before message 6 is sent, and that receives these values."""
+    added = [Event(5.9, 5.9, "plain", "subscribe", "c", value=PLAIN)]
+    added += [Event(50, 50, "plain", "deliver", "c", value=value) for value in values]
+    added += [Event(60, 60, "plain", operation, "c") for operation in then]
+    return lambda events: events + added
 
 
 def swapped_deliveries(events: list[Event]) -> list[Event]:
@@ -119,12 +128,18 @@ PLANTED: list[tuple[str, str, Callable[[list[Event]], list[Event]]]] = [
     ),
     ("C10", "a read that misses what was acknowledged before", with_stale_read),
     ("C22", "a message that no connection of a name has", with_two_that_share_a_name({7})),
+    ("C35", "a connected plain subscriber lacks the last message", with_plain_subscriber(range(6, COUNT - 1))),
+    ("C35", "a plain subscriber lacks its first message", with_plain_subscriber(range(7, COUNT))),
+    ("C35", "a hole before the disconnect", with_plain_subscriber([6, 8], "end")),
+    ("C35", "a gap notification that was not asked for", with_plain_subscriber(range(6, COUNT), "gap")),
 ]
 
 
 def test_a_clean_history_has_no_violation() -> None:
     assert check(clean_history()) == []
     assert check(with_two_that_share_a_name(set())(clean_history())) == []
+    assert check(with_plain_subscriber(range(6, COUNT))(clean_history())) == []
+    assert check(with_plain_subscriber([6, 7], "end")(clean_history())) == []
 
 
 @pytest.mark.parametrize(("rule", "plant"), [(r, p) for r, _, p in PLANTED], ids=[f"{r} {n}" for r, n, _ in PLANTED])

@@ -170,6 +170,8 @@ def test_every_subscriber_has_each_message_or_the_true_reason(story, is_long):
     away, left, late, quick = (Party(story, name, other) for name in ("away", "left", "late", "quick"))
     parties += [slow, vanished, moved, away, left, late, quick]
 
+    world.nodes[one - 1].engine.registry.connections.subscriber_bytes_max = 0
+    slow.after(0.2, lambda connection: connection.send(command(b"SUBSCRIBE", b"__riverbus__:gap")))
     slow.after(0.5, SimConnection.stop_reading)
     vanished.after(1.0, SimConnection.vanish)
     moved.after(1.2, SimConnection.vanish)

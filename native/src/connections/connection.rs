@@ -6,19 +6,42 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 use pyo3::{intern, PyTraverseError, PyVisit};
 
+use super::backlog::Span;
 use super::flight::Flight;
 use super::line::Line;
 use super::turn::{Connections, Queue};
 use crate::values::add_to;
 use crate::web::pings::with_pings;
 
+/// An item of a connection's output queue.
+pub enum Piece {
+    Reply(Py<PyBytes>),
+    Messages(Py<PyBytes>),
+    /// Messages for a subscriber that is behind (backlog.rs).
+    Backlog(Span),
+}
+
+impl From<Py<PyBytes>> for Piece {
+    fn from(reply: Py<PyBytes>) -> Self {
+        Piece::Reply(reply)
+    }
+}
+
 #[pyclass(subclass, module = "riverbus._native")]
 #[derive(Default)]
 pub struct Connection {
-    pub line: Line<Py<PyBytes>>,
+    pub line: Line<Piece>,
     pub flight: Flight,
     shared: Option<Py<Connections>>,
+    /// Copied from `Limits`, so that a delivery need not borrow `shared`.
+    take_bytes: usize,
     bytes_since_ping: usize,
+    #[pyo3(get)]
+    message_bytes: usize,
+    #[pyo3(get)]
+    pub has_leftover: bool,
+    #[pyo3(get)]
+    complete_takes: u64,
     #[pyo3(get)]
     pub is_dirty: bool,
     #[pyo3(get)]
@@ -122,12 +145,63 @@ impl Connection {
     }
 
     /// Changes the output of a connection that is not closed.
-    fn write(this: &Bound<'_, Self>, change: impl FnOnce(&mut Line<Py<PyBytes>>)) {
+    fn write(this: &Bound<'_, Self>, change: impl FnOnce(&mut Line<Piece>)) {
         let mut connection = this.borrow_mut();
         if !connection.is_closed {
             change(&mut connection.line);
             connection.enqueue(this, Queue::Replied);
         }
+    }
+
+    /// True if new messages would have to wait for more than the next write.
+    fn is_behind(&self) -> bool {
+        self.is_blocked || self.message_bytes > self.take_bytes
+    }
+
+    /// Queues encoded messages. The caller has to `enqueue` the connection.
+    #[inline]
+    pub fn add_messages(&mut self, data: &Bound<'_, PyBytes>) {
+        match self.shared.as_ref().filter(|_| self.is_behind()) {
+            None => self.line.deliver(Piece::Messages(data.clone().unbind())),
+            Some(shared) => {
+                let last = match self.line.before_delivery() {
+                    Some(Piece::Backlog(span)) => Some(span),
+                    _ => None,
+                };
+                if let Some(span) = shared.borrow_mut(data.py()).backlog.add(data, last) {
+                    self.line.deliver(Piece::Backlog(span));
+                }
+            }
+        }
+        self.message_bytes += data.as_bytes().len();
+    }
+
+    /// Removes the next piece to write, given that the write has `taken` bytes of messages so far.
+    ///
+    /// A full socket is given no messages, and any other socket only `take_bytes`, because joining or encrypting makes
+    /// a private copy. A piece that is larger than that is taken alone.
+    fn pop<'py>(&mut self, py: Python<'py>, taken: &mut usize) -> Option<Bound<'py, PyBytes>> {
+        let first = self.line.unsent.front_mut()?;
+        let data = match first {
+            Piece::Reply(reply) => {
+                let reply = reply.bind(py).clone();
+                self.line.pop(reply.as_bytes().len());
+                return Some(reply);
+            }
+            Piece::Messages(data) => data.bind(py).clone(),
+            Piece::Backlog(span) => span.first(py).into_bound(py),
+        };
+        let size = data.as_bytes().len();
+        if self.is_blocked || (*taken > 0 && *taken + size > self.take_bytes) {
+            return None;
+        }
+        let has_more = if let Piece::Backlog(span) = first { span.advance() } else { false };
+        if !has_more {
+            self.line.pop(0);
+        }
+        *taken += size;
+        self.message_bytes -= size;
+        Some(data)
     }
 
     /// Returns the output with the ping frames that `ping_spacing_bytes` requires. Most writes need none.
@@ -144,18 +218,29 @@ impl Connection {
         pinged.output.clone()
     }
 
-    /// All that can be written now, as one piece.
+    /// Removes the output for one write, and returns it as one piece. If more can be written, it queues the connection.
     pub fn take_with<'py>(this: &Bound<'py, Self>, joiner: &mut Joiner<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let (py, mut connection) = (this.py(), this.borrow_mut());
         connection.is_dirty = false;
-        let mut pieces = Vec::new();
-        connection.line.take(&mut pieces);
+        let (mut pieces, mut taken) = (Vec::new(), 0);
+        while let Some(mut piece) = connection.pop(py, &mut taken) {
+            if !piece.is_exact_instance_of::<PyBytes>() {
+                drop(connection);
+                let size = piece.as_bytes().len();
+                piece = this.call_method1(intern!(py, "own_part"), (piece,))?.cast_into()?;
+                taken += piece.as_bytes().len().saturating_sub(size);
+                connection = this.borrow_mut();
+            }
+            pieces.push(piece);
+        }
+        connection.has_leftover = !connection.line.unsent.is_empty();
+        if !connection.has_leftover {
+            connection.complete_takes += 1;
+        } else if !connection.is_blocked {
+            connection.enqueue(this, Queue::Receivers);
+        }
         drop(connection);
-        let own = pieces.into_iter().map(|piece| match piece.into_bound(py) {
-            piece if piece.is_exact_instance_of::<PyBytes>() => Ok(piece),
-            shared => Ok(this.call_method1(intern!(py, "own_part"), (shared,))?.cast_into()?),
-        });
-        let data = joiner.join(py, own.collect::<PyResult<_>>()?)?;
+        let data = joiner.join(py, pieces)?;
         let data = this.borrow_mut().space_pings(data, joiner);
         let size = data.as_bytes().len();
         this.borrow_mut().taken_bytes += size;
@@ -181,12 +266,14 @@ impl Connection {
         Connection { rights_changed_at: f64::NEG_INFINITY, ..Connection::default() }
     }
 
-    fn attach(&mut self, shared: Py<Connections>) {
-        self.shared = Some(shared);
+    fn attach(&mut self, shared: Bound<'_, Connections>) {
+        self.take_bytes = shared.borrow().limits.take_bytes;
+        self.shared = Some(shared.unbind());
     }
 
     fn drop_output(&mut self) {
         (self.is_closed, self.is_direct, self.line) = (true, false, Line::default());
+        (self.message_bytes, self.has_leftover) = (0, false);
     }
 
     // --- commands in flight
@@ -247,16 +334,27 @@ impl Connection {
 
     fn add_reply(this: &Bound<'_, Self>, data: Bound<'_, PyBytes>) {
         let bytes = data.as_bytes().len();
-        Self::write(this, |line| line.add(data.unbind(), bytes));
+        Self::write(this, |line| line.add(data.unbind().into(), bytes));
     }
 
     fn add_ahead(this: &Bound<'_, Self>, data: Bound<'_, PyBytes>) {
         let bytes = data.as_bytes().len();
-        Self::write(this, |line| line.add_ahead(data.unbind(), bytes));
+        Self::write(this, |line| line.add_ahead(data.unbind().into(), bytes));
     }
 
-    fn deliver(this: &Bound<'_, Self>, data: Py<PyBytes>) {
-        Self::write(this, |line| line.deliver(data));
+    fn deliver(this: &Bound<'_, Self>, data: Bound<'_, PyBytes>) {
+        let mut connection = this.borrow_mut();
+        if !connection.is_closed {
+            connection.add_messages(&data);
+            connection.enqueue(this, Queue::Replied);
+        }
+    }
+
+    #[getter]
+    #[inline]
+    pub fn is_backlog_full(&self, py: Python<'_>) -> bool {
+        let is_at_limit = |shared: &Py<Connections>| self.message_bytes >= shared.borrow(py).subscriber_bytes_max;
+        self.is_behind() && self.shared.as_ref().is_some_and(is_at_limit)
     }
 
     fn mark_dirty(this: &Bound<'_, Self>) {
@@ -283,8 +381,8 @@ impl Connection {
     }
 
     #[getter]
-    fn output_bytes(&self, py: Python<'_>) -> usize {
-        self.line.unsent.iter().map(|piece| piece.as_bytes(py).len()).sum()
+    fn output_bytes(&self) -> usize {
+        self.line.unsent_bytes + self.message_bytes
     }
 
     #[getter]
@@ -309,7 +407,7 @@ impl Connection {
             (!flight.is_consistent(), "the commands in flight are miscounted"),
             ((flight.commands == 0) != line.is_settled(), "slots and commands in flight disagree"),
             (line.is_settled() && (line.held_bytes > 0 || line.is_holding()), "output is held behind nothing"),
-            (!line.unsent.is_empty() && !self.is_dirty, "output would never be written"),
+            (!line.unsent.is_empty() && !self.is_dirty && !self.is_blocked, "output would never be written"),
         ];
         let fault = faults.into_iter().find(|(is_so, _)| *is_so && !self.is_closed);
         fault.map_or(Ok(()), |(_, text)| Err(PyAssertionError::new_err(text)))

@@ -2,7 +2,8 @@
 //!
 //! Runs arrive in log order. Consecutive runs of one channel and kind are joined. The last ones are held back until
 //! another channel's arrive, or until `spill`. So the order between channels is kept, and a subscriber gets one piece
-//! for each channel in a row. Bytes are made once for each joined run, protocol, space and pattern.
+//! for each channel in a row. Bytes are made once for each joined run, protocol, space and pattern. A long
+//! run is encoded as several pieces, so that a slow subscriber's socket can be given one small piece at a time.
 //!
 //! The subclass (core/delivery/fanout.py) matches patterns, and decides about subscribers that lag.
 
@@ -19,6 +20,9 @@ use crate::values::add_to;
 use crate::values::{message_id, Id};
 
 const KIND_PUBLISH: u8 = 0;
+/// A piece of output ends after so many messages, or once it has so many bytes of payloads.
+const PIECE_MESSAGES: usize = 256;
+const PIECE_BYTES: usize = 64 << 10;
 
 type Value<'py> = Bound<'py, PyAny>;
 /// Payloads with consecutive ids, and the first of those.
@@ -74,13 +78,30 @@ fn joined(py: Python<'_>, spans: &[Span], is_next: impl Fn(Id, Id) -> bool) -> P
     Ok(found)
 }
 
+/// Splits a span into the parts that are encoded as one piece each.
+fn parts_of<'py>(py: Python<'py>, ((ms, seq), payloads): &Span) -> PyResult<Vec<(Value<'py>, Bound<'py, PyList>)>> {
+    let (payloads, mut parts) = (payloads.bind(py), Vec::new());
+    let (mut start, mut size) = (0, 0);
+    for (end, payload) in (1..).zip(payloads) {
+        size += payload.cast::<PyBytes>().map_or(0, |payload| payload.as_bytes().len());
+        if end == payloads.len() || end - start == PIECE_MESSAGES || size >= PIECE_BYTES {
+            let is_ephemeral = (*ms, *seq) == (0, 0);
+            let first = message_id(py, (*ms, if is_ephemeral { 0 } else { seq.wrapping_add(start as u64) }))?;
+            let is_whole = end - start == payloads.len();
+            parts.push((first, if is_whole { payloads.clone() } else { payloads.get_slice(start, end) }));
+            (start, size) = (end, 0);
+        }
+    }
+    Ok(parts)
+}
+
 /// One delivery of a joined run to the subscribers of one channel or pattern.
 struct Delivery<'a, 'py> {
     fanout: &'a Bound<'py, FanoutBase>,
     run: &'a Joined,
     subscribers: &'a Bound<'py, Subscribers>,
-    /// For ephemeral messages: the counter of those that are lost.
-    unread: Option<&'a Value<'py>>,
+    /// No history has the messages.
+    is_ephemeral: bool,
 }
 
 impl<'py> Delivery<'_, 'py> {
@@ -93,11 +114,10 @@ impl<'py> Delivery<'_, 'py> {
         let spans = joined(py, &self.run.spans, |end, first| !is_bus || end == first)?;
         if is_pattern {
             let mut fanout = self.fanout.borrow_mut();
-            fanout.matched += usize::from(self.unread.is_none());
+            fanout.matched += usize::from(!self.is_ephemeral);
             if fanout.pattern_room <= 0 {
                 drop(fanout);
-                let (first, payloads) = (message_id(py, spans[0].0)?, &spans[0].1);
-                let arguments = (self.subscribers, key, first, payloads.bind(py).len(), self.unread);
+                let arguments = (self.subscribers, key, message_id(py, spans[0].0)?, self.is_ephemeral);
                 return self.fanout.call_method1(intern!(py, "skip"), arguments).and(Ok(0));
             }
         }
@@ -106,45 +126,50 @@ impl<'py> Delivery<'_, 'py> {
             let (count, last) =
                 (span.1.bind(py).len(), if is_bus { span } else { self.run.spans.last().unwrap_or(span) });
             delivered += count * self.subscribers.borrow().count;
-            let (first, lagging) = self.append(&key, span, is_pattern)?;
+            let lagging = self.append(&key, span, is_pattern)?;
             if !lagging.is_empty() {
                 let ((ms, seq), payloads) = last;
                 let last = message_id(py, (*ms, seq.wrapping_add(payloads.bind(py).len() as u64).wrapping_sub(1)))?;
-                self.fanout.call_method1(intern!(py, "settle"), (lagging, &key, first, last, count, self.unread))?;
+                let arguments = (lagging, &key, message_id(py, span.0)?, last, count, self.is_ephemeral);
+                self.fanout.call_method1(intern!(py, "settle"), arguments)?;
             }
         }
         Ok(delivered)
     }
 
-    /// Returns the span's first id, and the connections that lag, each with the bytes that it would have got.
-    #[allow(clippy::type_complexity)]
+    /// Returns the connections that lag or whose backlog is full, each with the pieces that it would have got.
     fn append(
         &self,
         key: &Bound<'py, PyTuple>,
-        (first, payloads): &Span,
+        span: &Span,
         is_pattern: bool,
-    ) -> PyResult<(Value<'py>, Vec<(Bound<'py, Connection>, Bound<'py, PyBytes>)>)> {
+    ) -> PyResult<Vec<(Bound<'py, Connection>, Vec<Bound<'py, PyBytes>>)>> {
         let (py, mut lagging) = (key.py(), Vec::new());
-        let first = message_id(py, *first)?;
-        let arguments = (key.get_item(0)?, &self.run.channel, key.get_item(2)?, &first, payloads).into_pyobject(py)?;
+        let (space, pattern, parts) = (key.get_item(0)?, key.get_item(2)?, parts_of(py, span)?);
         for group in &self.subscribers.borrow().groups {
-            let data =
-                group.encoder.bind(py).call_method1(intern!(py, "deliver"), &arguments)?.cast_into::<PyBytes>()?;
+            let encode = |(first, payloads): &(Value<'py>, Bound<'py, PyList>)| {
+                let arguments = (&space, &self.run.channel, &pattern, first, payloads);
+                Ok(group.encoder.bind(py).call_method1(intern!(py, "deliver"), arguments)?.cast_into::<PyBytes>()?)
+            };
+            let pieces = parts.iter().map(encode).collect::<PyResult<Vec<_>>>()?;
             if is_pattern {
-                self.fanout.borrow_mut().pattern_room -= data.as_bytes().len() as isize;
+                let size: usize = pieces.iter().map(|piece| piece.as_bytes().len()).sum();
+                self.fanout.borrow_mut().pattern_room -= size as isize;
             }
             for (member, _) in group.members.bind(py) {
                 let member = member.cast_into::<Connection>()?;
                 let mut connection = member.borrow_mut();
-                match (connection.is_closed, connection.is_lagging) {
+                match (connection.is_closed, connection.is_lagging || connection.is_backlog_full(py)) {
                     (true, _) => {}
-                    (_, true) => lagging.push((member.clone(), data.clone())),
-                    (_, false) => connection.line.deliver(data.clone().unbind()),
+                    (_, true) => lagging.push((member.clone(), pieces.clone())),
+                    (_, false) => pieces.iter().for_each(|piece| connection.add_messages(piece)),
                 }
-                connection.enqueue(&member, Queue::Receivers);
+                if !connection.is_blocked {
+                    connection.enqueue(&member, Queue::Receivers);
+                }
             }
         }
-        Ok((first, lagging))
+        Ok(lagging)
     }
 }
 
@@ -194,11 +219,11 @@ impl FanoutBase {
         Ok(())
     }
 
-    fn deliver<'py>(this: &Bound<'py, Self>, runs: &[Joined], unread: Option<&Value<'py>>) -> PyResult<()> {
+    fn deliver(this: &Bound<'_, Self>, runs: &[Joined], is_ephemeral: bool) -> PyResult<()> {
         let (py, mut delivered) = (this.py(), 0);
         for run in runs {
             for subscribers in &run.audience {
-                delivered += Delivery { fanout: this, run, subscribers: subscribers.bind(py), unread }.make()?;
+                delivered += Delivery { fanout: this, run, subscribers: subscribers.bind(py), is_ephemeral }.make()?;
             }
         }
         match delivered {
@@ -234,7 +259,7 @@ impl FanoutBase {
             let run = (each.run.channel.bind(py), each.run.kind, each.first);
             Self::add(this, run, || each.run.payloads(py), &mut due)?;
         }
-        Self::deliver(this, &due, None)
+        Self::deliver(this, &due, false)
     }
 
     #[allow(clippy::type_complexity)]
@@ -246,7 +271,7 @@ impl FanoutBase {
         for (channel, kind, first, payloads) in runs {
             Self::add(this, (&channel, kind, first), || Ok(payloads), &mut due)?;
         }
-        Self::deliver(this, &due, None)
+        Self::deliver(this, &due, false)
     }
 
     /// Each message has the id 0-0. Events are not for the space "bus".
@@ -255,7 +280,6 @@ impl FanoutBase {
         channel: Bound<'py, PyBytes>,
         kind: u8,
         payloads: Value<'py>,
-        unread: Value<'py>,
         is_event: bool,
     ) -> PyResult<()> {
         let py = this.py();
@@ -267,12 +291,12 @@ impl FanoutBase {
         let spans = spans.map(|some| Ok(((0, 0), PyList::new(py, some)?.unbind()))).collect::<PyResult<Vec<_>>>()?;
         let runs =
             Vec::from_iter((!spans.is_empty()).then(|| Joined { channel: channel.unbind(), kind, audience, spans }));
-        Self::deliver(this, &runs, Some(&unread))
+        Self::deliver(this, &runs, true)
     }
 
     fn spill(this: &Bound<'_, Self>) -> PyResult<()> {
         let held = this.borrow_mut().held.take();
-        Self::deliver(this, held.as_slice(), None)
+        Self::deliver(this, held.as_slice(), false)
     }
 
     #[getter]

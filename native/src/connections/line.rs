@@ -19,7 +19,7 @@ struct Slot<T> {
 
 pub struct Line<T> {
     /// In its final order.
-    pub unsent: Vec<T>,
+    pub unsent: VecDeque<T>,
     /// Of the replies in `unsent`.
     pub unsent_bytes: usize,
     /// Of known replies that wait behind an unknown one.
@@ -33,7 +33,7 @@ pub struct Line<T> {
 
 impl<T> Default for Line<T> {
     fn default() -> Self {
-        Line { unsent: Vec::new(), unsent_bytes: 0, held_bytes: 0, slots: VecDeque::new(), first: 1, holder: None }
+        Line { unsent: VecDeque::new(), unsent_bytes: 0, held_bytes: 0, slots: VecDeque::new(), first: 1, holder: None }
     }
 }
 
@@ -76,14 +76,22 @@ impl<T> Line<T> {
 
     pub fn deliver(&mut self, piece: T) {
         match self.holder {
-            None => self.unsent.push(piece),
+            None => self.unsent.push_back(piece),
             Some(number) => self.slots[(number - self.first) as usize].pieces.push(piece),
+        }
+    }
+
+    /// The piece that the next delivery would follow.
+    pub fn before_delivery(&mut self) -> Option<&mut T> {
+        match self.holder {
+            None => self.unsent.back_mut(),
+            Some(number) => self.slots[(number - self.first) as usize].pieces.last_mut(),
         }
     }
 
     /// A reply that precedes all that wait.
     pub fn add_ahead(&mut self, piece: T, bytes: usize) {
-        self.unsent.push(piece);
+        self.unsent.push_back(piece);
         self.unsent_bytes += bytes;
     }
 
@@ -104,7 +112,8 @@ impl<T> Line<T> {
     }
 
     /// Fills an open slot. If it is the first, all that waited only for it goes to the output too.
-    pub fn fill(&mut self, number: u64, piece: T, bytes: usize) {
+    pub fn fill(&mut self, number: u64, piece: impl Into<T>, bytes: usize) {
+        let piece = piece.into();
         let slot = &mut self.slots[(number - self.first) as usize];
         slot.is_filled = true;
         if number > self.first {
@@ -127,11 +136,13 @@ impl<T> Line<T> {
         }
     }
 
-    /// Moves all that can be written now to `into`.
-    pub fn take(&mut self, into: &mut impl Extend<T>) {
-        into.extend(self.unsent.drain(..));
-        self.unsent.shrink_to(KEPT);
-        self.unsent_bytes = 0;
+    /// Removes the first piece that can be written. `reply_bytes` is its size if it is a reply, and otherwise 0.
+    pub fn pop(&mut self, reply_bytes: usize) {
+        self.unsent.pop_front();
+        self.unsent_bytes -= reply_bytes;
+        if self.unsent.is_empty() {
+            self.unsent.shrink_to(KEPT);
+        }
     }
 }
 
@@ -141,7 +152,10 @@ mod tests {
 
     fn written(line: &mut Line<char>) -> String {
         let mut text = String::new();
-        line.take(&mut text);
+        while let Some(&piece) = line.unsent.front() {
+            text.push(piece);
+            line.pop(usize::from(piece.is_alphabetic()));
+        }
         text
     }
 

@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple, PyType};
 use pyo3::{intern, PyTraverseError, PyVisit};
 
+use super::backlog::Backlog;
 use super::connection::{Connection, Joiner};
 use super::flight::WRITE;
 use super::tickets::{Ticket, Tickets};
@@ -42,6 +43,8 @@ pub struct Limits {
     written_connections: usize,
     #[pyo3(attribute("RECEIVERS_BYTES_PER_TURN"))]
     written_bytes: usize,
+    #[pyo3(attribute("OUTBOX_LOW_BYTES"))]
+    pub take_bytes: usize,
 }
 
 /// What a connection's input is charged to the turn's budget, beside 1 us for each write. A read costs as much again.
@@ -101,6 +104,9 @@ impl Kinds {
 pub struct Connections {
     pub limits: Limits,
     pub queues: [VecDeque<Py<Connection>>; 2],
+    pub backlog: Backlog,
+    #[pyo3(get, set)]
+    pub subscriber_bytes_max: usize,
     kinds: std::sync::Arc<Kinds>,
 }
 
@@ -132,7 +138,8 @@ fn room_of(connection: &Connection, limits: &Limits) -> (usize, usize) {
 impl Connections {
     #[new]
     fn new(limits: Limits) -> Self {
-        Connections { limits, queues: Default::default(), kinds: Default::default() }
+        let (queues, backlog, kinds) = Default::default();
+        Connections { limits, queues, backlog, subscriber_bytes_max: 0, kinds }
     }
 
     fn set_kinds(
@@ -252,6 +259,11 @@ impl Connections {
     // --- output
 
     #[getter]
+    fn backlog_bytes(&self) -> usize {
+        self.backlog.bytes()
+    }
+
+    #[getter]
     fn replied(&self) -> usize {
         self.queues[Queue::Replied as usize].len()
     }
@@ -271,7 +283,9 @@ impl Connections {
         let queue = if of_receivers { Queue::Receivers } else { Queue::Replied } as usize;
         let ([outputs, pieces, closing], mut size) = ([(); 3].map(|()| PyList::empty(py)), 0);
         let mut joiner = Joiner::default();
-        for _ in 0..limits.written_connections {
+        // A connection with more output joins the queue again, but its socket must be written before the next take.
+        let queued = this.borrow().queues[queue].len();
+        for _ in 0..limits.written_connections.min(queued) {
             let next = this.borrow_mut().queues[queue].pop_front();
             let Some(next) = next.map(|next| next.into_bound(py)) else { break };
             let state = next.borrow();

@@ -29,8 +29,8 @@ class Connection:
     ping_spacing_bytes: int  # unless 0, the output is WebSocket frames, and `take` adds a ping frame at this spacing
     is_direct: bool  # its plain writes and its reads need not pass its pipeline. Else `on_answered` is called
     is_alone: bool  # all later commands wait for one that is under way
-    is_lagging: bool  # fan-out gives its messages to `Fanout.settle`
-    is_blocked: bool  # its socket is full
+    is_lagging: bool  # fan-out gives its messages to `Fanout.settle`, as it does if `is_backlog_full`
+    is_blocked: bool  # its socket is full, so its messages stay queued
     is_held_back: bool  # it holds much, and clients' memory is short (core/sessions/client_memory.py)
     is_closing: bool  # it is closed once all is answered, and nothing more is carried out
     wants_room: bool  # something waits until what it was sent is written
@@ -68,7 +68,22 @@ class Connection:
         """A message. It waits for no reply that is unknown, unless a known one does."""
     def mark_dirty(self) -> None: ...
     def take(self) -> bytes:
-        """All that can be written now. A piece of a subclass of bytes passes the connection's `own_part`."""
+        """The output for one write. A piece of a subclass of bytes passes the connection's `own_part`.
+
+        It ends before the first message if `is_blocked`, and otherwise after OUTBOX_LOW_BYTES of messages.
+        """
+    @property
+    def has_leftover(self) -> bool:
+        """The last `take` has left output in the queue."""
+    @property
+    def complete_takes(self) -> int:
+        """The number of takes that have emptied the queue."""
+    @property
+    def message_bytes(self) -> int:
+        """The size of the queued messages, which other subscribers may share."""
+    @property
+    def is_backlog_full(self) -> bool:
+        """The subscriber is behind, and `message_bytes` has reached `Connections.subscriber_bytes_max`."""
     @property
     def is_dirty(self) -> bool: ...
     @property
@@ -83,7 +98,7 @@ class Connection:
     def has_output(self) -> bool: ...
     @property
     def output_bytes(self) -> int:
-        """What `take` would return."""
+        """The queued messages, and the replies that wait for no unknown reply."""
     @property
     def ready_reply_bytes(self) -> int:
         """The replies among that."""
@@ -135,6 +150,8 @@ class Tickets:
 class Connections:
     replied: int  # how many have replies to write, or a new state
     receivers: int  # how many have messages to write
+    backlog_bytes: int  # the memory of the messages that wait for slow subscribers, each message counted once
+    subscriber_bytes_max: int  # see `Connection.is_backlog_full`
     def __new__(cls, limits: object) -> Connections: ...
     def set_kinds(
         self,
@@ -208,9 +225,7 @@ class FanoutBase:
     def deliver_runs(self, runs: Runs) -> None: ...
     def deliver_listed(self, runs: list[tuple[bytes, int, MessageId, list[bytes]]]) -> None:
         """Each run has its channel, kind, first id and payloads."""
-    def deliver_ephemeral(
-        self, channel: bytes, kind: int, payloads: Sequence[bytes], unread: str, is_event: bool
-    ) -> None: ...
+    def deliver_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes], is_event: bool) -> None: ...
     def spill(self) -> None:
         """Delivers the run that is held back."""
     def receivers(self, channel: bytes, kind: int) -> int:

@@ -135,10 +135,10 @@ class Position:
         self.advance(shard, time_ms)
         self.witness(digest, shard, id_)
 
-    def take(self, events: Events, room_bytes: int) -> tuple[bytes, int, int]:
+    def take(self, events: Events, room_bytes: int) -> tuple[bytes, int]:
         """Moves past as many events as have room for their ids, and past one at least.
 
-        Returns them with their ids, their number, and about how many bytes the ids have.
+        Returns them with their ids, and their number.
         """
         self._items.pop(events.digest, None)
         head = b"id: " + b"".join(self._items.values())
@@ -146,7 +146,7 @@ class Position:
         tails = events.tails[: room_bytes // size or 1]
         last = len(tails) - 1
         self._pins[events.digest], self._items[events.digest] = (events.shard, events.ids[last]), events.pins[last]
-        return head.join([b"", *tails]), len(tails), size * len(tails)
+        return head.join([b"", *tails]), len(tails)
 
     def without_event(self) -> bytes:
         """An `EventSource` remembers this id, and calls no listener."""

@@ -101,7 +101,7 @@ class GatewayDriver(Process):
         registry = self.gateway.registry
         own = {"subscriptions": Fill(registry.fanout.held_bytes, registry.subscriptions_bytes_max)}
         if not self.gateway.is_worker:
-            own["client_memory"] = Fill(registry.client_memory.bytes, registry.client_memory.budget_bytes)
+            own["client_memory"] = Fill(registry.client_memory.used_bytes, registry.client_memory.budget_bytes)
             own["memory"] = Fill(system.resident_bytes(), self._memory_max)
         return fullest([own, port_budgets(self.clients, self.pusher)])
 

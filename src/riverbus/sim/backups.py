@@ -20,6 +20,7 @@ from riverbus.messages import BusError, MessageId
 from riverbus.sim.checkers import TWIN, Event
 from riverbus.sim.node import SimNode
 from riverbus.sim.ports import SimSnapshots
+from riverbus.sim.subscriber_checker import PLAIN
 
 _CLUSTER = "0" * 32
 
@@ -91,11 +92,12 @@ def inherited(history: Iterable[Event], saved: Saved) -> list[Event]:
     """
     known = {_name(event) for event in history if event.operation == "deliver" and event.done < saved.begun}
     is_session = {"subscribe", "deliver", "gap"}
+    ends = [event._replace(operation="end", value=None, id=None) for event in history if event.value == PLAIN]
     return [
         event._replace(result="info")
         if event.operation == "publish" and event.result == "ok" and event.done >= saved.begun
         else event
-        for event in history
+        for event in (*history, *ends)  # no connection outlives the old cluster
         if event.operation not in is_session or _name(event) in known
     ]
 

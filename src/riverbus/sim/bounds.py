@@ -43,7 +43,7 @@ _SMALL_DRAFTS = {
 @contextmanager
 def lowered_limits(swarm: Swarm) -> Iterator[None]:
     """Gives `limits` the values of this world while it lasts."""
-    changed: dict[str, float] = {}
+    changed: dict[str, float] = {"SUBSCRIBER_BACKLOG_BYTES": 4000}
     if swarm.has_tight_feeds:
         changed.update(_TIGHT_FEEDS)
     if swarm.has_small_steps:

@@ -252,7 +252,7 @@ class PusherJs:
 
     def on_closed(self, socket: WebSocketClient) -> None:
         if self.socket is socket:
-            if not socket.has_lost_its_process:
+            if not socket.has_lost_its_process and not socket.session.is_cut_off:
                 socket.node.on_sent_away(self.name, socket.sent_code)
             self._lose(0.0 if 4200 <= self._code < 4300 else 1.0)
 

@@ -1,6 +1,6 @@
 """Checks the history of what clients observed against the guarantees of the bus.
 
-`check(events)` applies rules C1 to C10 and C22 to one history and returns the violations. docs/develop/simulator.md
+`check(events)` applies rules C1 to C10, C22 and C35 to one history and returns the violations. simulator.md
 defines the rule numbers. Each rule is a function, and has a test with a deliberately planted violation. The simulator
 and the tests that use real processes share these rules.
 
@@ -21,6 +21,7 @@ from typing import Literal, NamedTuple
 
 from riverbus.limits import PUBLISH_WINDOW_MS_MAX
 from riverbus.messages import ID_MIN, MessageId
+from riverbus.sim.subscriber_checker import everything_or_disconnected
 
 Operation = Literal[
     "publish",  # one publish: value, result, and its id if the reply had one
@@ -29,6 +30,7 @@ Operation = Literal[
     "subscribe",  # a session's position: what is delivered next is the first message after `id`. Without an id it goes
     # on after what it got last, or after something earlier
     "deliver",  # one message to a session, in the order received
+    "end",  # the connection of a plain subscriber has closed (subscriber_checker.py)
     "gap",  # the session was notified that messages in (after, id] are gone; `value` is set if that concerns a pattern
 ]
 Action = Literal["add", "remove", "pop", "move", "read"]
@@ -375,6 +377,7 @@ CHECKERS: dict[str, Checker] = {
     "C9": session_order,
     "C10": freshness,
     "C22": together,
+    "C35": everything_or_disconnected,
 }
 
 

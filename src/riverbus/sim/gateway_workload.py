@@ -20,7 +20,8 @@ from riverbus.sim.gateway_checker import FOR_VISITORS
 from riverbus.sim.gateway_streams import stream_clients
 from riverbus.sim.process import SimProcess
 from riverbus.sim.reconnecting import Pause, Reconnecting, Subscribing
-from riverbus.sim.workload import Publisher, parse_id, value_of
+from riverbus.sim.subscriber_checker import PLAIN
+from riverbus.sim.workload import Publisher, value_of
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 
 COUNTED = b"counted"  # every watcher subscribes to it
@@ -74,6 +75,8 @@ class Watcher(AtGateway, Subscribing):
 
     def on_closed(self) -> None:
         self.is_confirmed = False
+        for channel in self._due:
+            self.record("end", channel, None, None)
         self._due, self._last, self._positions = {}, {}, {}
 
     def on_reply(self, reply: object) -> None:
@@ -84,17 +87,14 @@ class Watcher(AtGateway, Subscribing):
         if name == COUNTED:
             self.is_confirmed = True
         elif name == GAP_CHANNEL:
-            name, after, until = body.rsplit(b" ", 2)
-            for channel in self._channels_of(name):
-                self._due[channel] = max(parse_id(until), self._due[channel])
-                self.on_gap(channel, parse_id(after), parse_id(until))
+            self.world.say("C35", "", f"{self.name} was sent a gap notification, which it has not asked for")
         elif kind.endswith(b"message"):
             self._on_message(name.decode(), value_of(body))
         else:
             observer = self.world.observer
             for channel in self._channels_of(name):
                 self._due[channel] = max([observer.last_id(channel.encode()), *observer.restore_gaps])
-                self.record("subscribe", channel, None, self._due[channel])
+                self.record("subscribe", channel, PLAIN, self._due[channel])
 
     def _channels_of(self, name: bytes) -> list[str]:
         return self.world.channels if name.endswith(b"*") else [] if name == COUNTED else [name.decode()]

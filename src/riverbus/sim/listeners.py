@@ -2,9 +2,9 @@
 
 A browser is either plain pusher-js, or resumes with resume.js, or resumes by a name in its URL.
 
-E5: A client receives the events of its channel in order, starting from its subscription. Missing events are announced
-as a gap, and a gap never covers an event that the channel still retains. Across reconnects, the guarantee depends on
-the client:
+E5: A client receives the events of its channel in order, starting from its subscription. A client that resumes is
+notified of missing events by a gap, which never covers an event that the channel still retains. Plain pusher-js is
+disconnected instead (C35). Across reconnects, the guarantee depends on the client:
 
 - With resume.js, the order holds across all connections, and each event arrives exactly once.
 - With a name in the URL, the guarantee also spans connections, but a new connection may repeat events.
@@ -276,6 +276,8 @@ class EventChecker:
         return [event.text for event in events if event.socket is None or event.socket not in web_client.all_sockets]
 
     def on_gap(self, web_client: EventListener, channel: str, until: MessageId) -> None:
+        if web_client.kind == "plain":
+            self.say("C35", web_client, channel, "was sent a gap notification, which it has not asked for")
         self._world.on_gap(web_client.app.prefix.decode() + channel, until)
         heard, events = web_client.heard[channel], self._log(web_client, channel).events()
         behind = sum(event.id <= until for event in events)

@@ -38,7 +38,7 @@ def result_of(error: object) -> Result:
 class Reconnecting:
     """Keeps a connection to a running node or gateway. Unless a subclass handles them, it ignores the replies."""
 
-    must_stay = False  # G1: a running gateway never closes this connection
+    must_stay = False  # G1: a running gateway closes this connection only if the client has missed messages
 
     def __init__(self, world: SimCluster, name: str, seeds: Random | None = None) -> None:
         """Makes a client that connects soon.
@@ -78,7 +78,8 @@ class Reconnecting:
         def on_closed() -> None:
             if self.connection is connection:
                 is_unreadable = node.may_be_unreadable and _UNREADABLE.encode() in connection.last_written
-                if self.must_stay and not connection.has_lost_its_process and not is_unreadable:
+                is_excused = connection.has_lost_its_process or is_unreadable or connection.session.is_cut_off
+                if self.must_stay and not is_excused:
                     node.on_sent_away(self.name)
                 self._leave()
 

@@ -4,7 +4,7 @@
   publishers retry rejected or unanswered publishes, and some disconnect before the reply arrives.
 - A `Reader` occasionally reads a whole channel or its newest part, each time at a different node.
 - A `Follower` uses BUS.SUBSCRIBE ... SINCE, and resumes at another node from its last message ID.
-- A `Listener` uses plain SUBSCRIBE.
+- A `Listener` uses plain SUBSCRIBE, and sometimes stops reading.
 - A `DurableSubscriber` uses SUBSCRIBE with a durable name.
 
 Subscribers sometimes stop reading, or vanish without closing their connection. The seed determines all of these
@@ -27,6 +27,7 @@ from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.gateway import SimGateway
 from riverbus.sim.reconnecting import Asking, Reconnecting, Subscribing, result_of
+from riverbus.sim.subscriber_checker import PLAIN
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 
 _TAIL_COUNT = 30
@@ -190,16 +191,13 @@ class Publisher(Reconnecting):
         self.world.record(_new(Event, event))
 
 
-class Listener(Subscribing):
-    """Plain SUBSCRIBE, as any Redis client uses it: no ids, nothing from before, nothing missing while it is there."""
+class ChannelSubscriber(Subscribing):
+    """A Redis client that records the messages and gap notifications of one channel."""
 
     def __init__(self, world: SimCluster, name: str, channel: str) -> None:
         self.channel = channel
         self.last_value: str | None = None
         super().__init__(world, name)
-
-    def on_connected(self) -> None:
-        self.send(command(b"SUBSCRIBE", self.channel.encode()))
 
     def on_reply(self, reply: object) -> None:
         if self.is_unreadable(reply):
@@ -220,8 +218,43 @@ class Listener(Subscribing):
         self.last_value = value_of(payload)
         self.record("deliver", self.channel, self.last_value, id_)
 
+    def _doze(self) -> None:
+        if self.connection is not None:
+            self.connection.stop_reading()
+            self.world.clock.after(self.random.uniform(0.5, 6.0), self.connection.read_again)
 
-class Follower(Listener):
+
+class Listener(ChannelSubscriber):
+    """Uses plain SUBSCRIBE, and sometimes stops reading. It must receive everything or be disconnected (C35)."""
+
+    def __init__(self, world: SimCluster, name: str, channel: str) -> None:
+        super().__init__(world, name, channel)
+        self.now_and_then((7.0, 12.0), self._doze, first_s=(1.0, 5.0))
+
+    def on_connected(self) -> None:
+        self.send(command(b"SUBSCRIBE", self.channel.encode()))
+
+    def on_reply(self, reply: object) -> None:
+        if isinstance(reply, list) and reply[0] == b"subscribe":
+            self.record("subscribe", self.channel, PLAIN, None)
+        else:
+            super().on_reply(reply)
+
+    def stop(self) -> None:
+        super().stop()
+        if self.connection is not None:
+            self.connection.read_again()
+
+    def on_closed(self) -> None:
+        self.record("end", self.channel, None, None)
+
+    def has_all(self, engine: Engine) -> bool:
+        """True if no message is waiting for this subscriber. C35 then checks that none is missing."""
+        connection = self.connection
+        return connection is None or not connection.session.is_lagging
+
+
+class Follower(ChannelSubscriber):
     """Follows a channel from its start. Only the channel's window may cause a gap, whatever happens to the nodes."""
 
     def __init__(self, world: SimCluster, name: str, channel: str, is_lazy: bool) -> None:
@@ -234,11 +267,6 @@ class Follower(Listener):
     def has_all(self, engine: Engine) -> bool:
         name = self.channel.encode()
         return self.last >= engine.machine(name).last_id(name)
-
-    def _doze(self) -> None:
-        if self.connection is not None:
-            self.connection.stop_reading()
-            self.world.clock.after(self.random.uniform(0.5, 6.0), self.connection.read_again)
 
     def on_connected(self) -> None:
         self.must_stay = False  # until the first reply: a gateway forwards HELLO
@@ -264,7 +292,7 @@ class Follower(Listener):
         # else the confirmation, and HELLO's reply
 
 
-class DurableSubscriber(Listener):
+class DurableSubscriber(ChannelSubscriber):
     """A Redis client with a durable name. Its connections are one session, and every gap in it must be announced.
 
     It subscribes to a channel, or to a pattern that matches only this channel. One of two twins has a session for each

@@ -90,3 +90,33 @@ def test_a_relay_of_anything_else_is_damaged(make_node, what: str) -> None:
     node = make_node()
     with pytest.raises(DamagedEntry):
         Relayer(FakeLinks(2), Members.founding(1, (1, 2)), node.registry).on_relay(Relay(batch))
+
+
+@pytest.mark.parametrize("trouble", ["full", "broken"])
+def test_a_peer_that_missed_messages_disconnects_the_subscribers_of_their_channels(make_node, trouble: str) -> None:
+    links, node, peer = FakeLinks(2), make_node(), make_node()
+    sender = Relayer(links, Members.founding(1, (1, 2)), node.registry)
+    clients = {name: peer.connect() for name in (b"earlier", b"missed", b"later")}
+    for name, client in clients.items():
+        client.do(Subscribe("channel", (name,)))
+
+    def publish(channel: bytes) -> None:
+        sender.publish(Write([Publish(channel, Kind.PUBLISH, [b"x"])], lambda _: None))
+        sender.flush()
+
+    publish(b"earlier")
+    node.advance(10)
+    links.backlogs[2] = limits.RELAY_BACKLOG_BYTES_MAX if trouble == "full" else 0
+    publish(b"missed")
+    if trouble == "broken":
+        links.sent.pop()
+        sender.on_peer_down(2)
+    links.backlogs[2] = 0
+    sender.report_losses(2)
+    publish(b"missed")
+    publish(b"later")
+    for _, frame in links.sent:
+        peer.engine.relayer.on_relay(frame)
+    peer.settle()
+    seen = {name: (len(client.read()), client.output.is_closed) for name, client in clients.items()}
+    assert seen == {b"earlier": (1, False), b"missed": (0, True), b"later": (1, False)}

@@ -1,4 +1,4 @@
-"""Slow subscribers hold a cursor, not a copy: no gap without a marker, no duplicate, in order, whatever happens."""
+"""Beyond its backlog, a subscriber reads history: no gap without a marker, no duplicate, and each channel in order."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ from tests.core.state.batches import BatchBuilder
 
 CHANNELS = [b"a", b"b", b"ab"]
 PATTERNS = [b"a*", b"*"]
+ASK_FOR_GAPS = Subscribe("channel", (GAP_CHANNEL,))
 SMALL = Rules(default=ChannelRule(count=6))
 
 
@@ -71,10 +72,15 @@ class Reader:
 class SlowSubscribers(RuleBasedStateMachine):
     """Commits, turns, full and drained sockets, subscriptions and snapshot installs in any order."""
 
-    @initialize(shape=st.sampled_from(SHAPES), versions=st.lists(st.sampled_from([2, 3]), min_size=2, max_size=3))
-    def start(self, shape, versions: list[int]) -> None:
+    @initialize(
+        shape=st.sampled_from(SHAPES),
+        versions=st.lists(st.sampled_from([2, 3]), min_size=2, max_size=3),
+        backlog_bytes=st.sampled_from([0, 100, 300]),
+    )
+    def start(self, shape, versions: list[int], backlog_bytes: int) -> None:
         limits.BEHIND_READ_BYTES, limits.BEHIND_VISITS_MAX = 12, 2
         self.node = FakeNode(SMALL, *shape)
+        self.node.registry.connections.subscriber_bytes_max = backlog_bytes
         self.publisher = self.node.connect(name="publisher")
         self.readers = [Reader(self.node.connect(version)) for version in versions]
         self.numbers: dict[tuple[bytes, str], int] = defaultdict(int)
@@ -83,6 +89,8 @@ class SlowSubscribers(RuleBasedStateMachine):
             session = reader.client.session
             session.handle([BusSubscribe(name, None) if space == "bus" else Subscribe(space, (name,))])
             self._begin(reader, space, name)
+        for reader in self.readers:
+            reader.client.session.handle([ASK_FOR_GAPS])
         self.node.end_turn()
 
     def teardown(self) -> None:
@@ -180,7 +188,10 @@ class SlowSubscribers(RuleBasedStateMachine):
     def unsubscribe(self, which: int, subscription: str) -> None:
         """Those of a space; then what was on its way has arrived, or was given up."""
         reader = self.readers[which % len(self.readers)]
-        reader.client.session.handle([Unsubscribe(subscription, ())])
+        session = reader.client.session
+        if names := tuple(name for name in session.subscribed[subscription] if name != GAP_CHANNEL):
+            session.handle([Unsubscribe(subscription, names)])
+        self.unblock(which)
         self.node.end_turn()
         reader.check_arrivals()
         for place in [place for place in reader.last if place[0] == subscription]:
@@ -239,7 +250,10 @@ TestSlowSubscribers = SlowSubscribers.TestCase
 
 @pytest.fixture
 def node(make_node) -> FakeNode:
-    return make_node(Rules(default=ChannelRule(count=100)))
+    """A node on which a full socket means a full backlog."""
+    node = make_node(Rules(default=ChannelRule(count=100)))
+    node.registry.connections.subscriber_bytes_max = 0
+    return node
 
 
 def test_a_blocked_subscriber_costs_a_cursor_and_catches_up(node: FakeNode) -> None:
@@ -261,7 +275,7 @@ def test_a_blocked_subscriber_costs_a_cursor_and_catches_up(node: FakeNode) -> N
 
 def test_one_that_the_window_has_passed_is_told(node: FakeNode) -> None:
     clients = [node.connect(3) for _ in range(2)]
-    clients[0].do(Subscribe("channel", (b"c",)))
+    clients[0].do(Subscribe("channel", (b"c",)), ASK_FOR_GAPS)
     clients[1].do(BusSubscribe(b"c", None))
     publisher = node.connect()
     for client in clients:
@@ -350,19 +364,19 @@ def test_who_gives_the_pattern_up_in_which_it_lags_too_much_may_stay(
 ) -> None:
     monkeypatch.setattr(limits, "BEHIND_CURSORS_MAX", 0)
     slow = node.connect(3)
-    slow.do(Subscribe("pattern", (b"*",)))
+    slow.do(Subscribe("pattern", (b"*",)), ASK_FOR_GAPS)
     slow.session.on_blocked()
     node.connect().send(publish(b"abc", b"1"))
     node.commit()
     slow.send(Unsubscribe("pattern", ()))
-    assert not slow.output.is_aborted
+    assert not slow.session.is_closed
 
 
 def test_what_a_snapshot_does_not_even_remember_is_a_gap(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "TOMBSTONES_MAX", 1)
     node, other = [make_node(Rules(default=ChannelRule(age_ms=1000)), shards=1) for _ in range(2)]
     client, publisher = node.connect(3), other.connect()
-    client.do(Subscribe("channel", (b"a",)), Subscribe("pattern", (b"a*",)))
+    client.do(Subscribe("channel", (b"a",)), Subscribe("pattern", (b"a*",)), ASK_FOR_GAPS)
     for name in (b"a", b"b", b"c", b"d", b"d"):
         publisher.do(publish(name, b"x"))
         other.now += 2
@@ -375,7 +389,7 @@ def test_what_a_snapshot_does_not_even_remember_is_a_gap(make_node, monkeypatch:
 
 def test_unsubscribing_while_behind_is_counted(node: FakeNode) -> None:
     slow = node.connect(3)
-    slow.do(Subscribe("channel", (b"c", b"d")), Subscribe("pattern", (b"c*",)))
+    slow.do(Subscribe("channel", (b"c", b"d")), Subscribe("pattern", (b"c*",)), ASK_FOR_GAPS)
     slow.session.on_blocked()
     node.connect().do(publish(b"c", b"1"), publish(b"d", b"1"))
     slow.do(Unsubscribe("channel", (b"c",)), Unsubscribe("pattern", ()))
@@ -383,6 +397,15 @@ def test_unsubscribing_while_behind_is_counted(node: FakeNode) -> None:
     slow.session.on_writable()
     node.settle()
     assert [item for item in slow.read() if item[0] == b"message"] == [[b"message", b"d", b"1"]]
+
+
+def test_a_plain_subscriber_that_unsubscribes_while_behind_is_disconnected(node: FakeNode) -> None:
+    slow = node.connect(3)
+    slow.do(Subscribe("channel", (b"c",)))
+    slow.session.on_blocked()
+    node.connect().do(publish(b"c", b"1"))
+    slow.do(Unsubscribe("channel", (b"c",)))
+    assert (slow.output.is_closed, node.registry.counters.dropped["unsubscribed_behind"]) == (True, 1)
 
 
 def test_a_slow_neighbour_changes_nothing_for_others(node: FakeNode) -> None:

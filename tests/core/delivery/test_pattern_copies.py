@@ -27,5 +27,6 @@ def test_a_turn_does_not_copy_a_large_message_for_every_pattern(
     assert len(greedy.output.data) < 5 * len(payload)
     assert by_name.read() == [[b"message", b"a", payload]]
     node.settle()
-    assert greedy.read() == [[b"pmessage", pattern, b"a", payload] for pattern in patterns[: None if is_kept else 3]]
-    assert node.registry.counters.dropped["fleeting_unread"] == (0 if is_kept else len(patterns) - 3)
+    assert greedy.read() == [[b"pmessage", pattern, b"a", payload] for pattern in patterns[: None if is_kept else 2]]
+    assert node.registry.counters.dropped["fleeting_unread"] == (not is_kept)
+    assert greedy.output.is_closed == (not is_kept)

@@ -134,6 +134,8 @@ def test_a_client_whose_output_fits_no_frame_ends_alone(home, linked):
     client = linked.connect()
     client.do("CLIENT SETNAME durable:x", [b"PSUBSCRIBE", *(b"a" + b"*" * count for count in range(1, 41))])
     home.connect().do([b"PUBLISH", b"a", VALUE])
+    assert len(client.do()) == 40, "the copies arrive in several frames"
+    home.connect().do([b"PUBLISH", b"a", bytes(limits.FEED_RECORD_BYTES_MAX)])
     assert "at once" in str(client.read()[-1])
     assert (client.is_cut, linked.connect().do("GET k")) == (True, None)
 

@@ -45,6 +45,7 @@ def test_a_message_is_followed_from_one_gateway_to_the_subscribers_of_all(server
     named(server.one, "durable:kept", "SUBSCRIBE 1:news")
     server.edge.browser().subscribe("news")
     named(server.two, "early", "SUBSCRIBE 1:news", "UNSUBSCRIBE")
+    server.edge.registry.connections.subscriber_bytes_max = 0
     named(server.edge, "slow", "PSUBSCRIBE 1:*").session.on_blocked()
     [id_] = _publish(named(server.two, "shop"), channel="1:news")
     named(server.two, "late", "SUBSCRIBE 1:news")

@@ -205,6 +205,7 @@ def test_clients_of_gateways_are_listed_once_and_can_be_disconnected(server: Ser
 
 
 def test_late_subscribers_and_gaps_of_gateways_are_reported(server: Server) -> None:
+    server.edge.registry.connections.subscriber_bytes_max = 0
     slow = named(server.edge, "slow", "SUBSCRIBE news")
     slow.session.on_blocked()
     named(server, "publisher", "PUBLISH news 1")

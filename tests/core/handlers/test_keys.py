@@ -217,15 +217,17 @@ def test_keyspace_events_reach_local_subscribers_as_ordinary_messages(node: Fake
     assert [message[2:] for message in listener.read()] == [[b"__keyspace@0__:k", b"del"]]
 
 
-def test_events_of_who_does_not_read_are_counted(node: FakeNode, client: FakeClient) -> None:
-    client.do(ConfigSet(((b"notify-keyspace-events", b"EA"),)))
-    listener = node.connect()
+def test_a_snapshot_disconnects_the_subscribers_of_events(make_node) -> None:
+    node, other = make_node(shards=1), make_node(shards=1)
+    for each in (node, other):
+        each.connect().do(ConfigSet(((b"notify-keyspace-events", b"EA"),)))
+    listener, bystander = node.connect(), node.connect()
     listener.do(Subscribe("channel", (b"__keyevent@0__:set",)))
-    listener.session.on_blocked()
-    client.do(set_(b"k"))
-    listener.session.on_writable()
-    client.do(set_(b"k"))
-    assert listener.read() == [[b"message", b"__keyevent@0__:set", b"k"]]
+    bystander.do(Subscribe("channel", (b"news",)))
+    other.connect().do(set_(b"k"))
+    node.replace_state(0, other.machines[0])
+    node.settle()
+    assert (listener.output.is_closed, bystander.output.is_closed) == (True, False)
     assert node.registry.counters.dropped["events_unread"] == 1
 
 

@@ -247,7 +247,8 @@ def test_a_newer_id_does_not_pass_events_that_had_no_room_in_its_write(monkeypat
     with monkeypatch.context() as unflushed:
         unflushed.setattr(bus.home, "end_turn", lambda: (bus.home.engine.end_turn(lambda: None), bus.home.sync_log()))
         unflushed.setattr(bus.home, "settle", lambda: [bus.home.end_turn() for _ in range(20)])
-        for event in ("a 1", "b 1", "other 1"):
+        bus.say("a 1", "a 2")
+        for event in ("b 1", "other 1"):
             bus.say(event)
         source.session.poll(bus.home.now)
     source.output.write(source.session.take_output())
@@ -255,7 +256,7 @@ def test_a_newer_id_does_not_pass_events_that_had_no_room_in_its_write(monkeypat
     source.connect(bus.pusher)
     bus.home.settle()
     assert [each.name for each in source.heard] == ["a:message"]
-    assert source.read() == [("b:message", "1")]
+    assert sorted(source.read()) == [("a:message", "2"), ("b:message", "1")]
 
 
 def test_a_gap_is_reported_once_and_for_its_channel() -> None:

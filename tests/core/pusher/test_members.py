@@ -158,9 +158,24 @@ def test_members_and_messages_share_one_order(node: FakeNode, pusher: PusherServ
     assert [event for event, _ in ann.take()] == [ADDED, "message"]
 
 
-def test_a_slow_page_gets_the_list_of_now_instead_of_changes(node: FakeNode, pusher: PusherService) -> None:
+def test_a_slow_page_gets_every_change_from_its_backlog(node: FakeNode, pusher: PusherService) -> None:
     ann = joined(node, pusher, "ann")
     ann.take()
+    ann.session.on_blocked()
+    joined(node, pusher, "bob")
+    joined(node, pusher, "cleo")
+    assert ann.take() == []
+    ann.session.on_writable()
+    node.settle()
+    assert [data["user_id"] for _, data in ann.take()] == ["bob", "cleo"]
+
+
+def test_a_page_with_a_full_backlog_gets_the_current_list_instead_of_changes(
+    node: FakeNode, pusher: PusherService
+) -> None:
+    ann = joined(node, pusher, "ann")
+    ann.take()
+    node.registry.connections.subscriber_bytes_max = 0
     ann.session.on_blocked()
     bob = joined(node, pusher, "bob")
     bob.quit(ROOM)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from riverbus import commands, limits
 from riverbus.core.model.counters import WEB_SILENT
+from riverbus.limits import SUBSCRIBER_BACKLOG_BYTES
 from riverbus.messages.pusher import Failure, Malformed, Ping, Pong
 from riverbus.messages.refusals import Cause
 from riverbus.wire.event_stream import EventStreamEncoder
@@ -119,8 +121,10 @@ def test_an_event_to_many_pages_is_written_in_slices_and_redis_clients_are_answe
     assert pages[-1].take() == [("said", "all of you")]
 
 
-def test_a_page_whose_socket_is_full_holds_no_events_and_reads_them_later(make_node) -> None:
+@pytest.mark.parametrize("backlog_bytes", [0, 1000, SUBSCRIBER_BACKLOG_BYTES])
+def test_a_page_whose_socket_is_full_gets_its_events_later(make_node, backlog_bytes: int) -> None:
     node = make_node()
+    node.registry.connections.subscriber_bytes_max = backlog_bytes
     page = Browser(edge_of(node))
     page.subscribe("news")
     node.settle()
@@ -129,7 +133,7 @@ def test_a_page_whose_socket_is_full_holds_no_events_and_reads_them_later(make_n
         say(node, "news", number)
         node.settle()
     assert page.take() == []
-    assert not page.session.has_output
+    assert page.session.message_bytes < backlog_bytes + 100
     page.session.on_writable()
     node.settle()
     assert page.take() == [("said", str(number)) for number in range(100)]

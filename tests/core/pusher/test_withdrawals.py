@@ -167,16 +167,19 @@ def test_a_sign_in_that_was_signed_before_a_ban_needs_a_reconnect(site) -> None:
     assert page.session.signed_in is None
 
 
-def test_a_subscription_that_lags_or_still_joins_is_removed_too(site) -> None:
+@pytest.mark.parametrize("has_backlog", [False, True])
+def test_a_subscription_that_lags_or_still_joins_is_removed_too(site, has_backlog: bool) -> None:
     slow = site.member()
+    slow.session.registry.connections.subscriber_bytes_max *= has_backlog
     slow.session.on_blocked()
     site.tell(slow, named(slow, "presence-late"))  # it waits for room for the list of members
     say(site.home.engine, TEAM, "before")
+    site.home.settle()
     for name in (TEAM, "presence-late"):
         site.take(name)
         say(site.home.engine, name, "after")
     slow.session.on_writable()
-    assert [event for event, _ in site.tell(slow)] == [REMOVED[0]] * 2
+    assert [event for event, _ in site.tell(slow)] == ["said"] * has_backlog + [REMOVED[0]] * 2
 
 
 def test_a_connection_has_no_more_users_than_channels() -> None:

@@ -54,6 +54,7 @@ def test_clients_are_found_by_name_address_and_channel(node: FakeNode) -> None:
 
 def test_a_slow_subscriber_is_told_with_what_it_will_lose_and_when(make_node) -> None:
     node = make_node(Rules(default=ChannelRule(count=20, age_ms=10**9)))
+    node.registry.connections.subscriber_bytes_max = 0
     publisher, slow = node.connect(), node.connect(name="slow")
     slow.do(Subscribe("channel", (b"a",)))
     publisher.do(*[publish(b"a", b"x")] * 5)
@@ -74,6 +75,7 @@ def test_a_slow_subscriber_is_told_with_what_it_will_lose_and_when(make_node) ->
 def test_a_bound_that_is_reached_counts_and_so_does_the_age(make_node) -> None:
     for rule, left_s in ((ChannelRule(count=10), 10), (ChannelRule(age_ms=15_000), 5), (ChannelRule(bytes=10), 10)):
         node = make_node(Rules(default=rule))
+        node.registry.connections.subscriber_bytes_max = 0
         publisher, slow = node.connect(), node.connect()
         slow.do(Subscribe("channel", (b"a",)))
         publisher.do(*[publish(b"a", b"x")] * 5)

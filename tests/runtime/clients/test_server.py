@@ -159,7 +159,7 @@ async def test_a_client_that_does_not_authenticate_is_closed_at_its_deadline(mon
         assert server.node.registry.counters.dropped[front.NOT_AUTHENTICATED] == 1
 
 
-async def test_a_subscriber_that_never_reads_costs_bounded_memory_and_gets_the_rest_or_a_gap_when_it_does() -> None:
+async def test_a_subscriber_that_never_reads_has_a_small_socket_buffer_and_gets_the_rest_when_it_does() -> None:
     node = FakeNode(Rules(channels=(ChannelRule(match="*", count=1000, bytes=4 * limits.MIB),)))
     payload = b"x" * 64 * limits.KIB
     async with serving(node) as server:
@@ -175,13 +175,10 @@ async def test_a_subscriber_that_never_reads_costs_bounded_memory_and_gets_the_r
         assert held < limits.OUTBOX_HIGH_BYTES + limits.BEHIND_READ_BYTES
         slow_transport.resume_reading()
         assert await publisher.ask(b"PUBLISH", b"chat", b"the last") == b":1"
-        received, gaps = 0, 0
+        received = 0
         while (line := await slow.line()) != b"the last":
             received += line == payload
-            gaps += line == b"__riverbus__:gap"
-        assert gaps == 1
-        assert 10 < received < 400
-        assert node.registry.counters.dropped["window_passed"] == 1
+        assert received == 400
         assert await slow.ask(b"PING") == b"*2"
 
 

@@ -3,20 +3,19 @@
 A message is delivered to local subscribers immediately. Once per event loop iteration, the accumulated messages are
 sent to each peer as one `Relay` frame, encoded like a batch in the log (state/entries.py).
 
-The only guarantee is ordering: messages that one connection publishes to these channels arrive in the order of
-publication, although some may be missing. There is no history to catch up from, so a message is dropped and counted in
-two cases:
-
-- RELAY_DROPPED: the link to a peer is down, or too much data is waiting on it.
-- EPHEMERAL_UNREAD: a subscriber's socket is full.
+Messages that one connection publishes to these channels arrive in the order of publication. There is no history to
+catch up from, so messages are dropped (RELAY_DROPPED) while the link to a peer is down or too much data is waiting on
+it. When the link works again, the peer first receives a report of the affected channels, and disconnects their
+subscribers (core/delivery/losses.py).
 """
 
 from __future__ import annotations
 
 from riverbus import limits
 from riverbus._native import Run
-from riverbus.commands import Command
+from riverbus.commands import Command, Publish
 from riverbus.core.consensus.members import Members
+from riverbus.core.delivery.losses import LOST_CHANNEL, RecentChannels
 from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.model.counters import RELAY_DROPPED
 from riverbus.core.ports.interfaces import Links
@@ -26,6 +25,7 @@ from riverbus.messages import Kind, Repeated, Reply, Several
 from riverbus.messages.peer import Relay
 
 _FRAMING_BYTES = 16  # of a message in a batch, at most
+_IN_DOUBT_S = limits.PEER_SILENCE_S + 2 * limits.PEER_PING_S  # a link may be broken so long before that is noticed
 _KINDS = (Kind.PUBLISH, Kind.SPUBLISH)
 
 
@@ -50,6 +50,8 @@ class Relayer:
         self._fanout = registry.fanout
         self._counters = registry.counters
         self._gathered: list[Command] = []
+        self._recent = RecentChannels()
+        self.missing_since: dict[int, float] = {}  # the peers that may lack messages, and since when
         self._bytes = 0
         self.unsent = 0  # the number of messages in `_gathered`
 
@@ -70,6 +72,7 @@ class Relayer:
             self._registry.watcher.on_ephemeral(channel, kind, payloads)
         if self._members.peers:
             self._gathered.append(command)
+            self._recent.note(channel, self._registry.backend.time())
             self._bytes += len(channel) + size + _FRAMING_BYTES * len(payloads)
             self.unsent += len(payloads)
             if self._bytes > limits.RELAY_BYTES_TARGET:
@@ -83,11 +86,28 @@ class Relayer:
         self._gathered = []
         self._bytes = 0
         for peer in self._members.peers:
-            if self._links.is_up(peer) and self._links.backlog_bytes(peer) < limits.RELAY_BACKLOG_BYTES_MAX:
+            if self._has_room(peer):
+                self.report_losses(peer)
                 self._links.send(peer, frame)
             else:
                 self._counters.dropped[RELAY_DROPPED] += self.unsent
+                self.on_peer_down(peer)
         self.unsent = 0
+
+    def _has_room(self, peer: int) -> bool:
+        return self._links.is_up(peer) and self._links.backlog_bytes(peer) < limits.RELAY_BACKLOG_BYTES_MAX
+
+    def on_peer_down(self, peer: int) -> None:
+        """Notes that the peer may lack the latest messages, and all further messages until `report_losses`."""
+        self.missing_since.setdefault(peer, self._registry.backend.time() - _IN_DOUBT_S)
+
+    def report_losses(self, peer: int) -> None:
+        """Tells the peer in which channels it may have missed messages, if there are any and its link works again."""
+        if peer in self.missing_since and self._has_room(peer):
+            if names := self._recent.since(self.missing_since.pop(peer)):
+                self._links.send(peer, Relay(CODEC.encode(0, 0, [Publish(LOST_CHANNEL, Kind.SPUBLISH, names)], 0)))
+            for name in names:  # the report may be lost too
+                self._recent.note(name, self._registry.backend.time())
 
     def on_relay(self, relay: Relay) -> None:
         """Delivers the messages that another node has relayed. Raises DamagedEntry."""
@@ -99,5 +119,6 @@ class Relayer:
             if not isinstance(run, Run) or run.kind not in _KINDS:
                 raise DamagedEntry("a relay must hold only messages, got another command")
         for run in runs:
-            self._fanout.traffic.tally.add(run.channel, run.count, run.body_bytes)
+            if run.channel != LOST_CHANNEL:
+                self._fanout.traffic.tally.add(run.channel, run.count, run.body_bytes)
             self._fanout.deliver_now(run.channel, run.kind, run.payloads())

@@ -1,17 +1,20 @@
-"""Lets a slow subscriber catch up from the channels' retained history, so that the node need not buffer messages for
-it.
+"""Lets a subscriber read the messages that it missed from the channels' retained history.
 
-For each channel in which a subscriber lags, `CatchUp` stores only a cursor: the ID after which reading continues. A
-subscriber lags from the moment its socket is full until all its cursors have caught up. During that time, the fan-out
-passes each new message for the subscriber (a *hit*) to `on_hit`, which does one of three things:
+A subscriber needs history if it resumes, if its backlog is full (subscriber.py), or if this process has skipped log
+entries, for example by installing a snapshot.
+
+For each channel in which a subscriber lags, `CatchUp` stores only a cursor: the ID after which reading continues. Until
+all cursors have caught up, the fan-out passes each new message for the subscriber (a *hit*) to `on_hit`, which does one
+of three things:
 
 - If the channel already has a cursor, it does nothing, because the message will be read from history.
-- If the socket is full, it creates a cursor just before the message.
+- If the backlog is full, it creates a cursor just before the message.
 - Otherwise it delivers the message normally.
 
 `serve` runs at the end of a turn, when every applied message has been fanned out. A cursor that reaches the end of the
 history is therefore exactly where live delivery resumes, with no gap and no duplicate. Order and completeness are
-guaranteed within each channel, but not across channels. If retention has dropped unread messages, a gap is reported.
+guaranteed within each channel, but not across channels. If retention has dropped unread messages, the subscriber
+receives a gap notification if it has asked for them, and is disconnected otherwise.
 
 `BUS.SUBSCRIBE ... SINCE` also creates a cursor. A cursor that is ahead of its channel, for example because the client
 came from a node that was further ahead, *sleeps* until a message arrives.
@@ -24,6 +27,7 @@ checked only if the client says that the server has issued it (core/pusher/subsc
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -95,7 +99,7 @@ class CatchUp:
         """True if the subscriber's patterns lag in more channels than BEHIND_CURSORS_MAX allows."""
         return self._pattern_cursors > limits.BEHIND_CURSORS_MAX
 
-    def on_hit(self, key: Key, first: MessageId, last: MessageId, data: bytes) -> bool:
+    def on_hit(self, key: Key, first: MessageId, last: MessageId, pieces: Sequence[bytes]) -> bool:
         """Delivers the live messages from `first` to `last`, or leaves them for a cursor. Returns True if delivered."""
         session = self._session
         if session.is_closed or key in self._cursors:
@@ -104,15 +108,19 @@ class CatchUp:
             self._cursors[key] = self._sleeping.pop(key)
             session.want_turn()
             return False
-        if session.is_blocked:
+        if session.is_backlog_full:
             self.fall_behind(key, first.previous())
-        return self.offer(data)
+            if not session.is_blocked:
+                session.want_turn()
+        return self.offer(pieces)
 
-    def offer(self, data: bytes) -> bool:
-        """Delivers the bytes and returns True, unless the socket is full."""
-        if self._session.is_blocked:
+    def offer(self, pieces: Sequence[bytes]) -> bool:
+        """Delivers the encoded messages and returns True, unless the backlog is full or the subscriber is cut off."""
+        session = self._session
+        if session.is_backlog_full or session.is_cut_off:
             return False
-        self._session.deliver(data)
+        for piece in pieces:
+            session.deliver(piece)
         return True
 
     def fall_behind(self, key: Key, after: MessageId) -> None:
@@ -135,7 +143,10 @@ class CatchUp:
         self._cursors[key] = after
 
     def forget(self, space: str, names: set[bytes]) -> None:
-        """Drops the cursors of subscriptions that have ended. Their unread messages are never delivered."""
+        """Drops the cursors of subscriptions that have ended. Their unread messages are never delivered.
+
+        A plain Redis client is disconnected, because it expects those messages before the confirmation.
+        """
         gone: list[Key]
         for cursors in (self._cursors, self._sleeping):
             if space == "pattern":
@@ -149,7 +160,10 @@ class CatchUp:
             given_up = {key: cursors.pop(key) for key in gone}
             if cursors is self._cursors:
                 self._note_given_up(given_up)
-                self._session.counters.dropped[UNSUBSCRIBED_BEHIND] += len(gone)
+                if gone and space != "bus" and not self._session.wants_gaps(space):
+                    self._session.cut_off(UNSUBSCRIBED_BEHIND)
+                else:
+                    self._session.counters.dropped[UNSUBSCRIBED_BEHIND] += len(gone)
         if self.is_empty:
             self._session.want_resume()  # `resume` clears `is_lagging`
 
@@ -203,12 +217,14 @@ class CatchUp:
         """
         session = self._session
         space, channel, pattern = key
-        after = self._cursors.pop(key)
+        after = self._cursors[key]
         if result.gap_until is not None:
-            session.counters.drop(RESTORE_GAP if result.is_at_restore else WINDOW_PASSED, session.label)
             if not result.is_at_restore:
                 self._note_gap(channel, after)
-            self._write_gap(key, after, result.gap_until)
+            self._report_gap(RESTORE_GAP if result.is_at_restore else WINDOW_PASSED, key, after, result.gap_until)
+        if session.is_cut_off:
+            return limits.BEHIND_READ_BYTES  # this ends the round
+        del self._cursors[key]
         size = 0
         for _, first, payloads in result.runs:
             session.deliver(session.encoder.deliver(space, channel, pattern, first, payloads))
@@ -237,8 +253,7 @@ class CatchUp:
                 self._in_future[key] = _FutureCursor(after)
                 self._wake_after_read_index(key, self._in_future[key])
         elif in_future.has_read_index:
-            self._session.counters.drop(RESTORE_GAP, self._session.label)
-            self._write_gap(key, after, backend.history.end(channel))
+            self._report_gap(RESTORE_GAP, key, after, backend.history.end(channel))
         else:
             self._sleeping[key] = after
             self._in_future[key] = in_future
@@ -292,18 +307,26 @@ class CatchUp:
             needed_ms = max(0, backend.time_ms(backend.shard_of(channel)) - after.ms)
             session.counters.gaps.append(LostHistory(backend.time(), channel, needed_ms, session.label))
 
+    def _report_gap(self, reason: str, key: Key, after: MessageId, until: MessageId) -> None:
+        """Notifies the subscriber of a gap, or disconnects it if it has not asked for gap notifications."""
+        session = self._session
+        if not session.wants_gaps(key[0]):
+            session.cut_off(reason)
+        elif not session.is_cut_off:
+            session.counters.drop(reason, session.label)
+            self._write_gap(key, after, until)
+
     def _write_gap(self, key: Key, after: MessageId, until: MessageId) -> None:
         self._session.deliver(self._session.encoder.gap(*key, after, until))
 
     def report_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
         """Reports a gap for a pattern, because channels that the shard has forgotten may have had unread messages."""
-        self._write_gap(("pattern", pattern, pattern), after, until)
+        self._report_gap(WINDOW_PASSED, ("pattern", pattern, pattern), after, until)
 
     def report_rollback(self, key: Key, live_until: MessageId) -> None:
         """Reports a gap at the subscriber's position, because messages that it has received may no longer exist."""
         at = self.offset_in(key) or live_until
-        self._session.counters.drop(RESTORE_GAP, self._session.label)
-        self._write_gap(key, at, at)
+        self._report_gap(RESTORE_GAP, key, at, at)
 
     def _on_served(self, key: Key, after: MessageId, result: ReadResult) -> None:
         """Lets a subclass record that everything up to `result.cursor` has been written or reported as a gap."""

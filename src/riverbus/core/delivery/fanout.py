@@ -19,17 +19,18 @@ includes the subscribers on other nodes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import chain, filterfalse, repeat
 from typing import TYPE_CHECKING, Protocol
 
 from riverbus._native import FanoutBase, GlobIndex, Runs, Subscribers
+from riverbus.core.delivery.losses import LOST_CHANNEL, RecentChannels, may_receive_events
 from riverbus.core.delivery.remote import RemoteCounts
 from riverbus.core.delivery.traffic import Traffic
 from riverbus.core.delivery.waiting import BlockedReads
 from riverbus.core.journal.journal import Key
-from riverbus.core.model.counters import EPHEMERAL_UNREAD, Counters
+from riverbus.core.model.counters import EPHEMERAL_UNREAD, EVENTS_UNREAD, Counters
 from riverbus.core.model.glob import specials_cost
 from riverbus.limits import PATTERN_BYTES_PER_TURN, PATTERN_CACHE_CHANNELS_MAX, RECEIVERS_CACHE_CHANNELS_MAX
 from riverbus.messages import PUBLISH, SPUBLISH, MessageId
@@ -53,9 +54,12 @@ class Tap(Protocol):
 
 
 class Fanout(FanoutBase):
-    def __init__(self, counters: Counters, blocked: BlockedReads) -> None:
+    def __init__(self, counters: Counters, blocked: BlockedReads, time: Callable[[], float]) -> None:
         self.counters = counters
         self._blocked = blocked
+        self._time = time
+        self.recent = RecentChannels()  # the channels whose ephemeral messages were passed to `tap`
+        self._loss = EPHEMERAL_UNREAD  # the drop reason for the ephemeral messages that are being delivered
         self.traffic = Traffic()
         self.held_bytes = 0  # the approximate memory used by subscriptions
         self.remote = RemoteCounts()
@@ -164,52 +168,72 @@ class Fanout(FanoutBase):
         if self.held_bytes:
             self.deliver_runs(runs)
 
-    def deliver_now(self, channel: bytes, kind: int, payloads: Sequence[bytes], unread: str = EPHEMERAL_UNREAD) -> None:
-        """Delivers ephemeral messages, which are not logged and have the ID 0-0.
+    def deliver_now(self, channel: bytes, kind: int, payloads: Sequence[bytes], is_event: bool = False) -> None:
+        """Delivers ephemeral messages, which are not logged and have the ID 0-0, or a report of their loss (losses.py).
 
-        A subscriber whose socket is full loses the messages, and `unread` names the counter for that loss. Any counter
-        other than the default marks keyspace events, which BUS.SUBSCRIBE does not receive.
+        A subscriber whose backlog is full is disconnected. BUS.SUBSCRIBE does not receive keyspace events (`is_event`).
         """
         self.spill()
-        is_event = unread is not EPHEMERAL_UNREAD
+        is_report = channel == LOST_CHANNEL
         if self.tap is not None:
             self.tap.on_ephemeral(channel, kind, payloads, is_event)
-        self.deliver_ephemeral(channel, kind, payloads, unread, is_event)
+            if not is_event:
+                for name in payloads if is_report else (channel,):
+                    self.recent.note(name, self._time())
+        if not is_report:
+            self._loss = EVENTS_UNREAD if is_event else EPHEMERAL_UNREAD
+            self.deliver_ephemeral(channel, kind, payloads, is_event)
+        elif is_event:
+            self.on_events_lost()
+        elif LOST_CHANNEL in payloads:
+            self._cut_off_all(lambda _space, _name: True, EPHEMERAL_UNREAD)
+        else:
+            for _, members in self.receiving(payloads):
+                for session in members:
+                    session.cut_off(EPHEMERAL_UNREAD)
 
-    def skip(self, subscribers: Subscribers, key: Key, first: MessageId, count: int, unread: str | None) -> None:
+    def on_events_lost(self) -> None:
+        """Disconnects the subscribers of keyspace events, because this process has skipped log entries."""
+        self.spill()
+        self._cut_off_all(may_receive_events, EVENTS_UNREAD)
+
+    def _cut_off_all(self, is_affected: Callable[[str, bytes], bool], reason: str) -> None:
+        for space, name in self.subscribed():
+            if is_affected(space, name):
+                for session in self._tables[space][name].members():
+                    session.cut_off(reason)
+
+    def skip(self, subscribers: Subscribers, key: Key, first: MessageId, is_ephemeral: bool) -> None:
         """Makes subscribers read these messages from history, because the turn has no budget left for another copy.
 
-        Ephemeral messages have no history, so they are counted as dropped instead.
+        Ephemeral messages have no history, so their subscribers are disconnected instead.
         """
-        if unread is not None:
-            self.counters.dropped[unread] += subscribers.count * count
-            return
         for session in subscribers.members():
-            if not session.is_closed:
+            if is_ephemeral:
+                session.cut_off(self._loss)
+            elif not session.is_closed:
                 session.need_catch_up().fall_behind(key, first.previous())
                 session.want_turn()
 
     def settle(
         self,
-        lagging: list[tuple[Subscriber, bytes]],
+        lagging: list[tuple[Subscriber, list[bytes]]],
         key: Key,
         first: MessageId,
         last: MessageId,
         count: int,
-        unread: str | None,
+        is_ephemeral: bool,
     ) -> None:
-        """Offers `count` messages to lagging sessions, and corrects the counters for the sessions that do not take
-        them.
+        """Offers `count` messages to sessions that lag or whose backlog is full, and handles those that decline.
 
         Each item of `lagging` pairs a session with the encoded messages that it would have received.
         """
-        for session, data in lagging:
-            catch_up = session.catch_up
-            assert catch_up is not None
-            if not (catch_up.on_hit(key, first, last, data) if unread is None else catch_up.offer(data)):
+        for session, pieces in lagging:
+            catch_up = session.need_catch_up()
+            if not (catch_up.offer(pieces) if is_ephemeral else catch_up.on_hit(key, first, last, pieces)):
                 self.counters.delivered_messages -= count
-                if unread is not None:
-                    self.counters.dropped[unread] += count
+                if is_ephemeral:
+                    session.cut_off(self._loss)
 
     # --- queries ------------------------------------------------------------------------------------------------------
 

@@ -1,9 +1,14 @@
 """The receiving side of a client connection in any protocol, and the state that all subscribers on a node share.
 
-A `Subscriber` is the last stop of a published message before the socket. As long as the socket keeps up, fanout.py
-appends each message directly to the subscriber's output. When the socket is full, the subscriber stops buffering
-messages, and later reads what it missed from the channels' retained history (catch_up.py). A slow client therefore
-costs the node a cursor per channel instead of an ever-growing buffer.
+A `Subscriber` is the last stop of a published message before the socket. fanout.py appends each message to the
+subscriber's output queue. What happens next depends on how far behind the client is:
+
+1. While the socket is full, messages wait in the queue. Subscribers share the memory of this *backlog*
+   (native/src/connections/backlog.rs).
+2. Beyond SUBSCRIBER_BACKLOG_BYTES, the subscriber stops queueing messages, and later reads them from the channels'
+   retained history (catch_up.py).
+3. If the messages are not in the history, a client that has asked for gap notifications receives one. Any other client
+   is disconnected (`cut_off`), because its library would show nothing else.
 
 The base class is `Connection` from the Rust extension, which holds the output and tracks the commands in flight
 (_native_types/connections.pyi). `Session` (core/sessions/session.py) is a subscriber that can also send commands.
@@ -12,6 +17,7 @@ The base class is `Connection` from the Rust extension, which holds the output a
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from itertools import islice
 from typing import Protocol
 
@@ -20,6 +26,7 @@ from riverbus._native import Connection, Connections
 from riverbus.commands import Command
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.fanout import Fanout
+from riverbus.core.delivery.losses import GAP_CHANNEL
 from riverbus.core.delivery.reports import Reports
 from riverbus.core.delivery.waiting import BlockedReads
 from riverbus.core.journal.journal import Journal, Party, WasSubscribed
@@ -56,13 +63,14 @@ class Delivery:
         self.backend = backend
         self.counters = Counters()
         self.connections = Connections(limits)
+        self.connections.subscriber_bytes_max = limits.SUBSCRIBER_BACKLOG_BYTES
         self.queue = RunQueue(reads)
         self.reads = self.queue.reads
         self.blocked = BlockedReads(self.queue, backend)
         self.scripts = KnownScripts(lambda: backend.view.scripts)
         self.reports = Reports(self.reads.report)
         self.journal = Journal()
-        self.fanout = Fanout(self.counters, self.blocked)
+        self.fanout = Fanout(self.counters, self.blocked, lambda: backend.time())
         self.watcher: Watcher | None = None
         self._is_turn_asked = False
 
@@ -110,6 +118,7 @@ class Subscriber(Connection):
 
     is_counted_at_once = True  # whether other nodes learn of a subscription before the client does
     __slots__ = (
+        "_has_close_deadline",
         "_has_task",
         "_party",
         "address",
@@ -118,6 +127,7 @@ class Subscriber(Connection):
         "counters",
         "durable",
         "has_waiting_input",
+        "is_cut_off",
         "is_resumable",
         "name",
         "registry",
@@ -141,8 +151,9 @@ class Subscriber(Connection):
         self.catch_up: CatchUp | None = None
         self.durable: DurableName | None = None
         self.is_resumable = False  # an event that the subscriber's work was waiting for has occurred
-        self._has_task = False
-        self.unread_bytes = 0  # bytes of output produced since the socket became full
+        self.is_cut_off = False  # it has missed messages, receives no later ones, and is about to be disconnected
+        self._has_task = self._has_close_deadline = False
+        self.unread_bytes = 0  # bytes of replies written since the socket became full
         self.has_waiting_input = False  # the socket's owner holds input that was read ahead or outlived the socket
         self._party: Party | None = None
 
@@ -158,9 +169,12 @@ class Subscriber(Connection):
             self.durable.on_taken()
         if self.is_blocked:
             self.unread_bytes += len(data)
-            if self.unread_bytes > limits.OUTBOX_REPLIES_BYTES_MAX and not self.has_backpressure:
+            if self.unread_bytes + self.reply_bytes > limits.OUTBOX_REPLIES_BYTES_MAX and not self.has_backpressure:
                 self.disconnect(REPLIES_UNREAD)
                 return b""
+            if self.is_closing and self.has_leftover and not self._has_close_deadline:
+                self._has_close_deadline = True  # the client may never read its backlog
+                self.backend.schedule(self.backend.time() + limits.CLOSE_LINGER_S, partial(self.disconnect, None))
         if self.wants_room:
             self.on_taken()
         return data
@@ -168,20 +182,20 @@ class Subscriber(Connection):
     @property
     def close_after_flush(self) -> bool:
         """True if the socket must be closed after the taken output is written, as after QUIT or a protocol error."""
-        return self.is_closing and self.is_settled
+        return self.is_closing and self.is_settled and not self.has_output
 
     def on_blocked(self) -> None:
-        """Stops live delivery, because the socket's buffer exceeds OUTBOX_HIGH_BYTES. Cursors track what is missed."""
+        """Keeps further messages in the backlog, because the socket's buffer has exceeded its high-water mark."""
         self.is_blocked = True
-        self.need_catch_up()
 
     def on_writable(self) -> None:
-        """Resumes delivery, because the socket's buffer has fallen below OUTBOX_LOW_BYTES.
+        """Resumes delivery, because the socket's buffer has fallen below its low-water mark.
 
         The caller must ensure that `Registry.end_turn` runs afterwards.
         """
         self.is_blocked = False
         self.unread_bytes = 0
+        self.mark_dirty()
         self.want_turn()
 
     def on_closed(self) -> None:
@@ -303,6 +317,30 @@ class Subscriber(Connection):
         self.output.close()
         self.backend.schedule(self.backend.time() + LAST_WORDS_S, self.output.abort)
 
+    def wants_gaps(self, space: str) -> bool:
+        """True if the client has asked for gap notifications about its subscriptions in this space."""
+        is_listening = any(GAP_CHANNEL in names for names in self.subscribed.values())
+        return space == "bus" or self.durable is not None or is_listening
+
+    def cut_off(self, reason: str) -> None:
+        """Stops all deliveries because the client has missed messages, and disconnects it before the turn ends.
+
+        Unlike `disconnect`, this method changes no subscription, so it may be called in the middle of a delivery.
+        """
+        if not self.is_closed and not self.is_cut_off:
+            self.count_drop(reason)
+            self.is_cut_off = True
+            self.need_catch_up()
+            self.want_turn()
+
+    def close_without_backlog(self) -> None:
+        """Closes the connection after one last write, and discards the messages that do not fit into that write."""
+        data = self.take() + self.farewell()
+        self.on_closed()
+        if data:
+            self.output.write(data)
+        self.output.close()
+
     def on_unreadable(self, error: ErrorReply) -> None:
         """Disconnects the client with this error, because history that the client needs cannot be read.
 
@@ -356,8 +394,10 @@ class Subscriber(Connection):
     def resume(self) -> None:
         """Continues the client's postponed requests, and sends missed history unless the socket is full.
 
-        A client that lags in too many channels is disconnected.
+        A client that was cut off, or that lags in too many channels, is disconnected.
         """
+        if self.is_cut_off and not self.is_closed:
+            self.close_without_backlog()
         if not self.is_closed:
             self.go_on()
         if self.catch_up is not None and self.catch_up.is_overfull:
@@ -369,13 +409,15 @@ class Subscriber(Connection):
 
     def _serve(self, catch_up: CatchUp) -> None:
         """Sends the client a bounded part of the history that it missed, and clears `is_lagging` if nothing is left."""
-        if catch_up.has_work and not self.is_holding and not self.is_closing:
+        if catch_up.has_work and self.has_leftover:
+            self.want_turn()  # the backlog is written first
+        elif catch_up.has_work and not self.is_holding and not self.is_closing:
             self.registry.fanout.spill()
             may_go_on = catch_up.serve()
             self.registry.queue.spend(600)
             if may_go_on and catch_up.has_work:
                 self.want_turn()
-        if catch_up.is_empty:
+        if catch_up.is_empty and not self.is_cut_off:
             self.is_lagging = False
 
     def need_catch_up(self) -> CatchUp:
@@ -426,7 +468,7 @@ class Subscriber(Connection):
 
     @property
     def held_bytes(self) -> int:
-        """The approximate memory that the node holds for this client, excluding subscriptions."""
+        """The approximate memory that the node holds for this client, excluding subscriptions and the backlog."""
         return self.reply_bytes + self.output.held_bytes()
 
     @property
@@ -459,6 +501,10 @@ class Subscriber(Connection):
 
         Call it when the client has stopped sending and `is_done` is true.
         """
+
+    def farewell(self) -> bytes:
+        """Returns the last output of a client that loses its backlog. A Redis client receives none, as in Redis."""
+        return b""
 
     def on_end(self) -> None:
         """Frees the protocol's state for a subscriber whose connection has closed."""

@@ -5,7 +5,8 @@ The cursor converts the entries after its position into feed records, as fast as
 If the ring has already dropped entries that the gateway needs, the cursor *skips* ahead in that shard. It tells the
 gateway which of its channels have changed, and the gateway's subscribers read the missed messages from history.
 Searching for the changed channels takes many event loop iterations, and may report more channels than necessary. Extra
-channels are harmless, because a subscriber ignores live messages while it reads history.
+channels are harmless, because a subscriber ignores live messages while it reads history. Ephemeral messages have no
+history, so the cursor reports their loss instead (core/delivery/losses.py).
 
 When a user's access is withdrawn, the gateway must act on the withdrawal before it delivers any later message. The feed
 therefore pauses until all revocations have been sent in three cases: after an entry with a withdrawal, after a skip,
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
+from math import inf
 
 from riverbus import limits
 from riverbus._native import BadMessage, Run, Runs
@@ -23,6 +25,7 @@ from riverbus.commands import FACTS, WebClientOpen, WithdrawAccess, XAdd
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery.fanout import DELIVERED, Fanout
+from riverbus.core.delivery.losses import LOST_CHANNEL
 from riverbus.core.delivery.remote import CountedPatterns, CountTable
 from riverbus.core.delivery.subscriber import SPACES, SUBSCRIPTION_US
 from riverbus.core.feeds.revocations import RevocationsCursor
@@ -37,8 +40,9 @@ from riverbus.core.ports.queries import ChangedChannels, PresenceMembers
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.replies import Deferred
-from riverbus.messages import ID_MAX, ID_MIN, ErrorReply, MessageId, Status, feed
+from riverbus.messages import ID_MAX, ID_MIN, SPUBLISH, ErrorReply, MessageId, Status, feed
 
+_RELAY_DELAY_S = 1.0  # an ephemeral message may reach the gateway's previous home so much later than this node
 _ANSWERED = frozenset((WebClientOpen, *(kind for kind, facts in FACTS.items() if facts.is_plain)))
 _AS_THEY_ARE = frozenset((bytes, int, float, Status, type(None)))
 
@@ -136,6 +140,9 @@ class FeedCursor:
         self.positions = positions or list(ring.ends)
         self.number = -1 if positions else ring.next  # of the next entry to read
         self._began = ring.next  # the last home has sent the ephemeral messages before this entry
+        away_ms = min([registry.backend.time_ms(each.shard) - each.time_ms for each in positions], default=0)
+        # The gateway has received the ephemeral messages before this time.
+        self._read_until = registry.backend.time() - (max(0, away_ms) / 1000 + _RELAY_DELAY_S if positions else 0)
         self._moved = set() if positions else set(range(len(ring.ends)))  # shards whose position is not sent yet
         self.owes_revocations = True
         self.lost: set[int] = set()  # shards that have to be skipped
@@ -177,6 +184,7 @@ class FeedCursor:
                 for item in entry.items:
                     self._add(shard, item)
                 work += entry.work
+                self._read_until = max(self._read_until, entry.at if self.number >= self._began else -inf)
             work += 1
             self.number += 1
             if self.owes_revocations and self._waits_for_revocations():
@@ -193,9 +201,15 @@ class FeedCursor:
     def _fall_off(self) -> None:
         """Jumps to the oldest entry still buffered, and marks as `lost` the shards where the gateway missed entries."""
         self.number = self._ring.first
+        self._report_lost(self._registry.fanout.recent.since(self._read_until))
         for position, start in zip(self.positions, self._ring.starts, strict=True):
             if position.index <= start.index:
                 self._on_reached(start)
+
+    def _report_lost(self, channels: Iterable[bytes]) -> None:
+        """Reports that the gateway may have missed ephemeral messages of these channels."""
+        if names := [name for name in channels if name == LOST_CHANNEL or self._watches.has(name)]:
+            self._frame.add(feed.Ephemeral(LOST_CHANNEL, SPUBLISH, names, is_event=False))
 
     def _is_new(self, entry: RingEntry) -> bool:
         """True if the gateway has not seen this entry. Then its position moves there."""
@@ -238,7 +252,9 @@ class FeedCursor:
             if watches.tails:
                 add(item)
         elif isinstance(item, feed.Ephemeral):
-            if watches.has(item.channel):
+            if item.channel == LOST_CHANNEL:
+                self._report_lost(item.payloads)
+            elif watches.has(item.channel):
                 add(item)
         elif isinstance(item, feed.PresenceUpdated):
             self._add_presence(shard, item)
@@ -324,6 +340,8 @@ class FeedCursor:
         self.send_positions()
         if users is not None:
             self._frame.add(feed.UsersChanged(users, [], is_whole=True))
+        if self._registry.settings.event_flags:
+            self._frame.add(feed.Ephemeral(LOST_CHANNEL, SPUBLISH, [], is_event=True))
         self._frame.add(feed.Skipped(end, list(changed.items()), forgotten_until))
         self.positions[shard] = end
         self.owes_revocations = True

@@ -229,7 +229,8 @@ def _has_settled(session: Session) -> bool:
     """True if the session stays open, and has answered all of its commands."""
     if session.is_closed or session.is_closing:
         return False
-    return session.pipeline.is_idle and session.is_settled and not session.writes_in_flight and not session.has_output
+    has_unsent = session.reply_bytes > 0 if session.has_leftover else session.has_output  # a backlog may never end
+    return session.pipeline.is_idle and session.is_settled and not session.writes_in_flight and not has_unsent
 
 
 @dataclass(eq=False)

@@ -2,7 +2,7 @@
 
 An edge and its clients can outlive a rollback of the cluster's data. The feed then skips, as it does when the edge has
 fallen behind. After each skip, the gateway therefore checks that the history still contains its *witness*, the newest
-message that it knew in the shard. If the witness is missing, all subscribers that receive IDs are notified of a gap.
+message that it knew in the shard. If the witness is missing, all subscribers that receive IDs have a gap.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from riverbus.core.feeds.cursor import before
 from riverbus.core.gateway.fetches import Rooms
 from riverbus.core.gateway.history import RemoteHistory
 from riverbus.core.loop.cold_reads import fetching
-from riverbus.core.model.counters import EPHEMERAL_UNREAD, EVENTS_UNREAD
 from riverbus.core.model.rules import NONE
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError, MessageId
@@ -67,8 +66,7 @@ class Follower:
         self.on_passed(Passed(self._registry.backend.shard_of(channel), [(channel, last_id)]))
 
     def on_ephemeral(self, record: Ephemeral) -> None:
-        unread = EVENTS_UNREAD if record.is_event else EPHEMERAL_UNREAD
-        self._registry.fanout.deliver_now(record.channel, record.kind, record.payloads, unread)
+        self._registry.fanout.deliver_now(record.channel, record.kind, record.payloads, record.is_event)
 
     def on_skipped(self, skipped: Skipped) -> None:
         """Makes subscribers read from history what the feed has left out, as after a snapshot at a node."""

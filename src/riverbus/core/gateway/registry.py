@@ -203,7 +203,7 @@ class Reporter:
             connected=len(registry.by_id),
             subscribers=self._count_subscribers(),
             browsers=len(registry.web_clients),
-            memory_bytes=registry.client_memory.bytes,
+            memory_bytes=registry.client_memory.used_bytes,
             held_back=registry.client_memory.held_back_count,
             watched=sum(registry.fanout.sizes().values()),
             apps={app: each.connected for app, each in traffic.items() if each.connected},

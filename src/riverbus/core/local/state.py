@@ -182,7 +182,10 @@ def report_replacement(registry: Registry, shard: int, old: StateMachine, new: S
         for session in [*registry.by_id.values(), *registry.web_clients.values()]:
             if session.is_subscriber:
                 session.on_unreadable(registry.reads.report(error))
+    had_events = bool(registry.settings.event_flags)
     registry.on_state_replaced(shard, missed)
+    if had_events or registry.settings.event_flags:
+        registry.fanout.on_events_lost()
 
 
 def _is_received(registry: Registry, name: bytes) -> bool:

@@ -26,9 +26,9 @@ from riverbus.commands import FACTS, Command, Publish, count_of, name_of
 from riverbus.limits import ERROR_CODES_MAX
 from riverbus.messages import ErrorReply
 
-WINDOW_PASSED = "window_passed"  # a slow subscriber was passed by its channel's window: it got a gap marker
+WINDOW_PASSED = "window_passed"  # a slow subscriber was passed by its channel's window: notified or disconnected
 RESTORE_GAP = "restore_gap"  # a subscriber read past the point where a backup was restored or the cluster began
-UNSUBSCRIBED_BEHIND = "unsubscribed_behind"  # a subscriber left a channel in which it still lagged
+UNSUBSCRIBED_BEHIND = "unsubscribed_behind"  # a subscriber left a channel in which it still had a cursor
 TOO_MANY_CURSORS = "too_many_cursors"  # a slow subscriber lagged in too many channels of its patterns: disconnected
 HISTORY_UNREADABLE = "history_unreadable"  # a client needed history from a damaged file: an error, then disconnected
 REPLIES_UNREAD = "replies_unread"  # a client didn't read its replies: disconnected
@@ -39,9 +39,9 @@ MONITOR_SLOW = "monitor_slow"  # a MONITOR's socket was full: disconnected
 HOME_LOST = "home_lost"  # a gateway's client had state or a command at a home that was lost: disconnected
 API_UNSIGNED = "api_unsigned"  # a request of a backend without a valid signature, secret or token: refused
 API_CROWDED = "api_crowded"  # a backend's connection, the oldest of those that are too many: closed
-EVENTS_UNREAD = "events_unread"  # a keyspace event for a subscriber whose socket was full: it is in no log
+EVENTS_UNREAD = "events_unread"  # a subscriber may have missed keyspace events, which are in no log: disconnected
 RELAY_DROPPED = "relay_dropped"  # a message of durability none for a node without a link, or that does not keep up
-EPHEMERAL_UNREAD = "fleeting_unread"  # a message of durability none for a full socket, or for too many patterns
+EPHEMERAL_UNREAD = "fleeting_unread"  # a subscriber may have missed messages of durability none: disconnected
 CURSORS_UNSAVED = "cursors_unsaved"  # the last saves of durable subscribers, which no leader took: more comes twice
 CURSORS_EVICTED = "cursors_evicted"  # a durable offset made room for a newer one: its subscriber starts afresh
 LAPSES_FORGOTTEN = "lapses_forgotten"  # an expired or evicted durable offset left no id: its subscriber gets no gap
@@ -68,8 +68,8 @@ GAPS_KEPT = 64
 
 # Every reason, with its event in the log (runtime/admin/logs.py). None: it is only counted.
 REASONS: dict[str, str | None] = {
-    WINDOW_PASSED: "a subscriber fell so far behind that messages are gone: it was told of the gap",
-    RESTORE_GAP: "a subscriber may have missed messages that the cluster has lost: it was told of the gap",
+    WINDOW_PASSED: "a subscriber fell so far behind that messages are gone: it was told of the gap, or disconnected",
+    RESTORE_GAP: "a subscriber may have missed messages that the cluster has lost: it was told, or disconnected",
     UNSUBSCRIBED_BEHIND: None,
     TOO_MANY_CURSORS: "a subscriber fell behind in too many channels: it was disconnected",
     HISTORY_UNREADABLE: "a client needed history that this node can't read: it was disconnected",
@@ -81,9 +81,9 @@ REASONS: dict[str, str | None] = {
     HOME_LOST: "clients were disconnected: they had a command or state at a home that was lost",
     API_UNSIGNED: "a backend's request was refused: it has no valid signature, secret or token",
     API_CROWDED: "a backend's connection was closed to make room for others",
-    EVENTS_UNREAD: "keyspace events were dropped: their subscriber did not keep up",
+    EVENTS_UNREAD: "a subscriber may have missed keyspace events: it was disconnected",
     RELAY_DROPPED: "messages of durability none were dropped: another node was away or did not keep up",
-    EPHEMERAL_UNREAD: "messages of durability none were dropped: their subscriber did not keep up",
+    EPHEMERAL_UNREAD: "a subscriber may have missed messages of durability none: it was disconnected",
     CURSORS_UNSAVED: None,
     CURSORS_EVICTED: "durable offsets were evicted: subscribers that are away will miss messages",
     LAPSES_FORGOTTEN: "expired durable offsets were forgotten: subscribers that return will get no gap",

@@ -143,7 +143,7 @@ def sessions_status(registry: Registry) -> SessionsStatus:
         blocked_reads=registry.blocked.count,
         durable=registry.durable.status(),
         subscriptions=registry.fanout.sizes(),
-        memory_bytes=registry.client_memory.bytes,
+        memory_bytes=registry.client_memory.used_bytes,
         memory_bytes_max=registry.client_memory.budget_bytes,
         held_back=registry.client_memory.held_back_count,
     )

@@ -137,7 +137,8 @@ class _Mark(bytes):
 class WebListener(WebSession):
     """The session of a client that reads channels as server-sent events.
 
-    Call `listen` first. Takes of the output are told apart by `taken_bytes`, which changes after each.
+    Call `listen` first. Output that is queued together is identified by `complete_takes`, which changes once all of
+    that output has been taken.
     """
 
     __slots__ = (
@@ -146,7 +147,6 @@ class WebListener(WebSession):
         "_cut_at",
         "_has_ids",
         "_late_at",
-        "_room",
         "_waiting",
         "_whole",
         "position",
@@ -160,9 +160,8 @@ class WebListener(WebSession):
         self._whole = b""
         self._confirmation = b""
         self._has_ids = False  # the first id is taken
-        self._late_at = -1  # this take has events that came while a channel lagged
-        self._cut_at = -1  # the rest of this take is left to the cursors
-        self._room = -1, 0  # a take, and the bytes that its ids may still have
+        self._late_at = -1  # this output has events that came while a channel lagged
+        self._cut_at = -1  # the rest of this output is left to the cursors
 
     # --- the channels begin -------------------------------------------------------------------------------------------
 
@@ -329,7 +328,7 @@ class WebListener(WebSession):
 
         Only cursors call this, and the fan-out for a session that lags. Other deliveries never leave the crate.
         """
-        self._late_at = self.taken_bytes
+        self._late_at = self.complete_takes
         super().deliver(data)
 
     def own_part(self, frames: bytes) -> bytes:
@@ -338,7 +337,7 @@ class WebListener(WebSession):
         Events whose ids can't be written now are read from history later.
         """
         position = self.position
-        take = self.taken_bytes
+        take = self.complete_takes
         assert position is not None
         if not isinstance(frames, Events):
             assert isinstance(frames, _Mark)
@@ -350,18 +349,13 @@ class WebListener(WebSession):
             self._locate(events)
         if not self._has_ids and events.ids[-1] <= position.after(events.channel, events.shard):
             return bytes(events)  # the gap before a history that was asked for
-        counted_take, room = self._room
-        if counted_take != take:
-            room = limits.SSE_IDS_BYTES_MAX
-        can_write_ids = self._has_ids and self._cut_at != take and room > 0
-        if not can_write_ids:
+        if not self._has_ids or self._cut_at == take:
             self._cut(position, events)
             return b""
         is_in_log_order = self._late_at != take
         if is_in_log_order and events.time_ms > position.times[events.shard]:
             position.advance(events.shard, events.time_ms)
-        data, count, id_bytes = position.take(events, room)
-        self._room = take, room - id_bytes
+        data, count = position.take(events, limits.SSE_IDS_BYTES_MAX)
         if count < len(events.ids):
             self._cut(position, events)
         return data
@@ -369,7 +363,7 @@ class WebListener(WebSession):
     def _take_mark(self, position: Position, mark: _Mark) -> bytes:
         self._has_ids = True
         for shard, time_ms in mark.times.items():
-            if time_ms > position.times[shard] and self._cut_at != self.taken_bytes:
+            if time_ms > position.times[shard] and self._cut_at != self.complete_takes:
                 position.advance_without_event(shard, time_ms)
         return position.without_event()
 
@@ -383,8 +377,8 @@ class WebListener(WebSession):
             events.time_ms = events.first.ms
 
     def _cut(self, position: Position, events: Events) -> None:
-        """Omits further events from the output being taken, and has this channel's read from history later."""
-        self._cut_at = self.taken_bytes
+        """Omits further events from the queued output, and has this channel's read from history later."""
+        self._cut_at = self.complete_takes
         if events.channel not in self.subscribed["bus"]:  # it was withdrawn since
             return
         self.need_catch_up().restart(("bus", events.channel, None), position.after(events.channel, events.shard))
@@ -394,7 +388,7 @@ class WebListener(WebSession):
 class _CatchUp(CatchUp):
     """A `CatchUp` that counts the bytes of event ids as read too.
 
-    Otherwise it would read far more than a take has room for.
+    Otherwise it would read far more than a piece of output has room for.
     """
 
     __slots__ = ()

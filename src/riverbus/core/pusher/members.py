@@ -189,7 +189,7 @@ class Presence:
             self.quit(session, channel, session.app.grace_s)
 
     def on_writable(self, session: WebSession) -> None:
-        """Sends the current lists to a client that missed changes while its socket was full, as after a reconnect.
+        """Sends the current lists to a client that missed changes while its backlog was full, as after a reconnect.
 
         Its subscriptions that have waited for room go on.
         """
@@ -517,7 +517,7 @@ class Presence:
         frames: dict[str, list[tuple[bytes, bytes]]] = {}  # by the encoder's key
         joined: dict[str, bytes] = {}  # likewise: one append for each client
         for session, member in web_clients.items():
-            if session.is_blocked or channel in session.missed_members:
+            if (session.is_blocked and session.is_backlog_full) or channel in session.missed_members:
                 session.missed_members[channel] = None
                 continue
             key = session.encoder.key
@@ -526,8 +526,8 @@ class Presence:
                 joined[key] = b"".join([frame for _, frame in frames[key]])
             if member in concerned:
                 session.send(b"".join([frame for changed, frame in frames[key] if changed != member]))
-            else:
-                session.send(joined[key])
+            elif not session.is_closing:
+                session.deliver(joined[key])
 
     def on_state_replaced(self, shard: int) -> None:
         """Sends every member list of the shard again after a snapshot, whose changes are unknown."""

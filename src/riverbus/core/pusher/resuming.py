@@ -62,6 +62,7 @@ class NamedSession(WebSession):
 
     def __init__(self, returns: NamedSessions, web_client: bytes, *known: Any, **more: Any) -> None:
         super().__init__(*known, **more)
+        self.is_resuming = True
         self.returns = returns
         self.web_client = web_client
         self.shard = self.backend.shard_of(web_client)

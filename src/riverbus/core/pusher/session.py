@@ -1,7 +1,7 @@
 """The session of a browser or other client that uses the Pusher protocol or server-sent events.
 
 Like a Redis session, a `WebSession` is a subscriber (core/delivery/subscriber.py) and receives events through the same
-fan-out. If the client reads too slowly, it catches up from the retained history of its channels.
+fan-out. A client that has missed events receives `pusher:gap` only if it resumes, and is disconnected otherwise.
 
 Only input proves that a WebSocket client is alive, because a kernel or proxy also accepts output for a dead client. A
 silent client is therefore pinged. Since that ping may wait behind megabytes in a proxy's buffer, the output itself also
@@ -25,13 +25,14 @@ from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
 from riverbus.core.pusher.shared_limits import NOTHING
 from riverbus.core.pusher.user_connections import TERMINATED, removal_of
 from riverbus.core.pusher.watches import SUBSCRIPTION
-from riverbus.messages import Message, MessageId
+from riverbus.messages import ErrorReply, Message, MessageId
 from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames, failure_of
 from riverbus.messages.refusals import Cause
 from riverbus.messages.revocations import EVERYTHING
 
 FAILED = "pusher:subscription_error"
 PRIVATE = ("private-", "presence-")
+_MISSED = ErrorReply("this client has missed events, and must reconnect")
 _POSTPONED_MAX = 4  # further client events don't wait for a subscription
 _TIME_OUT_US = 50  # the approximate CPU cost of disconnecting a silent client
 _REFUSED = {4001: "connection", 4003: "connection", 4100: "connection", 4301: "client_event", 4302: "message"}
@@ -66,6 +67,7 @@ class WebSession(Subscriber):
         "is_let_in",
         "is_mute",
         "is_pinged",
+        "is_resuming",
         "joining",
         "member_of",
         "missed_counts",
@@ -114,6 +116,7 @@ class WebSession(Subscriber):
         self.is_mute = is_mute
         self.ping_spacing_bytes = 0 if is_mute else limits.WEB_PING_SPACING_BYTES
         self.is_pinged = False  # it was pinged, and has not answered yet
+        self.is_resuming = is_mute  # a client that resumes, as every SSE reader does, receives gap notifications
         self.signed_in: tuple[bytes, bytes] | None = None  # the id and info of its user, as a member has them
         self.watched: tuple[str, ...] = ()  # the client is notified when these users come and go
         self.member_of: dict[bytes, bytes] = {}  # its user in each presence channel, also in one that it waits for
@@ -172,6 +175,8 @@ class WebSession(Subscriber):
                 return
             if not self.pusher.token_waits.holds(self, message):
                 self.handle_one(message)
+        if self.has_leftover:  # replies that wait behind the backlog never reach the socket, which would weigh them
+            self.pusher.registry.client_memory.weigh(self)
 
     def handle_one(self, message: Said) -> None:
         """Handles a message that waits for no token."""
@@ -193,9 +198,18 @@ class WebSession(Subscriber):
         self.pusher.on_cache_miss(self, channel)
 
     def give_ids(self) -> None:
-        """Switches to the encoder whose events carry their ids."""
+        """Switches to the encoder whose events carry their ids, for a client that resumes."""
+        self.is_resuming = True
         if self.encoder is not self.encoders[1]:
             self.write_with(self.encoders[1])
+
+    def wants_gaps(self, space: str) -> bool:
+        return self.is_resuming
+
+    def farewell(self) -> bytes:
+        """Returns an error with a code that makes the client reconnect."""
+        self.ended_by = self.ended_by or (Cause.CLIENT_DROPPED.socket_code, _MISSED.text)
+        return b"" if self.is_closing else self.encoder.encode(_MISSED)
 
     def poll(self, now: float) -> None:
         """Pings a silent client, and disconnects it if it does not answer. It is called every WEB_POLL_S."""

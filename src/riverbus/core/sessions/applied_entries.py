@@ -7,7 +7,7 @@ delivered under the new permissions.
 
 Keyspace events (notify-keyspace-events) are messages to the local subscribers of `__keyspace@<database>__:<key>` and
 `__keyevent@<database>__:<event>`. As in Redis, they are not stored, so a client misses them while it is not subscribed.
-A client whose socket is full also misses them, and that loss is counted.
+A subscriber that would miss one while it is connected is disconnected (core/delivery/losses.py).
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ from riverbus.core.access.rules import User
 from riverbus.core.access.users import Users
 from riverbus.core.delivery.durable.names import DurableNames
 from riverbus.core.delivery.subscriber import Delivery
-from riverbus.core.model.counters import EVENTS_UNREAD
 from riverbus.core.ports.results import AppliedEntry, BatchResult, Event
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.messages import PUBLISH
@@ -148,6 +147,6 @@ class AppliedEntries:
                 continue
             (database, key), name = split_name(stored), event.encode()
             if "K" in flags:
-                self._fanout.deliver_now(b"__keyspace@%d__:%b" % (database, key), PUBLISH, [name], EVENTS_UNREAD)
+                self._fanout.deliver_now(b"__keyspace@%d__:%b" % (database, key), PUBLISH, [name], is_event=True)
             if "E" in flags:
-                self._fanout.deliver_now(b"__keyevent@%d__:%b" % (database, name), PUBLISH, [key], EVENTS_UNREAD)
+                self._fanout.deliver_now(b"__keyevent@%d__:%b" % (database, name), PUBLISH, [key], is_event=True)

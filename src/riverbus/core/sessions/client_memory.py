@@ -15,15 +15,21 @@ disconnected while it has a write in flight, because it must learn the outcome o
 A client whose input is being read ahead (runtime/clients/read_ahead.py) is an exception to both rules. Throttling would
 make that client hang, so it may use memory up to the whole limit. Its writes may be unable to finish until it reads its
 replies, so writes in flight do not protect it from being disconnected.
+
+The backlog of slow subscribers is shared, so it counts once and not for each client. It may use the memory that the
+clients leave, and at least a quarter of the limit. Beyond that, the subscribers that are furthest behind are
+disconnected.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import islice
 
-from riverbus._native import size_of
+from riverbus._native import Connections, size_of
 from riverbus.commands import Command
 from riverbus.core.delivery.subscriber import Subscriber
+from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.limits import (
     CLIENT_MEMORY_BYTES_DEFAULT,
     CLIENT_MEMORY_CHECK_S,
@@ -49,7 +55,8 @@ class ClientMemory:
     Call `weigh` when a session may hold more than before, and `settle` at the end of each turn.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
         self.budget_bytes = CLIENT_MEMORY_BYTES_DEFAULT
         self.bytes = 0  # the sum of `_sizes`
         self._sizes: dict[Subscriber, int] = {}  # the sessions that hold much; those weighed longest ago are first
@@ -57,6 +64,11 @@ class ClientMemory:
         self._finishing: dict[Subscriber, float] = {}  # these are read until that time, although memory is short
         self._check_at = 0.0
         self._given_up_at = float("-inf")
+
+    @property
+    def used_bytes(self) -> int:
+        """The memory of the clients and of the subscribers' shared backlog."""
+        return self.bytes + self._connections.backlog_bytes
 
     @property
     def is_short(self) -> bool:
@@ -116,6 +128,19 @@ class ClientMemory:
             given_up.append(self._give_up(max(candidates, key=self._sizes.__getitem__), now))
         return given_up
 
+    def limit_backlog(self, sessions: Iterable[Subscriber], now: float) -> None:
+        """Disconnects the subscribers that are furthest behind, if the shared backlog exceeds its part of the limit."""
+        connections = self._connections
+        room = max(self.budget_bytes - self.bytes, self.budget_bytes // 4)
+        if connections.backlog_bytes <= room:
+            return
+        behind = [session for session in sessions if session.message_bytes]
+        for session in sorted(behind, key=lambda each: each.message_bytes, reverse=True):
+            if connections.backlog_bytes <= room - room // 8:  # free extra memory, so that this search stays rare
+                break
+            self._give_up(session, now).count_drop(CLIENTS_MEMORY)
+            session.close_without_backlog()
+
     def _let_finish(self, now: float) -> list[Subscriber]:
         """Lets waiting sessions finish their commands, as far as there is room. Returns those that took too long."""
         wanting = [session for session in self._waiting if session.is_unfinished]
@@ -144,7 +169,7 @@ class ClientMemory:
         if not given_up and not self._waiting:
             return None
         return (
-            f"what clients have not finished sending or reading takes {self.bytes // MIB} MiB of "
+            f"what clients have not finished sending or reading takes {self.used_bytes // MIB} MiB of "
             f"{self.budget_bytes // MIB} (limits.client_memory): {len(self._waiting)} of them have to wait{given_up}"
         )
 

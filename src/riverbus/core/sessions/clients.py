@@ -160,7 +160,7 @@ _SORTS: dict[str, Callable[[_Rated], float]] = {
     "published": lambda rated: rated.published,
     "published_bytes": lambda rated: rated.published_bytes,
     "delivered_bytes": lambda rated: rated.delivered_bytes,
-    "unread_bytes": lambda rated: rated.client.output.unsent_bytes(),
+    "unread_bytes": lambda rated: rated.client.output.unsent_bytes() + rated.client.message_bytes,
 }
 _LISTS: dict[str, tuple[str, Callable[[_Rated], object]]] = {  # by what each is sorted, and who is in it
     **{sort: (sort, lambda _: True) for sort in _SORTS},
@@ -378,7 +378,7 @@ class Clients:
             published=round(rated.published, 1),
             published_bytes=round(rated.published_bytes),
             delivered_bytes=round(rated.delivered_bytes),
-            unread_bytes=client.output.unsent_bytes(),
+            unread_bytes=client.output.unsent_bytes() + client.message_bytes,
             late=None,
         )
         if (catch_up := client.catch_up) is None or (oldest := catch_up.oldest()) is None:

@@ -45,6 +45,7 @@ from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.users import Users
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.durable.names import DurableNames
+from riverbus.core.delivery.losses import GAP_CHANNEL
 from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.loop.cold_reads import ColdReads
@@ -144,7 +145,7 @@ class Registry(Delivery):
         self.users = Users(backend.access(), lambda: backend.view.users, backend.history.is_stream)
         self.durable = DurableNames(self)
         self.applied = AppliedEntries(self, self.durable, self.settings, self.users, self.on_user_changed)
-        self.client_memory = ClientMemory()
+        self.client_memory = ClientMemory(self.connections)
         self.request_budget = RequestBudget()
         self.interpreter: Interpreter | None = None  # set by the runtime if scripts can run here
         self.scripting = Scripting(backend, self.users)
@@ -438,17 +439,25 @@ class Registry(Delivery):
         while connections.replied:
             self._write_some(of_receivers=False)
         if connections.receivers:
-            self._write_some(of_receivers=True)
+            visits = size = 0  # a subscriber with a backlog is written to repeatedly, one bounded piece at a time
+            while connections.receivers and visits < limits.RECEIVERS_PER_TURN:
+                visits += connections.receivers
+                size += self._write_some(of_receivers=True)
+                if size > limits.RECEIVERS_BYTES_PER_TURN:
+                    break
             if connections.receivers or connections.replied:
                 self.ask_for_turn()
+        if connections.backlog_bytes:
+            sessions = chain(self.by_id.values(), self.web_clients.values())
+            self.client_memory.limit_backlog(sessions, self.backend.time())
         if self.client_memory.bytes:
             for session in self.client_memory.settle(self.backend.time()):
                 error = PIPELINE_TOO_LARGE if session.has_waiting_input else CLIENTS_MEMORY_FULL
                 session.refuse(CLIENTS_MEMORY, error)
 
-    def _write_some(self, of_receivers: bool) -> None:
+    def _write_some(self, of_receivers: bool) -> int:
         """Writes the output of one group of connections that have replies or, with `of_receivers`, that have
-        messages.
+        messages. Returns the number of bytes.
         """
         outputs, pieces, size, closing = self.connections.take_output(of_receivers)
         self.write_each(outputs, pieces)
@@ -456,6 +465,7 @@ class Registry(Delivery):
         for subscriber in closing:
             if subscriber.close_after_flush and not subscriber.is_closed:
                 subscriber.output.close()
+        return size
 
     # --- questions from other nodes, and replaced state ---------------------------------------------------------------
 
@@ -514,7 +524,7 @@ class Registry(Delivery):
     def on_missed(self, missed: Mapping[bytes, MessageId]) -> None:
         """Makes the subscribers of each channel in `missed` read the messages after the given ID from history."""
         self.fanout.spill()
-        for key, members in self.fanout.receiving(list(missed)):
+        for key, members in self.fanout.receiving([name for name in missed if name != GAP_CHANNEL]):
             for session in members:
                 if not session.is_closed:
                     session.need_catch_up().fall_behind(key, missed[key[1]])

@@ -484,7 +484,7 @@ class Session(Subscriber):
         catch_up = self.catch_up
         if catch_up is not None and not self.is_closed:
             catch_up.invariants()
-            assert self.is_lagging or (catch_up.is_empty and not self.is_blocked)
+            assert self.is_lagging or (catch_up.is_empty and not self.is_cut_off)
 
 
 def client_line(session: Session, command: str) -> str:
@@ -525,8 +525,8 @@ def client_line(session: Session, command: str) -> str:
         "rbp": 0,
         "obl": 0,
         "oll": 0,
-        "omem": session.reply_bytes + session.output.unsent_bytes(),
-        "tot-mem": session.held_bytes,
+        "omem": session.reply_bytes + session.message_bytes + session.output.unsent_bytes(),
+        "tot-mem": session.held_bytes + session.message_bytes,
         "events": "r",
         "cmd": command or "NULL",
         "user": session.user,

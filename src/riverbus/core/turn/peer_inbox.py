@@ -83,6 +83,8 @@ class PeerInbox:
             except (BadMessage, DamagedEntry) as error:
                 self.bad_messages += 1
                 self.last_bad_message = f"node {name_of(peer)}: {error}"
+        if peer in engine.relayer.missing_since:
+            engine.relayer.report_losses(peer)
         engine.replicas.advance()
         self._touch()
 
@@ -96,6 +98,7 @@ class PeerInbox:
         engine.maintenance.on_peer_up(peer)
         engine.feeds.has_news = True
         engine.count_watcher.poll()
+        engine.relayer.report_losses(peer)
 
     def on_peer_down(self, peer: int) -> None:
         engine = self._engine
@@ -108,6 +111,7 @@ class PeerInbox:
         engine.questions.on_lost(peer)
         engine.count_sender.forget(peer)
         engine.count_watcher.forget(peer)
+        engine.relayer.on_peer_down(peer)
 
     def _on_message(self, peer: int, message: kinds.PeerMessage) -> None:
         """Passes a message to the component that handles its type. Raises BadMessage."""

@@ -6,9 +6,9 @@ Input that must be metered, postponed or parsed in another mode arrives at `Clie
 produce command objects (wire/redis/protocol.py) for the sessions (core/sessions/registry.py). At the end of each turn
 (event loop iteration), `ClientServer.flush` writes the output of every session (output.py).
 
-A slow subscriber must not make the node buffer without limit. When the transport's buffer exceeds OUTBOX_HIGH_BYTES,
-the connection calls the session's `on_blocked`, and the session stores a cursor into the channel's history instead of
-more messages. When the buffer falls below OUTBOX_LOW_BYTES, the connection calls `on_writable`.
+A slow subscriber must not make the node buffer without limit. When the transport's buffer exceeds its high-water mark,
+the connection calls the session's `on_blocked`, and further messages wait in the backlog that all subscribers share.
+When the buffer falls below its low-water mark, the connection calls `on_writable`.
 
 A fast sender must not do so either. The server stops reading a socket while the session cannot accept more commands,
 unless the client is blocked in sending and so cannot read its replies (read_ahead.py).
@@ -351,13 +351,13 @@ class ClientConnection(ClientSocket):
     def on_unsent(self, size: int) -> None:
         """Measures the memory held for a client that reads slowly.
 
-        If memory is scarce, the client's write buffer is reduced, so that its session switches to a cursor sooner.
+        The write buffer is reduced if memory is scarce, and for a subscriber, whose backlog is cheaper than the buffer.
         """
         session = self.session
         if session is None:
             return
         session.registry.client_memory.weigh(session)
-        if session.is_held_back:
+        if session.is_held_back or session.is_subscriber:
             self.transport.set_write_buffer_limits(
                 4 * limits.CLIENT_MEMORY_SMALL_BYTES, limits.CLIENT_MEMORY_SMALL_BYTES
             )

@@ -141,7 +141,7 @@ class Worker(GatewayDriver):
     def _on_tick(self) -> None:
         client_memory = self.gateway.registry.client_memory
         client_memory.budget_bytes = self._tally.share_memory(
-            client_memory.bytes, self._memory_bytes, self.processes + 1
+            client_memory.used_bytes, self._memory_bytes, self.processes + 1
         )
         self._quiet_ticks += 1
         super()._on_tick()

@@ -172,7 +172,7 @@ class Workers:
     def on_tick(self) -> None:
         client_memory, tally = self._engine.registry.client_memory, self._tally
         tally.learn(self._account.news.take(), self._node.loop.time())
-        client_memory.budget_bytes = tally.share_memory(client_memory.bytes, self.memory_bytes, self.count + 1)
+        client_memory.budget_bytes = tally.share_memory(client_memory.used_bytes, self.memory_bytes, self.count + 1)
         self._pool.share(self._account, tally.news.take())
         warnings = self._engine.registry.front_warnings
         warnings.pop(_MEMORY, None)

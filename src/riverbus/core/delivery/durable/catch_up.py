@@ -13,6 +13,7 @@ If the durable name's cursor has expired, the subscriber receives a gap notifica
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
@@ -77,10 +78,10 @@ class DurableCatchUp(CatchUp):
     def has_work(self) -> bool:
         return bool(self._cursors or self._scans)
 
-    def on_hit(self, key: Key, first: MessageId, last: MessageId, data: bytes) -> bool:
+    def on_hit(self, key: Key, first: MessageId, last: MessageId, pieces: Sequence[bytes]) -> bool:
         if self._scans and self._is_left_to_scan(key):
             return False
-        is_delivered = super().on_hit(key, first, last, data)
+        is_delivered = super().on_hit(key, first, last, pieces)
         if is_delivered:
             self._durable.on_delivered(key, first, last)
         return is_delivered

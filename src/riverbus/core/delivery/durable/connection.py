@@ -4,7 +4,7 @@ A message passes through four stages:
 
 1. The message is delivered to the session. `on_delivered` records it in the newest `Flight`, a group of deliveries that
    await acknowledgement.
-2. The output is taken for writing. The flight records the byte offset in the connection's output at which it ends.
+2. The turn ends. The flight records the byte offset in the connection's output at which it ends.
 3. The client's kernel acknowledges that byte (`Output.acknowledged_bytes`), and `DurableProgress` advances.
 4. `DurableNames` saves the progress in the Raft log (core/delivery/durable/names.py).
 
@@ -141,7 +141,7 @@ class DurableConnection:
         It does nothing while deliveries still wait behind a reply.
         """
         if self._flights and self._flights[-1].until == inf and not self.session.is_holding:
-            self._flights[-1].until = self.session.taken_bytes
+            self._flights[-1].until = self.session.taken_bytes + self.session.output_bytes
 
     def poll(self) -> None:
         """Asks the socket which bytes have arrived, and marks the progress that has moved for saving."""
@@ -238,7 +238,7 @@ class DurableConnection:
         session.catch_up = None
         session.is_lagging = False
         session.durable = None
-        if session.is_blocked:
+        if session.is_cut_off:
             session.need_catch_up()
 
     def release(self) -> None:
