@@ -70,7 +70,9 @@ def test_publishers_go_round_all_channels_and_the_subscriber_gets_all(monkeypatc
     monkeypatch.setattr(publish_channels, "generate", partial(generate, **COUNTED))
     with riverbus_node() as node:
         assert publish_channels.acked_rate(replace(node, others=node.all), QUICK, publishers=1, window=256)
-        lengths = [int(resp_call(node.leader, "XLEN", f"bench.{at:03}")[1:]) for at in range(publish_channels.CHANNELS)]
+        lengths = [
+            int(resp_call(node.leader, "BUS.LEN", f"bench.{at:03}")[1:]) for at in range(publish_channels.CHANNELS)
+        ]
     assert 0 < max(lengths) - 1 <= min(lengths)
 
 

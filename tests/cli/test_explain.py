@@ -90,5 +90,5 @@ def test_a_subscriber_learns_that_a_message_was_of_another_kind(tmp_path: Path) 
             say(shop, "PUBLISH chat three\r\n", b":1\r\n")
             say(steady, "", b"three\r\n")
             say(sharded, "", b"two\r\n")
-            assert outcomes("steady") == [("at_once", 1), ("other_kind", 2), ("at_once", 1)]
-            assert outcomes("sharded") == [("other_kind", 2), ("at_once", 1), ("other_kind", 1)]
+            assert outcomes("steady") == [("at_once", 1), ("other_kind", 1), ("at_once", 1)]
+            assert outcomes("sharded") == [("other_kind", 1), ("at_once", 1), ("other_kind", 1)]

@@ -95,7 +95,7 @@ async def test_a_redis_client_over_a_socket_survives_a_failover() -> None:
         for one in url.removeprefix("redis://").split(","):
             client: Any = redis.asyncio.Redis.from_url(f"redis://{one}")
             async with client:
-                assert await client.xlen("c") == 2
+                assert await client.execute_command("BUS.LEN", "c") == 2
 
 
 @pytest.mark.parametrize(("setting", "expected"), [("cluster", 1), ("local", 0)])

@@ -8,7 +8,7 @@ import pytest
 
 from riverbus import limits
 from tests.console.fakes import console_node
-from tests.core.fakes import FakeNode, publish, xadd
+from tests.core.fakes import FakeNode, ask, publish, xadd
 from tests.core.topics import told
 
 
@@ -54,6 +54,7 @@ def test_who_follows_gets_the_newest_and_can_tell_how_many_there_were(node: Fake
 )
 def test_a_path_finds_values_in_json_and_in_fields(node: FakeNode, text: str, found: list[int]) -> None:
     client = node.connect()
+    ask(client, "BUS.RULE SET c STREAMS shared")
     bodies = b'{"user": {"id": 7}, "tags": ["a", "b c"]}', b'{"user": {"id": 77}}', rb'{"user": "{\"id\": 7}"}'
     client.do(publish(b"c", *bodies))
     client.do(xadd(b"c", b"user", b'{"id": "7"}'))

@@ -153,7 +153,7 @@ async def test_large_elements_are_read_a_few_at_a_time(old, start_redis, monkeyp
 
 
 async def test_channels_and_a_bridges_lock_are_no_keys_and_history_is_not_overwritten_unasked(old, new):
-    await new.run("PUBLISH orders hello", "SET riverbus:bridge:redis x")
+    await new.run("BUS.RULE SET orders STREAMS shared", "PUBLISH orders hello", "SET riverbus:bridge:redis x")
     assert (await copy(new, old)).compared == 0
     await old("XADD orders 1-1 a 1")
     assert named((await copy(old, new, deletes=True)).differences) == {CHANNEL: ["db0 orders"]}

@@ -277,7 +277,9 @@ async def test_a_type_of_a_module_is_saved_by_dump_or_reported(new, old, file, m
 
 async def test_what_only_riverbus_has_is_reported_as_lost(old, new, file):
     await old("XADD orders 1-1 a 1")
-    await new.run("PUBLISH orders hello", "XADD closed 1-1 data 1", "BUS.CLOSE closed")
+    await new.run(
+        "BUS.RULE SET orders STREAMS shared", "PUBLISH orders hello", "XADD closed 1-1 data 1", "BUS.CLOSE closed"
+    )
     said = await command(old.url, new.url, "--replace", "--delete-all", "--undo-file", file)
     assert f"db0 closed {LOST_STATE}" in said
     assert f"db0 orders {LOST_CHANNEL}" in said
@@ -287,7 +289,7 @@ async def test_what_only_riverbus_has_is_reported_as_lost(old, new, file):
 
 
 async def test_an_undo_keeps_the_messages_of_channels(old, new, file):
-    await asyncio.gather(old("SET added 1"), new.run("XADD log 1-1 a 1", "SET news 1"))
+    await asyncio.gather(old("SET added 1"), new.run("BUS.RULE SET * STREAMS shared", "XADD log 1-1 a 1", "SET news 1"))
     await copy(old, new, undo_file=file, **FINAL)
     await new.run("PUBLISH log x", "PUBLISH news x", "PUBLISH added x")
     assert named((await undo(file, new)).skipped) == {CHANGED_SINCE: ["db0 log"]}

@@ -158,7 +158,8 @@ async def test_a_durable_subscriber_reads_on_in_the_restored_cluster_and_is_told
         await publisher.publish("orders", "two")
         (tmp_path / "backup").write_bytes(await read(node))
         await publisher.publish("orders", "lost")
-        lost.extend(id_ for id_, _ in await publisher.xrevrange("orders", count=1) or [])
+        newest = await publisher.execute_command("XREVRANGE", "orders", "+", "-", "COUNT", 1, "CHANNEL")
+        lost.extend(id_ for id_, _ in newest)
     with (tmp_path / "backup").open("rb") as file:
         await asyncio.to_thread(restore, file, new / "data", 1)
     async with started_node(new, port), client("durable:billing") as billing, client() as publisher:

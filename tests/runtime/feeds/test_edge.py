@@ -177,7 +177,7 @@ async def test_rights_and_durable_names_hold_and_a_stopping_edge_answers_before_
             with pytest.raises(ConnectionClosed):
                 await page.recv()
         assert await edge.wait_exit() == 0
-        assert await admin.xlen("orders") == answered
+        assert await admin.execute_command("BUS.LEN", "orders") == answered
 
         async with client_of(other, client_name="durable:billing") as named, named.pubsub() as subscriber:
             await subscriber.subscribe("orders")
@@ -204,7 +204,7 @@ def test_dev_starts_edges_prints_their_addresses_and_revives_them(tmp_path):
         [(at, pid)] = re.findall(r"^edge 1: (redis://\S+)  http://\S+  \S+  process (\d+)", "\n".join(lines), re.M)
         with redis.from_url(at) as client, redis.from_url(url) as direct:
             client.publish("chat", "hi")
-            assert direct.xlen("chat") == 1
+            assert direct.execute_command("BUS.LEN", "chat") == 1
         os.kill(int(pid), signal.SIGKILL)
         assert read_line(process).startswith(b"edge 1 was killed")
         assert stop(process) == 0

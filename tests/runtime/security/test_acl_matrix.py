@@ -104,7 +104,7 @@ async def nothing_before_auth(cluster: Cluster) -> None:
             assert answer.count(b"+OK") <= said.count(b"QUIT")
     async with client(cluster.nodes[0], "admin", ADMIN) as admin:
         assert await admin.dbsize() == 0
-        assert await admin.xlen("news.x") == 0
+        assert [await admin.execute_command(length, "news.x") for length in ("XLEN", "BUS.LEN")] == [0, 0]
 
 
 REFUSED = [
