@@ -37,7 +37,7 @@ def publish(story: Story, channel: str, kilobytes: int) -> None:
 
 
 def length(story: Story, channel: str) -> int:
-    return int(story.carry_out(f"ann: XLEN {channel}")[0].removeprefix("(integer) "))
+    return int(story.carry_out(f"ann: BUS.LEN {channel}")[0].removeprefix("(integer) "))
 
 
 def test_one_channel_may_take_the_memory_that_the_other_shards_leave() -> None:

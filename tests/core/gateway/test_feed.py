@@ -165,7 +165,7 @@ def test_a_stalled_gateway_costs_its_home_bounded_memory_and_is_told_of_a_gap(mo
     home = Home(Rules(default=ChannelRule(count=5)))
     linked = home.add_gateway()
     subscriber, publisher = linked.connect(), home.connect()
-    subscriber.do("SUBSCRIBE a")
+    subscriber.do("SUBSCRIBE a __riverbus__:gap")
     linked.down.is_stalled = True
     for number in range(50):
         publisher.do([b"PUBLISH", b"a", b"%05d" % number * 1000])

@@ -34,12 +34,9 @@ UNKNOWN = Answered(ErrorReply("ERR unknown command 'x', with args beginning with
 @pytest.mark.usefixtures("shared_streams")
 def test_a_pipeline_of_redis_py_is_answered_by_one_array(node: FakeNode, client: FakeClient) -> None:
     client.send(Multi(), publish(b"a", b"1", b"2"), publish(b"b", b"3", style="id"), Ping(None), XLen(b"a"), Exec())
-    assert client.read() == [b"OK", *[b"QUEUED"] * 5]
-    node.commit(node.shard_of(b"a"))
-    node.end_turn()
-    assert client.read() == []
     node.settle()
-    [[first, second, id_, pong, length]] = client.read()
+    *queued, [first, second, id_, pong, length] = client.read()
+    assert queued == [b"OK", *[b"QUEUED"] * 5]
     assert (first, second, pong, length) == (0, 0, b"PONG", 2)
     assert id_ == str(node.machine(b"b").last_id(b"b")).encode()
 
@@ -55,9 +52,10 @@ def test_publishes_of_a_transaction_keep_their_order(node: FakeNode, client: Fak
 @pytest.mark.usefixtures("own_ways")
 def test_nothing_of_the_connection_overtakes_a_transaction(node: FakeNode, client: FakeClient) -> None:
     client.send(Multi(), publish(b"a", b"1"), Exec(), Ping(None), publish(b"a", b"2"))
-    assert client.read() == [b"OK", b"QUEUED"]
+    early = client.read()
+    assert b"PONG" not in early
     node.settle()
-    assert client.read() == [[0], b"PONG", 0]
+    assert early + client.read() == [b"OK", b"QUEUED", [0], b"PONG", 0]
     assert client.do(Multi(), Exec()) == [b"OK", []]
 
 
@@ -141,12 +139,10 @@ def test_exec_and_discard_without_multi(client: FakeClient) -> None:
     assert client.do(Multi(), publish(b"a", b"1"), Discard(), XLen(b"a")) == [b"OK", b"QUEUED", b"OK", 0]
 
 
-def test_a_publish_that_fails_is_an_error_in_the_array(node: FakeNode, client: FakeClient) -> None:
+def test_publishes_that_fail_are_the_error_of_exec(node: FakeNode, client: FakeClient) -> None:
     client.do(Multi(), publish(b"a", b"1", b"2"), Ping(None))
     node.refusal = NotAccepted("no majority")
-    replies = client.do(Exec())
-    assert [error_text(each) for each in replies[:2]] == ["CLUSTERDOWN no majority"] * 2
-    assert replies[2] == b"PONG"
+    assert error_text(client.do(Exec())) == "CLUSTERDOWN no majority"
 
 
 def test_watch_aborts_if_a_key_changed(node: FakeNode, client: FakeClient) -> None:
@@ -205,8 +201,9 @@ def test_the_array_has_a_limit(client: FakeClient, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 5000)
     client.do(publish(b"a", b"x" * 1500))
     all_of_it = XRange(b"a", ID_MIN, ID_MAX, None, False)
-    replies = client.do(Multi(), *[all_of_it] * 5, Exec())[-1]
-    assert [isinstance(reply, list) for reply in replies] == [True, True, True, False, False]
+    client.do(Multi(), *[all_of_it] * 5)
+    assert "the reply would be too large" in error_text(client.do(Exec()))
+    assert [len(entries) for entries in client.do(Multi(), *[all_of_it] * 2, Exec())[-1]] == [1, 1]
 
 
 def test_quit_reset_and_disconnect_in_the_middle(node: FakeNode, client: FakeClient) -> None:

@@ -370,6 +370,7 @@ def test_who_is_given_up_in_the_middle_of_a_delivery_gets_all_of_it_later(
     subscriptions = [Subscribe("pattern", (pattern,)) for pattern in (b"c*", b"*")]
     client = come_back(node, *subscriptions)
     publisher.do(publish(b"c0", b"0"))
+    node.registry.connections.subscriber_bytes_max = 0
     client.session.on_blocked()
     monkeypatch.setattr(limits, "BEHIND_CURSORS_MAX", 0)
     for payload in (b"1", b"2"):  # in one turn: the second entry brings the time forward, then the first is delivered
