@@ -55,7 +55,7 @@ class Waiting:
 
     def __init__(self) -> None:
         self.waiters: list[Write] = []
-        self.history = local = LocalState(1, self.shard_of, self.time_ms, lambda: 0)
+        self.history = local = LocalState(1, self.shard_of, self.time_ms, lambda: 0, lambda *_: True)
         local.attach([StateMachine(Rules())])
         self.query, self.view = local.query, local.view
 

@@ -39,7 +39,7 @@ async def say(room: str, text: Annotated[str, Body()]) -> str:
 
 @app.get("/rooms/{room}/events")
 async def events(room: str, last_event_id: Annotated[str, Header()] = "0-0") -> StreamingResponse:
-    messages = hub.subscribe(f"room {room}", since=last_event_id)
+    messages = hub.subscribe(f"room {room}", since=last_event_id, on_gap=print)  # a chat can miss old lines
 
     async def stream() -> AsyncIterator[str]:
         async with messages:
@@ -51,7 +51,7 @@ async def events(room: str, last_event_id: Annotated[str, Header()] = "0-0") -> 
 
 @app.websocket("/rooms/{room}/socket")
 async def socket(browser: WebSocket, room: str, since: str = "0-0") -> None:
-    messages = hub.subscribe(f"room {room}", since=since)
+    messages = hub.subscribe(f"room {room}", since=since, on_gap=print)
     await browser.accept()
 
     async def send() -> None:

@@ -16,7 +16,7 @@ async def browse(
     broadcast: Broadcast, count: int, since: riverbus.MessageId | None = None
 ) -> riverbus.MessageId | None:
     """One connection of a browser, as a server-sent events endpoint has it: `since` is its Last-Event-ID."""
-    async with broadcast.subscribe("chatroom", since=since) as subscriber:
+    async with broadcast.subscribe("chatroom", since=since, on_gap=print) as subscriber:
         if since is None:
             await broadcast.publish("chatroom", "hello")
         for _ in range(count):

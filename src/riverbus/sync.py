@@ -36,7 +36,7 @@ from riverbus.client.retries import DELAY_S, TRIES, RetryPolicy
 from riverbus.client.stream_json import json_of
 from riverbus.client.stream_link import StreamEnd
 from riverbus.client.subscription import Subscription as AsyncSubscription
-from riverbus.client.values import Channel, Gap, Message, Name, OnGap, bodies_of, body_of, log_gap, name_of
+from riverbus.client.values import Channel, Gap, Message, Name, OnGap, bodies_of, body_of, name_of
 from riverbus.client.writing.attempt import LEASE_S, Again
 from riverbus.client.writing.piping import Model
 from riverbus.messages import MessageId
@@ -135,7 +135,7 @@ class Bus:
 
     @overload
     def subscribe(
-        self, *channels: Channel[T], since: Since = None, on_gap: OnGap | Literal["raise"] = log_gap
+        self, *channels: Channel[T], since: Since = None, on_gap: OnGap | Literal["raise"] | None = None
     ) -> Subscription[Message[T]]: ...
 
     @overload
@@ -149,7 +149,7 @@ class Bus:
         *channels: Name,
         since: Since = None,
         pattern: Name | None = None,
-        on_gap: OnGap | Literal["raise"] = log_gap,
+        on_gap: OnGap | Literal["raise"] | None = None,
     ) -> Subscription[Message]: ...
 
     @overload
@@ -159,11 +159,11 @@ class Bus:
 
     @overload  # channels of several types
     def subscribe(
-        self, *channels: Name | Channel[Any], since: Since = None, on_gap: GapChoice = log_gap
+        self, *channels: Name | Channel[Any], since: Since = None, on_gap: GapChoice = None
     ) -> Subscription[Any]: ...
 
     def subscribe(
-        self, *channels: Any, since: Since = None, pattern: Name | None = None, on_gap: GapChoice = log_gap
+        self, *channels: Any, since: Since = None, pattern: Name | None = None, on_gap: GapChoice = None
     ) -> Subscription[Any]:
         """Like `riverbus.Bus.subscribe`. `on_gap` is called in the thread that iterates over the subscription."""
         return Subscription(self._bus.subscribe(*channels, since=since, pattern=pattern, on_gap=cast(Any, on_gap)))
@@ -371,7 +371,11 @@ class Hub:
 
     @overload
     def subscribe(
-        self, channel: Channel[T], *, since: MessageId | Name | None = None, on_gap: OnGap | Literal["raise"] = log_gap
+        self,
+        channel: Channel[T],
+        *,
+        since: MessageId | Name | None = None,
+        on_gap: OnGap | Literal["raise"] | None = None,
     ) -> Reader[Message[T]]: ...
 
     @overload
@@ -381,7 +385,7 @@ class Hub:
 
     @overload
     def subscribe(
-        self, channel: Name, *, since: MessageId | Name | None = None, on_gap: OnGap | Literal["raise"] = log_gap
+        self, channel: Name, *, since: MessageId | Name | None = None, on_gap: OnGap | Literal["raise"] | None = None
     ) -> Reader[Message]: ...
 
     @overload
@@ -390,7 +394,7 @@ class Hub:
     ) -> Reader[Message | Gap]: ...
 
     def subscribe(
-        self, channel: Name | Channel[Any], *, since: MessageId | Name | None = None, on_gap: GapChoice = log_gap
+        self, channel: Name | Channel[Any], *, since: MessageId | Name | None = None, on_gap: GapChoice = None
     ) -> Reader[Any]:
         return Reader(self._hub.subscribe(channel, since=since, on_gap=cast(Any, on_gap)))
 

@@ -150,6 +150,22 @@ async def test_the_backends_history_ends_at_the_newest_event_and_reports_gaps() 
         assert (of_backend, of_call) == ([riverbus.Gap("a", ids[0], ids[7])], [riverbus.Gap("a", ids[1], ids[7])])
 
 
+async def test_without_on_gap_a_subscriber_that_has_missed_messages_gets_an_error() -> None:
+    async with (
+        within(30),
+        EmbeddedCluster(settings={"history": {"count": 2}}) as cluster,
+        broadcaster.Broadcast(backend=RiverbusBackend(bus=cluster.connect())) as broadcast,
+        broadcast.subscribe("a") as subscriber,
+    ):
+        async with cluster.slow_consumers():
+            for i in range(9):
+                await broadcast.publish("a", f"{i}")
+        lost = await subscriber.get()
+        with pytest.raises(riverbus.HistoryLost):
+            _ = lost.message
+        assert (await subscriber.get()).message == "7"
+
+
 async def test_closing_a_subscriber_ends_its_wait() -> None:
     async with (
         within(20),

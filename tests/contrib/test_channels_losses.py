@@ -55,6 +55,21 @@ async def test_what_left_the_history_before_a_slow_consumer_came_is_told() -> No
         assert (gap.group, gap.channels, gap.reason) == ("room", (channel,), "trimmed")
 
 
+async def test_without_a_hook_the_consumer_that_has_missed_messages_gets_an_error() -> None:
+    async with two_layers(history=10, capacity=4) as (one, two):
+        channel = await one.new_channel()
+        await one.group_add("room", channel)
+        for i in range(30):
+            await two.group_send("room", {"type": "g", "n": i})
+
+        async def receive_all() -> None:
+            for _ in range(4 + 10):
+                await one.receive(channel)
+
+        with pytest.raises(riverbus.HistoryLost):
+            await receive_all()
+
+
 async def test_a_hook_may_be_a_coroutine_named_in_the_settings() -> None:
     told_of.clear()
     async with two_layers(history=2, capacity=1, on_gap=f"{__name__}.hook") as (one, two):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import socketio
@@ -133,18 +134,20 @@ def test_a_manager_made_before_any_loop_serves_one_after_the_other(monkeypatch: 
     assert emitter._buses._opened == {}
 
 
-async def test_on_gap_none_logs_the_gap_and_goes_on(caplog: pytest.LogCaptureFixture) -> None:
+async def test_without_on_gap_a_gap_disconnects_the_servers_clients(caplog: pytest.LogCaptureFixture) -> None:
     async with (
         within(30),
         EmbeddedCluster(settings={"history": {"count": 2}}) as cluster,
         Server(RiverbusManager(bus=cluster.connect(), on_gap=None)) as server,
     ):
         await server.client("a")
+        transport = server.server.eio.sockets["a"] = AsyncMock(sid="a")
         emitter = RiverbusManager(bus=cluster.connect(), write_only=True)
         async with cluster.slow_consumers():
             for i in range(9):
                 await emitter.emit("n", i)
         assert (await server.next())[1] == '["n",7]'
+        transport.close.assert_awaited_once()
     assert "messages of socketio" in caplog.text
 
 

@@ -32,6 +32,11 @@ def test_loads_and_events_are_joined_in_virtual_time(tmp_path):
 
 
 @pytest.mark.needs(MODULES / "pusher-js")
+def test_a_gap_that_no_handler_receives_is_thrown(tmp_path):
+    assert "# pass 4\n" in run(make_project(tmp_path), *NODE, "unhandled_gaps.mjs")
+
+
+@pytest.mark.needs(MODULES / "pusher-js")
 async def test_pusher_js_echo_and_event_sources_at_a_node(tmp_path):
     async with running(tmp_path, count=1, config=CONFIG) as cluster:
         ports = str(cluster.nodes[0].http_port), str(cluster.nodes[0].resp_port)

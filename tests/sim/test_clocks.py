@@ -24,9 +24,10 @@ def engine_of(story: Story, node: int = 1) -> Engine:
 
 
 def lead_ms(story: Story, node: int = 1) -> int:
-    """How far the state's time is ahead of the node's clock."""
+    """How far the state's time of day is ahead of the node's clock."""
     story.carry_out("ann: PUBLISH now x")
-    return engine_of(story, node).shards[0].replica.machine.time_ms - engine_of(story, node).wall_ms()
+    machine = engine_of(story, node).shards[0].replica.machine
+    return machine.time_ms - machine.store.clock.ahead_ms - engine_of(story, node).wall_ms()
 
 
 def ran_ahead(monkeypatch: pytest.MonkeyPatch, nodes: int) -> Story:
@@ -43,7 +44,7 @@ def ran_ahead(monkeypatch: pytest.MonkeyPatch, nodes: int) -> Story:
 @pytest.mark.sampled
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("is_restarted", [False, True])
-def test_a_state_whose_time_ran_ahead_finds_its_way_back(
+def test_a_state_whose_time_ran_ahead_shows_the_right_time_of_day(
     monkeypatch: pytest.MonkeyPatch, nodes: int, is_restarted: bool
 ) -> None:
     story = ran_ahead(monkeypatch, nodes)
@@ -53,15 +54,13 @@ def test_a_state_whose_time_ran_ahead_finds_its_way_back(
                 story.carry_out(f"{verb} {node}")
         story.carry_out("wait 5")
         story.carry_out("ann @1")
-    before = lead_ms(story)
-    assert story.carry_out("ann: SET k v PX 2000") == ["OK"]
+    assert story.carry_out("ann: SET k v PX 2000")[-1] == "OK"
     story.carry_out("wait 1.5")
     assert story.carry_out("ann: GET k") == ["v"]
     story.carry_out("wait 1")
     assert story.carry_out("ann: GET k") == ["(nil)"]
-    story.carry_out("wait 100")
-    assert 9_000 < before - lead_ms(story) < 11_000  # a tenth of the time that has passed
-    assert engine_of(story).warnings()["time"].startswith("the time of messages and keys is 3 h ahead of the nodes'")
+    assert abs(lead_ms(story)) < 1000
+    assert "time" not in engine_of(story).warnings()
 
 
 def test_a_restored_clusters_time_is_meant_to_be_ahead_and_nobody_is_warned() -> None:
@@ -91,10 +90,10 @@ def test_one_nodes_clock_that_is_set_right_drops_nothing() -> None:
     story.carry_out("ann: SET k v PX 60000")
     story.carry_out("clock 1 3600")
     assert story.carry_out("ann: GET k") == ["v"]
-    assert lead_ms(story) == pytest.approx(-HOUR_MS, abs=1000)
+    assert abs(lead_ms(story)) < 1000
     story.carry_out("wait 50")
     assert story.carry_out("ann: GET k") == ["v"]
-    story.carry_out("wait 9")
+    story.carry_out("wait 10")
     assert story.carry_out("ann: GET k") == ["(nil)"]
 
 
@@ -137,11 +136,12 @@ def test_a_monotonic_clock_that_jumps_moves_nobody() -> None:
     assert abs(lead_ms(story)) < 1000
 
 
-def test_a_pause_of_all_nodes_does_not_make_up_for_what_the_time_lags() -> None:
+def test_a_pause_of_all_nodes_does_not_turn_a_correction_into_downtime() -> None:
     """As long as one of them runs it knows the time; here none does."""
     story = Story()
     story.carry_out("cluster nodes=3")
     story.carry_out("ann @1")
+    story.carry_out("ann: SET k v PX 60000")
     for verb in ("clock {} 3600", "pause {}"):
         for node in (1, 2, 3):
             story.carry_out(verb.format(node))
@@ -149,7 +149,8 @@ def test_a_pause_of_all_nodes_does_not_make_up_for_what_the_time_lags() -> None:
     for node in (1, 2, 3):
         story.carry_out(f"resume {node}")
     story.carry_out("wait 5")
-    assert lead_ms(story) == pytest.approx(-HOUR_MS, abs=2000)
+    assert abs(lead_ms(story)) < 1000
+    assert story.carry_out("ann: GET k") == ["v"]
 
 
 def test_nodes_that_tell_no_clock_stop_nobody(monkeypatch: pytest.MonkeyPatch) -> None:

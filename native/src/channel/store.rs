@@ -392,6 +392,8 @@ impl ChannelStore {
             channel = Some(opened.borrow_mut());
         }
         let mut channel = channel.ok_or_else(|| PyLookupError::new_err("the channel was not opened"))?;
+        // The floor of a stream's entries includes their time, which may be behind the log's.
+        let time_ms = if run.kind == KIND_XADD { 0 } else { time_ms };
         let first = this.push(py, &mut channel, run, time_ms, floor)?;
         this.record(py, &channel, run.clone_ref(py), first, true);
         Ok(Ok(first))

@@ -39,7 +39,6 @@ from riverbus.client.values import (
     decoded,
     id_from,
     key_to_bytes,
-    log_gap,
     name_from_bytes,
     name_of,
     name_to_bytes,
@@ -212,7 +211,7 @@ class Bus:
 
     @overload
     def subscribe(
-        self, *channels: Channel[T], since: Since = None, on_gap: OnGap | Literal["raise"] = log_gap
+        self, *channels: Channel[T], since: Since = None, on_gap: OnGap | Literal["raise"] | None = None
     ) -> Subscription[Message[T]]: ...
 
     @overload
@@ -226,7 +225,7 @@ class Bus:
         *channels: Name,
         since: Since = None,
         pattern: Name | None = None,
-        on_gap: OnGap | Literal["raise"] = log_gap,
+        on_gap: OnGap | Literal["raise"] | None = None,
     ) -> Subscription[Message]: ...
 
     @overload
@@ -236,7 +235,7 @@ class Bus:
 
     @overload  # channels of several types
     def subscribe(
-        self, *channels: Name | Channel[Any], since: Since = None, on_gap: GapChoice = log_gap
+        self, *channels: Name | Channel[Any], since: Since = None, on_gap: GapChoice = None
     ) -> Subscription[Any]: ...
 
     def subscribe(
@@ -244,7 +243,7 @@ class Bus:
         *channels: Name | Channel[Any],
         since: Since = None,
         pattern: Name | None = None,
-        on_gap: GapChoice = log_gap,
+        on_gap: GapChoice = None,
     ) -> Subscription[Any]:
         """Return an iterator that delivers the channels' messages once each and in order, even across failovers.
 
@@ -258,8 +257,10 @@ class Bus:
         If messages are permanently lost, for example because they expired unread, the subscription reports a `Gap`
         before it delivers the next message. `on_gap` selects how the gap is reported:
 
-        - A function, which may be async, is called with the `Gap`. The default function logs a warning.
-        - `"raise"` makes the iterator raise `HistoryLost`. You can catch the exception and continue iterating.
+        - By default, the iterator raises `HistoryLost`. You can catch the exception and continue iterating. Messages
+          that were already gone when you subscribed with `since="0-0"` are not an error.
+        - `"raise"` raises `HistoryLost` for those messages too.
+        - A function, which may be async, is called with the `Gap`.
         - `"yield"` makes the iterator return the `Gap` between the messages.
 
         Raises `ValueError` for invalid arguments, and `Unreachable` if the bus is closed. Entering `async with` or
@@ -329,7 +330,8 @@ class Bus:
 
         The first consumer creates the group, which starts after the message ID `since`. The default starts at the
         oldest retained message, and `None` starts with new messages. From then on, the channel retains each message
-        until all groups have acknowledged it and the channel's retention limits allow its removal.
+        until all groups have acknowledged it and the channel's retention limits allow its removal. If messages
+        after `since` are already gone, the consumer that creates the group raises `HistoryLost`.
         """
         return self._opened(Group(self, self._new_commander(), channel, name, since, lost_after, prefetch))
 

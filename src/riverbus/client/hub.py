@@ -29,7 +29,7 @@ from riverbus.client.values import (
     Refused,
     Unreachable,
     id_from,
-    log_gap,
+    leads_back,
     name_from_bytes,
     name_of,
 )
@@ -66,7 +66,11 @@ class Hub:
 
     @overload
     def subscribe(
-        self, channel: Channel[T], *, since: MessageId | Name | None = None, on_gap: OnGap | Literal["raise"] = log_gap
+        self,
+        channel: Channel[T],
+        *,
+        since: MessageId | Name | None = None,
+        on_gap: OnGap | Literal["raise"] | None = None,
     ) -> Reader[Message[T]]: ...
 
     @overload
@@ -76,7 +80,7 @@ class Hub:
 
     @overload
     def subscribe(
-        self, channel: Name, *, since: MessageId | Name | None = None, on_gap: OnGap | Literal["raise"] = log_gap
+        self, channel: Name, *, since: MessageId | Name | None = None, on_gap: OnGap | Literal["raise"] | None = None
     ) -> Reader[Message]: ...
 
     @overload
@@ -85,7 +89,7 @@ class Hub:
     ) -> Reader[Message | Gap]: ...
 
     def subscribe(
-        self, channel: Name | Channel[Any], *, since: MessageId | Name | None = None, on_gap: GapChoice = log_gap
+        self, channel: Name | Channel[Any], *, since: MessageId | Name | None = None, on_gap: GapChoice = None
     ) -> Reader[Any]:
         """Subscribe to one channel through the hub. `since` and `on_gap` work as in `Bus.subscribe`.
 
@@ -154,6 +158,11 @@ class Hub:
                         if size > HUB_WINDOW_BYTES_MAX or len(found) == HUB_WINDOW_COUNT_MAX:
                             return found
             return found
+
+    async def rollback(self, name: str, position: MessageId) -> Gap | None:
+        """Asks a node whether the bus has lost the message of a position. If so, returns the gap."""
+        async with self._reads, self._bus.subscribe(name, since=position, on_gap="yield") as messages:
+            return await messages.rollback()
 
     async def _is_in_future(self, name: str, position: MessageId) -> bool:
         """True if an id is ahead of the cluster's clock and of its channel, so that another cluster has given it."""
@@ -241,8 +250,13 @@ class Window:
         """True if the channel had no message before `items`."""
         return self.before is not None and self.before.seq == START_SEQ
 
+    def has_id(self, id_: MessageId) -> bool:
+        """True if the bus has given this id since the last rollback, as far as the window shows."""
+        is_rewound = self.first == self.rewound_at > 0
+        return (id_ == self.before and not is_rewound) or any(id_of(item) == id_ for item in reversed(self.items))
+
     def put(self, item: Message | Gap) -> None:
-        if isinstance(item, Gap) and item.after and item.until and item.until < item.after:
+        if isinstance(item, Gap) and item.until and leads_back(item):
             self._rewind(item.until)
             return
         self.items.append(item)
@@ -297,6 +311,7 @@ class Reader(Items[Item]):
         self._at = BEHIND  # the number of the next item
         self._position = since  # the id of the last item that was taken
         self._missed: deque[Message | Gap] = deque()  # read from history
+        self._is_checked = since is None  # the position is known to be of the bus' present data
         self._is_closed = False
 
     def __repr__(self) -> str:
@@ -335,6 +350,8 @@ class Reader(Items[Item]):
 
     async def take(self) -> Message | Gap:
         window = await self._joined()
+        if not self._is_checked and (gap := await self._rollback(window)) is not None:
+            return gap
         while True:
             if self._missed:
                 item = self._missed.popleft()
@@ -355,8 +372,20 @@ class Reader(Items[Item]):
                 continue
             offset = id_of(item)
             if offset is None or self._position is None or offset > self._position:  # otherwise it came from history
+                is_before_start = self._position == ID_MIN and isinstance(item, Gap) and self._at == BEHIND
                 self._position = offset or self._position
-                return item
+                if self._on_gap is not None or not is_before_start:
+                    return item
+
+    async def _rollback(self, window: Window) -> Gap | None:
+        """Returns a gap, and continues after it, if the bus has lost the message that `since` names."""
+        assert self._position is not None
+        needs_check = window.before is not None and not is_made_up(self._position) and not window.has_id(self._position)
+        gap = await self._hub.rollback(self._name, self._position) if needs_check else None
+        self._is_checked = True
+        if gap is not None:
+            self._position = gap.until
+        return gap
 
     async def _must_rewind(self, window: Window) -> bool:
         """True if the reader's position is of an earlier cluster, whose clock was ahead."""

@@ -11,12 +11,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, Literal, NamedTuple, ParamSpec, Self, TypeAlias, TypeVar, cast
 
-from riverbus.client.values import Decode, Gap, HistoryLost, Message, OnGap, decoded, log_gap, logger
+from riverbus.client.values import Decode, Gap, HistoryLost, Message, OnGap, decoded, logger
 from riverbus.messages import MessageId
 
 P = ParamSpec("P")
 Item = TypeVar("Item", bound="Message[Any] | Gap", covariant=True)
-GapChoice: TypeAlias = OnGap | Literal["raise", "yield"]
+GapChoice: TypeAlias = OnGap | Literal["raise", "yield"] | None
 
 
 class Failover(NamedTuple):
@@ -88,11 +88,11 @@ def notify_failover(observer: Observer | None, failover: Failover, *, is_planned
         notify(observer.on_failover, failover)
 
 
-def gap_choice(on_gap: GapChoice | None) -> GapChoice:
-    """None stands for the default. Raises ValueError."""
+def gap_choice(on_gap: GapChoice) -> GapChoice:
+    """Returns `on_gap`, in which None stands for the default. Raises ValueError."""
     if on_gap not in (None, "yield", "raise") and not callable(on_gap):
         raise ValueError(f"on_gap must be a function, 'raise' or 'yield', got {on_gap!r}")
-    return log_gap if on_gap is None else on_gap
+    return on_gap
 
 
 class Items(ABC, Generic[Item]):
@@ -117,7 +117,7 @@ class Items(ABC, Generic[Item]):
         return self
 
     async def __anext__(self) -> Item:
-        """Raises HistoryLost if `on_gap` is "raise", Undecodable, and BusError if the nodes refuse it for good."""
+        """Raises HistoryLost at an unhandled gap, Undecodable, and BusError if the nodes refuse it for good."""
         while isinstance(item := await self.take(), Gap):
             if self.is_for_program(item):
                 return cast(Item, item)
@@ -134,7 +134,7 @@ class Items(ABC, Generic[Item]):
 
     def report(self, gap: Gap) -> Awaitable[None] | None:
         """Call the program's function. Raises HistoryLost if it wants that instead."""
-        if isinstance(self._on_gap, str):
+        if not callable(self._on_gap):
             raise HistoryLost(gap)
         return self._on_gap(gap)
 

@@ -32,6 +32,7 @@ from riverbus.client.values import (
     Unreachable,
     id_from,
     id_from_bytes,
+    leads_back,
     logger,
     name_from_bytes,
     name_of,
@@ -80,6 +81,7 @@ class Subscription(Items[Item]):
         self._adding: dict[bytes, asyncio.Future[MessageId | None]] = {}  # channels that are not confirmed yet
         self._leaving: dict[bytes, asyncio.Future[Any]] = {}  # channels whose end is not confirmed yet
         self._fleeting: dict[bytes, None] = {}  # channels without positions
+        self._from_oldest = {channel for channel, position in positions.items() if position == ID_MIN}
         self._failure: BaseException | None = None
         self._last_failure = "no try has ended"
         self._is_closed = False
@@ -152,6 +154,18 @@ class Subscription(Items[Item]):
         self._pace()
         return items
 
+    async def rollback(self) -> Gap | None:
+        """Returns the gap that follows the confirmation if the bus has lost the message of the position."""
+        backoff = Backoff()
+        while not self._buffer and not self.is_over:
+            with suppress(*_Weather):
+                if self._connection is not None:
+                    await self._connection.call(encode_command(b"PING"))  # its reply comes after that gap
+                    break
+            await backoff.wait()
+        first = self._buffer[0] if self._buffer else None
+        return first if isinstance(first, Gap) and leads_back(first) else None
+
     async def _wait_for_item(self) -> None:
         while not self._buffer:
             self._start()
@@ -189,6 +203,8 @@ class Subscription(Items[Item]):
         if self._is_closed:
             raise Unreachable("the subscription is closed: call bus.subscribe() for a new one")
         self._positions[name] = position
+        if position == ID_MIN:
+            self._from_oldest.add(name)
         text = self._names[name] = name_from_bytes(name)
         if isinstance(channel, Channel):
             self._decoders[text] = channel.decode
@@ -232,6 +248,7 @@ class Subscription(Items[Item]):
     def _forget(self, name: bytes) -> None:
         for channels in (self._positions, self._names, self._fleeting):
             channels.pop(name, None)
+        self._from_oldest.discard(name)
 
     def _on_left(self, name: bytes, call: asyncio.Future[Any]) -> None:
         del self._leaving[name]
@@ -299,6 +316,8 @@ class Subscription(Items[Item]):
                     await self._keep(connection)
                     warn_at = loop.time() + self._deadline
                 finally:
+                    if self._established.is_set():  # what expires from now on is a loss
+                        self._from_oldest.intersection_update(self._adding)
                     self._connection = None
                     connection.close("the subscription moves on")
                 self._last_failure = connection.closed.result()
@@ -443,12 +462,14 @@ class Subscription(Items[Item]):
         if channel not in self._positions:
             return
         position = self._positions[channel]
-        leads_back = until < after == position  # the position is of an earlier cluster, whose clock was ahead
+        is_lost = until <= after == position  # the bus has lost the position's message
         if position is not None:
             after = max(after, position)
-        if until > after or leads_back:
+        if until > after or is_lost:
             self._positions[channel] = until
-            self._take_in(Gap(self._names[channel], after, until))
+            is_before_start = after == ID_MIN and channel in self._from_oldest
+            if self._on_gap is not None or not is_before_start:
+                self._take_in(Gap(self._names[channel], after, until))
 
     def _take_in(self, item: Message | Gap) -> None:
         self._buffer.append(item)

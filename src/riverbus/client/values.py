@@ -69,11 +69,10 @@ class Gap(NamedTuple):
     """A report that a subscription has permanently missed messages of `channel`.
 
     The missed IDs are greater than `after`, up to and including `until`, and the subscription continues after `until`.
-    If `after` is ahead of the cluster's clock, `until` is less than `after`.
+    If the bus has lost the message `after` itself, for example in a rollback, `until` is equal to `after` or less.
 
     Patterns and channels with durability `none` have no IDs, so their gaps contain only the pattern or the channel
-    name. Such a gap means that the connection was lost and that messages may have been missed. However, if a pattern
-    subscriber misses messages because it reads too slowly, the gap also contains the channel and the IDs.
+    name. Such a gap means that the connection was lost and that messages may have been missed.
     """
 
     channel: str | None
@@ -85,7 +84,14 @@ class Gap(NamedTuple):
         name = self.channel or self.pattern
         if self.until is None:
             return f"messages of {name} may have been missed: the connection was lost, and no history is kept"
+        if leads_back(self):
+            return f"messages of {name} may be lost: the bus does not know {self.after}, as after a rollback"
         return f"messages of {name} after {self.after} up to {self.until} are gone: its history no longer has them"
+
+
+def leads_back(gap: Gap) -> bool:
+    """True if the bus has lost the message after which the subscriber was to continue."""
+    return gap.after is not None and gap.until is not None and gap.until <= gap.after
 
 
 OnGap: TypeAlias = Callable[[Gap], Awaitable[None] | None]
@@ -100,7 +106,7 @@ def log_gap(gap: Gap) -> None:
 
 
 class HistoryLost(Exception):
-    """Raised when a subscription with `on_gap="raise"` has missed messages. You can continue iterating afterward."""
+    """Raised when a subscription has missed messages, unless `on_gap` handles the gap. You can continue iterating."""
 
     def __init__(self, gap: Gap) -> None:
         self.gap = Gap(*gap)

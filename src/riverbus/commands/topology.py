@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from riverbus.commands.bounds import Count
 from riverbus.commands.facts import Order, command
-from riverbus.features import REPAIRS
+from riverbus.features import CLOCK_STEPS, REPAIRS
 
 
 @command("role")
@@ -84,6 +84,17 @@ class MarkRestore(NamedTuple):
 
     This entry's time is above them all (core/state/channels/windows.py). Reply: 1, or 0 if no gap is due.
     """
+
+
+@command("", log=215, level=CLOCK_STEPS)
+class StepClock(NamedTuple):
+    """The majority's wall clocks were set forward by `step_ms`, or back if it is negative.
+
+    `taken` is the number of steps that the leader had applied. Reply: 1, or 0 if another step came first.
+    """
+
+    taken: Count
+    step_ms: int
 
 
 @command("", log=230, level=REPAIRS)

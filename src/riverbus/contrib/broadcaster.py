@@ -43,18 +43,33 @@ class Event(broadcaster.Event):
     __hash__ = None  # type: ignore[assignment] # like its base it compares channel and message
 
 
+class _LostEvent(broadcaster.Event):
+    """Raises `HistoryLost` in each subscriber that reads its message.
+
+    An exception from the backend would only end broadcaster's own task, and leave the subscribers waiting for ever.
+    """
+
+    def __init__(self, gap: Gap) -> None:
+        self.channel = cast(str, gap.channel)
+        self._gap = gap
+
+    @property
+    def message(self) -> str:  # type: ignore[override]
+        raise riverbus.HistoryLost(self._gap)
+
+
 class RiverbusBackend(BroadcastBackend):
     """A backend for the broadcaster library.
 
     Pass either an existing bus or a URL as for `riverbus.connect`. The URL may start with `riverbus://` instead of
     `redis://`.
 
-    If messages are removed from the history before this process reads them, the backend calls `on_gap`, which logs a
-    warning by default.
+    If messages are removed from the history before this process reads them, the backend calls `on_gap`. Without
+    `on_gap`, the channel's subscribers raise `HistoryLost`.
     """
 
     def __init__(
-        self, url: str = "", *, bus: riverbus.Bus | riverbus.sync.Bus | None = None, on_gap: OnGap = log_gap
+        self, url: str = "", *, bus: riverbus.Bus | riverbus.sync.Bus | None = None, on_gap: OnGap | None = None
     ) -> None:
         """Raises `ValueError` if the URL is invalid."""
         bus = given_bus(url or None, bus)
@@ -109,7 +124,10 @@ class RiverbusBackend(BroadcastBackend):
     async def next_published(self) -> broadcaster.Event:
         await self._is_subscribed.wait()
         subscription = cast("Subscription[riverbus.Message]", self._subscription)
-        return _event(await anext(subscription))
+        try:
+            return _event(await anext(subscription))
+        except riverbus.HistoryLost as lost:
+            return _LostEvent(lost.gap)
 
     async def history(
         self, channel: str, since: MessageId | str, on_gap: OnGap | None = None
@@ -121,9 +139,10 @@ class RiverbusBackend(BroadcastBackend):
         position = id_from(since)
         newest = await self._bus.history(channel, limit=1, reverse=True)
         until = cast(MessageId, newest[0].id) if newest else position
-        if until <= position:
-            return
         async with self._bus.subscribe(channel, since=position, on_gap=on_gap or self.on_gap) as subscription:
+            is_lost = until <= position and (gap := await subscription.rollback()) is not None
+            if is_lost and inspect.isawaitable(reported := subscription.report(cast(Gap, gap))):
+                await reported
             while position < until:  # a gap may reach the end, so gaps are taken as items
                 item = await subscription.take()
                 position = id_of(item) or until

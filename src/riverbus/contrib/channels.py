@@ -23,7 +23,7 @@ from django.utils.module_loading import import_string
 import riverbus
 from riverbus.contrib.buses import Buses
 from riverbus.contrib.channels_process import Process
-from riverbus.contrib.channels_queue import LayerGap, OnGap, Settings, log_gap
+from riverbus.contrib.channels_queue import LayerGap, OnGap, Settings
 
 __all__ = ["ChannelLayer", "LayerGap"]
 
@@ -38,7 +38,8 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc] # channels has no ty
     uses in the bus start with `prefix`.
 
     When a consumer has permanently missed messages, the layer calls `on_gap` with a `LayerGap`. `on_gap` is a function
-    or the dotted import path of a function, and may be async.
+    or the dotted import path of a function, and may be async. Without `on_gap`, the consumer's `receive` raises
+    `HistoryLost` if messages have left the history, and messages that have only expired unread are logged.
     """
 
     extensions = ["groups", "flush"]
@@ -52,12 +53,12 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc] # channels has no ty
         expiry: float = 60,
         capacity: int = 100,
         channel_capacity: Mapping[Any, int] | None = None,
-        on_gap: OnGap | str | None = log_gap,
+        on_gap: OnGap | str | None = None,
     ) -> None:
         """Raises `ValueError` if the URL is invalid, and `ImportError` if `on_gap` can't be imported."""
         super().__init__(expiry=expiry, capacity=capacity, channel_capacity=channel_capacity)
         self.channel_capacity = self.compile_capacities(channel_capacity or {})
-        hook: OnGap = import_string(on_gap) if isinstance(on_gap, str) else on_gap or log_gap
+        hook: OnGap | None = import_string(on_gap) if isinstance(on_gap, str) else on_gap
         self._settings = Settings(prefix, expiry, self.get_capacity, hook)
         self._buses = Buses(URL_DEFAULT if url is None and bus is None else url, bus, self._on_bus_closed)
         self._processes: dict[riverbus.Bus, Process] = {}

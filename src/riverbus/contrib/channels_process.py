@@ -20,9 +20,9 @@ from typing import Any, cast
 import msgspec
 from channels.exceptions import ChannelFull
 
-from riverbus import Bus, Gap, Message, MessageId, Subscription, Unreachable
+from riverbus import Bus, Gap, HistoryLost, Message, MessageId, Subscription, Unreachable
 from riverbus.client.stream_json import to_builtin
-from riverbus.contrib.channels_queue import ConsumerQueue, LayerGap, Loss, NamedChannels, Settings, now_ms
+from riverbus.contrib.channels_queue import ConsumerQueue, LayerGap, Loss, NamedChannels, Settings, log_gap, now_ms
 from riverbus.messages import ID_MIN
 
 MESSAGE, GROUP_ADD, GROUP_DISCARD = range(3)  # kinds of messages between processes
@@ -43,6 +43,7 @@ class Process:
         self.id = uuid.uuid4().hex
         self._own = self._process_name(self.id)
         self._queues: dict[str, ConsumerQueue] = {}
+        self._lost: dict[str, Gap] = {}  # by channel: what its next `receive` raises, if there is no `on_gap`
         self._groups: dict[str, Group] = {}
         self._named = NamedChannels(bus, settings, lambda channel, loss: self._report(None, (channel,), loss))
         self._left: dict[str, float] = {}  # channels whose last receive was cancelled, and when
@@ -99,6 +100,8 @@ class Process:
         queue = self._queue(channel)
         while True:
             self._raise_if_deaf()
+            if channel in self._lost:
+                raise HistoryLost(self._lost.pop(channel))
             found, losses = await queue.take(self._bus, self._settings.alive_ms())
             for loss in losses:
                 self._report(self._group_of(loss.source), (channel,), loss)
@@ -134,6 +137,7 @@ class Process:
             await self.group_discard(group, channel)
         if channel not in self._waiting:
             self._queues.pop(channel, None)
+            self._lost.pop(channel, None)
             if self._subscription is not None:
                 await self._named.forget(self._subscription, channel)
 
@@ -274,11 +278,15 @@ class Process:
         await self._bus.publish(self._process_name(process), msgspec.msgpack.encode((kind, channel, body)))
 
     def _report(self, group: str | None, channels: tuple[str, ...], loss: Loss) -> None:
-        if channels:
+        if self._settings.on_gap is None and loss.reason == "trimmed":
+            for channel in channels:
+                self._lost[channel] = Gap(loss.source, loss.after, loss.until)
+                self._queues[channel].wake()
+        elif channels:
             self._spawn(self._call_hook(LayerGap(group, channels, loss.after, loss.until, loss.reason)))
 
     async def _call_hook(self, gap: LayerGap) -> None:
-        result = self._settings.on_gap(gap)
+        result = (self._settings.on_gap or log_gap)(gap)
         if inspect.isawaitable(result):
             await result
 

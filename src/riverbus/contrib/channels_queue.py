@@ -63,7 +63,7 @@ class Settings:
     prefix: str
     expiry_s: float
     capacity: Callable[[str], int]
-    on_gap: OnGap
+    on_gap: OnGap | None
 
     def alive_ms(self) -> int:
         """Messages sent before this time have expired."""

@@ -44,11 +44,14 @@ class RiverbusManager(AsyncPubSubManager):  # type: ignore[misc] # python-socket
         bus: riverbus.Bus | riverbus.sync.Bus | None = None,
         on_gap: OnGap | None = None,
     ) -> None:
-        """Raises `ValueError` if the URL or `on_gap` is invalid. If you omit `on_gap`, gaps are logged."""
+        """Raises `ValueError` if the URL or `on_gap` is invalid.
+
+        If you omit `on_gap`, a gap disconnects this server's clients, so that they know to reload their state.
+        """
         super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)
         self._buses = Buses(url, bus)
         # Checked now: python-socketio would restart a failing listener for ever.
-        self._on_gap = cast(OnGap, gap_choice(on_gap))
+        self._on_gap = cast(OnGap, gap_choice(on_gap) or self._disconnect_clients)
         self._is_listening = asyncio.Event()
 
     async def listening(self) -> None:
@@ -58,6 +61,11 @@ class RiverbusManager(AsyncPubSubManager):  # type: ignore[misc] # python-socket
     async def close(self) -> None:
         """Close the bus, unless you passed an existing bus. This also happens when the event loop ends."""
         await self._buses.close()
+
+    async def _disconnect_clients(self, gap: riverbus.Gap) -> None:
+        logger.error("%s. This server disconnects its clients", gap)
+        if self.server.eio.sockets:
+            await self.server.eio.disconnect()
 
     async def _publish(self, data: object) -> None:
         bus = await self._buses.here()

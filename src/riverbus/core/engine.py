@@ -130,7 +130,9 @@ class Engine(CoreBase):
     def _open_sessions(self) -> None:
         """Creates the components that serve clients, for each protocol."""
         settings = self.settings
-        self.local = LocalState(settings.shards, self.shard_of, self.clocks.time_ms, self.clocks.next_time_us)
+        self.local = LocalState(
+            settings.shards, self.shard_of, self.clocks.time_ms, self.clocks.next_time_us, self.clocks.has_seen
+        )
         self.history = self.local
         self.query = self.local.query
         self.view = self.local.view
@@ -238,7 +240,10 @@ class Engine(CoreBase):
     def begin_turn(self, now: float, wall_ms: int, wall_micros: int = 0) -> None:
         timers = self.timers
         has_gap = now - timers.now > limits.CLOCK_GAP_S
+        moved_ms = wall_ms - timers.wall_ms - (now - timers.now) * 1000
         timers.now, timers.wall_ms = now, wall_ms
+        if not -limits.CLOCK_STEP_MS <= moved_ms <= limits.CLOCK_STEP_MS:
+            self.clocks.on_set()
         timers.wall_micros = wall_micros
         self.registry.journal.time = now
         if has_gap:

@@ -9,6 +9,7 @@
  * Nodes serve this file as /resume.js, and projects copy it from there. So it must not import another.
  */
 
+const GAP = 'pusher:gap'
 const HISTORY_EVENTS_MAX = 1000 // as in core/pusher/subscribing.py
 const FETCH_MS_MAX = 15000 // a backend that never answers must not stop all later attempts
 const PAUSE_MS_MAX = 30000 // between requests to the backend, while it fails or its tokens are refused
@@ -29,6 +30,7 @@ function positionOf(channel) {
  *
  * It remembers the id of each channel's newest event, and says it when pusher-js subscribes again, at whichever node.
  * Events that a channel does not keep any more are reported: `channel.bind('pusher:gap', ({ after, until }) => …)`.
+ * If nothing is bound to that event, the gap is thrown as an uncaught error.
  * An auth request that fails is repeated with growing pauses, unless the backend has refused it.
  * Client events are not kept at all. Works with pusher-js 4.4 and later, over WebSocket.
  *
@@ -338,8 +340,9 @@ function keepPositions(pusher) {
   }
 
   onEachConnection(connection, () => sockets.push(connection.socket_id))
-  interceptFrames(connection, ({ id, event, channel: name }, deliver) => {
+  interceptFrames(connection, ({ id, event, channel: name, data }, deliver) => {
     const channel = id && find(name)
+    const wantedOldest = channel && !positionOf(channel).isIssued && /^0+(-0+)?$/.test(positionOf(channel).start)
     if (channel) {
       // Before the confirmation, it was sent to an earlier subscription of this name. The history would repeat it.
       const isConfirmation = event === 'pusher_internal:subscription_succeeded'
@@ -349,7 +352,22 @@ function keepPositions(pusher) {
       // A node checks an issued id against its history. A confirmation repeats `since`, which may be a made-up time.
       if (!isConfirmation || !/^\d/.test(position.start)) position.isIssued = true
     }
+    const isUnhandled = channel && event === GAP && !wantedOldest && ![channel, pusher.global_emitter].some(handlesGaps)
     deliver()
+    if (isUnhandled) throwGap(name, typeof data === 'string' ? JSON.parse(data) : data)
+  })
+}
+
+/** Tells whether one of pusher-js' dispatchers has a handler that receives gaps. */
+function handlesGaps(dispatcher) {
+  return Boolean(dispatcher?.callbacks?.get(GAP)?.length || dispatcher?.global_callbacks?.length)
+}
+
+/** Throws outside pusher-js, so that the error reaches the page's error reporting or ends a Node.js process. */
+function throwGap(channel, { after, until }) {
+  const error = new Error(`events of ${channel} after ${after} are lost: bind "${GAP}", and reload the state there`)
+  setTimeout(() => {
+    throw Object.assign(error, { name: 'HistoryLost', channel, after, until })
   })
 }
 

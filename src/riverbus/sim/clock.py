@@ -34,6 +34,7 @@ def _middle(low: float, high: float) -> float:
 class Clock:
     def __init__(self) -> None:
         self.now = 0.0
+        self.corrected_ms = 0  # the wall clocks of all nodes were set forward by so much
         self._heap: list[tuple[float, int, Callable[[], object]]] = []
         self._order = 0
         self._times: list[float] = []  # a list takes them in half of an array's time

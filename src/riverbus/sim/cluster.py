@@ -143,7 +143,9 @@ class SimCluster:
         )
         # With one clock or two, none is known to be wrong: a start of all nodes believes them.
         is_timed = self.swarm.nodes >= 3
-        self.time_checker = TimeChecker(lambda: self.clock.now, self.swarm.drift) if is_timed else None
+        self.time_checker = (
+            TimeChecker(lambda: self.clock.now, self.swarm.drift, self.swarm.behind_ms) if is_timed else None
+        )
         self.observer = Observer(self.time_checker, lambda: self.clock.now)
         self.trace = self.observer.trace
         self.history: list[Event] = []

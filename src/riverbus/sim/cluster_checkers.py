@@ -13,8 +13,10 @@ simulator's clock:
 
 - C19: No message is dropped before it reaches the age limit of its retained history.
 - C20: Nothing remains for long after its expiry.
+- C40: The time of day never follows the clocks of a minority.
+- C41: In peace, the time of day reaches the majority's clocks within FOLLOW_S.
 
-Both time rules are checked whenever a leader assigns a timestamp to an entry. The check considers a hypothetical
+The first three are checked whenever a leader assigns a timestamp to an entry. C19 and C20 consider a hypothetical
 message with a TTL of TTL_S that was published at any earlier entry.
 """
 
@@ -25,16 +27,20 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import inf
 
-from riverbus.core.consensus.clocks import DRAW, Clocks
+from riverbus.core.consensus.clocks import DRAW, Clocks, SteadyTime
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.engine import Engine
+from riverbus.core.model.levels import CLOCK_STEPS
+from riverbus.limits import CLOCK_STEP_MS, RESTORE_GAP_AHEAD_MS
 from riverbus.messages import BusError
 from riverbus.sim.checkers import Violation
+from riverbus.sim.clock import EPOCH_MS
 
 _BEHIND_MAX = 101  # entries, when a vote is proposed: core/consensus/conf_change.py, and the proposal itself
 TTL_S = 5.0
 SLACK_S = 2.0
+FOLLOW_S = 5.0
 _KEPT = 10_000
 
 
@@ -101,12 +107,24 @@ class TimeChecker:
     `drift` says how much faster or slower than the world a node's clock may run, as a share.
     """
 
-    def __init__(self, now: Callable[[], float], drift: float) -> None:
+    def __init__(self, now: Callable[[], float], drift: float, behind_ms: int = 0) -> None:
         self._now = now
+        self._offsets_ms = [-behind_ms]  # from the world's clock: all that the majority's clocks have had
         self._began = now()
         self._drift = drift
         self._stamps: dict[int, list[tuple[int, float]]] = defaultdict(list)  # by shard: time and real time, both rise
         self.violations: dict[tuple[str, int], Violation] = {}  # the first of each rule and shard
+
+    def on_corrected(self, step_ms: int) -> None:
+        """Notes that all wall clocks were set forward by `step_ms`, or back if it is negative."""
+        self._offsets_ms.append(self._offsets_ms[-1] + step_ms)
+
+    def _check_time_of_day(self, shard: int, time_ms: int) -> None:
+        now = self._now()
+        slack_ms = RESTORE_GAP_AHEAD_MS + 1000 * (SLACK_S + self._drift * now)
+        offset_ms = time_ms - EPOCH_MS - now * 1000
+        if not min(self._offsets_ms) - slack_ms <= offset_ms <= max(self._offsets_ms) + slack_ms:
+            self._say("C40", shard, f"the time of day is {offset_ms / 1000:.0f} s off at {now:.3f}, unlike most clocks")
 
     def on_stamp(self, shard: int, time_ms: int) -> None:
         now, stamps = self._now(), self._stamps[shard]
@@ -131,10 +149,37 @@ class TimeChecker:
         def stamp(shard: int) -> int | None:
             time_ms = Clocks.stamp(clocks, shard)
             if time_ms is not None:
-                self.on_stamp(shard, time_ms)
+                self.on_stamp(shard, time_ms - clocks.steps_of(shard).jumped_ms)
+                self._check_time_of_day(shard, time_ms - clocks.steps_of(shard).ahead_ms)
             return time_ms
 
+        def begin(shard: int, offsets: list[float]) -> SteadyTime:
+            if len(self._offsets_ms) > 1:  # when all nodes start, a correction is indistinguishable from downtime
+                self._stamps[shard].clear()
+            return Clocks.begin(clocks, shard, offsets)
+
         clocks.stamp = stamp  # type: ignore[method-assign]
+        clocks.begin = begin  # type: ignore[method-assign]
+
+
+def wrong_times(engines: Mapping[int, Engine], drift: float) -> Iterator[str]:
+    """C41: in peace, each leader's time of day is near the median of the voters' clocks.
+
+    `engines` has those that serve, by node.
+    """
+    for node, engine in engines.items():
+        voters = engine.members.voters
+        walls = sorted(engines[voter].wall_ms() for voter in voters if voter in engines)
+        if len(walls) < len(voters):
+            continue
+        slack_ms = CLOCK_STEP_MS + 1000 * (SLACK_S + drift * FOLLOW_S)
+        for shard in engine.shards:
+            machine = shard.replica.machine
+            lead_ms = RESTORE_GAP_AHEAD_MS if machine.store.restore_gaps.gaps else 0
+            low, high = walls[(len(walls) - 1) // 2] - slack_ms, walls[len(walls) // 2] + slack_ms + lead_ms
+            time_ms = engine.clocks.time_of_day_ms(shard.number)
+            if shard.replica.is_leader and machine.level >= CLOCK_STEPS and not low <= time_ms <= high:
+                yield f"node {node} leads shard {shard.number} at {time_ms}, and the clocks show {walls}"
 
 
 def wrong_counts(engines: Mapping[int, Engine]) -> Iterator[str]:

@@ -15,6 +15,7 @@ from functools import partial
 from random import Random
 
 from riverbus import limits
+from riverbus.core.model.levels import CLOCK_STEPS
 from riverbus.sim.backups import Saved, save
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.network import Way, ways_between
@@ -358,7 +359,7 @@ class Faults:
         return f"the next sync of node {node.id} fails; started again in {lasts:.2f} s"
 
     def _clock_jump(self, random: Random) -> str:
-        """Set the clock of one node or of a minority. If there is a majority, its clocks stay right.
+        """Set the clock of one node or of a minority, or correct all clocks to one new time.
 
         The others go on to believe a clock that was wrong for a moment. Until then it counts as wrong.
         """
@@ -371,6 +372,11 @@ class Faults:
         if len(nodes) >= 3 and len(wrong) >= (len(nodes) - 1) // 2:
             for other in nodes:
                 other.wall_offset_ms = 0
+            if all(each.engine and each.engine.shards[0].replica.machine.level >= CLOCK_STEPS for each in nodes):
+                self._world.clock.corrected_ms += offset_ms
+                if self._world.time_checker is not None:
+                    self._world.time_checker.on_corrected(offset_ms)
+                return f"all wall clocks are corrected by {offset_ms} ms"
         elif self._operator is None or self._operator.can_bear({node.id, *wrong}):
             node.wall_offset_ms = offset_ms
         return f"wall clocks off by {[other.wall_offset_ms for other in nodes]} ms"

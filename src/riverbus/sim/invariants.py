@@ -27,10 +27,16 @@ INVARIANTS = (
     Invariant("C12 C29", "All replicas have the same state after each log entry."),
     Invariant("C1 C2 C3 C4", "No acknowledged message is lost, and no message is duplicated or invented."),
     Invariant("C5 C6 C7", "Subscribers receive messages in order, and are notified of every gap."),
+    Invariant(
+        "C35",
+        "A plain subscriber either receives every message or is disconnected.",
+        lambda it: it.swarm.has_non_durable_subscribers or it.gateways,
+    ),
     Invariant("C8 C9 C10 L1 L2", "Publishes and reads are linearizable."),
     Invariant(
         "C19 C20", "Nothing expires early or much too late, even if a clock is wrong.", lambda it: it.time_checker
     ),
+    Invariant("C40 C41", "The time of day follows the clocks of a majority, and never those of a minority."),
     Invariant(
         "C11", "Consumer groups never deliver an entry again after its acknowledgement.", lambda it: it.swarm.members
     ),

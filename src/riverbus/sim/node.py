@@ -272,7 +272,8 @@ class SimNode(SimProcess):
         return (self.clock.now - self._booted_at) * self.clock_rate
 
     def _wall_ms(self) -> int:
-        return EPOCH_MS + int(self.clock.now * 1000 * self.clock_rate) + self.wall_offset_ms - self._swarm.behind_ms
+        offset_ms = self.wall_offset_ms + self.clock.corrected_ms - self._swarm.behind_ms
+        return EPOCH_MS + int(self.clock.now * 1000 * self.clock_rate) + offset_ms
 
     def _start_io(self) -> None:
         assert self.engine is not None

@@ -31,7 +31,7 @@ from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.cluster import Options as Options
 from riverbus.sim.cluster import SimCluster, Tally
-from riverbus.sim.cluster_checkers import wrong_counts
+from riverbus.sim.cluster_checkers import FOLLOW_S, wrong_counts, wrong_times
 from riverbus.sim.collection_workload import (
     are_queues_empty,
     as_of_backup,
@@ -241,6 +241,7 @@ class World(SimCluster):
         behind_ms = now_ms - max(self.observer.time_ms.values()) + random.randint(0, BEHIND_MS_MAX)
         changes = for_restored(self.swarm, size, behind_ms)
         self.clock.forget()
+        self.clock.corrected_ms = 0
         world = World(Options(random.getrandbits(64), None, RESTORED_S, changes=changes), self.clock)
         broken = []
         for section, machine in restore(saved, world.nodes[0]):
@@ -374,6 +375,7 @@ class World(SimCluster):
         self._await(CALM_S, "E5", self.listeners.checker.unsettled)
         if self.swarm.has_added_apps:
             self._await(CALM_S, "A4", self.app_operators.unsettled)
+        self._await(FOLLOW_S, "C41", lambda: wrong_times(self._serving(), self.swarm.drift))
         self._await(COUNTED_S, "R1", lambda: wrong_counts(self._serving()))
         if self.gateways:
             self._settle(CALM_S, lambda: [*self.gateway_checker.unsettled()] or self._miscounts())  # G5 and G6

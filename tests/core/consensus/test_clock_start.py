@@ -5,6 +5,7 @@ from unittest.mock import Mock
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.members import Members
 from riverbus.core.loop.timers import Timers
+from riverbus.core.model.clock_steps import NO_STEPS
 
 NOW_MS = 1_700_000_000_000
 
@@ -12,9 +13,8 @@ NOW_MS = 1_700_000_000_000
 def node(number, wall_ms, *shard_times_ms):
     timers, links = Timers(), Mock()
     timers.wall_ms = wall_ms
-    shards = [
-        Mock(replica=Mock(machine=Mock(time_ms=ms, **{"store.restore_gaps.is_due": False}))) for ms in shard_times_ms
-    ]
+    store = Mock(clock=NO_STEPS, restore_gaps=Mock(is_due=False))
+    shards = [Mock(replica=Mock(machine=Mock(time_ms=ms, store=store))) for ms in shard_times_ms]
     return Clocks(Mock(members=Members.founding(number, (1, 2, 3)), shards=len(shards)), shards, links, timers), links
 
 

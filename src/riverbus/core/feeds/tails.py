@@ -71,7 +71,7 @@ class WatchedTails:
             record = TailsFed(appended, [state_of(machine, name) for name in changed])
             for name in expiring:
                 if name not in changed and (log := log_of(name)) is not None and log.stream is not None:
-                    facts = facts_of(log.stream, log)
+                    facts = facts_of(log.stream, log, store.clock)
                     record.expiries.append((name, facts.ttl_s, facts.expire_ms))
             return record
         except OSError:

@@ -22,15 +22,15 @@ from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
 from riverbus.core.handlers.reads import answer_after, answer_later, expect
+from riverbus.core.handlers.resuming import resume
 from riverbus.core.loop.steps import NOTHING, Steps, Task
 from riverbus.core.model import refusals
 from riverbus.core.model.rules import NONE
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
-from riverbus.limits import DURABLE_TARGETS_MAX, QUANTUM_US, SUBSCRIPTIONS_PER_SESSION_MAX
+from riverbus.limits import DURABLE_TARGETS_MAX, QUANTUM_US, SUBSCRIBE_AT_ONCE_US, SUBSCRIPTIONS_PER_SESSION_MAX
 from riverbus.messages import ID_MIN, START_SEQ, ErrorReply, MessageId, Push, Reply, Several
 
-SUBSCRIBE_AT_ONCE_US = 100_000
 _SUBSCRIBED = {"channel": b"subscribe", "pattern": b"psubscribe", "shard": b"ssubscribe"}
 _UNSUBSCRIBED = {"channel": b"unsubscribe", "pattern": b"punsubscribe", "shard": b"sunsubscribe"}
 
@@ -198,7 +198,7 @@ def bus_subscribe(session: Session, command: commands.BusSubscribe) -> Reply:
     if session.backend.view.has_special_rules and session.backend.view.rule_of(channel).durability == NONE:
         return refusals.NO_HISTORY if since is not None else begin(None)
     if since is not None:
-        return begin(since)
+        return resume(session, channel, since, begin)
     return answer_after(session, command, partial(session.backend.history.end, channel), begin)
 
 

@@ -30,7 +30,7 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.scanning import Page
 from riverbus.core.state.streams.http_reads import read_page
 from riverbus.limits import SCAN_NAMES_PER_STEP
-from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
+from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId, is_time
 from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 
 
@@ -43,9 +43,11 @@ class LocalState:
         shard_of: Callable[[bytes], int],
         time_ms: Callable[[int], int],
         next_time_us: Callable[[], int],
+        has_seen: Callable[[int, int], bool],
     ) -> None:
         self.time_ms = time_ms  # of a shard
         self.next_time_us = next_time_us
+        self._has_seen = has_seen  # a time of a shard
         self.machines: list[StateMachine] = []
         self.shard_of = shard_of
         self.uses = KeyUses()
@@ -99,7 +101,8 @@ class LocalState:
         return self.machines[self.shard_of(channel)].end(channel)
 
     def is_unknown(self, channel: bytes, id_: MessageId) -> bool:
-        return self.machines[self.shard_of(channel)].is_unknown(channel, id_)
+        shard = self.shard_of(channel)
+        return not self._has_seen(shard, id_.ms) if is_time(id_) else self.machines[shard].is_unknown(channel, id_)
 
     def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
         machine = self.machines[self.shard_of(channel)]

@@ -67,7 +67,7 @@ def _revocations(space: Keyspace) -> Fill:
     table = space.tables.revocations
     budget = space.tables.table_budget(limits.REVOCATIONS_PART)
     fill = _rows(len(table), table.memory, revocations.ROW_COST, limits.REVOCATIONS_MIN, budget)
-    return Fill(fill.used - table.count_expired(space.entry.time_ms // 1000), fill.limit)
+    return Fill(fill.used - table.count_expired((space.entry.time_ms - space.store.clock.ahead_ms) // 1000), fill.limit)
 
 
 def _rows(count: int, memory: int, row_bytes_min: int, count_min: int, budget: int) -> Fill:

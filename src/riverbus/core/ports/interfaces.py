@@ -302,7 +302,10 @@ class History(Protocol):
         """Returns the ID from which a new reader receives all future messages without being told of a gap."""
 
     def is_unknown(self, channel: bytes, id_: MessageId) -> bool:
-        """True if the history that is applied so far cannot have given a reader of the channel this ID."""
+        """True if the history that is applied so far cannot have given a reader of the channel this ID.
+
+        For an ID that stands for a time (`is_time`), true if a rollback may have lost messages of that time.
+        """
 
     def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
         """True if the channel is also a stream key. With `of_xadd`, a key that only has consumer groups does

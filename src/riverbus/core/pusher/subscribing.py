@@ -10,7 +10,8 @@ A new subscriber receives frames in this order:
 
 A rollback, such as to a snapshot of the host, leaves no trace in the log. It is detected by the client's *witness*, an
 ID that the server issued earlier (docs/decisions/0015). If the history lacks the witness even after a read index, the
-client has seen events that no longer exist. The confirmation waits for this check, so that the gap follows it directly.
+client has seen events that no longer exist. Without a witness, `since` is checked (delivery/positions.py). The
+confirmation waits for this check, so that the gap follows it directly.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.core.access.tokens import Grant, Tokens, is_token
+from riverbus.core.delivery.positions import may_be_lost
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import MEMBERS_FULL, RESTORE_GAP, WEB_UNSIGNED
@@ -34,7 +36,7 @@ from riverbus.core.pusher.session import FAILED, PRIVATE, Past, WebSession
 from riverbus.core.pusher.signatures import auth_refusal, is_authorized
 from riverbus.core.pusher.user_connections import OUTDATED, subscription_error, user_named_in
 from riverbus.core.pusher.watches import SUBSCRIPTION
-from riverbus.messages import ID_MIN, START_SEQ, BusError, Kind, Message, MessageId, is_time
+from riverbus.messages import ID_MIN, START_SEQ, BusError, Kind, Message, MessageId
 from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Notice, Quit
 from riverbus.messages.refusals import Cause, Reason
 from riverbus.messages.revocations import EVERYTHING
@@ -188,11 +190,11 @@ def _join_rest(session: WebSession) -> Task[None]:
 
 
 def _is_witness_unknown(session: WebSession, wanted: Join) -> Task[bool]:
-    if wanted.witness is None or is_time(wanted.witness[1]):
+    name, id_ = wanted.witness or (wanted.channel, wanted.since)
+    if not isinstance(id_, MessageId):
         return False
-    name, id_ = wanted.witness
-    check = partial(session.backend.history.is_unknown, session.app.prefix + name.encode(), id_)
-    return (yield from fetching(session.registry.reads.volume, check, is_patient=True))
+    channel = session.app.prefix + name.encode()
+    return (yield from may_be_lost(session, channel, id_, is_issued=wanted.witness is not None))
 
 
 def _join_after_read_index(session: WebSession, wanted: Join, channel: bytes) -> None:

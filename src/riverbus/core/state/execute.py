@@ -23,7 +23,18 @@ from riverbus._native import reply_work
 from riverbus.commands import Publish, Transaction, types_taken_by
 from riverbus.core.loop.steps import Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
-from riverbus.core.state import apps, cluster, legacy, outboxes, pubsub, revocations, scanning, scripts, sweeping
+from riverbus.core.state import (
+    apps,
+    clock_steps,
+    cluster,
+    legacy,
+    outboxes,
+    pubsub,
+    revocations,
+    scanning,
+    scripts,
+    sweeping,
+)
 from riverbus.core.state.collections import algebra, common, hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.dumps import dumping, restoring, restoring_streams
 from riverbus.core.state.keys import bitmaps, eviction, holds, hyperloglogs
@@ -65,7 +76,7 @@ _STREAMS = (*_OF_STREAMS, dumping, restoring_streams)
 _COLLECTIONS = (algebra, common, hashes, lists, pops, restoring, sets, sorted_sets)
 _STRINGS = (bitmaps, hyperloglogs)
 _SHARD_0 = (apps, cluster, revocations, scripts)
-_ALL_KEYS = (eviction, holds, scanning, sweeping)
+_ALL_KEYS = (clock_steps, eviction, holds, scanning, sweeping)
 _MODULES = (*_STREAMS, *_COLLECTIONS, *_STRINGS, *_SHARD_0, *_ALL_KEYS, key_commands, legacy, outboxes, pubsub)
 
 # A function that takes a `Keyspace` must never receive a draft (a copy-on-write working copy of the keyspace). A test

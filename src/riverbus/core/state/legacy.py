@@ -44,7 +44,7 @@ def publish_runs(space: BaseKeyspace, command: PublishRuns) -> Deferred:
     parts = [(len(each.payloads), append(space, each.channel, PUBLISH, each.payloads)) for each in singles]
     for number, (count, first) in zip(numbers, parts, strict=True):
         if isinstance(first, MessageId):
-            space.tables.remember_run(command.producer, number, count, first, space.entry.time_ms)
+            space.tables.remember_run(command.producer, number, count, first, space.steady_ms)
     return together([id_replies([part]) for part in parts])
 
 

@@ -28,7 +28,7 @@ from riverbus import limits
 from riverbus._native import Channel, Job, Volume, apply_batch
 from riverbus.commands import OTHERS, LongTransaction, Transaction, name_in_database
 from riverbus.core.loop.steps import whole
-from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
+from riverbus.core.model.levels import ALL_OR_NOTHING, KEPT_KEYS, LEVEL
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.results import AppliedEntry, BatchResult
@@ -218,13 +218,21 @@ class StateMachine:
             keyspace.work += max(len(result.outcomes), len(result.appended))
         store.expire_due(time_ms)  # never reorder these steps, because all replicas must free the same data
         keyspace.free_due()
+        tables = keyspace.tables
+        if tables.kept_keys.count or (tables.publish_keys.count and store.level >= KEPT_KEYS):
+            tables.forget_keys(keyspace.steady_ms)
         store.make_room(time_ms, memory_before)
         if store.stored_bytes:
             hashed.append(b"%d " % store.stored_bytes)
         if scratch.digest:
             hashed.append(b"%d" % scratch.digest)
         stored = store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped
-        keys = keyspace.count, store.key_bytes, keyspace.tables.publish_keys.count, keyspace.tables.sequences.count
+        keys = (
+            keyspace.count,
+            store.key_bytes,
+            tables.publish_keys.count + tables.kept_keys.count,
+            tables.sequences.count,
+        )
         hashed.append(_pack_counters(*stored, *store.floor, *keys))
         self.running_hash = xxh3_128_digest(b"".join(hashed))
         self.applied_index = index
@@ -253,6 +261,9 @@ class StateMachine:
         if self.keyspace.has_flushed or (flushes and not all(flush.is_only_on_disk for flush in flushes.values())):
             return self.time_ms
         due_ms = self.store.next_due_ms(self.time_ms)
+        if (kept := self.keyspace.tables.kept_keys).count:
+            kept_ms = kept.next_due_ms(self.store.window_ms_max) + self.store.clock.jumped_ms
+            due_ms = kept_ms if due_ms is None else min(due_ms, kept_ms)
         key_ms = self.keyspace.next_expiry_ms
         return due_ms if key_ms is None else key_ms if due_ms is None else min(due_ms, key_ms)
 

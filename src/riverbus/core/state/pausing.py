@@ -21,7 +21,7 @@ _PUBLISHES = (Run, commands.Publish, commands.PublishOnce, commands.PublishRun, 
 _ON_KEYS = ON_STREAMS | ON_VALUES | {commands.Transaction, commands.LongTransaction}
 
 BEHIND_GATE: frozenset[type] = _ON_KEYS | {*_PUBLISHES, *_SEQUENCES}
-BEHIND_GATE |= {commands.HoldExpiry, commands.Evict}
+BEHIND_GATE |= {commands.HoldExpiry, commands.Evict, commands.StepClock}
 BEHIND_GATE |= {commands.OutboxPart}  # outside the log, its receipt is read only for reports
 MAY_BE_HEAVY: frozenset[type] = frozenset(kind for kind in _ON_KEYS if FACTS[kind].is_plain is not True)
 

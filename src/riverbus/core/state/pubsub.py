@@ -10,7 +10,7 @@ Pusher clients. The functions here update that state, and the tables themselves 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 from riverbus import commands, limits
@@ -18,11 +18,13 @@ from riverbus.commands import whole_ms
 from riverbus.core.model.levels import LASTING_PRODUCERS
 from riverbus.core.state import replies
 from riverbus.core.state.hooks import count_of, member_hooks
+from riverbus.core.state.idempotency.kept_keys import TOO_MANY_KEYS
 from riverbus.core.state.idempotency.keys import PublishKeys
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.replies import Deferred
 from riverbus.core.state.streams.append import append
+from riverbus.core.state.tables import ShardTables
 from riverbus.messages import PUBLISH, ErrorReply, MessageId, Reply
 
 # --- publishes --------------------------------------------------------------------------------------------------------
@@ -41,14 +43,19 @@ def publish_once(space: BaseKeyspace, command: commands.PublishOnce) -> Reply:
     """Publishes a message unless its idempotency key was already used. Returns the message's ID in both cases."""
     channel, kind, payload, key = command
     digest = PublishKeys.digest(channel, key)
-    window_ms = space.store.window_for(channel).rule.window_ms
-    if (known := space.tables.publish_keys.find(digest, space.entry.time_ms, window_ms)) is not None:
+    now_ms, window_ms = space.steady_ms, space.store.window_for(channel).rule.window_ms
+    if (known := space.tables.find_publish(digest, now_ms, window_ms)) is not None:
         return known.to_bytes()
+    if isinstance(tables := space.tables, ShardTables) and not (
+        space.entry.is_admitted or tables.has_room_for_keys(1, now_ms)
+    ):
+        tables.kept_keys.refused += 1
+        return TOO_MANY_KEYS
     first = append(space, channel, kind, (payload,))
     if isinstance(first, ErrorReply):
         # A copy, so that the running hash covers the error's current text (see `effect_of`).
         return ErrorReply(first.text)
-    space.tables.remember_publish(digest, first, space.entry.time_ms)
+    space.tables.remember_publish(digest, first, now_ms, window_ms)
     return first.to_bytes()
 
 
@@ -64,7 +71,7 @@ def publish_run(space: BaseKeyspace, command: commands.PublishRun) -> Deferred:
         if known is None:
             first = append(space, channel, PUBLISH, payloads[offset : offset + count])
             if type(first) is MessageId:
-                space.tables.remember_run(producer, sequence + offset, count, first, space.entry.time_ms)
+                space.tables.remember_run(producer, sequence + offset, count, first, space.steady_ms)
         else:
             first = known if isinstance(known, MessageId) else replies.FORGOTTEN
         parts.append((count, first))
@@ -72,13 +79,31 @@ def publish_run(space: BaseKeyspace, command: commands.PublishRun) -> Deferred:
     return Deferred(partial(id_replies, parts), tuple(effect))
 
 
+def refusal_of_keys(space: Keyspace, head: commands.Transaction, parts: Iterable[object]) -> ErrorReply | None:
+    """Returns the error for a transaction whose new idempotency keys do not all fit the shard's table.
+
+    A transaction that `ignores_memory` continues one that has taken effect, and is never refused.
+    """
+    if head.ignores_memory:
+        return None
+    tables, now_ms = space.tables, space.steady_ms
+    windows = {
+        PublishKeys.digest(part.channel, part.idempotency_key): space.store.window_for(part.channel).rule.window_ms
+        for part in parts
+        if type(part) is commands.PublishOnce
+    }
+    count = sum(tables.find_publish(digest, now_ms, window_ms) is None for digest, window_ms in windows.items())
+    if not count or tables.has_room_for_keys(count, now_ms):
+        return None
+    tables.kept_keys.refused += count
+    return TOO_MANY_KEYS
+
+
 def refuses_producer(space: BaseKeyspace, name: bytes) -> bool:
     """True if the shard could track this new producer only by forgetting another producer."""
     if space.level < LASTING_PRODUCERS:
         return False
-    return not space.tables.sequences.has_room_for(
-        name, space.entry.time_ms - space.store.window_ms_max, space.store.room
-    )
+    return not space.tables.sequences.has_room_for(name, space.steady_ms - space.store.window_ms_max, space.store.room)
 
 
 def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Reply]:
@@ -165,7 +190,7 @@ def pass_replies(space: Keyspace, command: commands.ScriptReplies) -> Reply:
 def open_web_client(space: Keyspace, command: commands.WebClientOpen) -> Reply:
     tables = space.tables
     space.work += limits.ROW_WORK
-    reply = tables.web_clients.open(command, space.entry.time_ms, space.level, tables.web_offsets_budget)
+    reply = tables.web_clients.open(command, space.steady_ms, space.level, tables.web_offsets_budget)
     return _charged(space, reply)
 
 
@@ -173,14 +198,14 @@ def change_web_offsets(space: Keyspace, command: commands.WebClientLeft | comman
     tables = space.tables
     if isinstance(command, commands.WebClientLeft):
         space.work += limits.ROW_WORK
-        reply = tables.web_clients.leave(command, space.entry.time_ms, space.level, tables.web_offsets_budget)
+        reply = tables.web_clients.leave(command, space.steady_ms, space.level, tables.web_offsets_budget)
         return _charged(space, reply)
     space.work += limits.ROW_WORK * len(command.web_clients)
-    return _charged(space, tables.web_clients.lose(command, space.entry.time_ms))
+    return _charged(space, tables.web_clients.lose(command, space.steady_ms))
 
 
 def advance_web_offsets(space: Keyspace, command: commands.WebClientsAt) -> Reply:
-    return _charged(space, space.tables.web_clients.advance(command, space.entry.time_ms, space.level))
+    return _charged(space, space.tables.web_clients.advance(command, space.steady_ms, space.level))
 
 
 def _charged(space: Keyspace, reply: Reply) -> Reply:

@@ -26,7 +26,9 @@ def withdraw_access(space: Keyspace, command: commands.WithdrawAccess) -> Reply:
 def _add_row(space: Keyspace, row: Revocation) -> Reply:
     space.work += limits.ROW_WORK
     table = space.tables.revocations
-    now_s = min(space.entry.time_ms // 1000, row.until_s)  # one clock that is ahead drops no row
+    now_s = min(
+        (space.entry.time_ms - space.store.clock.ahead_ms) // 1000, row.until_s
+    )  # one clock that is ahead drops no row
     remedy = "change the app's secret"
     has_freed_row = False
     if space.level >= SCALED_TABLES:

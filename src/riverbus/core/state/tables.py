@@ -13,35 +13,53 @@ from riverbus.core.access.apps import AppTable
 from riverbus.core.access.replicated import AclState
 from riverbus.core.access.revocations import Revocations
 from riverbus.core.model.known_scripts import ScriptTable
-from riverbus.core.model.levels import APP_SHARES, SCALED_TABLES
+from riverbus.core.model.levels import APP_SHARES, KEPT_KEYS, SCALED_TABLES
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.receipts import Receipt
 from riverbus.core.state.channels.base import BaseStore
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.cursors import Cursors
 from riverbus.core.state.hooks import HookQueue
-from riverbus.core.state.idempotency.keys import PublishKeys
+from riverbus.core.state.idempotency.kept_keys import KeptKey, KeptKeys
+from riverbus.core.state.idempotency.keys import PUBLISH_KEY_COST, PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.presence import PresenceState
 from riverbus.core.state.web_offsets import WebOffsets
 from riverbus.messages import MessageId
 
+FORGOTTEN_PER_ENTRY = 2048  # idempotency keys, which takes about a millisecond
+
 
 class PublishTables:
     """The tables that deduplicate publishes. They are the only ones that a draft has, too."""
 
-    __slots__ = ("memory", "publish_keys", "sequences", "store")
+    __slots__ = ("kept_keys", "memory", "publish_keys", "sequences", "store")
 
     def __init__(self, store: BaseStore) -> None:
         self.store = store
         self.memory = 0  # what the store is charged for the tables
         self.publish_keys = PublishKeys()
+        self.kept_keys = KeptKeys()
         self.sequences = Sequences()
 
-    def remember_publish(self, digest: bytes, id_: MessageId, time_ms: int) -> None:
+    def find_publish(self, digest: bytes, time_ms: int, window_ms: int) -> MessageId | None:
+        """Returns the ID of the publish that has used this idempotency key within the window, if any."""
+        known = self.kept_keys.find(digest, time_ms, window_ms)
+        if known is None and self.publish_keys.count:
+            return self.publish_keys.find(digest, time_ms, window_ms)
+        return known
+
+    def remember_publish(self, digest: bytes, id_: MessageId, time_ms: int, window_ms: int) -> None:
         """Records the id that a publish with an idempotency key has got, and charges the store for that."""
         store = self.store
-        growth = self.publish_keys.add(digest, id_, time_ms, store.epoch, store.window_ms_max)
+        if store.level < KEPT_KEYS:
+            growth = self.publish_keys.add(digest, id_, time_ms, store.epoch, store.window_ms_max)
+        else:
+            kept, before = self.kept_keys, self.kept_keys.count
+            if before >= limits.PUBLISH_KEYS_MAX:
+                kept.forget_due(time_ms, store.window_ms_max, 1)
+            kept.add(KeptKey(digest, time_ms, *id_), window_ms)
+            growth = PUBLISH_KEY_COST * (kept.count - before)
         self.memory += growth  # `recount` would make a keyed publish a tenth slower
         store.charge(growth)
 
@@ -114,10 +132,29 @@ class ShardTables(PublishTables):
     def hooks_budget(self) -> int:
         return min(self.table_budget(limits.HOOKS_PART), self.hooks.memory + max(0, self.store.room))
 
+    def has_room_for_keys(self, count: int, time_ms: int) -> bool:
+        """True if the shard can keep `count` more idempotency keys. One key can also replace an expired key."""
+        store, kept = self.store, self.kept_keys
+        if kept.count + count <= limits.PUBLISH_KEYS_MAX or store.level < KEPT_KEYS:
+            return True
+        if PUBLISH_KEY_COST * count <= min(self.table_budget(limits.PUBLISH_KEYS_PART) - kept.memory, store.room):
+            return True
+        return count == 1 and kept.next_due_ms(store.window_ms_max) <= time_ms
+
+    def forget_keys(self, time_ms: int) -> None:
+        """Ends an entry: frees a bounded number of the idempotency keys whose window has ended."""
+        before = self.kept_keys.count + self.publish_keys.count
+        self.kept_keys.forget_due(time_ms, self.store.window_ms_max, FORGOTTEN_PER_ENTRY)
+        if self.publish_keys.count:
+            self.publish_keys.drop_expired(time_ms - self.store.window_ms_max)
+        if freed := PUBLISH_KEY_COST * (before - self.kept_keys.count - self.publish_keys.count):
+            self.memory -= freed
+            self.store.charge(-freed)
+
     def recount(self) -> None:
         """Charges the store for the tables. It must be called after one of them has changed."""
         held = self.publish_keys.memory + self.sequences.memory + self.cursors.memory + self.presence.memory
-        held += self.hooks.memory + self.web_clients.memory
+        held += self.kept_keys.memory + self.hooks.memory + self.web_clients.memory
         held += self.users.size_bytes
         self.store.charge(held - self.memory)
         self.memory = held
@@ -127,6 +164,7 @@ class ShardTables(PublishTables):
         self.recount()
         assert before == self.memory
         self.publish_keys.invariants()
+        self.kept_keys.invariants()
         self.sequences.invariants()
         self.users.invariants()
         self.cursors.invariants()

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from riverbus._native import Channel, GlobIndex, Retention
 from riverbus.core.model.rules import NONE, ChannelRule
 from riverbus.core.ports.interfaces import ReadResult
-from riverbus.limits import RESTORE_GAPS_MAX
+from riverbus.limits import CLOCK_JUMPS_MAX, RESTORE_GAPS_MAX
 from riverbus.messages import ID_MIN, MessageId
 
 _SCAN_ITEMS = 32  # each removal checks so many items of the heap, so removed channels stay a small part of it
@@ -127,18 +127,25 @@ class RestoreGaps:
     Messages don't age between the backup and the restore. Otherwise a channel that keeps its messages for an hour would
     have none after a restore on the next day.
 
+    Nor do messages age when the log's time jumps to follow corrected clocks. `jumps` has these pauses, in which nothing
+    was lost.
+
     If `due_since` is set, the state is a backup of that time, and the next leader proposes a `MarkRestore`.
     """
 
-    __slots__ = ("due_since", "gaps", "last")
+    __slots__ = ("_pauses", "due_since", "gaps", "jumps", "last")
 
-    def __init__(self, gaps: Sequence[RestoreGap] = (), due_since: int | None = None) -> None:
+    def __init__(
+        self, gaps: Sequence[RestoreGap] = (), due_since: int | None = None, jumps: Sequence[RestoreGap] = ()
+    ) -> None:
         """Stores the gaps. Raises ValueError if they are too many or out of order."""
         if len(gaps) > RESTORE_GAPS_MAX or any(b.ms <= a.ms for a, b in pairwise(gaps)):
             raise ValueError("restore gaps are not in order")
         self.gaps = tuple(gaps)
         self.last = MessageId(gaps[-1].ms, 0) if gaps else ID_MIN
         self.due_since = due_since
+        self.jumps = tuple(jumps)
+        self._pauses = sorted((*gaps, *jumps), reverse=True)
 
     @property
     def is_due(self) -> bool:
@@ -147,16 +154,23 @@ class RestoreGaps:
     def with_next(self, ms: int) -> RestoreGaps:
         """Returns a copy that also has the gap in history which the latest restore has left, ending at `ms`."""
         assert self.due_since is not None
-        return RestoreGaps((*self.gaps, RestoreGap(ms, max(0, ms - self.due_since)))[-RESTORE_GAPS_MAX:])
+        return RestoreGaps(
+            (*self.gaps, RestoreGap(ms, max(0, ms - self.due_since)))[-RESTORE_GAPS_MAX:], None, self.jumps
+        )
 
     def with_hole(self, ms: int) -> RestoreGaps:
         """Returns these gaps and one more, for entries before `ms` that a salvage could not read."""
-        return RestoreGaps((*self.gaps, RestoreGap(ms, 0)), self.due_since)
+        return RestoreGaps((*self.gaps, RestoreGap(ms, 0)), self.due_since, self.jumps)
+
+    def with_jump(self, ms: int, jump_ms: int) -> RestoreGaps:
+        """Returns a copy that also has a jump of the log's time, ending at `ms`. Only the largest jumps are kept."""
+        jumps = sorted((*self.jumps, RestoreGap(ms, jump_ms)), key=lambda jump: jump.pause_ms)
+        return RestoreGaps(self.gaps, self.due_since, jumps[-CLOCK_JUMPS_MAX:])
 
     def cut_ms(self, time_ms: int, age_ms: int) -> int:
-        """Returns the last millisecond that is at least `age_ms` old, not counting the pauses before restores."""
+        """Returns the last millisecond that is at least `age_ms` old, not counting the pauses."""
         cut_ms = time_ms - age_ms
-        for ms, pause_ms in reversed(self.gaps):
+        for ms, pause_ms in self._pauses:
             if cut_ms >= ms:
                 break
             cut_ms -= pause_ms
@@ -164,7 +178,7 @@ class RestoreGaps:
 
     def due_ms(self, ms: int, age_ms: int) -> int:
         """Returns when messages of this millisecond become too old."""
-        return ms + age_ms + sum(gap.pause_ms for gap in self.gaps if ms < gap.ms)
+        return ms + age_ms + sum(gap.pause_ms for gap in self._pauses if ms < gap.ms)
 
     def split(self, read: ReadResult, after: MessageId) -> ReadResult:
         """Cuts a read off at the first restore gap above `after`. If no message is before it, returns the gap."""

@@ -117,7 +117,7 @@ def _update(space: Keyspace, key: Key, copy: Any) -> None:
         key.first, key.appended = copy.first, copy.appended
     elif isinstance(key, CollectionKey):
         key.items, key.charged = copy.items, copy.charged
-    if key.expire_ms != copy.expire_ms:
-        space.set_expiry(key, copy.expire_ms)
+    if key.expire_ms != copy.expire_ms or key.is_dated != copy.is_dated:
+        space.set_deadline(key, copy.expire_ms, copy.is_dated)
     key.version = copy.version
     key.used_at = max(key.used_at, copy.used_at)

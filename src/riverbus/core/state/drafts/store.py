@@ -24,6 +24,7 @@ class DraftStore(BaseStore):
         self.applies_rules = False
         self.memory_max = UNLIMITED
         self.level = real.level
+        self.clock = real.clock
         self.window_ms_max = real.window_ms_max
         self.archive = real.catalog.archive
         self.stored_max = UNLIMITED if real.stored_max else 0  # 0 means that nothing is kept on disk

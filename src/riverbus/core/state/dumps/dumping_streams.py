@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from riverbus import limits
 from riverbus._native import Channel
-from riverbus.core.loop.steps import slices
+from riverbus.core.loop.steps import slices, whole
 from riverbus.core.model.rdb.packed import UNPORTABLE_LENGTHS
 from riverbus.core.model.rdb.payloads import ValueType, encode_length, encode_string
 from riverbus.core.model.rdb.streams import RAW_ID, STREAM_VERSIONS, TIME, encode_node
@@ -35,6 +35,8 @@ class StreamDump:
         channel = space.store.get(key.log_name)
         assert channel is not None
         self._key = key.frozen()
+        for group in self._key.groups.values():
+            whole(group.move_times(-space.store.clock.ahead_ms))  # the payload has times of day
         self._channel = channel.frozen()
         self._first_id = channel.first_id
         self._volume = space.store.volume

@@ -41,6 +41,8 @@ def restore_by(
         return replies.BUSY_KEY
     if expire_ms > I64_MAX:
         return replies.invalid_expire("restore")
+    if terms.is_absolute:
+        expire_ms += space.store.clock.ahead_ms
     has_expired = terms.ttl_ms and expire_ms <= now_ms
     if has_expired:
         delete_if_there(space, name)
@@ -57,7 +59,7 @@ def restore_by(
         if isinstance(key, ErrorReply):
             return key
         if terms.ttl_ms:
-            space.set_expiry(key, expire_ms)
+            space.set_deadline(key, expire_ms, terms.is_absolute)
         if terms.idle_s is not None:
             key.used_at = space.uses.clock.now - terms.idle_s
         space.event("g", "restore", name)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from riverbus.commands import RestoreStream
+from riverbus.core.loop.steps import whole
 from riverbus.core.state import replies
 from riverbus.core.state.dumps.building import StreamBuilder
 from riverbus.core.state.dumps.restoring import restore_by
@@ -16,7 +17,7 @@ from riverbus.messages import ErrorReply, Reply
 
 
 def restore_stream(space: BaseKeyspace, command: RestoreStream) -> Reply:
-    builder = StreamBuilder(command.key, space.entry.time_ms)
+    builder = StreamBuilder(command.key, space.entry.time_ms - space.store.clock.ahead_ms)
     return restore_by(space, command, builder, partial(_store, space, builder))
 
 
@@ -35,6 +36,7 @@ def _store(space: BaseKeyspace, built: StreamBuilder) -> Key | ErrorReply:
     key.max_deleted = built.key.max_deleted
     key.groups = built.key.groups
     key.producers = built.key.producers
+    whole(key.move_times(space.store.clock.ahead_ms))  # the payload has times of day
     space.charge_stream(key, built.key.memory)
     stream_generations.on_renamed(space, key, channel, key.floor)
     space.entry.changes.append(("g", "restore", name))

@@ -14,6 +14,7 @@ from hashlib import blake2b
 import msgspec
 
 from riverbus import limits
+from riverbus.core.loop.steps import Task
 from riverbus.core.model.levels import LASTING_PRODUCERS
 from riverbus.core.state.idempotency.recency import RecencyMap
 from riverbus.limits import IDMP_DURATION_S_DEFAULT, IDMP_SIZE_DEFAULT, PUBLISH_KEYS_MAX, PUBLISH_KEYS_MS
@@ -134,6 +135,13 @@ class Producers(msgspec.Struct, gc=False):
         self.tracked += 1
         return producer
 
+    def move_times(self, ms: int) -> Task[None]:
+        """Adds `ms` to the times at which the keys were used."""
+        for name, producer in self.by_name.frozen().items() if ms else ():
+            used = {key: Used(each.time_ms + ms, each.ms, each.seq) for key, each in producer.used.items()}
+            self.by_name.put(name, Producer(producer.epoch, used, producer.bytes))
+            yield len(used)
+
     def configure(self, duration_s: int, size: int) -> None:
         """Sets the duration and the size of the window. A change of the bounds forgets all keys, as in Redis."""
         if (duration_s, size) != (self.duration_s, self.size):
@@ -168,14 +176,11 @@ class Bucket(msgspec.Struct, gc=False):
 
 
 class PublishKeys:
-    """The keys of publishes (BUS.PUBLISH channel message KEY key). Each is known for the window of the channel's rule.
+    """The keys of publishes below format version KEPT_KEYS. From that version on, new keys are in kept_keys.py.
 
-    There may be about `PUBLISH_KEYS_MAX`; then the oldest are forgotten. Keys are spread over buckets by their digest,
-    and each bucket forgets its own oldest keys. Only a cryptographic digest of channel and key is stored: it is small,
-    and no client can make a key that hides another one.
-
-    To refuse new keys instead would limit a shard to some 400 keyed publishes a second. So a node warns when keys are
-    forgotten early (core/storage/retention.py).
+    There may be about `PUBLISH_KEYS_MAX`; then the oldest are forgotten, and a node warns (core/storage/retention.py).
+    Keys are spread over buckets by their digest, and each bucket forgets its own oldest keys. Only a cryptographic
+    digest of channel and key is stored: it is small, and no client can make a key that hides another one.
     """
 
     def __init__(self) -> None:
@@ -218,6 +223,13 @@ class PublishKeys:
                 self.reach_ms = time_ms - oldest.time_ms
         self.count += count - before
         return PUBLISH_KEY_COST * (count - before)
+
+    def drop_expired(self, cut_ms: int) -> None:
+        """Empties the buckets that have no key newer than `cut_ms`."""
+        for number, bucket in enumerate(self.buckets):
+            if bucket.used and next(reversed(bucket.used.values())).time_ms <= cut_ms:
+                self.count -= len(bucket.used)
+                self.buckets[number] = Bucket(0, {})
 
     def frozen(self) -> list[dict[bytes, Used]]:
         return [bucket.used for bucket in self.buckets]

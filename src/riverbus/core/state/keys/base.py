@@ -15,7 +15,7 @@ from xxhash import xxh3_64_intdigest
 
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, Hook, split_name
-from riverbus.core.model.levels import ALL_OR_NOTHING, HTTP_STREAMS, RESERVES, STAMPS
+from riverbus.core.model.levels import ALL_OR_NOTHING, CLOCK_STEPS, HTTP_STREAMS, RESERVES, STAMPS
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import LEASE_NEWS
 from riverbus.core.state.channels.base import BaseStore
@@ -87,6 +87,11 @@ class BaseKeyspace(ABC):
     @property
     def level(self) -> int:
         return self.store.level
+
+    @property
+    def steady_ms(self) -> int:
+        """The entry's time without the jumps that followed corrected clocks, for measuring durations."""
+        return self.entry.time_ms - self.store.clock.jumped_ms
 
     @property
     def expiring_count(self) -> int:
@@ -240,6 +245,11 @@ class BaseKeyspace(ABC):
             key.epoch = self.store.epoch
         if type(key) is StreamKey and self.store.level >= STAMPS:
             key.revision = self.entry.index
+
+    def set_deadline(self, key: Key, expire_ms: int, is_dated: bool) -> None:
+        """Sets a key's expiry in the log's time, and records whether the client gave a time of day or a duration."""
+        self.set_expiry(key, expire_ms)
+        key.is_dated = is_dated and self.store.level >= CLOCK_STEPS
 
     def changed(self, key: Key) -> None:
         """Prepares a key for a change, and gives it a new version so that WATCH notices."""

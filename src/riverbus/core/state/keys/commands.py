@@ -90,7 +90,7 @@ def ttl(space: BaseKeyspace, command: commands.Ttl, now_ms: int) -> Reply:
         return -2
     if key.expire_ms == NO_EXPIRY:
         return -1
-    left_ms = key.expire_ms if command.is_absolute else max(0, key.expire_ms - now_ms)
+    left_ms = max(0, key.expire_ms - (space.store.clock.ahead_ms if command.is_absolute else now_ms))
     return (left_ms + 500) // 1000 if command.in_seconds else left_ms
 
 
@@ -272,13 +272,15 @@ def expire(space: BaseKeyspace, command: commands.Expire) -> Reply:
     at_ms = ms if is_absolute else now_ms + ms
     if at_ms > I64_MAX:
         return replies.invalid_expire(verb)
+    if is_absolute:
+        at_ms += space.store.clock.ahead_ms
     key = space.take(name)
     if key is None or (condition and not _may_expire(key, at_ms, condition)):
         return 0
     if at_ms <= now_ms:
         _delete(space, key)
         return 1
-    space.set_expiry(key, at_ms)
+    space.set_deadline(key, at_ms, is_absolute)
     if type(key) is StreamKey:
         if key.http is not None:
             _end_sliding(space, key, key.http)
@@ -332,6 +334,8 @@ def set_(space: BaseKeyspace, command: commands.SetString) -> Reply:
         expire_ms = ms if is_absolute else space.entry.time_ms - space.entry.lag_ms + ms
         if ms <= 0 or expire_ms > I64_MAX:
             return replies.invalid_expire(verb)
+        if is_absolute:
+            expire_ms += space.store.clock.ahead_ms
     key = space.take(name)
     old = None
     if wants_old and space.counts_reads:
@@ -344,11 +348,11 @@ def set_(space: BaseKeyspace, command: commands.SetString) -> Reply:
     if fails_condition:
         return 0 if verb == "setnx" else old
     if keep_ttl and key is not None:
-        expire_ms = key.expire_ms
+        expire_ms, is_absolute = key.expire_ms, key.is_dated
     if (key := space.put_string(name, key, value, "set", KEY_COST + len(name) + len(value))) is None:
         return replies.OUT_OF_MEMORY
-    if expire_ms != key.expire_ms:
-        space.set_expiry(key, expire_ms)
+    if expire_ms != key.expire_ms or is_absolute != key.is_dated:
+        space.set_deadline(key, expire_ms, is_absolute)
     if space.entry.wants_events and ms is not None:
         space.event("g", "expire", name)
     return 1 if verb == "setnx" else old if wants_old else OK

@@ -46,6 +46,7 @@ class _Record(NamedTuple):
     http: HttpState | None = None
     marking: Marking | None = None  # left out if None, as level 10 lacks it
     writer: WriterState | None = None  # the same for level 11
+    is_dated: bool = False  # left out if false, as level 14 lacks it
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -85,7 +86,9 @@ class DiskKeys:
         rest = key.max_deleted, key.node_base, key.floor, key.is_channel, max(key.revision, key.version)
         deadline = b"" if key.expire_ms == NO_EXPIRY else _DEADLINE.pack(key.flushes, key.expire_ms)
         newer: tuple[object, ...] = ()
-        if key.writer is not None:
+        if key.is_dated:
+            newer = key.created, key.http, key.marking, key.writer and key.writer.stored, True
+        elif key.writer is not None:
             newer = key.created, key.http, key.marking, key.writer.stored
         elif key.marking is not None:
             newer = key.created, key.http, key.marking
@@ -95,10 +98,11 @@ class DiskKeys:
 
     def decode(self, channel: Channel, data: bytes) -> None:
         """Builds a stream's key from its part of a record, and attaches it to the channel."""
-        version, flushes, idmp, expire_ms, *rest, created, http, marking, writer = _decode(data)
+        version, flushes, idmp, expire_ms, *rest, created, http, marking, writer, is_dated = _decode(data)
         name = channel.name.removeprefix(APART_PREFIX)
         key = StreamKey(name, channel.epoch, version, flushes, {}, Producers(*idmp), 0, expire_ms, expire_ms)
         key.created, key.http, key.marking, key.writer = created, http, marking, writer
+        key.is_dated = is_dated
         key.memory = key.record_memory()
         key.max_deleted, key.node_base, key.floor, key.is_channel, key.revision = rest  # type: ignore[assignment]
         key.log_name, key.is_on_disk, key.is_cataloged, channel.stream = channel.name, True, True, key

@@ -18,8 +18,10 @@ from typing import Any, ClassVar, Self, final
 
 import msgspec
 
-from riverbus._native import Deque, Pending, Table
+from riverbus._native import Deque, Pending, PendingEntry, Table
 from riverbus.commands import StreamProducer, WriterTerms
+from riverbus.commands.bounds import I64_MAX
+from riverbus.core.loop.steps import Task
 from riverbus.core.state.idempotency.keys import Producers
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from riverbus.messages.http_streams import JSON, End, Marking
@@ -68,6 +70,7 @@ class StringKey(msgspec.Struct, gc=False):
     queued_in: int = 0  # the number of that heap
     appended: tuple[bytes, ...] = ()  # a tuple, since copies of the key share it
     used_at: float = 0.0  # not replicated (uses.py); 0: unknown
+    is_dated: bool = False  # the expiry was given as a time of day, and not as a duration (state/clock_steps.py)
 
     @property
     def value(self) -> bytes:
@@ -128,6 +131,11 @@ class Consumer(msgspec.Struct, gc=False):
     pending: int = 0
 
 
+def _moved(time_ms: int, ms: int) -> int:
+    """Adds `ms` to a time in a group. A negative value is no time, and stays as it is."""
+    return time_ms if time_ms < 0 else min(max(0, time_ms + ms), I64_MAX)
+
+
 def new_pending() -> Pending:
     return Pending(BLOCK_ENTRIES)
 
@@ -161,6 +169,17 @@ class Group(msgspec.Struct, gc=False):
         names = sum(map(len, self.consumers))
         held = GROUP_COST + len(self.name) + CONSUMER_COST * len(self.consumers) + names
         return held + PENDING_COST * self.pending.length
+
+    def move_times(self, ms: int) -> Task[None]:
+        """Adds `ms` to the times at which entries were delivered and consumers were seen."""
+        if not ms:
+            return
+        for consumer in self.consumers.values():
+            consumer.seen_ms = _moved(consumer.seen_ms, ms)
+            consumer.active_ms = _moved(consumer.active_ms, ms)
+        for entry in self.pending.frozen().entries(ID_MIN, ID_MAX):
+            self.pending.put(PendingEntry(entry.id, _moved(entry.time_ms, ms), entry.deliveries, entry.consumer))
+            yield 1
 
     def frozen(self) -> Group:
         copied = copy(self)
@@ -283,6 +302,13 @@ class StreamKey(msgspec.Struct, gc=False):
     marking: Marking | None = None  # see keys/stream_generations.py
     writer: WriterState | None = None
     used_at: float = 0.0
+    is_dated: bool = False
+
+    def move_times(self, ms: int) -> Task[None]:
+        """Adds `ms` to the times in the stream's groups and idempotency window."""
+        for group in self.groups.values():
+            yield from group.move_times(ms)
+        yield from self.producers.move_times(ms)
 
     def frozen(self) -> StreamKey:
         copied = copy(self)
@@ -343,6 +369,7 @@ class CollectionKey(msgspec.Struct, gc=False):
     queued_ms: int = NO_EXPIRY
     queued_in: int = 0
     used_at: float = 0.0
+    is_dated: bool = False
 
     @classmethod
     def new_items(cls, encoding: str | None = None) -> Any:

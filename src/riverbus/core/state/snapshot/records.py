@@ -2,9 +2,9 @@
 
 The records appear in this order, where `?` means optional, `*` zero or more, and `+` one or more:
 
-    KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, DORMANT*, CURSORS*, LAPSED*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
-    PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*, APPS*, SCRIPT_FLUSHES?, SCRIPT*,
-    LIBRARY*, EXPIRY_HOLDS?, RECEIPT*,
+    KEYSPACE, PUBLISH_KEYS*, KEPT_KEYS*, SEQUENCES*, DORMANT*, CURSORS*, LAPSED*, USERS*, CLUSTER?, SETTINGS?, ERASED?,
+    FLUSHES?, PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*, APPS*, SCRIPT_FLUSHES?,
+    SCRIPT*, LIBRARY*, EXPIRY_HOLDS?, CLOCK?, RECEIPT*,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*, HTTP_TABLE*
 
 Each record is the msgpack array of one of the structs below. The exception is PENDING, which stores the raw columns of
@@ -33,6 +33,7 @@ from riverbus.commands import DurableTarget, Hook
 from riverbus.commands.bounds import Count
 from riverbus.core.access.apps import AppRow
 from riverbus.core.access.replicated import encode_users
+from riverbus.core.model.clock_steps import ClockSteps
 from riverbus.core.model.known_scripts import script_digest
 from riverbus.core.model.levels import LEVEL, fault_of
 from riverbus.core.model.libraries import LoadedLibrary
@@ -41,9 +42,11 @@ from riverbus.core.model.presence import Mark
 from riverbus.core.model.receipts import Receipt
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.base import DatabaseFlush
+from riverbus.core.state.channels.windows import RestoreGap, RestoreGaps
 from riverbus.core.state.collections.common import chunks_of
 from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner
 from riverbus.core.state.idempotency import sequences
+from riverbus.core.state.idempotency.kept_keys import KeptKey
 from riverbus.core.state.idempotency.keys import Producers, Used
 from riverbus.core.state.keys.key import (
     EPOCH_AND_SEQ,
@@ -78,12 +81,12 @@ APPS, REVOCATIONS = 126, 127
 HTTP_TABLE, DORMANT = 63, 64
 PRESENCE, HOOKS = 28, 29
 LAPSED = 47
-EXPIRY_HOLDS = 78
+EXPIRY_HOLDS, CLOCK, KEPT_KEYS = 78, 79, 80
 RECEIPT = 103
 COUNTED, SEEN, WEB_OFFSETS = range(40, 43)  # older releases lack these: they occur only at levels that those refuse
-_OF_KEYSPACE = (KEYSPACE, ERASED, EXPIRY_HOLDS, FLUSHES, DELETIONS)
+_OF_KEYSPACE = (KEYSPACE, ERASED, EXPIRY_HOLDS, CLOCK, FLUSHES, DELETIONS)
 _OF_KEYS = (STRING, COLLECTION, ELEMENTS, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, HTTP_TABLE)
-_OF_PUBLISHERS = (PUBLISH_KEYS, SEQUENCES, DORMANT, RECEIPT)
+_OF_PUBLISHERS = (PUBLISH_KEYS, KEPT_KEYS, SEQUENCES, DORMANT, RECEIPT)
 _OF_SUBSCRIBERS = (CURSORS, LAPSED, PRESENCE, COUNTED, HOOKS, SEEN, WEB_OFFSETS)
 _OF_CLUSTER = (USERS, REVOCATIONS, APPS, SETTINGS, CLUSTER)
 _OF_CODE = (SCRIPT_FLUSHES, SCRIPT, LIBRARY)
@@ -125,6 +128,7 @@ class _String(NamedTuple):
     version: int
     expire_ms: int
     value: bytes
+    is_dated: bool = False  # left out if false, here and in the next two, as level 14 lacks it
 
 
 class _Collection(NamedTuple):
@@ -135,6 +139,7 @@ class _Collection(NamedTuple):
     encoding: str
     length: int
     digest: int
+    is_dated: bool = False
 
 
 class _Stream(NamedTuple):
@@ -154,6 +159,7 @@ class _Stream(NamedTuple):
     http: HttpState | None = None
     marking: Marking | None = None  # left out if None, as level 10 lacks it
     writer: WriterState | None = None  # the same for level 11
+    is_dated: bool = False
 
 
 class _Group(NamedTuple):
@@ -217,6 +223,7 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
     payloads: dict[int, Iterable[bytes]] = {
         KEYSPACE: [_encode(_Keyspace(space.count, tables.publish_keys.count, forgotten, tables.sequences.count))],
         PUBLISH_KEYS: map(_encode, chain.from_iterable(map(_used_parts, tables.publish_keys.frozen()))),
+        KEPT_KEYS: map(_encode, tables.kept_keys.frozen()),
         SEQUENCES: _sequence_payloads(tables.sequences.producers.copy()),
         DORMANT: _dormant_payloads(tables.sequences.dormant.frozen().items()),
         CURSORS: _cursor_payloads(tables.cursors.frozen()),
@@ -238,6 +245,7 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         SCRIPT: list(tables.scripts.sources.values()),  # the source as it is
         LIBRARY: map(_encode, tables.scripts.libraries.by_name.values()),
         EXPIRY_HOLDS: [_encode(space.expiry_holds)] if space.expiry_holds else [],
+        CLOCK: [_encode((space.store.clock, space.store.restore_gaps.jumps))] if space.store.clock.taken else [],
         RECEIPT: map(_encode, list(tables.receipts.values())),
     }
     return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
@@ -292,9 +300,10 @@ def _cursor_payloads(owners: list[tuple[Owner, list[tuple[DurableTarget, Cursor]
 def records_of(key: Key) -> Iterator[Record]:
     """Yields the records of a frozen key."""
     if isinstance(key, StringKey):
-        yield STRING, _encode(_String(key.name, key.version, key.expire_ms, key.value))
+        fields = key.name, key.version, key.expire_ms, key.value
+        yield STRING, _encode((*fields, True) if key.is_dated else fields)
     elif isinstance(key, CollectionKey):
-        yield COLLECTION, _encode(_head_of(key))
+        yield COLLECTION, _encode(_head_of(key)[: None if key.is_dated else -1])
         for chunk in chunks_of(key.items, Deque.values if isinstance(key, ListKey) else Table.flat, 0, len(key.items)):
             yield ELEMENTS, _encode(chunk)
     else:
@@ -309,6 +318,9 @@ def _stream_fields(key: StreamKey) -> tuple[object, ...]:
     counts = len(key.groups), len(producers.by_name), key.memory
     fields = key.name, key.version, key.expire_ms, key.max_deleted, key.floor, key.node_base, idmp, *counts
     revision = key.revision if key.revision > key.version else 0
+    if key.is_dated:
+        writer = key.writer and key.writer.stored
+        return *fields, key.is_channel, revision, key.created, key.http, key.marking, writer, True
     if key.writer is not None:
         return *fields, key.is_channel, revision, key.created, key.http, key.marking, key.writer.stored
     if key.marking is not None:
@@ -341,7 +353,9 @@ def _records_of_parts(key: StreamKey) -> Iterator[Record]:
 
 def _head_of(key: CollectionKey) -> _Collection:
     items = key.items
-    return _Collection(key.name, key.version, key.expire_ms, key.type_name, items.encoding, len(items), items.digest)
+    return _Collection(
+        key.name, key.version, key.expire_ms, key.type_name, items.encoding, len(items), items.digest, key.is_dated
+    )
 
 
 # --- reading ----------------------------------------------------------------------------------------------------------
@@ -354,6 +368,7 @@ class KeyspaceRestore:
         self._space = space
         self._announced: _Keyspace | None = None
         self._flushes: dict[int, DatabaseFlush] = {}  # set at the end: no key that is read is a new one
+        self._jumps: list[RestoreGap] = []
         self._stream: StreamKey | None = None
         self._collection: tuple[CollectionKey, _Collection] | None = None  # with what was announced
         self._groups_left = 0
@@ -387,6 +402,8 @@ class KeyspaceRestore:
             self._space.erased = int.from_bytes(payload, "big")
         elif kind == EXPIRY_HOLDS:
             self._space.expiry_holds = decode(payload, type=dict[Count, Count])
+        elif kind == CLOCK:
+            self._space.store.clock, self._jumps = decode(payload, type=tuple[ClockSteps, list[RestoreGap]])
         elif kind == FLUSHES:
             self._flushes = decode(payload, type=dict[int, DatabaseFlush])
         else:
@@ -396,6 +413,8 @@ class KeyspaceRestore:
         """Restores a record of the tables that deduplicate publishes."""
         if kind == PUBLISH_KEYS:
             self._take_publish_keys(payload)
+        elif kind == KEPT_KEYS:
+            self._take_kept_keys(payload)
         elif kind == SEQUENCES:
             name, below, stretches = decode(payload, type=_Sequences)
             self._space.tables.sequences.restore(name, below, [sequences.Stretch(*fields) for fields in stretches])
@@ -448,8 +467,8 @@ class KeyspaceRestore:
             self._take_collection(_decode_collection(payload))
         elif kind == STRING:
             self._close_stream()
-            name, version, expire_ms, value = _decode_string(payload)
-            self._adopt(StringKey(name, 0, version, value, expire_ms))
+            name, version, expire_ms, value, is_dated = _decode_string(payload)
+            self._adopt(StringKey(name, 0, version, value, expire_ms, is_dated=is_dated))
         elif kind == STREAM:
             self._close_stream()
             self._take_stream(payload)
@@ -472,6 +491,8 @@ class KeyspaceRestore:
         self._close_stream()
         space = self._space
         space.store.database_flushes = self._flushes
+        gaps = space.store.restore_gaps
+        space.store.restore_gaps = RestoreGaps(gaps.gaps, gaps.due_since, self._jumps)
         space.tables.sequences.finish()
         space.tables.recount()
         counted = space.count, space.tables.publish_keys.count, space.tables.sequences.count
@@ -501,6 +522,13 @@ class KeyspaceRestore:
                 raise ValueError("an empty digest")
             self._space.tables.publish_keys.restore(digest, Used(time_ms, ms, seq))
 
+    def _take_kept_keys(self, payload: bytes) -> None:
+        window_ms, keys = decode(payload, type=tuple[Count, list[KeptKey]])
+        for key in keys:
+            if not key.digest:
+                raise ValueError("an empty digest")
+            self._space.tables.kept_keys.add(key, window_ms)
+
     def _take_dormant(self, payload: bytes) -> None:
         known = self._space.tables.sequences
         for name, dormant in decode(payload, type=list[tuple[bytes, sequences.Dormant]]):
@@ -517,6 +545,7 @@ class KeyspaceRestore:
         if (kind := _KINDS.get(head.type_name)) is None or head.length < 1:
             raise ValueError(f"a collection has an invalid type or length, got {head.type_name!r} and {head.length}")
         key = kind(head.name, 0, head.version, kind.new_items(head.encoding), expire_ms=head.expire_ms)
+        key.is_dated = head.is_dated
         self._collection = key, head
 
     def _take_elements(self, payload: bytes, key: CollectionKey, head: _Collection) -> None:
@@ -561,6 +590,7 @@ class KeyspaceRestore:
             http=record.http,
             marking=record.marking,
             writer=record.writer,
+            is_dated=record.is_dated,
         )
         self._space.store.set_key(channel, self._stream)
         self._groups_left, self._producers_left = record.groups, record.producers

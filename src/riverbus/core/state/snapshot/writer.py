@@ -38,6 +38,7 @@ from riverbus.core.state.snapshot.records import (
     DORMANT,
     ELEMENTS,
     HTTP_TABLE,
+    KEPT_KEYS,
     PRESENCE,
     TABLE_ROWS,
     keyspace_records,
@@ -190,7 +191,7 @@ class SnapshotWriter:
                 if not record:
                     break
                 records += 1 if record[0] != RECORD_TOMBSTONES else TOMBSTONES_PER_RECORD // 8
-                if record[0] in (ELEMENTS, HTTP_TABLE, DORMANT, PRESENCE, COUNTED):
+                if record[0] in (ELEMENTS, HTTP_TABLE, DORMANT, KEPT_KEYS, PRESENCE, COUNTED):
                     records += min(len(record) // 32, ELEMENTS_WEIGHT_MAX)
                 elif record[0] in TABLE_ROWS:
                     records += min(len(record) // 8, ELEMENTS_WEIGHT_MAX)

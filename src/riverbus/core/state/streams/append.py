@@ -36,7 +36,8 @@ def open_channel(
 ) -> tuple[Channel, Id] | ErrorReply:
     """Finds or creates the channel or stream for an append of `count` messages, or returns an error.
 
-    On success, returns the channel and a floor: an ID that all new IDs must exceed.
+    On success, returns the channel and a floor: an ID that all new IDs must exceed. For XADD, the floor alone
+    determines the new IDs.
     """
     store = space.store
     if store.may_have_apart:
@@ -53,7 +54,15 @@ def open_channel(
         return store.open(name, space.entry.time_ms), ID_MIN
     converted = channel.memory() if key is None and channel is not None else 0
     memory = COST_MAX + len(name) + 4 * count + body_bytes + converted
-    return _open_stream(space, name, key, channel, kind, count, memory)
+    if store.clock.ahead_ms and kind == XADD and (first := _id_of_day(space, key, channel)) is not None:
+        opened = _open_stream(space, name, key, channel, kind, count, memory, first.previous())
+        if not isinstance(opened, ErrorReply):
+            stream_generations.on_id_chosen(space, opened[0].stream, opened[0].last_id, first)
+        return opened
+    opened = _open_stream(space, name, key, channel, kind, count, memory)
+    if type(opened) is ErrorReply or opened[1][0] >= (now_ms := space.entry.time_ms):
+        return opened
+    return opened[0], (now_ms - 1, SEQ_MAX)
 
 
 def _log_for(space: BaseKeyspace, name: bytes, channel: Channel | None, kind: int) -> Channel | None:
@@ -149,6 +158,8 @@ def xadd(space: BaseKeyspace, command: XAdd) -> Reply:
         key, channel = taken
     if producer is not None and (answer := _duplicate_or_refusal(space, key, producer, command)) is not None:
         return answer
+    if space.store.clock.ahead_ms and chosen_id is None and (chosen_id := _id_of_day(space, key, channel)) is not None:
+        command = command._replace(id=chosen_id)
 
     memory = COST_MAX + len(name) + 4 + len(body)
     if chosen_id is None:
@@ -195,6 +206,18 @@ def _take_stream(
     if store.may_have_apart:
         channel = store.log_of(name) if key is None else store.get(key.log_name)
     return key, channel
+
+
+def _id_of_day(space: BaseKeyspace, key: StreamKey | None, channel: Channel | None) -> MessageId | None:
+    """Returns the ID for `*` by the time of day, which is behind the log's time because the clocks were set back.
+
+    As in Redis, only the stream's own last ID limits it. Returns None for a stream that was created over HTTP, whose
+    IDs are opaque offsets, and for one that has run out of IDs.
+    """
+    if key is not None and key.http is not None:
+        return None
+    top = MessageId(*_top(space, channel))
+    return None if top == ID_MAX else max(top.next(), MessageId(space.entry.time_ms - space.store.clock.ahead_ms, 0))
 
 
 def _idempotent_id(command: XAdd) -> bytes:

@@ -15,6 +15,7 @@ the mark in the offset (keys/stream_generations.py).
 from __future__ import annotations
 
 from riverbus._native import Channel, ChannelStore
+from riverbus.core.model.clock_steps import ClockSteps
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.state.channels import history
 from riverbus.core.state.keys.base import BaseKeyspace
@@ -35,7 +36,7 @@ def read_page(space: BaseKeyspace, query: ReadStream, now_ms: int) -> StreamPage
         return StreamPage("absent" if key is None else "other")
     channel = space.store.get(key.log_name)
     assert channel is not None
-    facts = facts_of(key, channel)
+    facts = facts_of(key, channel, space.store.clock)
     start = query.after
     after = start.id if isinstance(start, AtEntry) else start
     if query.incarnation is not None and query.incarnation != key.created:
@@ -60,9 +61,11 @@ def read_page(space: BaseKeyspace, query: ReadStream, now_ms: int) -> StreamPage
     return StreamPage("found", facts, read.runs, read.cursor)
 
 
-def facts_of(key: StreamKey, channel: Channel) -> StreamFacts:
+def facts_of(key: StreamKey, channel: Channel, clock: ClockSteps) -> StreamFacts:
     state = key.http or OF_XADD
     expire_ms = None if key.expire_ms == NO_EXPIRY else key.expire_ms
+    if expire_ms is not None and state.ttl_s is None:
+        expire_ms -= clock.ahead_ms  # clients receive it as a time of day
     writer = key.writer
     return StreamFacts(
         incarnation=key.created,

@@ -48,7 +48,7 @@ def stream_write(space: BaseKeyspace, command: StreamWrite) -> Reply:
             elif error := _append(space, key, state, command):
                 return error
     elif command.verb == "create":
-        verdict = Verdict.EXISTS if _is_configured_as(key, state, command) else Verdict.OTHER_CONFIGURATION
+        verdict = Verdict.EXISTS if _is_configured_as(space, key, state, command) else Verdict.OTHER_CONFIGURATION
     state = key.http or OF_XADD
     if state.ttl_s is not None:
         renew(space, key, state.ttl_s)
@@ -98,7 +98,7 @@ def _create(space: BaseKeyspace, command: StreamWrite) -> Reply:
     if command.ttl_s is not None:
         renew(space, key, command.ttl_s)
     elif command.expire_ms is not None:
-        space.set_expiry(key, max(command.expire_ms, space.entry.time_ms))
+        space.set_deadline(key, max(command.expire_ms + space.store.clock.ahead_ms, space.entry.time_ms), is_dated=True)
         space.event("g", "expire", name)
     return written(key, channel.last_id, Verdict.CREATED, NO_PRODUCER)
 
@@ -122,14 +122,16 @@ def create_admitted(space: BaseKeyspace, state: HttpState, command: StreamWrite)
     return found
 
 
-def _is_configured_as(key: StreamKey, state: HttpState, command: StreamWrite) -> bool:
+def _is_configured_as(space: BaseKeyspace, key: StreamKey, state: HttpState, command: StreamWrite) -> bool:
     """True if a PUT asks for the content type, expiry and closed state that the stream has.
 
     An app's default TTL counts as none: it may have changed since, and XADD does not apply it.
     """
     same_type = media_type(state.content_type) == media_type(command.content_type)
     same_ttl = (None if state.is_default_ttl else state.ttl_s) == (None if command.is_default_ttl else command.ttl_s)
-    expire_ms = None if state.ttl_s is not None or key.expire_ms == NO_EXPIRY else key.expire_ms
+    expire_ms = (
+        None if state.ttl_s is not None or key.expire_ms == NO_EXPIRY else key.expire_ms - space.store.clock.ahead_ms
+    )
     same_expiry = expire_ms == (command.expire_ms if command.ttl_s is None else None)
     return same_type and same_ttl and same_expiry and state.is_closed == command.closes
 

@@ -321,7 +321,14 @@ def xinfo_stream(space: BaseKeyspace, command: XInfoStream, now_ms: int) -> Repl
     if not command.full:
         reply[b"groups"] = len(key.groups) if key is not None else 0
         return _stream_summary(reply, [view.range(ID_MIN, ID_MAX, 1, is_reverse) for is_reverse in (False, True)])
-    groups = [_GroupThen(each, _group_head(space.level, key, channel, each)) for each in _groups(key)] if key else []
+    groups = (
+        [
+            _GroupThen(_in_time_of_day(space, each), _group_head(space.level, key, channel, each))
+            for each in _groups(key)
+        ]
+        if key
+        else []
+    )
     pages = view.frozen().pages(space.store.volume, ID_MIN, ID_MAX, command.limit or SEQ_MAX, False)
     return _stream_full(reply, pages, groups, command.limit or None)
 
@@ -388,6 +395,14 @@ def _stream_full(
     except _TooLarge:
         return REPLY_TOO_LARGE
     return reply | {b"entries": entries, b"groups": described}
+
+
+def _in_time_of_day(space: BaseKeyspace, group: Group) -> Group:
+    """Returns the group, or a copy of it, with times that clients can compare with their clocks."""
+    if space.store.clock.ahead_ms:
+        group = group.frozen()
+        whole(group.move_times(-space.store.clock.ahead_ms))
+    return group
 
 
 class _GroupThen:
