@@ -225,11 +225,11 @@ class EmbeddedCluster:
 
     @asynccontextmanager
     async def slow_consumers(self) -> AsyncIterator[None]:
-        """Pause delivery to existing subscribers during an `async with` block, as if they had stopped reading.
+        """Pause delivery to existing subscribers during an `async with` block, as if they had fallen far behind.
 
         When the block ends, the subscribers receive the messages that are still retained, and a gap if any messages
-        were removed. If a client's heartbeat is unanswered for its reply timeout of 3 seconds, the client opens a new
-        connection instead of waiting.
+        were removed. A plain Redis client is disconnected instead of receiving a gap. If a client's heartbeat is
+        unanswered for its reply timeout of 3 seconds, the client opens a new connection instead of waiting.
         """
         await self.start()
         self.running.hold_subscribers()

@@ -6,8 +6,8 @@ import { count, duration, many } from './figures.js'
 import { link, unheard } from './page.js'
 
 const REASONS = {
-  window_passed: ['Subscribers needed messages that were no longer retained', 'They received a gap notification. Retain more history, unless the messages were trimmed or erased.'],
-  restore_gap: ['Subscribers read past the point of a restore', 'Messages from after the backup, or from an earlier cluster, are lost. The subscribers received a gap notification. Retaining more history would not help.'],
+  window_passed: ['Subscribers needed messages that were no longer retained', 'They received a gap notification or were disconnected. Retain more history, unless the messages were trimmed or erased.'],
+  restore_gap: ['Subscribers read past the point of a restore', 'Messages from after the backup, or from an earlier cluster, are lost. The subscribers received a gap notification or were disconnected. Retaining more history would not help.'],
   unsubscribed_behind: ['Subscribers unsubscribed before they had caught up', 'The remaining messages were not delivered to them.'],
   too_many_cursors: ['Slow subscribers were behind in too many channels', 'They were disconnected. Use narrower patterns.'],
   replies_unread: ['Clients did not read their replies', 'They were disconnected.'],
@@ -17,9 +17,9 @@ const REASONS = {
   monitor_slow: ['MONITOR clients did not keep up', 'They were disconnected.'],
   api_unsigned: ['Backend requests were not authorized', 'Their signature, secret or token was missing or rejected. The app’s log, under Apps, shows the reason.'],
   api_crowded: ['Backends had too many connections', 'The oldest connections were closed.'],
-  events_unread: ['Keyspace events did not reach a slow subscriber', 'They are not retained, so they cannot be replayed.'],
+  events_unread: ['Subscribers may have missed keyspace events', 'They were disconnected, because these events cannot be replayed.'],
   relay_dropped: ['Messages with durability “none” did not reach another node', 'The node was disconnected or did not keep up.'],
-  fleeting_unread: ['Messages with durability “none” did not reach a slow subscriber', 'They are not retained, so they cannot be replayed.'],
+  fleeting_unread: ['Subscribers may have missed messages with durability “none”', 'They were disconnected, because these messages cannot be replayed.'],
   cursors_unsaved: ['The last offsets of durable subscribers were not saved', 'The subscribers may receive some messages twice.'],
   lapses_forgotten: ['Expired durable offsets were forgotten', 'There were too many. Subscribers that return receive no gap notification.'],
   cursors_evicted: ['Offsets of durable subscribers were evicted', 'There were too many. Subscribers that were disconnected start with new messages.'],

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
+from riverbus import limits
 from riverbus._native import Log
 from riverbus.core.consensus.members import Members
 from riverbus.core.ports.interfaces import Links, SnapshotFile, Snapshots
@@ -245,14 +246,17 @@ class EmbeddedConnection(ClientConnection):
     # --- a client that does not read, for tests -----------------------------------------------------------------------
 
     def hold(self) -> None:
-        """Send nothing more to the client, as if it did not read its socket."""
+        """Send nothing more to the client, as if it did not read its socket and its backlog were full."""
         if self._held is None and self.session is not None:
             self._held, self.direct = [], None
+            self._connections = self.session.registry.connections
+            self._connections.subscriber_bytes_max = 0
             self.session.on_blocked()
 
     def release(self) -> None:
         held, self._held = self._held, None
         if held is not None:
+            self._connections.subscriber_bytes_max = limits.SUBSCRIBER_BACKLOG_BYTES
             self.direct = None if self.is_ending else self.socket
             self.write(b"".join(held))
             self.resume_writing()
