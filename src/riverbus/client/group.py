@@ -28,24 +28,26 @@ from riverbus.client.commander import Commander, Retry
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import program_name
 from riverbus.client.history import Position, message_of
+from riverbus.client.hub import QUIET_S
 from riverbus.client.items import Item, Items
 from riverbus.client.keepalive import Keepalive, in_parts
 from riverbus.client.lifetime import Home
 from riverbus.client.retries import DELAY_S, TRIES, Retries, RetryPolicy
 from riverbus.client.values import (
     Channel,
+    Gap,
+    HistoryLost,
     Message,
     Name,
     Refused,
     Unreachable,
     id_from,
     id_from_bytes,
-    log_gap,
     logger,
     name_from_bytes,
     name_of,
 )
-from riverbus.messages import BusError, MessageId, OutcomeUnknown, Unavailable
+from riverbus.messages import BusError, MessageId, OutcomeUnknown, Unavailable, is_made_up
 
 if TYPE_CHECKING:
     from riverbus.client.bus import Bus
@@ -66,8 +68,8 @@ end
 """
 
 
-async def create_group(bus: Bus, channel: Name, group: Name, since: bytes) -> None:
-    """Makes a group that gets a channel's messages, unless it is there. An older node needs no CHANNEL for that."""
+async def create_group(bus: Bus, channel: Name, group: Name, since: bytes) -> bool:
+    """Makes a group that gets a channel's messages, and returns False if it exists. An older node needs no CHANNEL."""
     for option in (("CHANNEL",), ()):
         try:
             await bus.execute("XGROUP", "CREATE", channel, group, since, "MKSTREAM", *option, is_read=True)
@@ -76,7 +78,10 @@ async def create_group(bus: Bus, channel: Name, group: Name, since: bytes) -> No
                 continue
             if error.code != "BUSYGROUP":
                 raise
-        return
+        else:
+            return True
+        break
+    return False
 
 
 class Group(Items[Item]):
@@ -102,7 +107,7 @@ class Group(Items[Item]):
             raise ValueError(f"prefetch must be at least 1, got {prefetch!r}")
         self._channel, self._group = name_of(channel), name_of(name)
         decoders = {name_from_bytes(self._channel): channel.decode} if isinstance(channel, Channel) else {}
-        super().__init__(log_gap, decoders, bus.observer)
+        super().__init__(None, decoders, bus.observer)
         self._bus = bus
         self._reader = reader
         self._since = b"$" if since is None else id_from(since).to_bytes()
@@ -336,12 +341,24 @@ class Group(Items[Item]):
             return True
 
     async def _join(self) -> None:
-        await create_group(self._bus, self._channel, self._group, self._since)
+        is_new = await create_group(self._bus, self._channel, self._group, self._since)
+        if is_new and self._since != b"$" and (gap := await self._gap_after(id_from(self._since))) is not None:
+            raise HistoryLost(gap)
         with suppress(Refused):  # a node that runs no scripts, or a user that may not
             consumers = await self._say("XINFO CONSUMERS")
             if any(each[b"pending"] == 0 and each[b"idle"] > self._lost_ms for each in consumers):
                 sweep = ("EVAL", _SWEEP, 1, self._channel, self._group, self._lost_ms)
                 await self._bus.execute(*sweep, is_read=True)
+
+    async def _gap_after(self, since: MessageId) -> Gap | None:
+        """Returns the gap between `since` and the first message of a new group, if messages are missing there."""
+        if is_made_up(since) or await self._bus.history(self._channel, since, since):
+            return None
+        async with self._bus.subscribe(self._channel, since=since, on_gap="yield") as messages:
+            with suppress(TimeoutError):  # nothing follows `since` yet
+                async with asyncio.timeout(QUIET_S):
+                    return first if isinstance(first := await messages.take(), Gap) else None
+        return None
 
     async def _say(self, verb: str, *words: str | bytes | int) -> Any:
         """A command about the group, which may be repeated."""

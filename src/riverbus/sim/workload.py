@@ -278,7 +278,9 @@ class Follower(ChannelSubscriber):
     def on_reply(self, reply: object) -> None:
         self.must_stay = True
         if not isinstance(reply, list):
-            if isinstance(reply, Exception) and not self.is_unreadable(reply):
+            if isinstance(reply, Exception) and str(reply).startswith("CLUSTERDOWN"):
+                self.leave()  # the node lacks its last message, and has no quorum to find out why
+            elif isinstance(reply, Exception) and not self.is_unreadable(reply):
                 raise AssertionError(f"a bug in Riverbus: a subscriber got {reply!r}")
             return
         if reply[0] == b"bus.message":

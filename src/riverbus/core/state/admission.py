@@ -52,7 +52,7 @@ from riverbus.core.state.keys.flushing import memory_by_partition
 from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.pubsub import refuses_producer
+from riverbus.core.state.pubsub import refusal_of_keys, refuses_producer
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.reply_bounds import may_reply_too_much
 from riverbus.core.state.work import NO_LOOKUPS, Lookups, pause, with_pauses
@@ -147,6 +147,9 @@ def refusal_of(space: Keyspace, transaction: Transaction, work_max: int | None) 
     Returns None if it is admitted, NULL_ARRAY for a conflict, or else an error. The state does not change.
     Without `work_max`, neither its work nor its replies can refuse it.
     """
+    has_keys = commands.PublishOnce in map(type, transaction.commands)
+    if has_keys and (refusal := refusal_of_keys(space, transaction, transaction.commands)) is not None:
+        return refusal
     room = limits.OUTBOX_REPLIES_BYTES_MAX - transaction.earlier_reply_bytes
     if space.entry.reply_bytes:
         room -= _taken_by_entry(space, transaction)

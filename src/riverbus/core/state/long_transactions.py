@@ -29,6 +29,7 @@ from riverbus.core.state.admission import delayed, is_stale, lag_of, owes_replie
 from riverbus.core.state.execute import execute_each, has_conflict
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand, DamagedEntry, UnknownEntry, decode_transaction
+from riverbus.core.state.pubsub import refusal_of_keys
 from riverbus.core.state.replies import Outcome, together
 from riverbus.core.state.work import NO_LOOKUPS, Lookups, pause
 from riverbus.messages import NULL_ARRAY, ErrorReply, Reply
@@ -93,6 +94,9 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
 
 def _refusal_of(space: Keyspace, head: Transaction, steps: list[Transaction], is_script: bool) -> Lookups[Reply]:
     """Rehearses the steps, and returns the transaction's refusal, or None if it is admitted."""
+    parts = (command for step in steps for command in step.commands)
+    if (refusal := refusal_of_keys(space, head, parts)) is not None:
+        return refusal
     work_max = None
     if owes_replies(head, is_script):
         work_max = limits.TRANSACTION_WORK_MAX if space.level >= MEASURED_WORK else UNLIMITED
