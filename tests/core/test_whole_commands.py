@@ -12,7 +12,7 @@ from riverbus.messages import Kind, NotAccepted
 from tests.core.cold_node import ColdNode
 from tests.core.fakes import FakeClient, FakeNode, error_text
 from tests.core.heavy import CHANNELS
-from tests.core.test_long_transactions import last_operation, parsed
+from tests.core.test_long_transactions import parsed
 
 COUNT = 5000
 NAMES = " ".join(f"k{number}" for number in range(COUNT))
@@ -162,25 +162,29 @@ def test_a_transaction_of_messages_is_one_operation(count: int, other: str) -> N
     assert subscriber.read() == [[b"message", b"a", b"m"]] * (count // 2)
 
 
-def test_a_transaction_of_reads_shows_one_moment() -> None:
+@pytest.mark.parametrize(("count", "is_sent_whole"), [(300, True), (300, False), (COUNT, True)])
+def test_a_transaction_of_reads_shows_one_moment(count: int, is_sent_whole: bool) -> None:
     node = FakeNode()
     reader, writer = node.connect(), node.connect()
-    ask(reader, "SET n 0", "MULTI", *["GET n"] * COUNT)
-    reader.session.handle(parsed("EXEC"))
+    queued = ["MULTI", *["GET n"] * count]
+    ask(reader, "SET n 0", *([] if is_sent_whole else queued))
+    reader.session.handle(parsed(*(queued if is_sent_whole else []), "EXEC"))
     for _ in range(1000):
         writer.session.handle(parsed("INCR n"))
         take_turn(node)
-        if replies := reader.read():
+        if (replies := reader.read()) and isinstance(replies[-1], list):
             break
-    [values] = replies
-    assert (len(values), len(set(values))) == (COUNT, 1)
+    assert (len(replies[-1]), len(set(replies[-1]))) == (count, 1)
 
 
-def test_a_transaction_of_one_read_needs_no_commit() -> None:
+@pytest.mark.parametrize("parts", [[["MULTI", "GET a", "GET b", "EXEC"]], [["MULTI"], ["MGET a b", "EXEC"]]], ids=len)
+def test_a_short_transaction_of_reads_needs_no_commit(parts: list[list[str]]) -> None:
     client = (node := FakeNode()).connect()
-    ask(client, "SET n 0")
-    assert ask(client, "MULTI", "PING", "GET n", "EXEC")[-1] == [b"PONG", b"0"]
-    assert type(last_operation(node)) is not Transaction
+    ask(client, "MSET a 1 b 2")
+    last_index = node.log.last_index(0)
+    *_, replies = [ask(client, *lines) for lines in parts]
+    assert replies[-1] in ([b"1", b"2"], [[b"1", b"2"]])
+    assert node.log.last_index(0) == last_index
 
 
 # --- XREADGROUP -------------------------------------------------------------------------------------------------------

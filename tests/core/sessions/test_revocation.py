@@ -69,11 +69,12 @@ def test_a_waiting_read_in_another_database_is_judged_by_the_name_that_its_clien
 def test_a_read_in_a_transaction_is_judged_when_it_runs():
     node = FakeNode()
     client = user(node, ALL)
+    ask(client, "MULTI")
     node.connect().send(*commands("ACL SETUSER u resetkeys", "SET k secret"))
-    client.send(*commands("MULTI", "PUBLISH c m", "GET k", "EXEC"))
+    client.send(*commands("PING", "GET k", "EXEC"))
     node.settle()
-    published, read = client.read()[-1]
-    assert (published, error_text(read)[:6]) == (0, "NOPERM")
+    pong, read = client.read()[-1]
+    assert (pong, error_text(read)[:6]) == (b"PONG", "NOPERM")
 
 
 @pytest.mark.parametrize(

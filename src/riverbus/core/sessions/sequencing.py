@@ -7,8 +7,8 @@ A sequence costs more CPU than the commands' normal execution paths, and it writ
 therefore form a sequence only if they would otherwise wait for each other, as a GET must wait for an earlier SET. The
 decision is a heuristic based on the commands' types. A wrong decision costs time, but never changes a reply.
 
-A transaction that both reads and writes keys always forms a sequence, even on its own, because queueing and planning
-the transaction would cost more.
+A transaction that reads keys always forms a sequence, even on its own, because queueing and planning the transaction
+would cost more. If the transaction only reads, the sequence runs on the local replica and needs no log entry.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ def count_without_sequence(upcoming: Sequence[Command], window: WorkWindow) -> i
     for count, command in enumerate(upcoming):
         if not flight.add(command):
             return count or 1
-        if flight.has_wait or flight.has_mixed_transaction:
+        if flight.has_wait or flight.has_reading_transaction:
             return 0
     return len(upcoming)
 
@@ -125,7 +125,7 @@ class _ImaginedFlight:
 
     def __init__(self, window: WorkWindow) -> None:
         self.has_wait = False
-        self.has_mixed_transaction = False  # a whole one, which reads and writes keys
+        self.has_reading_transaction = False  # a whole one, which reads keys
         self._window = window
         self._count = 0  # of the commands that may wait for others. A transaction is one
         self._has_exclusive = False  # one of those is in flight with no other
@@ -139,7 +139,7 @@ class _ImaginedFlight:
         kind = type(command)
         if kind is Exec:
             self._is_queueing = False
-            self.has_mixed_transaction = self._queued_orders == _READ_AND_WRITE
+            self.has_reading_transaction = Order.READ in self._queued_orders
             return True
         if kind in MAY_OPEN:
             is_heavy = self._window.estimate(kind) > limits.UNMEASURED_WORK
