@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from pathlib import Path
 
 import pytest
@@ -49,4 +50,25 @@ async def test_a_clock_three_hours_ahead_moves_nobody_and_is_named(tmp_path: Pat
         metric = b"riverbus_node_clock_ahead_seconds 10"
         assert metric in (await wrong.get("/metrics"))[1]
         assert metric not in (await right.get("/metrics"))[1]
+    control.close()
+
+
+@pytest.mark.timeout(90)
+@pytest.mark.parametrize("wrong_s", [-8 * 3600, 8 * 3600])
+async def test_a_single_node_follows_the_correction_of_its_clock(tmp_path: Path, wrong_s: int) -> None:
+    cluster = make_cluster(tmp_path, 1, 1, "")
+    control = Control(built(tmp_path), tmp_path / "control")
+    control.set_clock(wrong_s)
+    cluster.nodes[0].environment = control.environment
+    async with supervised(cluster), client_of(cluster.nodes[0]) as client:
+        await client.set("lock", "v", ex=600)
+        control.set_clock(0)
+        async with within(20):
+            while abs((await client.time())[0] - time.time()) > 60:
+                pass
+        for _ in range(20):
+            await client.xadd("log", {"f": "v"}, minid=int(time.time() - 3600) * 1000, approximate=False)
+        assert await client.xlen("log") == 20
+        assert await client.xrange("log", min=int(time.time() + 3600) * 1000) == []
+        assert 500 < await client.ttl("lock") <= 600
     control.close()

@@ -75,7 +75,7 @@ def test_a_new_web_client_does_not_get_an_erased_event(home, linked):
     say(home.engine, "cache-price", "kept", "secret")
     home.settle()
     [channel] = first.session.subscribed["bus"]
-    [[secret, _]] = admin.do([b"XREVRANGE", channel, b"+", b"-", b"COUNT", b"1"])
+    [[secret, _]] = admin.do([b"XREVRANGE", channel, b"+", b"-", b"COUNT", b"1", b"CHANNEL"])
     admin.do([b"BUS.ERASE", channel, secret])
     with_history.subscribe("cache-price", since=1)
     with_newest.subscribe("cache-price")
@@ -125,6 +125,6 @@ def test_an_edge_that_was_away_does_not_get_an_erased_message_from_the_ring(home
 def test_an_erasure_invalidates_what_a_tracking_client_has_cached(home):
     admin, reader = home.connect(), home.connect(3)
     admin.do("BUS.PUBLISH c secret")
-    reader.do("CLIENT TRACKING ON", "XRANGE c - +")
+    reader.do("CLIENT TRACKING ON", "XRANGE c - + CHANNEL")
     admin.do("BUS.ERASE c")
     assert reader.read() == [[b"invalidate", [b"c"]]]

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from riverbus import limits
-from riverbus.commands import BusChannels, BusErased, BusSubscribe, Erase, Subscribe, XRange
+from riverbus.commands import BusChannels, BusErased, BusSubscribe, Erase, Subscribe
 from riverbus.core.storage.log_space import ErasureCleanup
 from riverbus.messages import ID_MAX, ID_MIN
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
@@ -74,7 +74,6 @@ def test_more_channels_than_one_turn_looks_at(node: FakeNode) -> None:
     assert len(channels(client, limit=count + 5)) == count
 
 
-@pytest.mark.usefixtures("shared_streams")
 def test_who_comes_back_does_not_get_what_was_erased(node: FakeNode, client: FakeClient) -> None:
     node.finish_upgrade()
     ids = client.do(publish(b"c", b"1", b"password", b"3", style="id"))
@@ -84,9 +83,9 @@ def test_who_comes_back_does_not_get_what_was_erased(node: FakeNode, client: Fak
     late = node.connect(3)
     heard = late.do(BusSubscribe(b"c", ID_MIN))
     assert [message[3] for message in heard[1:]] == [b"1", b"3"]
-    assert [entry[0] for entry in client.do(XRange(b"c", ID_MIN, ID_MAX, None, False))] == [ids[0], ids[2]]
+    assert [entry[0] for entry in ask(client, "XRANGE c - + CHANNEL")] == [ids[0], ids[2]]
     assert client.do(Erase((b"c",))) == 2
-    assert client.do(XRange(b"c", ID_MIN, ID_MAX, None, False)) == []
+    assert ask(client, "XRANGE c - + CHANNEL") == []
 
 
 def test_in_another_database_its_own_stream_is_erased_or_else_the_shared_channel(node: FakeNode) -> None:

@@ -96,6 +96,7 @@ def test_a_publish_to_a_stream_takes_an_id():
     assert ask(client, "XRANGE a - +")[2] == [last, [b"f", b"2"]]
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_script_sees_no_message_that_has_aged_since_the_last_entry():
     client = connect("PUBLISH a old", node=FakeNode(Rules(default=ChannelRule(age_ms=500))))
     client.node.now += 1

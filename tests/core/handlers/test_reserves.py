@@ -57,7 +57,7 @@ def append(client, name):
 def kept_of(client, count):
     for _ in range(count):
         ask(client, f"PUBLISH news {PAGE}")
-    return ask(client, "XLEN news")
+    return ask(client, "BUS.LEN news")
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -74,7 +74,7 @@ def test_keys_leave_room_for_history_presence_and_a_writer(way):
     space = node.machines[0].keyspace
     assert space.tables.presence.count == 1
     assert (space.find(b"s").writer.messages, space.find(b"s").writer.end) == (2, "complete")
-    assert ask(client, "XLEN news") == 10
+    assert ask(client, "BUS.LEN news") == 10
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,6 @@ def test_overdrafts_and_reserves_together_have_a_bound():
 
 
 @pytest.mark.parametrize("percent", [95, 100])
-@pytest.mark.usefixtures("shared_streams")
 def test_an_application_that_filled_the_budget_before_the_upgrade_goes_on(percent):
     client = application(room=BUDGET * (100 - percent) // 100, level=RESERVES - 1)
     assert kept_of(client, 1) == (percent < 100)

@@ -278,6 +278,7 @@ def test_xread_in_a_transaction_never_blocks(client: FakeClient) -> None:
     assert client.do(Multi(), xread(b"c", after=None, block=0), Exec()) == [b"OK", b"QUEUED", [None]]
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_disconnect_ends_a_blocked_read(node: FakeNode, client: FakeClient) -> None:
     reader = node.connect()
     reader.do(xread(b"c", after=None, block=100))

@@ -199,6 +199,7 @@ def test_a_session_with_too_much_in_flight_is_not_read(make_node, monkeypatch: p
     client.disconnect()
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_large_replies_wait_until_the_ones_before_are_written(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "OUTBOX_HIGH_BYTES", 1000)
     node = make_node()
