@@ -9,8 +9,6 @@ GET and LIST wait for a read index, so every node returns the same answer.
 
 from __future__ import annotations
 
-from typing import cast
-
 from riverbus.commands import (
     BusRuleGet,
     BusRuleList,
@@ -22,7 +20,6 @@ from riverbus.commands import (
     RuleSetStorage,
     RuleSetStreams,
 )
-from riverbus.commands.bounds import Durability
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.model.glob import literal
 from riverbus.core.model.levels import APART_BY_DEFAULT, PARTIAL_RULES
@@ -69,8 +66,9 @@ def change(session: Session, command: RuleChange | RuleDel) -> Reply:
 
 def _replacement(rule: ChannelRule) -> RuleSet | RuleSetStreams | RuleSetStorage:
     """Returns the operation that sets all fields of a rule, for a log that cannot yet store a `RuleChange`."""
-    durability = cast("Durability", rule.durability)
-    plain = RuleSet(rule.match.encode(), rule.count, rule.age_ms, rule.bytes, durability, rule.window_ms, rule.payload)
+    plain = RuleSet(
+        rule.match.encode(), rule.count, rule.age_ms, rule.bytes, rule.durability, rule.window_ms, rule.payload
+    )
     if rule.storage:
         return RuleSetStorage(plain, rule.streams or "", rule.storage)
     return RuleSetStreams(plain, rule.streams) if rule.streams else plain
