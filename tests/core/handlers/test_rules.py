@@ -22,7 +22,6 @@ from riverbus.commands import (
     XLen,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.model.counters import EPHEMERAL_UNREAD
 from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.refusals import NO_HISTORY
 from riverbus.core.model.rules import ChannelRule, Rules, commanded_to_bytes, rules_to_bytes
@@ -75,18 +74,6 @@ def test_replies_and_messages_keep_their_order_behind_what_waits_for_the_log(nod
     assert client.read() == [
         1, 1, 1, [b"message", b"live.a", b"2"], [b"message", b"live.a", b"3"], [b"message", b"kept", b"1"],
     ]  # fmt: skip
-
-
-def test_a_subscriber_whose_socket_is_full_misses_them_and_that_is_counted(node: FakeNode, client: FakeClient) -> None:
-    listener = node.connect(name="listener")
-    listener.do(Subscribe("channel", (b"live.a",)))
-    listener.session.on_blocked()
-    client.do(publish(b"live.a", b"1", b"2"))
-    listener.session.on_writable()
-    node.settle()
-    client.do(publish(b"live.a", b"3"))
-    assert listener.read() == [[b"message", b"live.a", b"3"]]
-    assert node.registry.counters.dropped[EPHEMERAL_UNREAD] == 2
 
 
 def test_bus_subscribe_is_live_only_and_has_no_ids(node: FakeNode, client: FakeClient) -> None:

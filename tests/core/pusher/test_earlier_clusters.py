@@ -39,6 +39,7 @@ def test_a_reader_gets_one_gap_and_then_the_new_events(monkeypatch, channels, si
 
 
 @pytest.mark.parametrize("id_", ["5-0", "1600000000000-0", FUTURE])
+@pytest.mark.usefixtures("shared_streams")
 def test_an_explicit_id_of_xadd_is_no_sign_of_an_earlier_cluster(id_):
     bus = Bus()
     assert bus.client.do(f"XADD 1:a {id_} f v") == id_.encode()
@@ -49,6 +50,7 @@ def test_an_explicit_id_of_xadd_is_no_sign_of_an_earlier_cluster(id_):
 
 
 @pytest.mark.parametrize("has_lagged", [False, True])
+@pytest.mark.usefixtures("shared_streams")
 def test_an_id_in_the_future_is_judged_only_after_a_read_index(monkeypatch, has_lagged):
     bus = Bus()
     source = Source(bus.pusher, "a", FUTURE)

@@ -367,7 +367,7 @@ def test_a_run_made_by_hand_reads_like_one_from_an_entry() -> None:
 @pytest.mark.parametrize("kept", [1, 10], ids=["larger than the window", "plain"])
 @pytest.mark.parametrize("left", [0, 1, 2])
 def test_a_run_takes_the_next_millisecond_if_a_deleted_stream_has_used_up_this_one(kept: int, left: int) -> None:
-    shard = Shard(Rules(default=ChannelRule(count=kept)))
+    shard = Shard(Rules(default=ChannelRule(count=kept, streams="shared")))
     shard.add(b"c", f"{shard.at_ms}-{SEQ_MAX - left}")
     shard.do(Del((b"c",)))
     assert shard.publish(b"c", b"a", b"b") == ((shard.at_ms, SEQ_MAX - 1) if left == 2 else (shard.at_ms + 1, 0))

@@ -83,7 +83,7 @@ def test_only_damaged_blocks_are_lost_and_their_ids_are_reported(tmp_path, strea
 
 @pytest.mark.parametrize("kind", [0, XADD])
 def test_subscribers_get_a_gap_also_after_older_messages_have_expired(tmp_path, kind):
-    machine = on_files(tmp_path, Rules((ChannelRule("*", 100, 1000, 10**6, storage="disk"),)))
+    machine = on_files(tmp_path, Rules((ChannelRule("*", 100, 1000, 10**6, streams="shared", storage="disk"),)))
     for index in range(2, 6):
         machine.apply(index, entry_of(10**6 + 300 * index, [b"a", kind, [body(b"x")]]))
         make_cold(machine)

@@ -148,6 +148,7 @@ def test_status_and_info_show_the_budget_and_its_refusals():
     assert {b"history_stored_bytes_max:1000", b"history_messages:1", b"history_damage:0"} <= set(fields)
 
 
+@pytest.mark.usefixtures("shared_streams")
 def test_a_stream_leaves_memory_when_its_producers_have_expired():
     node = SweepingNode()
     node.do("XADD idle IDMP p k * f v", "XADD busy IDMP p k * f v")

@@ -8,6 +8,7 @@ import pytest
 
 from riverbus._native import Volume
 from riverbus.commands import (
+    APART_PREFIX,
     DbSize,
     FlushDatabase,
     GetString,
@@ -126,7 +127,7 @@ def test_sweeps_free_the_streams_on_disk_without_a_blocking_read(lines):
     assert "NOGROUP" in str(waiting.read())
     assert [node.do(line) for line in ("DBSIZE", "XRANGE s5 - +", "XADD s6 1-1 f v")] == [0, [], b"1-1"]
     assert (node.after(2).store.database_flushes, node.storage.volume.blocking_reads) == ({}, 0)
-    assert node.on_disk() == [stored_name(b"s0", 3), b"s6"]
+    assert node.on_disk() == [APART_PREFIX + b"s6", stored_name(b"s0", 3)]
     node.machines[0].invariants()
 
 
