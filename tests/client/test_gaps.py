@@ -48,8 +48,9 @@ async def test_starting_at_the_oldest_message_is_an_error_only_on_request(subscr
 async def test_a_time_at_which_the_node_was_running_is_no_gap(subscribe_of) -> None:
     async with within(20), riverbus.embedded() as bus:
         first = await bus.publish("c", "first")
-        async with subscribe_of(bus)("c", since=f"{first.ms + 100}-0", on_gap="yield") as messages:
-            while (sent := await bus.publish("c", "later")).ms <= first.ms + 100:
+        since = MessageId(first.ms + 100, 0)
+        async with subscribe_of(bus)("c", since=since, on_gap="yield") as messages:
+            while (sent := await bus.publish("c", "later")) <= since:
                 pass
             assert (await anext(messages)).id == sent
 

@@ -47,7 +47,10 @@ async def test_hooks_are_told_of_publishes_messages_and_gaps() -> None:
             with pytest.raises(NotAccepted):
                 await bus.publish("c", "4")
             nodes[0].cluster.trim(b"c", 1)
-            async with bus.subscribe("c", since="0-0") as messages, bus.hub().subscribe("c", since="0-0") as reader:
+            async with (
+                bus.subscribe("c", since="0-0", on_gap=print) as messages,
+                bus.hub().subscribe("c", since="0-0", on_gap=print) as reader,
+            ):
                 await take(messages, 1)
                 await take(reader, 1)
         told = [(1000, 2), b"3"]

@@ -285,6 +285,13 @@ def own_clock_is_the_time() -> Iterator[None]:
 
 
 @contextmanager
+def corrections_are_ignored() -> Iterator[None]:
+    """No leader proposes a step, so the time of day needs hours to reach corrected clocks."""
+    with patch.object(Clocks, "_maybe_step", lambda *_: None):
+        yield
+
+
+@contextmanager
 def slowest_clock_is_the_time() -> Iterator[None]:
     """A leader takes the lowest of the nodes' clocks for the right one: the time waits for it."""
 
@@ -387,6 +394,7 @@ MUTANTS: dict[str, Mutant] = {
         one_configuration_holds, ("C1", "C10"), {"nodes": 3, "strays": 1, "window": Window()}
     ),
     "own clock is the time": Mutant(own_clock_is_the_time, ("C19",), _CLOCKS),
+    "corrections are ignored": Mutant(corrections_are_ignored, ("C41",), _CLOCKS),
     "slowest clock is the time": Mutant(slowest_clock_is_the_time, ("C20",), {**_CLOCKS, "fault_pace_s": 6.0}),
     "deadline computed twice": Mutant(deadline_computed_twice, ("P4",), {"publishers": 3, "turn_s": 0.0003}),
     "accepted publish answered as refused": Mutant(receivers_counted_as_outcome, ("C2",), {"retries": False}),

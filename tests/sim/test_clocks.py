@@ -82,6 +82,20 @@ def test_a_restored_clusters_time_is_meant_to_be_ahead_and_nobody_is_warned() ->
     assert not engine.clocks._is_restored(), "what comes later is told"
 
 
+def test_a_restored_cluster_keeps_its_lead_over_a_backup_that_is_ahead_of_its_clock() -> None:
+    """Otherwise XADD would reuse the IDs of lost entries."""
+    story = Story()
+    story.carry_out("cluster nodes=1")
+    story.carry_out("ann @1")
+    engine = engine_of(story)
+    machine = engine.shards[0].replica.machine
+    machine.time_ms = engine.wall_ms() + 9000
+    machine.store.restore_gaps = RestoreGaps(due_since=machine.time_ms)
+    engine.clocks._times[0] = None
+    story.carry_out("wait 2")
+    assert lead_ms(story) == pytest.approx(19_000, abs=500)
+
+
 def test_one_nodes_clock_that_is_set_right_drops_nothing() -> None:
     """It was an hour behind when it started; NTP came later."""
     story = Story()

@@ -33,8 +33,8 @@ _WIDTH = 100
 INTERNALS = {
     "ClusterDialer",
     *("EmbeddedCluster.loop", "EmbeddedCluster.running"),
-    *("Hub.join", "Hub.leave", "Hub.missed"),
-    *("MessageId.plus", "Subscription.is_over", "Subscription.take_all"),
+    *("Hub.join", "Hub.leave", "Hub.missed", "Hub.rollback"),
+    *("MessageId.plus", "Subscription.is_over", "Subscription.rollback", "Subscription.take_all"),
     *(
         f"{owner}.{method}"
         for owner in ("Group", "Reader", "Subscription")

@@ -41,6 +41,7 @@ _BEHIND_MAX = 101  # entries, when a vote is proposed: core/consensus/conf_chang
 TTL_S = 5.0
 SLACK_S = 2.0
 FOLLOW_S = 5.0
+_RESTORED_LEAD_MS = 2 * RESTORE_GAP_AHEAD_MS  # over the clocks of a restored cluster, which may be behind its backup
 _KEPT = 10_000
 
 
@@ -121,7 +122,7 @@ class TimeChecker:
 
     def _check_time_of_day(self, shard: int, time_ms: int) -> None:
         now = self._now()
-        slack_ms = RESTORE_GAP_AHEAD_MS + 1000 * (SLACK_S + self._drift * now)
+        slack_ms = _RESTORED_LEAD_MS + 1000 * (SLACK_S + self._drift * now)
         offset_ms = time_ms - EPOCH_MS - now * 1000
         if not min(self._offsets_ms) - slack_ms <= offset_ms <= max(self._offsets_ms) + slack_ms:
             self._say("C40", shard, f"the time of day is {offset_ms / 1000:.0f} s off at {now:.3f}, unlike most clocks")
@@ -175,7 +176,7 @@ def wrong_times(engines: Mapping[int, Engine], drift: float) -> Iterator[str]:
         slack_ms = CLOCK_STEP_MS + 1000 * (SLACK_S + drift * FOLLOW_S)
         for shard in engine.shards:
             machine = shard.replica.machine
-            lead_ms = RESTORE_GAP_AHEAD_MS if machine.store.restore_gaps.gaps else 0
+            lead_ms = _RESTORED_LEAD_MS if machine.store.restore_gaps.gaps else 0
             low, high = walls[(len(walls) - 1) // 2] - slack_ms, walls[len(walls) // 2] + slack_ms + lead_ms
             time_ms = engine.clocks.time_of_day_ms(shard.number)
             if shard.replica.is_leader and machine.level >= CLOCK_STEPS and not low <= time_ms <= high:

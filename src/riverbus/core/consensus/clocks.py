@@ -258,7 +258,10 @@ class Clocks:
             return
         if replica.machine.store.restore_gaps.is_due:
             return
-        if abs(ahead_ms := self._beyond(number, *middle)) <= CLOCK_STEP_MS or self._is_due_to_restore(ahead_ms):
+        if abs(ahead_ms := self._beyond(number, *middle)) <= CLOCK_STEP_MS:
+            return
+        # A restore's lead keeps new IDs above the lost ones, even if the clocks are behind those by as much again.
+        if 0 < ahead_ms <= _RESTORED_MS + RESTORE_GAP_AHEAD_MS and self._is_restored():
             return
         if since is None:
             for peer in self._members.peers:
@@ -402,10 +405,6 @@ class Clocks:
         known = [shard for shard, time in enumerate(self._times) if time is not None]
         return max((self._beyond(shard, *middle) for shard in known), key=abs, default=0)
 
-    def _is_due_to_restore(self, ahead_ms: int) -> bool:
-        """True if a recent restore explains why the time is so far ahead of the clocks."""
-        return 0 < ahead_ms <= _RESTORED_MS and self._is_restored()
-
     def _is_restored(self) -> bool:
         """True if the cluster began with a backup so short a time ago that its time is meant to be ahead."""
         for shard in self._shards:
@@ -423,7 +422,7 @@ class Clocks:
             for node, ms in ahead_ms.items()
             if abs(ms) > CLOCK_APART_MS
         }
-        if abs(ms := self.time_ahead_ms()) > CLOCK_APART_MS and not self._is_due_to_restore(ms):
+        if abs(ms := self.time_ahead_ms()) > CLOCK_APART_MS and not (0 < ms <= _RESTORED_MS and self._is_restored()):
             found["time"] = f"the time of messages and keys is {_ahead(ms)} the nodes' clocks, and follows them slowly"
         return found
 

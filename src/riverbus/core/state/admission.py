@@ -148,7 +148,7 @@ def refusal_of(space: Keyspace, transaction: Transaction, work_max: int | None) 
     Without `work_max`, neither its work nor its replies can refuse it.
     """
     has_keys = commands.PublishOnce in map(type, transaction.commands)
-    if has_keys and (refusal := refusal_of_keys(space, transaction, transaction.commands)) is not None:
+    if has_keys and (refusal := refusal_of_keys(transaction.commands, transaction, space)) is not None:
         return refusal
     room = limits.OUTBOX_REPLIES_BYTES_MAX - transaction.earlier_reply_bytes
     if space.entry.reply_bytes:

@@ -95,7 +95,7 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
 def _refusal_of(space: Keyspace, head: Transaction, steps: list[Transaction], is_script: bool) -> Lookups[Reply]:
     """Rehearses the steps, and returns the transaction's refusal, or None if it is admitted."""
     parts = (command for step in steps for command in step.commands)
-    if (refusal := refusal_of_keys(space, head, parts)) is not None:
+    if (refusal := refusal_of_keys(parts, head, space)) is not None:
         return refusal
     work_max = None
     if owes_replies(head, is_script):

@@ -79,7 +79,7 @@ def publish_run(space: BaseKeyspace, command: commands.PublishRun) -> Deferred:
     return Deferred(partial(id_replies, parts), tuple(effect))
 
 
-def refusal_of_keys(space: Keyspace, head: commands.Transaction, parts: Iterable[object]) -> ErrorReply | None:
+def refusal_of_keys(parts: Iterable[object], head: commands.Transaction, space: Keyspace) -> ErrorReply | None:
     """Returns the error for a transaction whose new idempotency keys do not all fit the shard's table.
 
     A transaction that `ignores_memory` continues one that has taken effect, and is never refused.

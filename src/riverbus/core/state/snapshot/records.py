@@ -2,9 +2,9 @@
 
 The records appear in this order, where `?` means optional, `*` zero or more, and `+` one or more:
 
-    KEYSPACE, PUBLISH_KEYS*, KEPT_KEYS*, SEQUENCES*, DORMANT*, CURSORS*, LAPSED*, USERS*, CLUSTER?, SETTINGS?, ERASED?,
+    KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, DORMANT*, CURSORS*, LAPSED*, USERS*, CLUSTER?, SETTINGS?, ERASED?,
     FLUSHES?, PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*, APPS*, SCRIPT_FLUSHES?,
-    SCRIPT*, LIBRARY*, EXPIRY_HOLDS?, CLOCK?, RECEIPT*,
+    SCRIPT*, LIBRARY*, EXPIRY_HOLDS?, CLOCK?, RECEIPT*, KEPT_KEYS*,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*, HTTP_TABLE*
 
 Each record is the msgpack array of one of the structs below. The exception is PENDING, which stores the raw columns of
@@ -223,7 +223,6 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
     payloads: dict[int, Iterable[bytes]] = {
         KEYSPACE: [_encode(_Keyspace(space.count, tables.publish_keys.count, forgotten, tables.sequences.count))],
         PUBLISH_KEYS: map(_encode, chain.from_iterable(map(_used_parts, tables.publish_keys.frozen()))),
-        KEPT_KEYS: map(_encode, tables.kept_keys.frozen()),
         SEQUENCES: _sequence_payloads(tables.sequences.producers.copy()),
         DORMANT: _dormant_payloads(tables.sequences.dormant.frozen().items()),
         CURSORS: _cursor_payloads(tables.cursors.frozen()),
@@ -247,6 +246,7 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         EXPIRY_HOLDS: [_encode(space.expiry_holds)] if space.expiry_holds else [],
         CLOCK: [_encode((space.store.clock, space.store.restore_gaps.jumps))] if space.store.clock.taken else [],
         RECEIPT: map(_encode, list(tables.receipts.values())),
+        KEPT_KEYS: map(_encode, tables.kept_keys.frozen()),
     }
     return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
 

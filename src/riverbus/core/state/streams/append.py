@@ -56,11 +56,11 @@ def open_channel(
     memory = COST_MAX + len(name) + 4 * count + body_bytes + converted
     if store.clock.ahead_ms and kind == XADD and (first := _id_of_day(space, key, channel)) is not None:
         opened = _open_stream(space, name, key, channel, kind, count, memory, first.previous())
-        if not isinstance(opened, ErrorReply):
-            stream_generations.on_id_chosen(space, opened[0].stream, opened[0].last_id, first)
+        if not isinstance(opened, ErrorReply) and (key := opened[0].stream) is not None:
+            stream_generations.on_id_chosen(space, key, opened[0].last_id, first)
         return opened
     opened = _open_stream(space, name, key, channel, kind, count, memory)
-    if type(opened) is ErrorReply or opened[1][0] >= (now_ms := space.entry.time_ms):
+    if isinstance(opened, ErrorReply) or opened[1][0] >= (now_ms := space.entry.time_ms):
         return opened
     return opened[0], (now_ms - 1, SEQ_MAX)
 
