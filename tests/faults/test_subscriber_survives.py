@@ -57,14 +57,14 @@ async def test_a_program_slower_than_the_window_is_told_what_it_missed(tmp_path:
     async with running_fresh(tmp_path, config=SMALL_WINDOW) as cluster, cluster.connect() as bus:
         async with bus.subscribe("c", on_gap="yield") as subscription:
             payload = bytes(64 * 1024)
-            ids = [(await asyncio.gather(*(bus.publish("c", payload) for _ in range(16)))) for _ in range(64)]
-            published = [each for batch in ids for each in batch]  # 64 MiB through a window of 8
+            ids = [(await asyncio.gather(*(bus.publish("c", payload) for _ in range(16)))) for _ in range(96)]
+            published = [each for batch in ids for each in batch]  # 96 MiB, with a backlog of 48 and a window of 8
             items: list[riverbus.Message | riverbus.Gap] = []
             async with within(READY_S):
                 while not items or not isinstance(items[-1], riverbus.Message) or items[-1].id != published[-1]:
                     items.append(await anext(subscription))
         gaps = [each for each in items if isinstance(each, riverbus.Gap)]
-        assert gaps, "64 MiB cannot have been kept anywhere"
+        assert gaps, "96 MiB cannot have been kept anywhere"
         got = [each.id for each in items if isinstance(each, riverbus.Message) and each.id is not None]
         assert got == sorted(set(got))
         for missing in set(published) - set(got):
