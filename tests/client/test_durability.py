@@ -59,9 +59,8 @@ async def test_an_ack_of_durability_none_survives_nothing_and_an_ack_of_quorum_b
                 await far.execute("BUS.PUBLISH", "live.a", "of the majority")
                 await far.publish("kept", "acknowledged")
             await near.execute("BUS.PUBLISH", "live.a", "healed")
-            await until(lambda: len(pushes) == 2)
-        assert [push[3] for push in pushes] == [b"of the majority", b"healed"]
-        listener.close("the test is over")
+            await listener.closed  # the subscriber has missed messages
+        assert [push[3] for push in pushes] == [b"of the majority"]
         await cluster.kill(leader)
         async with cluster.connect(other, deadline=20) as far:
             assert [message.payload for message in await far.history("kept")] == [b"acknowledged"]
