@@ -11,7 +11,6 @@ from riverbus import Gap, Message, MessageId
 from riverbus.client.connection import encode_command
 from riverbus.client.embedded_cluster import ClusterDialer, EmbeddedCluster
 from tests.client.contract import take
-from tests.client.fake_server import until
 from tests.kit.deadlines import within
 
 NONE = {"channel": [{"match": "live.*", "durability": "none"}]}
