@@ -35,7 +35,7 @@ def some_transaction(dice, machine):
 @pytest.mark.parametrize("seed", seeds(4))
 @pytest.mark.usefixtures("no_reserves")
 def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
-    dice, shard, refused = random.Random(seed), Shard(RULES.with_default_streams("apart")), 0  # at both levels
+    dice, shard, refused = random.Random(seed), Shard(RULES.with_default_streams("shared")), 0  # at both levels
     for _ in range(60):
         shard.at_ms += dice.choice([0, 1, 200])
         shard.do(MemoryShare(shard.machine.store.memory_bytes + dice.choice([0, 1000, 2500, 6000])))
