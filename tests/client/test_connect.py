@@ -287,7 +287,7 @@ async def test_trimmed_history_is_a_gap_or_an_error() -> None:
                 assert (await anext(raising)).payload == b"3"
 
 
-async def test_a_program_that_knows_of_no_gaps_gets_messages_only_and_a_warning(
+async def test_a_program_that_starts_at_the_oldest_message_gets_messages_only(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with within(20), fake_cluster() as nodes:
@@ -296,9 +296,7 @@ async def test_a_program_that_knows_of_no_gaps_gets_messages_only_and_a_warning(
         nodes[0].cluster.trim(b"c", 2)
         async with riverbus.connect(url_of(nodes)) as bus, bus.subscribe("c", since="0-0") as messages:
             assert [(await anext(messages)).payload for _ in range(2)] == [b"3", b"4"]
-        assert [(record.levelname, record.message) for record in caplog.records] == [
-            ("WARNING", "messages of c after 0-0 up to 1000-3 are gone: its history no longer has them")
-        ]
+        assert not caplog.records
 
 
 async def test_a_function_is_told_of_a_gap_in_its_place_among_the_messages() -> None:

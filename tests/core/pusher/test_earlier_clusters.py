@@ -5,6 +5,7 @@ import pytest
 from riverbus.messages import NotAccepted
 from tests.core.gateway.rig import Home
 from tests.core.pusher.test_listeners import Bus, Source
+from tests.core.pusher.test_rollbacks import held_read_indexes
 
 HOUR_MS = 3_600_000
 FUTURE = "9000000000000-0"
@@ -53,10 +54,8 @@ def test_an_explicit_id_of_xadd_is_no_sign_of_an_earlier_cluster(id_):
 @pytest.mark.usefixtures("shared_streams")
 def test_an_id_in_the_future_is_judged_only_after_a_read_index(monkeypatch, has_lagged):
     bus = Bus()
+    asked = held_read_indexes(monkeypatch, bus)
     source = Source(bus.pusher, "a", FUTURE)
-    asked = []
-    monkeypatch.setattr(source.session.backend, "await_strict_read_index", lambda _, done: done(None))
-    monkeypatch.setattr(source.session.backend, "await_read_index", lambda _, done: asked.append(done))
     bus.home.settle()
     asked.pop()(NotAccepted("no leader"))
     bus.say("other 1", pause_s=2)
