@@ -28,6 +28,7 @@ from riverbus.commands import (
     PubsubChannels,
     PubsubNumsub,
     Reset,
+    RuleChange,
     RuleSet,
     RuleSetStorage,
     Scan,
@@ -145,7 +146,7 @@ def subscribe(client: FakeClient) -> None:
 
 
 def many_rules(client: FakeClient) -> None:
-    client.do(*[RuleSet(b"a*%d*b*c:*" % number) for number in range(limits.RULES_MAX)])
+    client.do(*[RuleChange(b"a*%d*b*c:*" % number) for number in range(limits.RULES_MAX)])
 
 
 def many_grants(client: FakeClient) -> None:

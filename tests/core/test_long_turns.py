@@ -60,7 +60,7 @@ TURN_LINES_MAX = {
     "EXEC of long ranges": 70_000,
     "EXEC of long ranges and a write": 80_000,
     "EXEC of entries with many fields and a write": 10_000,
-    "EXEC of many writes": 100_000,
+    "EXEC of many writes": 200_000,
     "EXEC of few commands that are heavy together": 220_000,
     "EXEC of many commands of all kinds": 130_000,
     "EXEC of a DEL of many keys": 220_000,

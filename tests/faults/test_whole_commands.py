@@ -17,7 +17,7 @@ READS_MAX = 10_000
 NAMES = [f"k{number}" for number in range(COUNT)]
 IDS = [f"1-{number + 1}" for number in range(COUNT)]
 STRINGS = ("MSET", *[word for name in NAMES for word in (name, "v")])
-SCORES = ("ZADD", "z", *[word for number in range(40_000) for word in (number, number)])
+SCORES = [("ZADD", "z", *[word for at in range(start, 40_000, 40) for word in (at, at)]) for start in range(40)]
 STREAM = [("DEL", "s"), *[("XADD", "s", id_, "f", "v") for id_ in IDS], ("XGROUP", "CREATE", "s", "g", "0")]
 
 
@@ -41,7 +41,7 @@ async def check_commands(ports):
         each = [("MULTI",), *[("EXISTS", name) for name in NAMES], ("EXEC",)]
         assert await seen_during(writer, reader, STRINGS, each) == [[0] * COUNT, [1] * COUNT]
 
-        await exchange(writer, [SCORES, *STREAM])
+        await exchange(writer, [*SCORES, *STREAM])
         removal = "ZREMRANGEBYRANK", "z", 0, 19_999
         assert await seen_during(writer, reader, removal, [("ZCARD", "z")]) == [40_000, 20_000]
         for after in ">", "0":
