@@ -56,6 +56,7 @@ def test_a_transaction_is_refused_after_the_leader_has_sent_its_sequence_back(no
     assert client.do(*commands("GET string", "XLEN s1")) == [b"x", 1]
 
 
+@pytest.mark.usefixtures("own_ways")
 def test_timeouts_do_not_add_up_and_abandoned_fetches_are_dropped(node):
     clients = [node.connect() for _ in MANY]
     for client in clients:
