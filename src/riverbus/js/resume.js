@@ -326,7 +326,9 @@ function keepPositions(pusher) {
       const position = positionOf(find(data.channel) || {})
       position.isSent = true
       const resumed = { since: position.id ?? position.start, was: sockets.slice(-8) }
-      send.call(pusher, 'pusher:subscribe', { ...data, ...resumed, ...(position.isIssued && { issued: true }) })
+      // A node has checked the `since` of `withHistory` before its confirmation. A restarted one could not vouch for it.
+      const isConfirmed = position.id !== undefined
+      send.call(pusher, 'pusher:subscribe', { ...data, ...resumed, ...(isConfirmed && { issued: position.isIssued }) })
     }
   }
 

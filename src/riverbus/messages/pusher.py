@@ -148,7 +148,8 @@ class Join(msgspec.Struct, frozen=True):
     The subscription begins behind the id `since`, or with so many of the newest events.
 
     `witness` is a channel and an ID that the server has issued for that channel, and that the client's `since` depends
-    on. If the history lacks that ID, the data was rolled back, and the subscription begins with a gap.
+    on. If the history lacks that ID, the data was rolled back, and the subscription begins with a gap. A time
+    (`is_time`) as the witness is never missing.
     """
 
     channel: str

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from riverbus.messages import MessageId
+from riverbus.messages import SEQ_MAX, MessageId
 from riverbus.messages.pusher import ClientEvent, Join, Malformed, Ping, Pong, Quit, Renew, Said, SignIn, decode_json
 from riverbus.wire.redis.parsing import CommandError, stream_id
 
@@ -48,7 +48,7 @@ class _Subscribe(msgspec.Struct):
     channel_data: msgspec.Raw = _NULL
     since: str | None = None
     was: tuple[str, ...] = ()
-    issued: bool = False  # `since` came from the server, so it is no time that a program has made up
+    issued: bool | None = None  # true if `since` came from the server; false if it is a time, which is not checked
 
 
 _subscribe = _reader(_Subscribe)
@@ -57,7 +57,9 @@ _subscribe = _reader(_Subscribe)
 def _join(message: _Message) -> Join:
     channel, auth, channel_data, since, was, issued = msgspec.structs.astuple(_subscribe(message))
     start = None if since is None else read_since(since)
-    witness = (channel, start) if issued and isinstance(start, MessageId) else None
+    witness = None
+    if issued is not None and isinstance(start, MessageId):
+        witness = channel, start if issued else MessageId(start.ms, SEQ_MAX)
     return Join(channel, auth or "", _signed_text(channel_data), start, was, witness)
 
 
