@@ -123,7 +123,7 @@ async def hearing_each_order(shop, cluster, node):
 
 
 async def test_a_site_moves_in_overfills_its_cache_across_a_failover_and_moves_back(tmp_path):
-    config = block("moving-from-redis", "[history]") + block("moving-from-redis", "[eviction]")
+    config = block("moving-from-redis", "[eviction]")
     config += f'[limits]\nretained = "{BUDGET}"\n'
     shop = Shop(tmp_path)
     with redis_server(tmp_path) as redis_port:
