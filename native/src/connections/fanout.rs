@@ -27,6 +27,8 @@ const PIECE_BYTES: usize = 64 << 10;
 type Value<'py> = Bound<'py, PyAny>;
 /// Payloads with consecutive ids, and the first of those.
 type Span = (Id, Py<PyList>);
+/// A connection, and the pieces that Python has to decide about.
+type Undelivered<'py> = (Bound<'py, Connection>, Vec<Bound<'py, PyBytes>>);
 
 struct Joined {
     channel: Py<PyBytes>,
@@ -138,12 +140,7 @@ impl<'py> Delivery<'_, 'py> {
     }
 
     /// Returns the connections that lag or whose backlog is full, each with the pieces that it would have got.
-    fn append(
-        &self,
-        key: &Bound<'py, PyTuple>,
-        span: &Span,
-        is_pattern: bool,
-    ) -> PyResult<Vec<(Bound<'py, Connection>, Vec<Bound<'py, PyBytes>>)>> {
+    fn append(&self, key: &Bound<'py, PyTuple>, span: &Span, is_pattern: bool) -> PyResult<Vec<Undelivered<'py>>> {
         let (py, mut lagging) = (key.py(), Vec::new());
         let (space, pattern, parts) = (key.get_item(0)?, key.get_item(2)?, parts_of(py, span)?);
         for group in &self.subscribers.borrow().groups {
