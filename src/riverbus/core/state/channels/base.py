@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -35,31 +35,34 @@ class DatabaseFlush(msgspec.Struct, array_like=True, gc=False):
         return self.cursor >= PARTITIONS
 
 
+class _Level:
+    """Enables the lookups of separate streams when a store reaches the format version that makes them the default.
+
+    There is no `__get__`, so that commands read the level from the instance without a call.
+    """
+
+    def __set__(self, store: BaseStore, level: int) -> None:
+        vars(store)["level"] = level
+        store.may_have_apart |= level >= APART_BY_DEFAULT
+
+
 class BaseStore(ChannelStore, ABC):
     """Channels by their names, and the ways in which commands find, open and move them."""
+
+    level = cast("int", _Level())  # of the shard's log
 
     def __init__(self, volume: Volume, partitions: list[dict[bytes, Channel]], restore_gaps: RestoreGaps) -> None:
         self.volume = volume
         self.partitions = partitions
         self.restore_gaps = restore_gaps
         self.clock = NO_STEPS  # how the log's time relates to the time of day
-        self._level = 1
+        self.level = 1
         self.window_ms_max = 0  # the longest time for which a rule remembers idempotency keys
         self.stream_key_bytes = 0  # the part of `key_bytes` that streams have; a draft's is not kept exact
         self.hidden = 0  # streams in the catalog that FLUSHALL has deleted, and no sweep has freed yet
         self.database_flushes: dict[int, DatabaseFlush] = {}  # by database
         self.disk_refusals = 0  # appends refused at `stored_max`; not replicated
         self.mixed: tuple[bytes, int] | None = None  # a log that got both XADD and PUBLISH, and when; not replicated
-
-    @property
-    def level(self) -> int:
-        """The format version of the shard's log."""
-        return self._level
-
-    @level.setter
-    def level(self, level: int) -> None:
-        self._level = level
-        self.may_have_apart |= level >= APART_BY_DEFAULT
 
     def keeps_apart(self, name: bytes) -> bool:
         """True if a new stream of this name gets a log apart from its channel's.
@@ -68,7 +71,7 @@ class BaseStore(ChannelStore, ABC):
         """
         if not self.may_have_apart or name.startswith(OTHERS):
             return False
-        return self.window_for(name).rule.streams_at(self._level) == APART
+        return self.window_for(name).rule.streams_at(self.level) == APART
 
     def keeps_on_disk(self, name: bytes, is_stream: bool) -> bool:
         """True if a new channel, or a new stream, of this name is stored on disk."""
