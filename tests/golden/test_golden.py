@@ -35,7 +35,7 @@ from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, RETIRED_KINDS, Fra
 from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
 from tests.core.state.streams.over_http import messages_of, page_of
-from tests.golden import drafted_scripts, full_tables, http_streams, level_8, level_9, level_10, level_12
+from tests.golden import drafted_scripts, full_tables, http_streams, level_8, level_9, level_10, level_12, level_15
 from tests.golden.apps import APP_ROWS
 from tests.golden.drafted_scripts import DRAFTED_SCRIPTS
 from tests.golden.functions import LIBRARIES
@@ -111,7 +111,8 @@ def test_a_stored_log_gives_the_state_that_it_gave(stored: Path) -> None:
     machine = StateMachine(Rules())
     for index, (running_hash, data) in enumerate(entries_of(stored), 1):
         applied = machine.apply(index, data)
-        assert applied.time_ms == START_MS + (index - 1) * STEP_MS
+        jump_ms = level_15.JUMP_MS if meaning_of(data) == level_15.JUMP else 0
+        assert applied.time_ms == START_MS + (index - 1) * STEP_MS + jump_ms
         assert machine.running_hash.hex() == running_hash, f"entry {index}: {meaning_of(data)}"
         machine.invariants()
 
@@ -255,6 +256,19 @@ def test_a_stored_webhook_keeps_its_concurrency(tmp_path: Path) -> None:
     table = snapshot_of(stored, volume_of(stored, tmp_path)).keyspace.tables.apps
     [webhook] = read_app(table.present["14"].settings).webhooks
     assert webhook.concurrency == 64
+
+
+def test_stored_rules_streams_and_deadlines_of_level_15_have_their_values(tmp_path: Path) -> None:
+    stored = Path(__file__).with_name("level-15")
+    machine = snapshot_of(stored, volume_of(stored, tmp_path))
+    space = machine.keyspace
+    [rule] = [each for each in machine.rules.commanded if each.match == "15:orders*"]
+    assert (rule.count, rule.age_ms) == (50_000, 90_000)
+    assert [each.body for each in machine.range(b"15:jobs", ID_MIN, ID_MAX)] == [b"wake"]
+    assert space.find(b"15:jobs").groups[b"workers"].pending.length == 2
+    assert space.tables.kept_keys.count == 1
+    assert (space.store.clock.jumped_ms, space.store.clock.ahead_ms) == (level_15.JUMP_MS, 0)
+    assert {space.find(name).expire_ms for name in (b"15:dated", b"15:set", b"15:jobs")} == {level_15.DATE_MS}
 
 
 def test_stored_streams_over_http_have_their_state(tmp_path: Path) -> None:

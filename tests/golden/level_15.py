@@ -1,0 +1,56 @@
+"""The entries that level 15 adds to `story.py`.
+
+After a change, delete `level-15/` and run `python -m tests.golden.record level-15`. Once this level is released, never
+change them: its stored set was made of them.
+"""
+
+from __future__ import annotations
+
+from riverbus.commands import (
+    Expire,
+    LevelSet,
+    PublishOnce,
+    RuleChange,
+    SAdd,
+    SetString,
+    StepClock,
+    XAdd,
+    XDel,
+    XGroupCreate,
+    XReadGroup,
+)
+from riverbus.commands.fields import encode_fields
+from riverbus.messages import ID_MIN, PUBLISH, MessageId
+
+DATE_MS = 4_000_000_000_000
+BACK_MS = 3_600_000
+JUMP_MS = 5  # less than the time between two entries, which therefore keep their timestamps
+JUMP = StepClock(1, BACK_MS + JUMP_MS)
+_JOB = encode_fields([b"job", b"1"])
+
+_RULES = (
+    RuleChange(b"15:orders*", messages=50_000),
+    RuleChange(b"15:orders*", age_ms=90_000),
+    RuleChange(b"15:orders.eu*", 5, 1000, 9999, "memory", 5000, 99, "shared", "disk"),
+)
+_APART = (
+    XGroupCreate(b"15:jobs", b"workers", ID_MIN, mkstream=True),
+    [XAdd(b"15:jobs", _JOB, MessageId(number, 0)) for number in range(1, 4)],
+    PublishOnce(b"15:jobs", PUBLISH, b"wake", b"once"),
+    PublishOnce(b"15:jobs", PUBLISH, b"wake", b"once"),
+)
+_IN_PIECES = (
+    XDel(b"15:jobs", tuple(MessageId(number, 0) for number in range(3, 1100))),
+    XReadGroup(b"workers", b"ann", (b"15:jobs",), (None,), None, None),
+    XReadGroup(b"workers", b"ann", (b"15:jobs",), (ID_MIN,), None, None),
+)
+_CLOCKS = (
+    SetString(b"15:dated", b"v", DATE_MS, is_absolute=True),
+    SetString(b"15:lasting", b"v", DATE_MS),
+    [SAdd(b"15:set", (b"member",)), Expire(b"15:set", DATE_MS, True), Expire(b"15:jobs", DATE_MS, True)],
+    StepClock(0, -BACK_MS),
+    StepClock(0, -BACK_MS),  # as by a second leader, so it does nothing
+    XAdd(b"15:after", _JOB),
+    JUMP,
+)
+ENTRIES_OF_15 = (LevelSet(15), *_RULES, *_APART, *_IN_PIECES, *_CLOCKS)
