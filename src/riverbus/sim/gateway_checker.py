@@ -5,7 +5,7 @@ All other checkers also apply to what a gateway's clients observe.
 - G1: A running gateway never disconnects a non-durable subscriber, a publisher or a browser, unless the client has
   missed messages (C35). Like a node, it may send browsers elsewhere, but only after a prolonged outage.
 - G2: A gateway does not reject a publish if conditions have been healthy (`HealthyPeriods`) for IN_TIME_S.
-- G3: A subscriber receives the messages of a shard's channels in log order, unless it had to catch up from history.
+- G3: A plain subscriber receives the messages of a shard's channels in log order, even if it catches up from history.
 - G4: A channel's messages are not sent to a gateway that has no subscribers for that channel.
 - G5: A node buffers a bounded amount of data for each gateway, and nothing for a gateway that is gone.
 

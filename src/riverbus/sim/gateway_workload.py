@@ -53,7 +53,6 @@ class Watcher(AtGateway, Subscribing):
         self._due: dict[str, MessageId] = {}  # by channel: it needs no message up to here
         self._last: dict[str, str] = {}  # by channel: the last value
         self._positions: dict[int, tuple[int, str]] = {}  # by shard: the last value, with its log position
-        self._fallbacks = 0  # of its gateway, when it connected
         if own is None:
             self.now_and_then(stay_s, self.leave)
 
@@ -66,7 +65,6 @@ class Watcher(AtGateway, Subscribing):
         return self.connection.node
 
     def on_connected(self) -> None:
-        self._fallbacks = self._gateway().fallbacks
         if self._own is not None and self.connection is not None:
             self._own.crowd = self.connection.session
         names = [b"channel-*"] if self._has_pattern else [channel.encode() for channel in self.world.channels]
@@ -104,7 +102,7 @@ class Watcher(AtGateway, Subscribing):
         self._last[channel] = value
         self.record("deliver", channel, value, None)
         position, shard = self._checker.position_of(channel, value), self.world.shard_of(channel)
-        if position is None or self._gateway().fallbacks > self._fallbacks:
+        if position is None:
             return
         before, earlier = self._positions.get(shard, (-1, ""))
         if position <= before:

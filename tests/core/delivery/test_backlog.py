@@ -199,6 +199,31 @@ def test_beyond_the_backlog_only_clients_that_asked_for_gaps_stay_connected(plac
     assert [each["event"] for each in resuming.read()][-2:] == ["pusher:gap", "message"]
 
 
+@pytest.mark.parametrize("command", ["SUBSCRIBE a b", "PSUBSCRIBE *"])
+def test_beyond_the_backlog_a_plain_subscriber_of_two_channels_is_disconnected(place: str, command: str) -> None:
+    site = Site(place, ChannelRule())
+    site.registry.connections.subscriber_bytes_max = 100
+    plain, asking = site.stalled(command), site.stalled(command, "SUBSCRIBE __riverbus__:gap")
+    site.publish("a", "b")
+    site.unblock(plain, asking)
+    assert (plain.is_cut, payloads(plain), site.registry.counters.dropped["too_many_cursors"]) == (True, [], 1)
+    assert (asking.is_cut, sorted(payloads(asking))) == (False, sorted(NUMBERS))
+
+
+@pytest.mark.parametrize("durability", ["quorum", NONE])
+def test_a_live_message_does_not_overtake_what_a_plain_subscriber_reads_from_history(durability: str) -> None:
+    home = Home(Rules(channels=(ChannelRule(match="b", durability=durability),)))
+    client, publisher, connections = home.connect(), home.connect(), home.registry.connections
+    client.do("SUBSCRIBE a b")
+    client.session.on_blocked()
+    connections.subscriber_bytes_max = 0
+    publisher.do("PUBLISH a first")
+    connections.subscriber_bytes_max = limits.SUBSCRIBER_BACKLOG_BYTES
+    assert not client.is_cut
+    publisher.do("PUBLISH b second")
+    assert (client.is_cut, client.read()) == (True, [])
+
+
 def test_beyond_the_backlog_a_plain_subscriber_reads_what_the_history_retains(place: str) -> None:
     site = Site(place, ChannelRule())
     site.registry.connections.subscriber_bytes_max = 100

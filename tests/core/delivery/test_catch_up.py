@@ -297,7 +297,7 @@ def test_one_that_the_window_has_passed_is_told(node: FakeNode) -> None:
 def test_catching_up_takes_turns(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "BEHIND_READ_BYTES", 250)
     slow, publisher = node.connect(), node.connect()
-    slow.do(Subscribe("pattern", (b"*",)))
+    slow.do(Subscribe("pattern", (b"*",)), ASK_FOR_GAPS)
     slow.session.on_blocked()
     for channel in (b"c", b"d"):
         for _ in range(10):
@@ -314,7 +314,7 @@ def test_lagging_in_too_many_channels_disconnects(node: FakeNode, monkeypatch: p
     monkeypatch.setattr(limits, "BEHIND_CURSORS_MAX", 10)
     slow, other, publisher = node.connect(), node.connect(), node.connect()
     for client in (slow, other):
-        client.do(Subscribe("pattern", (b"*",)))
+        client.do(Subscribe("pattern", (b"*",)), ASK_FOR_GAPS)
     slow.session.on_blocked()
     for at in range(11):
         publisher.do(publish(b"%d" % at, b"x"))
@@ -328,7 +328,7 @@ def test_channels_that_are_subscribed_may_all_lag(node: FakeNode, monkeypatch: p
     names = [b"%d" % at for at in range(11)]
     client, publisher = node.connect(3), node.connect()
     client.session.on_blocked()
-    client.send(*(BusSubscribe(name, ID_MIN) for name in names), Subscribe("channel", tuple(names)))
+    client.send(*(BusSubscribe(name, ID_MIN) for name in names), Subscribe("channel", (*names, GAP_CHANNEL)))
     publisher.do(*(publish(name, b"x") for name in names))
     client.session.on_writable()
     node.settle()
@@ -350,7 +350,7 @@ def test_a_command_that_finds_its_own_session_lagging_too_much(
 ) -> None:
     monkeypatch.setattr(limits, "BEHIND_CURSORS_MAX", 0)
     slow = node.connect(3)
-    slow.do(Subscribe("pattern", (b"*", b"a*")))
+    slow.do(Subscribe("pattern", (b"*", b"a*")), ASK_FOR_GAPS)
     slow.session.on_blocked()
     node.connect().send(publish(b"abc", b"1"))
     node.commit()

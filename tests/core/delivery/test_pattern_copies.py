@@ -19,7 +19,7 @@ def test_a_turn_does_not_copy_a_large_message_for_every_pattern(
     monkeypatch.setattr(limits, "BEHIND_READ_BYTES", len(payload))
     node = make_node(Rules(default=ChannelRule(durability="quorum" if is_kept else "none")))
     greedy, by_name = node.connect(), node.connect()
-    greedy.do(Subscribe("pattern", tuple(patterns)))
+    greedy.do(Subscribe("pattern", tuple(patterns)), Subscribe("channel", (b"__riverbus__:gap",)))
     by_name.do(Subscribe("channel", (b"a",)))
     node.connect().session.handle([publish(b"a", payload)])
     node.commit()

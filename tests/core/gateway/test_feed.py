@@ -104,6 +104,10 @@ def test_lost_links_and_full_sockets_lose_and_double_nothing(monkeypatch, seed, 
     for each in (reference, by_name, slow):
         each.do("SUBSCRIBE a b c")
     by_pattern.do("PSUBSCRIBE *")
+    for each in (by_name, by_pattern, slow):
+        each.do("SUBSCRIBE __riverbus__:gap")  # so that they may catch up in several channels
+    plain = linked.connect()
+    plain.do("SUBSCRIBE a b c")
     direct, through = home.connect(), linked.connect()
     is_whole = ring_bytes > 6000
     for step in range(60):
@@ -129,10 +133,15 @@ def test_lost_links_and_full_sockets_lose_and_double_nothing(monkeypatch, seed, 
     replies = [*direct.read(), *through.read()]
     assert all(isinstance(each, int) for each in replies)
     assert len(replies) == len(expected) == len({payload for _, payload in expected})
-    for client, keeps_order in ((by_name, is_whole), (by_pattern, is_whole), (slow, False)):
+    for client in (by_name, by_pattern, slow):
         got = [push[-2:] for push in client.read()]
         assert sorted(got, key=lambda each: each[0]) == sorted(expected, key=lambda each: each[0])
-        assert got == expected or not keeps_order
+        assert got == expected or not is_whole
+    assert not (plain.is_cut and is_whole)
+    got = [push[-2:] for push in plain.read()]
+    for shard in range(shards):
+        own, due = ([each for each in some if home.engine.shard_of(each[0]) == shard] for some in (got, expected))
+        assert own == due[: len(own) if plain.is_cut else None]
 
 
 def test_a_skip_does_not_go_back_behind_the_start_of_a_subscription(monkeypatch, home, linked):

@@ -181,6 +181,7 @@ def test_a_time_that_a_program_made_up_causes_no_gap_even_after_a_reconnect(chan
 @everywhere
 @pytest.mark.parametrize("channels", ["a", "a,b"])
 @pytest.mark.parametrize("removal", ["XDEL 1:a {}", "XTRIM 1:a MAXLEN 1", "by the rule", "none"])
+@pytest.mark.usefixtures("shared_streams")
 def test_a_last_event_that_was_removed_causes_no_gap(channels, removal, is_edge):
     bus = Bus(Rules(default=ChannelRule(count=1)) if removal == "by the rule" else None)
     pusher = bus.home.add_gateway().pusher if is_edge else bus.pusher

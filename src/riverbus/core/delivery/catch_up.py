@@ -16,6 +16,9 @@ history is therefore exactly where live delivery resumes, with no gap and no dup
 guaranteed within each channel, but not across channels. If retention has dropped unread messages, the subscriber
 receives a gap notification if it has asked for them, and is disconnected otherwise.
 
+A plain Redis subscriber relies on one order across its channels, so it may catch up in one channel only. It is
+disconnected as soon as it needs a second cursor, or as soon as another message would overtake its cursor.
+
 `BUS.SUBSCRIBE ... SINCE` also creates a cursor. A cursor that is ahead of its channel, for example because the client
 came from a node that was further ahead, *sleeps* until a message arrives.
 
@@ -37,7 +40,7 @@ from riverbus import limits
 from riverbus.core.journal.journal import CaughtUp, GaveUp, Key
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.counters import RESTORE_GAP, UNSUBSCRIBED_BEHIND, WINDOW_PASSED, LostHistory
+from riverbus.core.model.counters import RESTORE_GAP, TOO_MANY_CURSORS, UNSUBSCRIBED_BEHIND, WINDOW_PASSED, LostHistory
 from riverbus.core.model.long_names import weight_of
 from riverbus.messages import BusError, Kind, MessageId
 
@@ -112,16 +115,23 @@ class CatchUp:
             self.fall_behind(key, first.previous())
             if not session.is_blocked:
                 session.want_turn()
-        return self.offer(pieces)
+        return self.offer(key, pieces)
 
-    def offer(self, pieces: Sequence[bytes]) -> bool:
+    def offer(self, key: Key, pieces: Sequence[bytes]) -> bool:
         """Delivers the encoded messages and returns True, unless the backlog is full or the subscriber is cut off."""
         session = self._session
+        self._keep_order(key)
         if session.is_backlog_full or session.is_cut_off:
             return False
         for piece in pieces:
             session.deliver(piece)
         return True
+
+    def _keep_order(self, key: Key) -> None:
+        """Cuts off a plain Redis subscriber that has messages for `key` while another subscription reads history."""
+        is_plain = bool(self._cursors) and key[0] != "bus" and not self._session.wants_gaps(key[0])
+        if is_plain and any(other != key and other[0] != "bus" for other in self._cursors):
+            self._session.cut_off(TOO_MANY_CURSORS)
 
     def fall_behind(self, key: Key, after: MessageId) -> None:
         """Adds a cursor that reads the channel's history from just after `after`, unless the channel already
@@ -129,7 +139,8 @@ class CatchUp:
         """
         if key in self._sleeping:  # the state may have been replaced by a newer one, so check the cursor again
             self._cursors[key] = self._sleeping.pop(key)
-        elif key not in self._cursors:
+        elif key not in self._cursors and not self._session.is_cut_off:
+            self._keep_order(key)
             self._cursors[key] = after
             if key[0] == "pattern":
                 self._pattern_cursors += weight_of(key[1])

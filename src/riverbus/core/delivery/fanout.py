@@ -230,7 +230,7 @@ class Fanout(FanoutBase):
         """
         for session, pieces in lagging:
             catch_up = session.need_catch_up()
-            if not (catch_up.offer(pieces) if is_ephemeral else catch_up.on_hit(key, first, last, pieces)):
+            if not (catch_up.offer(key, pieces) if is_ephemeral else catch_up.on_hit(key, first, last, pieces)):
                 self.counters.delivered_messages -= count
                 if is_ephemeral:
                     session.cut_off(self._loss)

@@ -29,7 +29,7 @@ from riverbus.messages import ErrorReply
 WINDOW_PASSED = "window_passed"  # a slow subscriber was passed by its channel's window: notified or disconnected
 RESTORE_GAP = "restore_gap"  # a subscriber read past the point where a backup was restored or the cluster began
 UNSUBSCRIBED_BEHIND = "unsubscribed_behind"  # a subscriber left a channel in which it still had a cursor
-TOO_MANY_CURSORS = "too_many_cursors"  # a slow subscriber lagged in too many channels of its patterns: disconnected
+TOO_MANY_CURSORS = "too_many_cursors"  # a slow subscriber lagged in too many channels: disconnected
 HISTORY_UNREADABLE = "history_unreadable"  # a client needed history from a damaged file: an error, then disconnected
 REPLIES_UNREAD = "replies_unread"  # a client didn't read its replies: disconnected
 CLIENTS_MEMORY = "clients_memory"  # clients held too much of the node's memory, and this one the most: disconnected
