@@ -90,10 +90,6 @@ pub struct Connection {
     pub has_long_replies: bool,
 }
 
-fn hashes_of(names: &Bound<'_, PyAny>) -> PyResult<Vec<isize>> {
-    names.try_iter()?.map(|name| name?.hash()).collect()
-}
-
 /// Joins the pieces of one connection after the other. Subscribers that wait for their turn to be written collect the
 /// same pieces as their neighbours in the queue. They share one copy, instead of a megabyte being copied for each.
 #[derive(Default)]
@@ -278,17 +274,17 @@ impl Connection {
 
     // --- commands in flight
 
-    fn begin(&mut self, order: u8, count: usize, bytes: usize, names: &Bound<'_, PyAny>) -> PyResult<()> {
-        hashes_of(names).map(|names| self.flight.begin(order, count, bytes, &names))
+    fn begin(&mut self, order: u8, count: usize, bytes: usize) {
+        self.flight.begin(order, count, bytes);
     }
 
-    fn end(&mut self, order: u8, count: usize, bytes: usize, names: &Bound<'_, PyAny>) -> PyResult<()> {
-        hashes_of(names).map(|names| self.flight.end(order, count, bytes, &names))
+    fn end(&mut self, order: u8, count: usize, bytes: usize) {
+        self.flight.end(order, count, bytes);
     }
 
-    fn may_start(&self, order: u8, names: &Bound<'_, PyAny>) -> PyResult<bool> {
-        let reads_max = self.shared.as_ref().map_or(0, |shared| shared.borrow(names.py()).limits.reads);
-        Ok(self.flight.may_start(order, &hashes_of(names)?, reads_max))
+    fn may_start(&self, py: Python<'_>, order: u8) -> bool {
+        let reads_max = self.shared.as_ref().map_or(0, |shared| shared.borrow(py).limits.reads);
+        self.flight.may_start(order, reads_max)
     }
 
     #[getter]

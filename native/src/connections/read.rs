@@ -34,8 +34,6 @@ pub struct ReadBase {
     charge_bytes: usize,
     order: u8,
     is_alone: bool,
-    /// The hashes under which it is in flight. One that is alone needs none.
-    names: Vec<isize>,
 }
 
 /// Counts a time in a `Latency` of core/model/counters.py.
@@ -60,12 +58,10 @@ impl ReadBase {
     ) -> PyResult<Self> {
         let order = kind.getattr(intern!(kind.py(), "order"))?.extract()?;
         let is_alone: bool = kind.getattr(intern!(kind.py(), "is_alone"))?.extract()?;
-        let named = channels.iter().take(if is_alone { 0 } else { usize::MAX });
-        let names = named.map(|name| name.hash()).collect::<PyResult<Vec<_>>>()?;
         let is_one_of_many_reads = order == READ && !is_alone;
         let charge_bytes = if is_one_of_many_reads { size_of(command.bind(kind.py()), ITEM_BYTES) } else { 0 };
         let mut connection = session.borrow_mut();
-        connection.flight.begin(order, 1, charge_bytes, &names);
+        connection.flight.begin(order, 1, charge_bytes);
         connection.is_alone |= is_alone;
         connection.last_command = Some(name.clone().unbind());
         let (slot, began) = (connection.line.reserve(), connection.active_at);
@@ -83,7 +79,6 @@ impl ReadBase {
             charge_bytes,
             order,
             is_alone,
-            names,
         })
     }
 
@@ -109,7 +104,7 @@ impl ReadBase {
         let (size, mut connection) = (data.as_bytes().len(), session.borrow_mut());
         connection.check_open(self.slot)?;
         connection.line.fill(self.slot, data.unbind(), size);
-        connection.flight.end(self.order, 1, self.charge_bytes, &self.names);
+        connection.flight.end(self.order, 1, self.charge_bytes);
         connection.is_alone &= !self.is_alone;
         connection.enqueue(session, Queue::Replied);
         let is_waiting = !connection.is_direct || connection.is_lagging;

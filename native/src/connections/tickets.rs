@@ -17,8 +17,6 @@ pub struct Ticket {
     /// How many replies the client expects.
     pub count: usize,
     pub bytes: usize,
-    /// The hash of its key or channel.
-    pub key: isize,
     /// The command's name.
     pub name: Py<PyString>,
 }
@@ -67,7 +65,7 @@ impl Tickets {
         for write in writes {
             let (connection, name) = (write.session.clone_ref(py), write.name.clone_ref(py));
             let bytes = size_of(write.command.bind(py), 0);
-            tickets.push(Ticket { connection, slot: write.slot, count: 1, bytes, key: 0, name });
+            tickets.push(Ticket { connection, slot: write.slot, count: 1, bytes, name });
         }
         tickets
     }
@@ -141,7 +139,7 @@ impl Tickets {
             connection.line.fill(ticket.slot, data.clone().unbind(), data.as_bytes().len());
             connection.enqueue(this, Queue::Replied);
             match is_final {
-                true => connection.flight.end(WRITE, ticket.count, ticket.bytes, &[ticket.key]),
+                true => connection.flight.end(WRITE, ticket.count, ticket.bytes),
                 false => connection.flight.commands -= ticket.count,
             }
             (last, answered) = (Some((reply, encoder, data)), answered + ticket.count);
@@ -153,7 +151,7 @@ impl Tickets {
         for ticket in &self.tickets {
             let mut connection = ticket.connection.borrow_mut(py);
             if !connection.is_closed {
-                connection.flight.end(WRITE, 0, ticket.bytes, &[ticket.key]);
+                connection.flight.end(WRITE, 0, ticket.bytes);
             }
         }
         self.notify(py)

@@ -121,7 +121,7 @@ impl Connections {
     }
 }
 
-/// How many plain writes, and how many reads, may start without Python's word. It knows when both kinds may mix.
+/// How many plain writes, and how many reads, may start without Python's word.
 fn room_of(connection: &Connection, limits: &Limits) -> (usize, usize) {
     let flight = &connection.flight;
     let is_full = flight.commands >= limits.flight_commands || flight.bytes >= limits.flight_bytes;
@@ -239,16 +239,14 @@ impl Connections {
         for (at, (writer, command)) in writers.iter().zip(writes).enumerate() {
             let (writer, command) = (writer.cast_into::<Connection>()?, command.cast_into::<PyTuple>()?);
             let (count, bytes, name) = (kinds.count_of(&command)?, size_of(&command, 0), kinds.name_of(&command)?);
-            let key = command.get_item(0)?; // DEL has its one key in a tuple
-            let key = if key.is_instance_of::<PyBytes>() { key.hash() } else { key.get_item(0)?.hash() }?;
             if batch.count >= limits.batch_commands || (batch.count > 0 && batch.size + bytes > limits.batch_bytes) {
                 batches.push((writes.get_slice(at - batch.len(), at), std::mem::take(&mut batch)));
             }
             let mut connection = writer.borrow_mut();
-            connection.flight.begin(WRITE, count, bytes, &[key]);
+            connection.flight.begin(WRITE, count, bytes);
             connection.last_command = Some(name.clone().unbind());
             let (slot, name) = (connection.line.reserve(), name.unbind());
-            batch.push(Ticket { connection: writer.clone().unbind(), slot, count, bytes, key, name });
+            batch.push(Ticket { connection: writer.clone().unbind(), slot, count, bytes, name });
         }
         if batch.count > 0 {
             batches.push((writes.get_slice(writes.len() - batch.len(), writes.len()), batch));

@@ -1,6 +1,6 @@
 """Types of native/src/connections/: the core of all client connections, without I/O."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar, Generic, Self, TypeVar, final, overload
 
 from riverbus._native import Runs
@@ -42,11 +42,11 @@ class Connection:
         """From now on it `is_closed`: nothing is owed to it."""
     @property
     def is_closed(self) -> bool: ...
-    def begin(self, order: Order, count: int, size: int, names: Iterable[bytes]) -> None:
+    def begin(self, order: Order, count: int, size: int) -> None:
         """So many commands are in flight, until `end` is called with the same arguments."""
-    def end(self, order: Order, count: int, size: int, names: Iterable[bytes]) -> None: ...
-    def may_start(self, order: Order, names: Iterable[bytes]) -> bool:
-        """Without `names`, a command waits for all in flight that its order names."""
+    def end(self, order: Order, count: int, size: int) -> None: ...
+    def may_start(self, order: Order) -> bool:
+        """False if a command of this order must wait for commands in flight."""
     @property
     def commands_in_flight(self) -> int: ...
     @property

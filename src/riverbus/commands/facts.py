@@ -32,8 +32,8 @@ class Order(IntEnum):
 
     FREE = 0  # nothing: it reads and changes nothing that is in flight
     WRITE = 1  # earlier reads, which must not see it
-    READ = 3  # earlier writes, which it must see
-    ALONE = 4  # everything: for example, SUBSCRIBE must neither receive earlier publishes nor precede earlier reads
+    READ = 2  # earlier writes, which it must see
+    ALONE = 3  # everything: for example, SUBSCRIBE must neither receive earlier publishes nor precede earlier reads
 
 
 class Subjects(NamedTuple):

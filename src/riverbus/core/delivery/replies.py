@@ -36,7 +36,6 @@ class PendingReply(msgspec.Struct, eq=False):
     asked: Command | None = None  # the command, for SLOWLOG; none if it waits by its nature
     began: float = 0.0
     writes: Sequence[Command] = ()  # all commands of a transaction, or of a batch in it
-    names: Sequence[bytes] = ()  # the keys and channels under which it is in flight
     slot: int = 0
     is_muted: bool = False
     refusal: ErrorReply | None = None  # the user has lost the right to the command since it began

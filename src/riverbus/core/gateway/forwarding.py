@@ -70,7 +70,7 @@ class Forwarder:
             self._gathered = bytearray() if gathers_replies else None
         elif session.is_subscriber and not may_block(commands[0]):
             self._slot = session.reserve()
-            session.begin(Order.FREE, 1, 0, ())
+            session.begin(Order.FREE, 1, 0)
             session.hold_behind(self._slot)
 
     def on_output(self, data: bytes, is_last: bool) -> None:
@@ -98,7 +98,7 @@ class Forwarder:
         self._gathered = None
         self._slot = None
         if slot is not None and not session.is_closed:
-            session.end(Order.FREE, 1, 0, ())
+            session.end(Order.FREE, 1, 0)
             session.fill(slot, b"")
             session.want_turn()  # it may have to catch up
 

@@ -138,7 +138,7 @@ class ShortTransactions:
         started.queued_slot, started.queued_count = queued_slot, count
         started.size = size
         started.has_messages = not APPENDING.isdisjoint(map(type, writes))
-        session.begin(_FREE, 0, size, ())
+        session.begin(_FREE, 0, size)
         self._by_shard.setdefault(shards.pop(), []).append(started)
         self._count += count
         self._size += size
@@ -195,7 +195,7 @@ def _on_results(write: Write) -> None:
             continue
         encode = session.encoder.encode
         session.fill(started.queued_slot, encode(OK) + encode(QUEUED) * started.queued_count)
-        session.end(_FREE, 0, started.size, ())
+        session.end(_FREE, 0, started.size)
         has_errors = type(result) is not list or ErrorReply in map(type, result)
         if has_errors or started.has_messages or not started.answer(result, CHUNK_BYTES, now, latencies):
             _answer_by_pipeline(started, result)

@@ -33,7 +33,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from itertools import chain, islice
+from itertools import islice
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -323,7 +323,7 @@ class Pipeline:
     def waits_by_order(self, order: Order, names: tuple[bytes, ...]) -> bool:
         """True if a command with this order and these keys must wait for earlier commands or for a full shard."""
         session = self._session
-        if not session.may_start(order, ()):
+        if not session.may_start(order):
             return True
         is_pipelined_write = order is _WRITE and session.commands_in_flight > 0
         if is_pipelined_write and self._backend.view.full_shards:
@@ -409,7 +409,7 @@ class Pipeline:
     def _try_sequence(self, asked: Command, followers: int) -> int:
         """Opens a sequence with a command and returns 1, or returns 0 if the command must wait."""
         session = self._session
-        if not session.may_start(_ALONE, ()) or session.unread_bytes > limits.OUTBOX_UNREAD_BYTES:
+        if not session.may_start(_ALONE) or session.unread_bytes > limits.OUTBOX_UNREAD_BYTES:
             return 0
         if self._claims and self._waits_for_pops(FACTS[type(asked)], asked, in_database(asked, session.database)):
             return 0
@@ -609,17 +609,11 @@ class Pipeline:
             pending.asked = None
             self._exclusive = pending
             session.is_alone = True
-        elif pending.writes:
-            each = list(map(touched_by, pending.writes))
-            pending.names = list(chain.from_iterable(each)) if all(each) else ()
         elif asked is not None and pending.order is _READ:
-            pending.names = FACTS[type(asked)].keys_of(asked)
             pending.charge_bytes = size_of(asked, ITEM_BYTES)
-        elif asked is not None and pending.order is _WRITE:
-            pending.names = touched_by(asked)
         pending.slot = session.reserve()
         pending.is_muted = self.is_muted
-        session.begin(pending.order, pending.count, pending.charge_bytes, pending.names)
+        session.begin(pending.order, pending.count, pending.charge_bytes)
         may_be_heavy = pending.order is _WRITE and asked is not None and not is_plain(asked)
         self._pending[pending] = self.window.enter(type(asked)) if may_be_heavy else None
 
@@ -638,7 +632,6 @@ class Pipeline:
                 self._waiting = batched.command
             else:
                 pending.asked = batched.command
-                pending.names = batched.channels
         return pending
 
     def answer(self, reply: Reply) -> None:
@@ -679,7 +672,7 @@ class Pipeline:
             return
         self._queue.left -= len(encoded) // limits.BYTES_PER_US
         del self._pending[pending]
-        session.end(pending.order, pending.count, pending.charge_bytes, pending.names)
+        session.end(pending.order, pending.count, pending.charge_bytes)
         session.fill(pending.slot, encoded)
         session.count_reply(pending, reply)
         if pending is self._exclusive:

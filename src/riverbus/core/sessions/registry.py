@@ -303,7 +303,7 @@ class Registry(Delivery):
             facts = FACTS[type(asked)]
             command = in_database(asked, session.database) if session.database else asked
             keys = facts.keys_of(command)
-            must_wait = not session.may_start(_READ, ()) or not claimed.isdisjoint(keys)
+            must_wait = not session.may_start(_READ) or not claimed.isdisjoint(keys)
             if must_wait or (session.rights is not None and not is_allowed_now(session, asked)):
                 break
             name = facts.name if isinstance(facts.name, str) else facts.name(command)

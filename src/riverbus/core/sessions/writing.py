@@ -220,7 +220,7 @@ def on_written(write: Write) -> None:
     if write.is_held and write.is_final:
         _count_unconfirmed(session.counters, write)
         if not session.is_closed:
-            session.end(_WRITE, 0, pending.charge_bytes, pending.names)
+            session.end(_WRITE, 0, pending.charge_bytes)
             session.on_answered()
         return
     if session.is_closed:
@@ -232,7 +232,7 @@ def on_written(write: Write) -> None:
         reply = results[0] if len(results) == 1 else Several(results)
     if not write.is_final:
         session.counters.early_answers += pending.count
-        session.begin(_WRITE, 0, pending.charge_bytes, pending.names)
+        session.begin(_WRITE, 0, pending.charge_bytes)
     pending.resolve(reply)
 
 

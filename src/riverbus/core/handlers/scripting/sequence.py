@@ -187,7 +187,7 @@ class CommandSequence(Job):
         session = self.session
         session.pipeline.sequence = None
         session.is_alone = False
-        session.end(_FREE, 1, 0, ())
+        session.end(_FREE, 1, 0)
         session.fill(self.slot, b"" if self.is_muted else data)
         if self.is_last and self._has_all_input:
             session.close_when_answered()
