@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
-from itertools import count
+from itertools import count, permutations
 from random import Random
 from time import monotonic
 
@@ -115,3 +115,13 @@ async def test_a_read_that_overtakes_a_write_of_another_key_is_found(tmp_path):
         ports = [node.resp_port for node in cluster.nodes]
         assert await missed_wakeups(ports[:2])
         assert [each.rule for each in check_order(await random_steps(ports * 2, seed=4))] == ["Q4"]
+
+
+async def test_a_subscriber_of_any_process_has_an_acknowledged_message_before_it_leaves(tmp_path):
+    async with with_edges(tmp_path, config="") as (cluster, [edge]), AsyncExitStack() as stack:
+        connections = await connected(stack, [edge.resp_port, *[node.resp_port for node in cluster.nodes]])
+        for publisher, subscriber in [*permutations(connections, 2)] * 10:
+            await exchange(subscriber, [("SUBSCRIBE", "news")])
+            await exchange(publisher, [("PUBLISH", "news", "last")])
+            assert await exchange(subscriber, [("UNSUBSCRIBE",)]) == [[b"message", b"news", b"last"]]
+            assert await subscriber.read_response() == [b"unsubscribe", b"news", 0]

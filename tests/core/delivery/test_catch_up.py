@@ -192,6 +192,7 @@ class SlowSubscribers(RuleBasedStateMachine):
         if names := tuple(name for name in session.subscribed[subscription] if name != GAP_CHANNEL):
             session.handle([Unsubscribe(subscription, names)])
         self.unblock(which)
+        self.node.release_reads()
         self.node.end_turn()
         reader.check_arrivals()
         for place in [place for place in reader.last if place[0] == subscription]:
@@ -366,9 +367,12 @@ def test_who_gives_the_pattern_up_in_which_it_lags_too_much_may_stay(
     slow = node.connect(3)
     slow.do(Subscribe("pattern", (b"*",)), ASK_FOR_GAPS)
     slow.session.on_blocked()
+    slow.send(Unsubscribe("pattern", ()))  # it waits for a read index
     node.connect().send(publish(b"abc", b"1"))
     node.commit()
-    slow.send(Unsubscribe("pattern", ()))
+    node.release_reads()
+    node.end_turn()
+    assert slow.session.subscribed["pattern"] == {}
     assert not slow.session.is_closed
 
 

@@ -66,7 +66,7 @@ def test_a_subscribers_ping_is_answered_while_the_home_is_silent(home, linked):
     subscriber.do("SUBSCRIBE a")
     linked.down.is_stalled = True
     subscriber.send("PING")
-    home.advance(limits.GATEWAY_ANSWER_S + 0.1)
+    home.advance(limits.SUBSCRIBER_SYNC_S + 0.1)
     assert subscriber.read() == [[b"pong", b""]]
 
 

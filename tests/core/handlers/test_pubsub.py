@@ -72,7 +72,7 @@ def test_a_publisher_that_subscribes_sees_its_message_after_the_reply(node: Fake
     node.end_turn()
     assert client.read() == []  # b's message is known here, but its reply has to wait for a's
     node.settle()
-    assert client.read() == [1, 1, b"PONG", [b"message", b"b", b"2"], [b"message", b"a", b"1"]]
+    assert client.read() == [1, 1, [b"message", b"b", b"2"], [b"message", b"a", b"1"], b"PONG"]
 
 
 def test_subscribe_does_not_receive_what_its_connection_published_before(node: FakeNode) -> None:

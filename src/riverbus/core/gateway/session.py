@@ -52,6 +52,7 @@ from riverbus.core.gateway.placement import (
 )
 from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.sessions.client_memory import command_bytes
+from riverbus.core.sessions.message_barrier import is_plain_subscriber
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.messages import NULL_ARRAY, ErrorReply, NotAccepted, Reply
 from riverbus.messages.feed import Denied, Sync
@@ -182,6 +183,7 @@ class GatewaySession(Session):
     def _starts_at_once(self, command: Command) -> bool:
         """True if the gateway runs the command itself, and need not wait for the feed first."""
         waits_for_feed = type(command) in AFTER_MESSAGES and self.is_subscriber and self.home.is_attached
+        waits_for_feed = waits_for_feed and not is_plain_subscriber(self)  # its pipeline awaits a read index instead
         return not waits_for_feed and self._needs_no_names(command)
 
     def _needs_no_names(self, command: Command) -> bool:

@@ -17,6 +17,7 @@ and reads because they are answered in order. A command starts when no row of th
 | work    | writes that are not plain | the connection has too much work in flight (work_window.py)                  |
 | order   | depends on the `Order`    | earlier commands are in flight: for example, any write before a read         |
 | shard   | writes behind others      | the write's shard is full (backpressure.py)                                  |
+| barrier | some, of a subscriber     | acknowledged messages may not have been delivered yet (message_barrier.py)   |
 | pops    | reads and scripts         | a blocked client's pop from one of the same keys is in flight                |
 | turn    | all                       | the turn's CPU budget is exhausted                                           |
 
@@ -70,6 +71,7 @@ from riverbus.core.model.rules import QUORUM
 from riverbus.core.ports.writes import ack_of
 from riverbus.core.sessions.client_memory import ITEM_BYTES, command_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, LongReplies
+from riverbus.core.sessions.message_barrier import AFTER_MESSAGES, MessageBarrier, is_plain_subscriber
 from riverbus.core.sessions.sequencing import MAY_OPEN, Sequencing, count_without_sequence
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
 from riverbus.core.sessions.work_window import WorkWindow
@@ -95,6 +97,7 @@ class Pipeline:
         "_backend",
         "_backlog_bytes",
         "_backpressure",
+        "_barrier",
         "_claims",
         "_deferred",
         "_exclusive",
@@ -127,6 +130,7 @@ class Pipeline:
         self._handlers = session.registry.handlers
         self._claims = session.registry.blocked.claims.newest
         self._deferred: DeferredRead | None = None
+        self._barrier: MessageBarrier | None = None  # for the commands that have arrived so far
         self._warming: Task[None] | None = None  # the task that prefetches the next command's data from disk
         self.backlog: deque[Command] = deque()
         self._backlog_bytes = 0
@@ -215,6 +219,7 @@ class Pipeline:
         at = 0
         end = len(commands)
         self._own_ways = 0
+        self._barrier = None  # it was requested before these commands arrived
         while at < end and not self.backlog:
             started = self._try_start(commands[at], commands, at + 1)
             if not started:
@@ -275,6 +280,8 @@ class Pipeline:
         is_busy = session.commands_in_flight or session.writes_in_flight or session.is_blocked
         if is_busy and self._waits_for_earlier(facts, command):
             return 0
+        if type(asked) in AFTER_MESSAGES and is_plain_subscriber(session) and self._waits_for_messages():
+            return 0
         if self._claims and self._waits_for_pops(facts, asked, command):
             return 0
         if self._queue.left <= 0:
@@ -329,6 +336,16 @@ class Pipeline:
         if is_pipelined_write and self._backend.view.full_shards:
             return self._backpressure.holds_back(session, names)
         return False
+
+    def _waits_for_messages(self) -> bool:
+        """True until the messages that were acknowledged before the command arrived have been delivered."""
+        if self._session.registry.is_sentinel:
+            return False
+        if self._barrier is None:
+            self._barrier = MessageBarrier(self._session)
+        if self._barrier.is_passed:
+            self._session.registry.fanout.spill()
+        return not self._barrier.is_passed
 
     def _waits_for_pops(self, facts: Facts, asked: Command, command: Command) -> bool:
         """True if a read or a script must wait so that it does not overtake the pops of blocked clients."""
@@ -588,7 +605,7 @@ class Pipeline:
 
     def release(self) -> None:
         """Breaks the pipeline's reference cycles, such as that from an unanswered command back to its owner."""
-        del self.owner, self._exclusive, self._deferred, self._warming, self._long
+        del self.owner, self._exclusive, self._deferred, self._barrier, self._warming, self._long
 
     # --- replies ----------------------------------------------------------------------------------------------------
 
