@@ -51,6 +51,7 @@ from riverbus.core.model.counters import (
     WEB_OFFSETS_FULL,
     Counters,
 )
+from riverbus.core.model.levels import APART_BY_DEFAULT
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import RULES_SHARD, commanded_to_bytes
 from riverbus.core.ports.interfaces import Links
@@ -198,7 +199,10 @@ class Maintenance:
 
     def _maybe_raise_level(self, shard: Shard) -> None:
         """Proposes the membership's level, if the shard is below it."""
-        if shard.replica.machine.level < (level := self._settings.members.membership.level):
+        machine = shard.replica.machine
+        if machine.level < (level := self._settings.members.membership.level):
+            if machine.level < APART_BY_DEFAULT <= level and (rules := self.agreement.still_sharing(machine.rules)):
+                shard.propose(rules)
             shard.propose(LevelSet(level))
 
     def _maybe_mark_restore(self, shard: Shard) -> None:

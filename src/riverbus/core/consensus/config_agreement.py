@@ -121,6 +121,16 @@ class ConfigAgreement:
         known = [each.disk for each in self._voters_statements if each is not None and each.disk]
         return [*known, *[None] * (len(self._settings.members.voters) - len(known))]
 
+    def still_sharing(self, stored: Rules) -> Rules | None:
+        """Returns the rules that keep a shard's streams shared once the default changes, if most voters ask for that.
+
+        They must precede the new format version in the log, even if the voters disagree about other settings.
+        """
+        heard = [bool(each.shares_streams) for each in self._voters_statements if each is not None]
+        if stored == Rules() or stored.default.streams or 2 * sum(heard) <= len(heard):
+            return None
+        return stored.with_commands_of(Rules()).with_default_streams(SHARED)
+
     def is_stated(self, setting: str) -> bool:
         """Returns whether this node, or another member when it was last heard, has this setting."""
         return any(each is not None and setting in each.settings for each in (self._mine, *self._heard.values()))
