@@ -35,6 +35,7 @@ from riverbus.core.local.state import keyspace_of, machines_of
 from riverbus.core.loop.steps import Made, Task
 from riverbus.core.model.levels import LEVEL, WHOLE_COMMANDS
 from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE
+from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import ack_of, first_error
 from riverbus.core.sessions.registry import Registry
@@ -76,8 +77,12 @@ def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
         return command._replace(limit=min(command.limit, share))
     command = with_node_size(registry, command)
     trim = command.trim
-    if trim is None or trim.references == "keepref" or (type(command) is XTrim and not trim.is_approximate):
+    if trim is None or trim.references == "keepref":
         return command
+    if type(command) is XTrim and not trim.is_approximate:
+        # In a single step, ACKED looks past the entries that a group keeps only as far as its limit.
+        needs_limit = trim.references == "acked" and registry.backend.view.level < WHOLE_COMMANDS
+        return command._replace(trim=one_by_one(trim, UNLIMITED)) if needs_limit else command
     limit = min(trim.limit or share, share, limits.ADD_TRIMS_MAX if type(command) is XAdd else share)
     return command._replace(trim=one_by_one(trim, limit))  # even with `~`, as in Redis 8.6
 
