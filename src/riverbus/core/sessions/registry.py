@@ -263,6 +263,7 @@ class Registry(Delivery):
                 would_overtake_batch = kind is None and session is last_batched  # batches start after this loop
                 would_overtake_read = kind is not None and kind.is_alone and session.reads_in_flight > 0
                 needs_pipeline = would_overtake_pop or would_overtake_batch or would_overtake_read
+                needs_pipeline |= kind is None and self.queue.left <= 0
             else:
                 needs_pipeline = kind is None or bool(self.backend.view.full_shards)
             # An earlier command in this input may have changed the session since the Rust extension checked it.
