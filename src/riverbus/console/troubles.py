@@ -366,7 +366,7 @@ TABLE: tuple[Trouble | Alert, ...] = (
         detectors.gaps,
         "subscribers of {channel} needed messages that were no longer in its history ({times} in the last hour, most "
         "recently {client})",
-        "the subscribers missed messages, and received a gap notification",
+        "the subscribers missed messages, and were disconnected or received a gap notification",
         "{cure}",
         alert=Alert(
             "RiverbusSubscribersLose",

@@ -6,7 +6,7 @@ import pytest
 
 from riverbus.core.model.glob import Glob, covers, may_overlap
 from riverbus.core.model.rules import ChannelRule, Rules, cache_rule
-from tests.core.fakes import FakeNode, ask, publish
+from tests.core.fakes import FakeNode, ask, error_text, publish
 from tests.core.handlers.test_admission import commands_of
 from tests.core.shapes import several_shards
 
@@ -95,3 +95,18 @@ def test_comparisons_of_patterns_agree_with_the_names_that_match():
         assert may_overlap(one, other) or not matched[one] & matched[other], (one, other)
     assert all(covers(wide, b"a.b*") for wide in (b"*", b"a*", b"?.*", b"[ab].b*", b"*.*", b"a.b*"))
     assert not any(may_overlap(b"a.*.x", other) for other in (b"b*", b"*.y", b"a.x"))
+
+
+def test_a_new_pattern_applies_although_a_broader_one_was_set_earlier(client):
+    for line in (
+        "BUS.RULE SET s.* COUNT 2",
+        "BUS.RULE SET s.eu.* COUNT 100",
+        *["PUBLISH s.eu.1 x", "PUBLISH s.us x"] * 5,
+    ):
+        ask(client, line)
+    assert [ask(client, f"BUS.LEN {name}") for name in ("s.eu.1", "s.us")] == [5, 2]
+
+
+def test_a_group_of_a_channel_is_refused_if_it_would_read_a_separate_stream(client):
+    ask(client, "XADD jobs * f v")
+    assert "can have no group" in error_text(ask(client, "XGROUP CREATE jobs g 0 MKSTREAM CHANNEL"))

@@ -125,7 +125,9 @@ def kept(room: Path, *sources: Path) -> tuple[list[int], list[str]]:
         found.write(out)
         faults = found.faults
     out.seek(0)
-    lengths = [[machine.length(channel) for channel in CHANNELS] for _, machine in states(BackupReader(out))]
+    lengths = [
+        [machine.length(machine.shown_log(channel)) for channel in CHANNELS] for _, machine in states(BackupReader(out))
+    ]
     return [max(of_shards) for of_shards in zip(*lengths, strict=True)], faults
 
 

@@ -64,7 +64,7 @@ def test_only_the_failing_commands_and_transactions_are_left_out(rebuild, error)
     with planted(error), patch.object(salvage, "_begin", side_effect=salvage._begin) as begin:
         machine, _, missing, faults = rebuild([[XADD]], shared, *retries, [[GOOD]])
     assert values(machine) == [b"4", None]
-    assert len(machine.range(b"stream", ID_MIN, ID_MAX)) == 23
+    assert len(machine.range(machine.store.log_name(b"stream"), ID_MIN, ID_MAX)) == 23
     assert machine.catalog.channels == 1
     assert (missing, len(faults), begin.call_count) == (0, 23, 2)
     start = f"set aside: shard 0, entry 8, term 9: {error.__name__} in"

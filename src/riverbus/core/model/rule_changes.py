@@ -36,8 +36,8 @@ def changed_rule(rules: Rules, change: RuleChange) -> ChannelRule:
 def _inherited(rules: Rules, pattern: bytes) -> ChannelRule:
     """Returns the values for a new pattern. If it takes channels from several rules, each is the most generous one.
 
-    Commanded rules come before the new rule, so they lose no channels to it. The rule for an app's cache channels
-    overlaps most patterns, and therefore counts only for a pattern that matches nothing else.
+    A commanded rule loses channels to the new rule only if it covers the new pattern. The rule for an app's cache
+    channels overlaps most patterns, and therefore counts only for a pattern that matches nothing else.
     """
     sources = []
     base = replace(rules.default, streams=UNSET, storage=UNSET)  # these two continue to follow the default rule

@@ -14,6 +14,7 @@ import msgspec
 
 from riverbus import commands
 from riverbus.core.model import membership
+from riverbus.core.model.glob import covers
 from riverbus.core.model.levels import HISTORY_STARTS, USER_VERSIONS
 from riverbus.core.model.rule_changes import changed_rule
 from riverbus.core.model.rules import ChannelRule, commanded_from_bytes
@@ -90,7 +91,9 @@ def rule_change(space: Keyspace, command: commands.RuleChange) -> Reply:
         rule = changed_rule(space.store.latest_rules, command)
     except ValueError as error:
         return _invalid(error)
-    return _put_rule(space, rule)
+    commanded = space.store.latest_rules.commanded
+    covering = (at for at, each in enumerate(commanded) if covers(each.match.encode(), command.pattern))
+    return _put_rule(space, rule, next(covering, len(commanded)))  # behind such a rule, it would never apply
 
 
 def rule_set(space: Keyspace, command: commands.RuleSet | commands.RuleSetStreams | commands.RuleSetStorage) -> Reply:
@@ -121,22 +124,22 @@ def rule_set(space: Keyspace, command: commands.RuleSet | commands.RuleSetStream
         )
     except ValueError as error:
         return _invalid(error)
-    return _put_rule(space, rule)
+    return _put_rule(space, rule, len(rules.commanded))
 
 
 def _invalid(error: ValueError) -> Reply:
     return ErrorReply(f"ERR {error}".replace("\r", " ").replace("\n", " "))
 
 
-def _put_rule(space: Keyspace, rule: ChannelRule) -> Reply:
-    """Replaces the commanded rule with the same pattern. A new rule comes after the other commanded ones."""
+def _put_rule(space: Keyspace, rule: ChannelRule, position: int) -> Reply:
+    """Replaces the commanded rule with the same pattern, or inserts a new commanded rule at `position`."""
     rules = space.store.latest_rules
     known = [each.match for each in rules.commanded]
     if rule.match in known:
         at = known.index(rule.match)
         _change_rules(space, (*rules.commanded[:at], rule, *rules.commanded[at + 1 :]))
     elif len(known) < RULES_MAX:
-        _change_rules(space, (*rules.commanded, rule))
+        _change_rules(space, (*rules.commanded[:position], rule, *rules.commanded[position:]))
     else:
         return _TOO_MANY_RULES
     return OK

@@ -44,6 +44,7 @@ class _Level:
     def __set__(self, store: BaseStore, level: int) -> None:
         vars(store)["level"] = level
         store.may_have_apart |= level >= APART_BY_DEFAULT
+        store.on_level()
 
 
 class BaseStore(ChannelStore, ABC):
@@ -56,6 +57,7 @@ class BaseStore(ChannelStore, ABC):
         self.partitions = partitions
         self.restore_gaps = restore_gaps
         self.clock = NO_STEPS  # how the log's time relates to the time of day
+        self.is_all_apart = False  # no rule lets a new stream share its log, which saves lookups
         self.level = 1
         self.window_ms_max = 0  # the longest time for which a rule remembers idempotency keys
         self.stream_key_bytes = 0  # the part of `key_bytes` that streams have; a draft's is not kept exact
@@ -64,6 +66,9 @@ class BaseStore(ChannelStore, ABC):
         self.disk_refusals = 0  # appends refused at `stored_max`; not replicated
         self.mixed: tuple[bytes, int] | None = None  # a log that got both XADD and PUBLISH, and when; not replicated
 
+    def on_level(self) -> None:
+        """Lets a store with rules update what depends on the format version."""
+
     def keeps_apart(self, name: bytes) -> bool:
         """True if a new stream of this name gets a log apart from its channel's.
 
@@ -71,7 +76,7 @@ class BaseStore(ChannelStore, ABC):
         """
         if not self.may_have_apart or name.startswith(OTHERS):
             return False
-        return self.window_for(name).rule.streams_at(self.level) == APART
+        return self.is_all_apart or self.window_for(name).rule.streams_at(self.level) == APART
 
     def keeps_on_disk(self, name: bytes, is_stream: bool) -> bool:
         """True if a new channel, or a new stream, of this name is stored on disk."""

@@ -75,6 +75,7 @@ class Store(BaseStore):
 
     def __init__(self, rules: Rules, volume: Volume | None = None) -> None:
         self.catalog = Catalog(self, Archive(volume or Volume.in_memory(0)))
+        self.rules = rules  # for `on_level`
         super().__init__(self.catalog.archive.volume, [{} for _ in range(PARTITIONS)], RestoreGaps())
         self.gate = Gate()
         self.past_cuts = PastCuts()
@@ -107,6 +108,10 @@ class Store(BaseStore):
         # If any rule has durability `memory`, the nodes must report to each other which entries they hold in memory.
         self.has_memory_rules = any(rule.durability == MEMORY for rule in rules.in_order)
         self.may_have_apart |= any(rule.streams == APART for rule in rules.in_order)
+        self.on_level()
+
+    def on_level(self) -> None:
+        self.is_all_apart = all(rule.streams_at(self.level) == APART for rule in self.rules.in_order)
 
     @property
     def latest_rules(self) -> Rules:

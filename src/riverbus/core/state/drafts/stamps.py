@@ -43,7 +43,7 @@ def stamp_with(store: Store, name: bytes, key: Key | None) -> bytes:
         return _stamp(store, name, key, version)
     stamp = _stamp(store, log_name, key, version | _IS_APART)
     # Without the rule, a script that deletes the stream goes on with the channel.
-    return stamp if store.keeps_apart(name) else _stamp(store, name, None, version) + stamp
+    return stamp if store.is_all_apart or store.keeps_apart(name) else _stamp(store, name, None, version) + stamp
 
 
 def _stamp(store: Store, name: bytes, key: Key | None, version: int) -> bytes:

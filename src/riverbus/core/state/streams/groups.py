@@ -15,7 +15,7 @@ import msgspec
 
 from riverbus import commands
 from riverbus._native import Channel, Excerpt
-from riverbus.core.model.levels import STREAMS_OF_8_8
+from riverbus.core.model.levels import APART_BY_DEFAULT, STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import (
@@ -100,7 +100,9 @@ def xgroup_create(space: BaseKeyspace, command: commands.XGroupCreate | commands
 
 
 def _misses_messages(space: BaseKeyspace, key: StreamKey) -> bool:
-    """True if the channel of the stream's name has messages that the stream's groups can't get."""
+    """True if the stream's groups can't get the messages of the channel of its name."""
+    if space.level >= APART_BY_DEFAULT:
+        return key.log_name != key.name
     channel = None if key.log_name == key.name else space.store.get(key.name)
     return channel is not None and space.length_of(channel) > 0
 
