@@ -10,18 +10,14 @@ after SUBSCRIBER_SYNC_S even if no read index has arrived.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from riverbus import limits
 from riverbus.commands import Ping, Quit, Reset, Unsubscribe
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
+from riverbus.core.delivery.subscriber import Subscriber
 
 AFTER_MESSAGES = frozenset((Ping, Quit, Reset, Unsubscribe))
 
 
-def is_plain_subscriber(session: Session) -> bool:
+def is_plain_subscriber(session: Subscriber) -> bool:
     """True if the session has a subscription with neither IDs nor a durable name, as any Redis client has."""
     subscribed = session.subscribed
     return session.durable is None and bool(subscribed["channel"] or subscribed["pattern"] or subscribed["shard"])
@@ -32,10 +28,10 @@ class MessageBarrier:
 
     __slots__ = ("_session", "_timer", "is_passed")
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Subscriber) -> None:
         backend = session.backend
         self.is_passed = False
-        self._session: Session | None = session
+        self._session: Subscriber | None = session
         self._timer = backend.schedule(backend.time() + limits.SUBSCRIBER_SYNC_S, self._pass)
         backend.await_read_index(backend.view.shards, self._pass)
 
