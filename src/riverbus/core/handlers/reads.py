@@ -65,16 +65,25 @@ def answer_after(
             pass
         else:
             return act(made)
+
+    def read_and_act() -> Task[Reply]:
+        if gate is not None:
+            yield from waiting_for(gate)
+        made = yield from fetching(reads.volume, read, lookups(session.backend, command))
+        return None if session.is_closed else act(made)
+
+    return answer_by_task(session, read_and_act())
+
+
+def answer_by_task(session: Session, steps: Task[Reply]) -> Reply:
+    """Answers the present command with the result of a task that may read the disk. Later commands wait meanwhile."""
     pending = expect(session, is_alone=True)
 
     def task() -> Task[None]:
-        if gate is not None:
-            yield from waiting_for(gate)
         try:
-            made = yield from fetching(reads.volume, read, lookups(session.backend, command))
-            reply = None if session.is_closed else act(made)
+            reply = yield from steps
         except OSError as error:
-            reply = reads.report(error)
+            reply = session.registry.reads.report(error)
         if not session.is_closed:
             pending.is_muted &= type(reply) is not Several  # CLIENT REPLY OFF does not hold pushes back
             pending.resolve(reply)

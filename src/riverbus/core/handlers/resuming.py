@@ -10,9 +10,9 @@ from functools import partial
 
 from riverbus._native import NotYet
 from riverbus.core.delivery.positions import is_missing, may_be_lost
-from riverbus.core.handlers.reads import expect
+from riverbus.core.handlers.reads import answer_by_task
 from riverbus.core.loop.cold_reads import Gate, fetching, waiting_for, without_blocking
-from riverbus.core.loop.steps import NOTHING, Task
+from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import RESTORE_GAP
 from riverbus.core.sessions.session import Session
 from riverbus.messages import BusError, ErrorReply, MessageId, Push, Reply, Several
@@ -27,19 +27,7 @@ def resume(session: Session, channel: bytes, since: MessageId, begin: Begin) -> 
             return begin(since)
     except NotYet:
         pass
-    pending = expect(session, is_alone=True)
-
-    def task() -> Task[None]:
-        try:
-            reply = yield from _checked(session, channel, since, begin)
-        except OSError as error:
-            reply = reads.report(error)
-        if not session.is_closed:
-            pending.is_muted &= type(reply) is not Several  # CLIENT REPLY OFF does not hold pushes back
-            pending.resolve(reply)
-
-    session.registry.spawn(task())
-    return NOTHING
+    return answer_by_task(session, _checked(session, channel, since, begin))
 
 
 def _checked(session: Session, channel: bytes, since: MessageId, begin: Begin) -> Task[Reply]:
