@@ -24,6 +24,7 @@ storage = "memory"
 [[channel]]
 match = "disk*"
 storage = "disk"
+streams = "shared"
 [[channel]]
 match = "apart*"
 streams = "apart"

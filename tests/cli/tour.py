@@ -130,6 +130,7 @@ class Tour:
 
     async def with_odd_arguments(self):
         await together(
+            self.run("log apart.jobs", *self.url, shows="job", forms=[JSON]),
             self.run("pub", f"{NAME}2", NAME, *self.url, shows="channel_base64", forms=[JSON]),
             self.run("bench --msgs 20 --channel", f"{NAME}3", *self.url, shows="msgs_per_s", forms=[JSON]),
             self.run("channels", f"{NAME[:6]}*", *self.url, shows="typed"),

@@ -240,17 +240,25 @@ async def log(
     stream: StreamOption = False,
     json: Json = False,
 ) -> None:
-    """Print a channel's history, oldest message first."""
+    """Print a channel's history, oldest message first. If the channel is empty, print the stream of that name."""
     naming = Naming(app, stream)
     async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
         await naming.ask_bus(bus)
         name = naming.on_bus(channel)
-        if naming.is_stream(channel):
+        if naming.is_stream(channel) or await _is_only_stream(bus, name):
             messages = await bus.stream(name, prefix="").entries(first, last, limit, reverse)
         else:
             messages = await bus.history(name, first, last, limit, reverse)
         for message in messages:
             _print_message(message, json)
+
+
+async def _is_only_stream(bus: riverbus.Bus, name: str) -> bool:
+    """True if the channel has no messages, and the user may see that a stream has its name."""
+    try:
+        return not await bus.length(name) and await bus.execute("TYPE", name, is_read=True) == b"stream"
+    except riverbus.Refused:
+        return False
 
 
 def _print_message(message: Message, json: bool) -> None:
