@@ -24,6 +24,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from riverbus._native import HistoryDamaged, LogError
+from riverbus.commands import APART_PREFIX
 from riverbus.core.state.entries import message_fields
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.config.config import load
@@ -84,7 +85,8 @@ class Client:
     def content(self) -> Content:
         found: Content = {}
         for channel in CHANNELS:
-            rows: Any = self._redis.xrange(channel)
+            kind = () if channel == CHANNELS[0] else ("CHANNEL",)
+            rows: Any = self._redis.execute_command("XRANGE", channel, "-", "+", *kind)
             found[channel] = {id_: fields["message"] for id_, fields in rows}
         return found
 
@@ -173,7 +175,7 @@ async def content_of(data: Path, shards: int) -> Content:
         engine = node.engine
         assert engine is not None
         return {
-            name.decode(): {
+            name.removeprefix(APART_PREFIX).decode(): {
                 str(message.id): message_fields(message.kind, message.body)[1].decode()
                 for message in shard.replica.machine.range(name, ID_MIN, ID_MAX)
             }
