@@ -248,11 +248,16 @@ class SimCluster:
         """The time of the newest entry that anyone has applied in the channel's shard."""
         return self.observer.time_ms.get(self.shard_of(channel), 0)
 
-    def on_gap(self, channel: str, until: MessageId) -> None:
-        """Checks that a reported gap names only messages outside the channel's window, never its newest ones (C6)."""
+    def on_gap(self, channel: str, until: MessageId, after: MessageId = ID_MIN) -> None:
+        """Checks that a reported gap names only messages outside the channel's window, never its newest ones (C6).
+
+        A gap that ends at or before `after` says that the bus has lost the message `after`, which must be true.
+        """
         self.tally.gaps += 1
         window = self.swarm.window
         if until in self.observer.restore_gaps:
+            return
+        if until <= after and self.observer.is_uncommitted(channel.encode(), after):
             return
         if window.is_memory_short or window.age_ms is not None:
             return

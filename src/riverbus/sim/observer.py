@@ -240,6 +240,14 @@ class Observer:
         runs = self._runs.get(channel)
         return runs[-1][0].plus(runs[-1][1] - 1) if runs else ID_MIN
 
+    def is_uncommitted(self, channel: bytes, id_: MessageId) -> bool:
+        """True if a node has applied this message early, under durability `memory`, and none has committed it."""
+        return any(
+            name == channel and first <= id_ <= first.plus(len(payloads) - 1)
+            for entry in self.uncommitted.values()
+            for name, _, first, payloads in entry.runs
+        )
+
     def newer_than(self, channel: bytes, id_: MessageId, enough: int) -> int:
         """How many messages with a higher id the channel has had. It counts no further than `enough`."""
         newer = 0

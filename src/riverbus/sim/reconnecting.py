@@ -207,7 +207,7 @@ class Subscribing(Reconnecting):
         self.world.record(tuple.__new__(Event, event))  # in half the time of `Event(...)`
 
     def on_gap(self, channel: str, after: MessageId, until: MessageId, pattern: str | None = None) -> None:
-        self.world.on_gap(channel, until)
+        self.world.on_gap(channel, until, after)
         self.record("gap", channel, pattern, until, after)
 
     def is_unreadable(self, reply: object) -> bool:
