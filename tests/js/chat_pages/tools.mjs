@@ -1,6 +1,7 @@
 // A page's tools run once, and its outputs and approvals reach the backend.
 
 import assert from 'node:assert/strict'
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, test } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { lastAssistantMessageIsCompleteWithApprovalResponses, lastAssistantMessageIsCompleteWithToolCalls } from 'ai'
@@ -198,14 +199,15 @@ describe('a database that changes the input of a running call', { concurrency: t
     test(`it ${name}, and is down until the page has asked for the history again`, async (t) => {
       const { rows, load, save } = database()
       const changed = (message) => ({ ...message, parts: message.parts.map((part) => (part.input ? { ...part, input: change(part.input) } : part)) })
-      let gets = 0
-      const saveUnlessDown = (messages) => (gets > 1 ? save(messages.map(changed)) : Promise.reject(new Error('down')))
+      // Only a save within a GET succeeds. If a retry of the writer's save did, the page would have no reason to ask again.
+      const isInGet = new AsyncLocalStorage()
+      const saveUnlessDown = (messages) => (isInGet.getStore() ? save(messages.map(changed)) : Promise.reject(new Error('down')))
       const first = [{ type: 'start-step' }, { ...call('c0'), input: { b: 1, a: { d: 2, c: 3 } } }]
       const generate = ({ body }) => ReadableStream.from(body.turn.question.role === 'user' ? first : say('.'))
       const { open } = site(t, generate, { load, save: saveUnlessDown })
       const calls = []
       const page = open({
-        intercept: (url, init, send) => ((gets += url === '/api/chat/1' && init.method === 'GET'), send()),
+        intercept: (url, init, send) => isInGet.run(url === '/api/chat/1' && init.method === 'GET', send),
         onToolCall: ({ toolCall }) => void calls.push(toolCall.toolCallId),
         sendAutomaticallyWhen: lastAssistantMessageIsCompleteWithToolCalls,
       })
