@@ -271,13 +271,14 @@ class Server:
 
     def _delete(self) -> None:
         with closing(connect(self._address, time.monotonic() + CHECK_S)) as client:
+            client("DEL", *self._names)
             if self.facts.kind is Kind.BUS:
                 # It keeps what was published. A group makes a key of that, which can be deleted.
-                client.send(*(["XLEN", name] for name in self._names))
+                client.send(*(["BUS.LEN", name] for name in self._names))
                 for name in [name for name in self._names if client.next()]:
-                    client.send(["XGROUP", "CREATE", name, "g", "$", "MKSTREAM"])
+                    client.send(["XGROUP", "CREATE", name, "g", "$", "MKSTREAM", "CHANNEL"])
                     client.wire.read()
-            client("DEL", *self._names)
+                    client("DEL", name)
 
 
 def connect(address: Address, ends_at: float, host: int = 0) -> Client:
