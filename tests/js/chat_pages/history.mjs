@@ -10,7 +10,8 @@ const OLD = ['q1', 'a1', 'q2', 'a2'].map((id) => messageOf(id, id.startsWith('q'
 const isTurn = (url, init) => url.startsWith('/api') && init.method === 'POST'
 
 for (const hasLoad of [false, true]) {
-  describe(hasLoad ? 'with load and save' : 'with the bus alone', { concurrency: true }, () => {
+  // A page waits 3 s for the text of `onError`. With all tests at once, a busy machine delays the backend for longer.
+  describe(hasLoad ? 'with load and save' : 'with the bus alone', { concurrency: 2 }, () => {
     function siteOf(t, generate, { rows = [], ...options } = {}) {
       const { load, save } = database([...rows])
       return site(t, generate, { ...options, ...(hasLoad && { load, save }) })
