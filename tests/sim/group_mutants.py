@@ -10,11 +10,13 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
+import msgspec
+
 from riverbus._native import Excerpt
 from riverbus.commands import XAck, XAutoClaim
 from riverbus.core.consensus.batch_numbers import SEQ_MASK
 from riverbus.core.consensus.route import Route
-from riverbus.core.state.idempotency.keys import PublishKeys, Used
+from riverbus.core.state.idempotency.kept_keys import KeptKey, KeptKeys
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -99,24 +101,27 @@ def claimed_too_early() -> Iterator[None]:
 @contextmanager
 def keys_lost_in_a_snapshot() -> Iterator[None]:
     """A state that was restored knows none of the keys that publishes had."""
-    restore = PublishKeys.restore
+    frozen = KeptKeys.frozen
 
-    def garbled(keys: PublishKeys, digest: bytes, used: Used) -> None:
-        restore(keys, digest[:1] + digest[:0:-1], used)
+    def garbled(table: KeptKeys) -> list[tuple[int, list[KeptKey]]]:
+        return [
+            (window_ms, [msgspec.structs.replace(key, digest=key.digest[::-1]) for key in keys])
+            for window_ms, keys in frozen(table)
+        ]
 
-    with patch.object(PublishKeys, "restore", garbled):
+    with patch.object(KeptKeys, "frozen", garbled):
         yield
 
 
 @contextmanager
 def keys_forgotten() -> Iterator[None]:
     """One key in four is not known again."""
-    find = PublishKeys.find
+    find = KeptKeys.find
 
-    def forgetful(keys: PublishKeys, digest: bytes, *args: Any) -> MessageId | None:
+    def forgetful(keys: KeptKeys, digest: bytes, *args: Any) -> MessageId | None:
         return find(keys, digest, *args) if digest[1] % 4 else None
 
-    with patch.object(PublishKeys, "find", forgetful):
+    with patch.object(KeptKeys, "find", forgetful):
         yield
 
 
