@@ -28,7 +28,7 @@ from riverbus.messages import MessageId
 from riverbus.messages.credentials import accepted_secrets
 from riverbus.messages.nulls import without_optional_nulls
 from riverbus.messages.refusals import Reason
-from riverbus.messages.tokens import Provider
+from riverbus.messages.tokens import Provider, covers
 
 RESERVED_EVENTS = ("pusher:", "pusher_internal:")  # names that begin like this belong to the server
 CHANNEL_NAME = re.compile(rf"[A-Za-z0-9_\-=@,.;]{{1,{WEB_CHANNEL_LENGTH_MAX}}}")
@@ -123,6 +123,14 @@ class App(
     stream_idle_s: float | msgspec.UnsetType = msgspec.UNSET  # unset, it is in no frame. A gateway ignores it
     stream_shares: bool | msgspec.UnsetType = msgspec.UNSET  # unset stands for True, and is in no frame
     provider: Provider | msgspec.UnsetType = msgspec.UNSET  # unset, it is in no frame
+    open_history: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # unset stands for none, and is in no frame
+
+    def has_open_history(self, name: str) -> bool:
+        """True if subscribers of this private or presence channel may read events from before they subscribed.
+
+        `name` is the channel's name without the app's prefix.
+        """
+        return self.open_history is not msgspec.UNSET and covers(self.open_history, name)
 
     @property
     def stream_prefix(self) -> bytes:

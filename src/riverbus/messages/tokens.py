@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hmac
 from base64 import urlsafe_b64encode
+from collections.abc import Sequence
 from typing import Annotated
 
 import msgspec
@@ -26,6 +27,16 @@ class Rights(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
     write: tuple[str, ...] = ()
     subscribe: tuple[str, ...] = ()
     stop: tuple[str, ...] = ()
+
+
+def is_name_pattern(text: str) -> bool:
+    """True for a name, or for a prefix followed by one `*`."""
+    return bool(text) and "*" not in text[:-1]
+
+
+def covers(patterns: Sequence[str], name: str) -> bool:
+    """True if one of the patterns is the name itself, or a prefix of the name followed by `*`."""
+    return name in patterns or any(each[-1] == "*" and name.startswith(each[:-1]) for each in patterns)
 
 
 class TokenRules(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -90,7 +101,7 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
             return "the token's sub must not have a line break"
         if len(rights) > rules.rights_max:
             return f"the token's rights must have at most {rules.rights_max} names in all, got {len(rights)}"
-        if any(not right or "*" in right[:-1] for right in rights):
+        if not all(map(is_name_pattern, rights)):
             return "each of the token's rights must be a name, or a prefix with one * at its end"
         return None
 

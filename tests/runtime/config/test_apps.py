@@ -102,6 +102,24 @@ def test_an_app_has_limits() -> None:
         configured({**ONE, "data": "101KiB"})
 
 
+def test_open_history_lists_names_and_prefixes() -> None:
+    patterns = ["private-news", "presence-room.*", "#server-to-user-*"]
+    from_variables = load(environ=variables(**ONE, open_history=", ".join(patterns)))
+    for config in (configured({**ONE, "open_history": patterns}), from_variables):
+        app = config.app[0].app()
+        assert all(map(app.has_open_history, ("private-news", "presence-room.7", "#server-to-user-ada")))
+        assert not any(map(app.has_open_history, ("private-news.7", "presence-room", "1:private-news")))
+    assert configured({**ONE, "open_history": ["*"]}).app[0].app().has_open_history("private-news")
+    for app in (BUILT_IN, configured(ONE).app[0].app()):
+        assert not app.has_open_history("private-news")
+
+
+@pytest.mark.parametrize("pattern", ["", "private-*.log", "**", "1:private-*", "private-[ab]", "#server-to-user-"])
+def test_open_history_refuses_a_pattern_that_matches_no_channel(pattern: str) -> None:
+    with pytest.raises(ConfigError, match=r"app\.0\.open_history\.0: .* matches no channel"):
+        configured({**ONE, "open_history": [pattern]})
+
+
 def test_proxies_are_networks() -> None:
     http = load(flags={"http": {"proxies": "10.0.0.0/8, ::1"}}, environ={}).http
     assert [str(each) for each in http.proxies] == ["10.0.0.0/8", "::1/128"]

@@ -12,6 +12,7 @@ const GROUPS = {
     origins: ['Allowed origins', 'comma-separated, such as https://*.example.com; empty allows all origins'],
     native_clients: ['Allow clients that are not browsers', 'these clients send no Origin header'],
     client_events: ['Clients may send events to each other'],
+    open_history: ['Channels with open history', 'private and presence channels whose subscribers may also read events from before they subscribed, such as presence-room.*'],
     subscription_count: ['Send the subscriber count to clients'],
   },
   Limits: {

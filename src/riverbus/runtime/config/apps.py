@@ -13,7 +13,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr,
 
 from riverbus import limits
 from riverbus.messages.pusher import App, Webhook
-from riverbus.runtime.config.patterns import channel_pattern, event_pattern, origin_pattern, some_events
+from riverbus.runtime.config.patterns import channel_pattern, event_pattern, name_pattern, origin_pattern, some_events
 from riverbus.runtime.config.providers import TokensTable
 from riverbus.runtime.config.units import Address, parse_bytes, parse_duration, reached_text
 from riverbus.runtime.config.users import Section
@@ -74,6 +74,7 @@ def _stated_fields(hook: object) -> object:
 Key = Annotated[str, Field(pattern=r"^[A-Za-z0-9_\-]{1,64}$")]
 HookPattern = Annotated[str, Field(min_length=1, max_length=50), AfterValidator(event_pattern)]
 Origin = Annotated[str, _unless_stored("origins", origin_pattern)]
+NamePattern = Annotated[str, AfterValidator(name_pattern)]
 Retry = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=24 * 3_600_000)]
 Grace = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=60_000)]
 Data = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=100 * limits.KIB)]
@@ -124,6 +125,7 @@ class AppSection(Section):
     origins: Annotated[tuple[Origin, ...], BeforeValidator(_listed)] = ()
     native_clients: bool = False
     client_events: bool = True
+    open_history: Annotated[tuple[NamePattern, ...], BeforeValidator(_listed)] = ()
     subscription_count: bool = False
     members: int = Field(default=limits.WEB_MEMBERS_MAX, ge=1, le=10_000)
     member_bytes: MemberBytes = limits.WEB_USER_BYTES_MAX
@@ -185,6 +187,7 @@ class AppSection(Section):
             stream_bytes_max=self.stream_bytes,
             stream_idle_s=UNSET if self.stream_idle is None else self.stream_idle / 1000,
             provider=UNSET if self.tokens is None else self.tokens.provider(),
+            open_history=self.open_history or UNSET,
         )
 
 

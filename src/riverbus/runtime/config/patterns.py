@@ -7,7 +7,8 @@ import re
 from pydantic import HttpUrl, ValidationError
 
 from riverbus.core.pusher.hooks import EVENTS, is_event
-from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL
+from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, is_target
+from riverbus.messages.tokens import is_name_pattern
 from riverbus.quoting import echoed
 
 _ORIGIN = re.compile(
@@ -95,4 +96,16 @@ def channel_pattern(stated: str) -> str:
     has_valid_literals = not literals or is_for_users or CHANNEL_NAME.fullmatch(literals) is not None
     if not pattern or not has_valid_literals:
         raise ValueError(f"{stated!r} matches no channel: write one glob without the app's prefix, such as presence-*")
+    return pattern
+
+
+def name_pattern(stated: str) -> str:
+    """Trims a channel's name, or a prefix followed by `*`, and checks that a channel can match it."""
+    pattern = stated.strip()
+    is_prefix, literal = pattern.endswith("*"), pattern.removesuffix("*")
+    if not is_name_pattern(pattern) or not (is_target(literal) or (is_prefix and USER_CHANNEL.startswith(literal))):
+        raise ValueError(
+            f"{stated!r} matches no channel: write a name without the app's prefix, or the start of a name and one *, "
+            "such as presence-room.*"
+        )
     return pattern

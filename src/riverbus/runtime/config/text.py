@@ -66,6 +66,8 @@ _TAIL = """\
 # native_clients = false # when origins is set, also admit clients that are not browsers
 # client_events = true   # allow clients to send events to each other
 # client_events_per_second = 10  # rate limit for each client's events
+# open_history = ["presence-room.*"]  # private and presence channels whose subscribers may also read events from
+#                        # before they subscribed; each entry is a name, or a prefix followed by *; none if omitted
 # events_per_second = 0  # rate limit for events from backends, per node; 0 means no limit
 # connections = 0        # maximum number of connections per node; 0 means no limit
 # connections_per_second = 0  # rate limit for new connections from one address, per node; 0 means no limit
