@@ -38,6 +38,7 @@ from benchmarks.harness import (
 from riverbus.client.connection import encode_command
 from riverbus.core.consensus.members import Members
 from riverbus.core.model.slots import ShardMap
+from riverbus.runtime.config.variables import DEV_NODE
 from riverbus.runtime.provision.authority import CertificateAuthority, key_pem, new_key
 
 TREE = Path(__file__).resolve().parent.parent
@@ -323,8 +324,8 @@ class Checkout:
         return replace(self, variables=(*self.variables, *variables))
 
     def command(self, *arguments: str) -> list[str]:
-        """Its `riverbus`, with the Python and the packages of this environment."""
-        environment = ("env", f"PYTHONPATH={self.tree / 'src'}", *self.variables)
+        """Its `riverbus`, with the Python and the packages of this environment. Nodes have the built-in app."""
+        environment = ("env", f"PYTHONPATH={self.tree / 'src'}", f"{DEV_NODE}=1", *self.variables)
         return [*environment, sys.executable, *self.program, *arguments]
 
 

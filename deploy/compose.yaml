@@ -69,6 +69,7 @@ services:
         hash=$$(printf '%s\n' "$$PASSWORD" | riverbus config password)
         printf '[[user]]\nname = "default"\npassword = "%s"\n' "$$hash" > riverbus.toml
         printf '[[app]]\nid = "1"\nkey = "app-key"\nsecret = "%s"\n' "$$(cat app-secret)" >> riverbus.toml
+        printf 'client_events = false\nopen_history = []\n' >> riverbus.toml
     healthcheck: {disable: true}
     volumes: ["settings:/data"]
 

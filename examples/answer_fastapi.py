@@ -1,7 +1,7 @@
 """An AI answer that survives a reload and a dead node. The backend writes it to a stream, which browsers read.
 
 Needs `pip install . fastapi uvicorn httpx2` in a clone, and nodes: `make run`. Run it, and open http://127.0.0.1:8000.
-It uses the built-in app of nodes on this machine.
+It uses the built-in app of `riverbus dev`.
 
 The text is canned, unless MODEL_URL names an OpenAI-compatible API, such as Ollama's http://127.0.0.1:11434/v1.
 Then set MODEL to the model's name, and MODEL_KEY if the API needs one.

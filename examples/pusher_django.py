@@ -1,6 +1,6 @@
 """Django and pusher-js: who may subscribe to a private channel, an event for all who did, and a ban.
 
-Needs `pip install django`, and a node: `riverbus serve`. It uses the built-in app of nodes on this machine. The views
+Needs `pip install django`, and a cluster on this machine with the built-in app: `riverbus dev`. The views
 are what a project needs; the settings are those of a program in one file. With CSRF protection, the page must give
 pusher-js its token, as docs/use/browsers.md shows.
 """

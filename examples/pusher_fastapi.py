@@ -1,7 +1,7 @@
 """FastAPI and pusher-js: who may subscribe to a private channel, an event for all who did, and a ban.
 
-Needs `pip install fastapi python-multipart httpx2`, and a node: `riverbus serve`. It uses the built-in app of nodes on
-this machine. In production it runs under uvicorn, and pusher-js knows its address as `channelAuthorization`.
+Needs `pip install fastapi python-multipart httpx2`, and a cluster on this machine with the built-in app:
+`riverbus dev`. In production it runs under uvicorn, and pusher-js knows its address as `channelAuthorization`.
 """
 
 import os

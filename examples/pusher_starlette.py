@@ -1,7 +1,7 @@
 """Starlette and pusher-js: who is in a presence channel, an event for all of them, and a ban.
 
-Needs `pip install starlette python-multipart httpx2`, and a node: `riverbus serve`. It uses the built-in app of nodes
-on this machine. In production it runs under uvicorn, and pusher-js knows its address as `channelAuthorization`.
+Needs `pip install starlette python-multipart httpx2`, and a cluster on this machine with the built-in app:
+`riverbus dev`. In production it runs under uvicorn, and pusher-js knows its address as `channelAuthorization`.
 """
 
 import os

@@ -26,6 +26,7 @@ key = "key"
 secret = "{SECRET}"
 origins = ["https://shop.example"]
 native_clients = true
+client_events = true
 """
 ROOM, MEMBER = "presence-room", '{"user_id":7,"user_info":{"name":"Ann"}}'
 

@@ -167,7 +167,7 @@ def test_only_the_files_paths_follow_a_moved_folder():
 def test_an_added_node_inherits_edits_and_reuses_no_id():
     init("a", "b", "c", "--name", "balancer", "--listen", "::")
     with (CLUSTER / "node-1/riverbus.toml").open("a") as file:
-        file.write('[[user]]\nname = "billing"\npassword = "x"\n[[channel]]\nmatch = "a*"\n')
+        file.write('[[user]]\nname = "billing"\npassword = "x"\nrules = ""\n[[channel]]\nmatch = "a*"\n')
     shutil.rmtree(CLUSTER / "node-3")
     assert "member add 4 " in init("--add", "d")
     first, added = config_of(1), config_of(4)

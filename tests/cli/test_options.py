@@ -136,7 +136,7 @@ def test_a_scenario_may_come_from_windows(tmp_path):
 def test_commands_reach_a_node_with_tls_a_password_and_a_token(tmp_path):
     authority = Authority(tmp_path)
     ca, cert, key = (from_windows(file, file.read_text()) for file in (authority.ca, *authority.issue("node")))
-    text = f'[admin]\ntoken = "reader"\n[[user]]\nname = "ann"\npassword = "{PASSWORD}"\n'
+    text = f'[admin]\ntoken = "reader"\n[[user]]\nname = "ann"\npassword = "{PASSWORD}"\nrules = "~* &* +@all"\n'
     config = from_windows(tmp_path / "riverbus.toml", text)
     tls = [f"--tls-ca={ca}", f"--tls-cert={cert}", f"--tls-key={key}"]
     login = ["--user", "ann", "--password-file", from_windows(tmp_path / "password", PASSWORD + "\n")]

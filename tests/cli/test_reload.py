@@ -10,9 +10,11 @@ import redis
 
 from tests.kit.processes import free_listeners, read_line, riverbus, serving
 
-OLD = '[history]\ncount = 20\n[[user]]\npassword = "one"\n[[user]]\nname = "eve"\npassword = "three"\n'
+RULES = 'rules = "~* &* +@all"\n'
+OLD = '[history]\ncount = 20\n[[user]]\npassword = "one"\n[[user]]\nname = "eve"\npassword = "three"\n' + RULES
 NEW = (
     '[history]\ncount = 5\n[node]\nleave = "7s"\n[[user]]\npassword = "one"\n[[user]]\nname = "ann"\npassword = "two"\n'
+    + RULES
 )
 
 

@@ -43,6 +43,7 @@ password = "secret"
 [[user]]
 name = "ann"
 password = "her secret"
+rules = "~* &* +@all"
 """
 APP = '[[app]]\nid = "1"\nkey = "key"\nsecret = "a long secret of this test\'s app"\n'
 TLVS = "send-proxy-v2 proxy-v2-options crc32c,unique-id"

@@ -63,6 +63,7 @@ class Node:
     is_paused: bool = False
     command: str = "serve"
     is_fresh: bool = False  # in an interpreter of its own, as a test of memory needs
+    is_dev: bool = True  # as under `riverbus dev`, which has the built-in app
 
     async def start(self) -> None:
         assert self.process is None, "a node is started once until it is killed"
@@ -73,7 +74,7 @@ class Node:
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env=processes.environment() | self.environment,
+                env=processes.environment() | (processes.AS_DEV_NODE if self.is_dev else {}) | self.environment,
                 is_fresh=self.is_fresh,
             )
 

@@ -16,6 +16,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from riverbus.runtime.config.variables import DEV_NODE
 from tests.kit import launcher
 from tests.kit.deadlines import deadline
 from tests.kit.polling import wait_readable
@@ -26,6 +27,7 @@ ADMIN_ANSWER_S = 2
 POLL_S = 0.05
 DEV_PORTS = 40  # from --base-port on
 PROGRAM = list(launcher.PROGRAM)
+AS_DEV_NODE = {DEV_NODE: "1"}  # the nodes of `serving` and of cluster.py have the built-in app, as under `riverbus dev`
 
 
 def environment() -> dict[str, str]:
@@ -45,14 +47,14 @@ def riverbus(*arguments: str, stdin: bytes = b"", code: int = 0) -> subprocess.C
 
 
 @contextmanager
-def started(*arguments: str, stdin: int = subprocess.DEVNULL) -> Iterator[subprocess.Popen[bytes]]:
+def started(*arguments: str, stdin: int = subprocess.DEVNULL, variables=None) -> Iterator[subprocess.Popen[bytes]]:
     """A command that runs until the block ends; killed then, if it has not ended by itself."""
     process = launcher.Popen(
         [*PROGRAM, *arguments],
         stdin=stdin,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
-        env=environment(),
+        env=environment() | (variables or {}),
     )
     with process:
         try:
@@ -135,7 +137,7 @@ class Served(NamedTuple):
 def serving(data: Path, *arguments: str, ports=None, tls=None, wait=True) -> Iterator[Served]:
     """A node that is killed when the block ends. `tls` is a client's context, for an admin endpoint with HTTPS."""
     ports = ports or free_listeners()
-    with started("serve", *serve_arguments(data, ports), *arguments) as process:
+    with started("serve", *serve_arguments(data, ports), *arguments, variables=AS_DEV_NODE) as process:
         give_up_at = time.monotonic() + deadline(DEADLINE_S)
         while wait and is_starting(ports["admin"], process.poll(), lambda: _final_output(process), give_up_at, tls):
             with suppress(subprocess.TimeoutExpired):

@@ -145,7 +145,7 @@ def _node_of(cluster: dict[int, Ports], number: int, directory: Path) -> Node:
         secret.chmod(0o600)
         members = ",".join(f"{member}=127.0.0.1:{its.peer}" for member, its in cluster.items())
         flags["node"] |= {"cluster": members, "secret_file": str(secret)}
-    return Node(load(flags=flags, environ={}))
+    return Node(load(flags=flags, environ={}, for_development=True))
 
 
 async def _wait_for_leader(nodes: list[Node]) -> None:

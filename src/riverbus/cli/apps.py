@@ -80,8 +80,6 @@ def add(
         output.say(f"RIVERBUS_STREAMS_URL={added['streams']}")
     if output.is_terminal() and not laravel:  # programs expect each value once
         output.say("", "Or for Laravel's .env:", "", *_laravel_settings(added))
-    if added.get("ended_built_in"):
-        output.say("", "The built-in app has ended, and with it the demos at this port.")
 
 
 @app_commands.command("set")

@@ -98,15 +98,17 @@ def check(
     edge: Annotated[bool, typer.Option("--edge", help="Check the configuration for use with `riverbus edge`.")] = False,
 ) -> None:
     """Validate a configuration, including the settings from environment variables and the files that it refers to."""
-    from riverbus.runtime.config.config import ConfigError, edge_problems, load, node_problems
+    from riverbus.runtime.config.config import ConfigError, edge_problems, load, node_problems, upgrade_notes
     from riverbus.runtime.config.warnings import edge_warnings, node_warnings
     from riverbus.runtime.security.accounts import cluster_secret_of, edge_secrets_of, user_of
     from riverbus.runtime.security.tls import Certificates, edge_context
 
     problems: list[str] = []
     warnings: list[str] = []
+    notes: list[str] = []
     not_checked: dict[str, str] = {}
     try:
+        notes = [] if edge else upgrade_notes(file)
         config = load(file, check=edge_problems if edge else node_problems)
         warnings = edge_warnings(config) if edge else node_warnings(config)
         problems = [str(doubt) for doubt in config.doubts]
@@ -125,12 +127,14 @@ def check(
     except ConfigError as error:
         problems += error.problems
     if json:
-        remarks = {"warnings": warnings, "not_checked": not_checked}
+        remarks = {"warnings": warnings, "notes": notes, "not_checked": not_checked}
         given = {name: remark for name, remark in remarks.items() if remark}
         output.print_json({"ok": not problems, "problems": problems, **given})
         raise typer.Exit(output.USAGE if problems else 0)
     for warning in warnings:
         output.errors.print(f"warning: {warning}")
+    for note in notes:
+        output.errors.print(f"note: {note}")
     if problems:
         output.fail(*problems, code=output.USAGE)
     for check, reason in not_checked.items():

@@ -37,6 +37,7 @@ from riverbus.cli.dev_record import DEV_DATA_DEFAULT, DevRecord, announced, dire
 from riverbus.cli.options import as_seconds
 from riverbus.quoting import shell_word
 from riverbus.runtime.config.units import Address
+from riverbus.runtime.config.variables import DEV_NODE
 from riverbus.text_files import read_text
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ _CONSOLE = "inspect the cluster, channels and messages, and kill nodes with a cl
 _ANSWER = "a streamed answer: reload the page, or kill its backend"
 POLL_S = 0.1
 _PROGRAM = (sys.executable, "-m", "riverbus.cli")
-_NODE_VARIABLES = {"RIVERBUS_HTTP_SHARED": "true", "RIVERBUS_HTTP_KEEP_BUILT_IN_APP": "true"}
+_NODE_VARIABLES = {"RIVERBUS_HTTP_SHARED": "true", DEV_NODE: "1"}
 REVIVE_S = 5.0  # long enough to see that the others go on without it
 
 
@@ -146,7 +147,8 @@ def dev(
     members = _plan(nodes, base_port, stride, data, more, settings.admin)
     if edge_secret is not None:
         members += _plan_edges(edges, members, of_edges[0], stride, edge_secret, configured_by)
-    chat = "" if settings.app else f"{'https' if settings.http.tls.is_on else 'http'}://{http}"
+    has_built_in = any(app.is_local for app in settings.apps)
+    chat = f"{'https' if settings.http.tls.is_on else 'http'}://{http}" if has_built_in else ""
     console = Address("127.0.0.1", CONSOLE_PORT if base_port == BASE_PORT else last + 1)
     raise typer.Exit(asyncio.run(_run(members, settings, revive, chat, console, token)))
 
@@ -159,7 +161,7 @@ def _settings(path: Path | None) -> Config:
     here = {"listen": "127.0.0.1:0"}
     flags = {"node": {"id": 1, "cluster": ""}, "resp": here, "peer": here, "admin": here, "http": here}
     try:
-        config = load(path, flags)
+        config = load(path, flags, for_development=True)
     except ConfigError as error:
         output.fail(*error.problems, code=output.USAGE)
     for warning in (*node_warnings(config), *config.doubts):

@@ -54,7 +54,8 @@ def token(
 ) -> None:
     """Print a signed access token for a browser.
 
-    Without --secret-file, --config or --app, the token is signed with RIVERBUS_APP_SECRET or the built-in secret.
+    Without --secret-file, --config or --app, the token is signed with RIVERBUS_APP_SECRET, or else with the secret of
+    the built-in app, which only `riverbus dev` serves.
     """
     from riverbus.runtime.config.apps import BUILT_IN
 
@@ -87,13 +88,17 @@ def token(
 
 
 def _configured_secret(file: Path, app_id: str | None) -> str:
-    from riverbus.runtime.config.apps import apps_of
     from riverbus.runtime.config.config import ConfigError, load
 
     try:
-        secrets = {app.id: app.secret for app in apps_of(load(file, check=lambda _: []).app)}
+        secrets = {app.id: app.secret for app in load(file, check=lambda _: []).apps}
     except ConfigError as error:
         output.fail(*error.problems, code=output.USAGE)
+    if not secrets:
+        output.fail(
+            f"--config {file}: has no [[app]]. Add one, or run `riverbus app add` and pass --app without --config",
+            code=output.USAGE,
+        )
     if app_id is None and len(secrets) == 1:
         [app_id] = secrets
     if app_id not in secrets:

@@ -29,7 +29,7 @@ except ModuleNotFoundError as missing:
 def configuration(settings: Mapping[str, Any] | None, **node: int) -> Config:
     """`node` overrides settings of the section with this name. Raises ConfigError for bad settings."""
     given = {"journal": {"size": 0}, **(settings or {})}  # without an admin port nobody asks where a message went
-    return load(flags={**given, "node": {**given.get("node", {}), **node}}, environ={})
+    return load(flags={**given, "node": {**given.get("node", {}), **node}}, environ={}, for_development=True)
 
 
 async def dial_node(node: EmbeddedNode, on_push: PushHandler | None) -> Connection:

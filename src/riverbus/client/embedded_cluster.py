@@ -21,7 +21,6 @@ from riverbus.client.embedded import configuration, dial_node
 from riverbus.client.lifetime import until_loop_ends
 from riverbus.client.values import name_to_bytes
 from riverbus.messages.pusher import App
-from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.embedded import cluster as embedded_cluster
 
 NODES_DEFAULT = 3
@@ -142,7 +141,7 @@ class EmbeddedCluster:
         """Open a node's HTTP port on the loopback interface, and return its URL.
 
         The port serves WebSockets, server-sent events, HTTP streams and the HTTP API for the apps in `settings`, or for
-        the built-in app if none is configured. A node keeps the same port when it restarts.
+        the built-in app if `settings` has no app and requires no password. A node keeps the same port when it restarts.
 
         Raises `ValueError` if the node is not running.
         """
@@ -154,7 +153,9 @@ class EmbeddedCluster:
         return f"http://127.0.0.1:{await cluster.listen_http(node)}"
 
     def _first_app(self) -> App:
-        return apps_of(self._configs[0].app)[0]
+        if not (apps := self._configs[0].apps):
+            raise ValueError("settings that require a password must have an app, because the built-in app is off")
+        return apps[0]
 
     # --- faults -------------------------------------------------------------------------------------------------------
 

@@ -73,13 +73,13 @@ class Cause(Enum):
     APP_KEY_UNKNOWN = (
         403,
         4001,
-        "there is no app with this key",
+        "there is no app with this key: see `riverbus app list`, or run `riverbus app add`",
         "Configure the client with an app key from `riverbus app list`. Check that you did not use the app ID instead.",
     )
     APP_ID_UNKNOWN = (
         404,
         0,
-        "there is no such app: check the backend's app id",
+        "there is no such app: check the backend's app id, or run `riverbus app add`",
         "Configure the backend with an app ID from `riverbus app list`.",
     )
     APP_DISABLED = 403, 4003, "this app is disabled", "Turn on the app's `enabled` setting."
@@ -806,7 +806,7 @@ class Cause(Enum):
     STREAM_APP_UNKNOWN = (
         404,
         0,
-        "there is no app with this key: streams are at /streams/KEY/NAME",
+        "there is no app with this key: streams are at /streams/KEY/NAME, and `riverbus app add` adds an app",
         "Put an app key from `riverbus app list` in the URL. Check that you did not use the app ID instead.",
     )
     STREAM_NAME_INVALID = 400, 0, "a stream's name must {rule}", "Use a name such as answers/7."
@@ -1000,8 +1000,8 @@ class Cause(Enum):
     DEMO_ONLY_LOCAL = (
         404,
         0,
-        "this is only for the built-in app, and for clients on this machine",
-        "Open the demo at localhost, on a node that has no configured apps.",
+        "only `riverbus dev` serves this, to clients on this machine: for your own app, run `riverbus app add`",
+        "Run `riverbus dev` without passwords and configured apps, and open the demo at localhost.",
     )
     DEMO_BUSY = 429, 0, "this node writes {most} answers already: wait for one to end", "Try again in a few seconds."
 

@@ -34,7 +34,6 @@ from riverbus.runtime.clients.balancers import balancers_of
 from riverbus.runtime.clients.drain import send_away
 from riverbus.runtime.clients.sentinel import SentinelPort
 from riverbus.runtime.clients.server import ClientServer
-from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.machine import capacity_of, memory_warnings, request_bytes_of, workers_of
@@ -240,8 +239,7 @@ class Node(AdminNode):
             self.ready_engine(), self.turn, self._sessions_max(), http.proxies, compresses=http.compression
         )
         self._opened.push_async_callback(self.pusher.close)
-        self.ready_engine().pusher.added.keeps_built_in = http.keep_built_in_app
-        self.pusher.configure(apps_of(config.app, http.listen.is_loopback))
+        self.pusher.configure(config.apps)
 
     async def _listen_for_web_clients(self) -> None:
         """Opens the browsers' port. Failing is fatal only if the configuration both names the port and uses it."""
@@ -386,7 +384,7 @@ class Node(AdminNode):
         if self.workers is not None:
             self.workers.configure(config)
         if self.pusher is not None:
-            self.pusher.configure(apps_of(config.app, config.http.listen.is_loopback))
+            self.pusher.configure(config.apps)
         self.engine.pusher.provider_keys.refresh()
         if self._schedule is not None and not self.stopped.done():
             self._schedule.configure(config.backup)
@@ -396,7 +394,7 @@ class Node(AdminNode):
     def _check_apps(self, config: Config) -> None:
         """Raises ConfigError if an app of this configuration collides with an added app."""
         table = self.ready_engine().view.apps
-        if problems := [f"app: {problem}" for app in apps_of(config.app) if (problem := collision_of(app, table))]:
+        if problems := [f"app: {problem}" for app in config.apps if (problem := collision_of(app, table))]:
             raise ConfigError(problems)
 
     def _act_on_tick(self, engine: Engine) -> None:

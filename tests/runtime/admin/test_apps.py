@@ -7,6 +7,7 @@ import json
 import re
 import time
 from contextlib import asynccontextmanager
+from functools import partial
 from urllib.parse import urlencode
 
 import httpx2
@@ -83,7 +84,7 @@ def what(frame) -> int | str:
 
 
 @asynccontextmanager
-async def running(path, config: str = ""):
+async def running(path, config: str = "", for_development: bool = False):
     (file := path / "riverbus.toml").write_text(config)
     ports = {
         name: {"listen": f"127.0.0.1:{port}"}
@@ -91,7 +92,8 @@ async def running(path, config: str = ""):
     }
     flags = {"node": {"data": path / "data", "workers": 0}, "peer": {"listen": "127.0.0.1:0"}, **ports}
     flags["admin"]["operator_token"] = "operator"
-    node = Node(load(file, flags, {}), lambda: load(file, flags, {}))
+    read = partial(load, file, flags, {}, for_development=for_development)
+    node = Node(read(), read)
     try:
         await node.start()
         urls = [f"http://{ports[name]['listen']}" for name in ("admin", "http")]
@@ -106,12 +108,11 @@ async def running(path, config: str = ""):
         await node.close()
 
 
-async def test_an_added_app_serves_at_once_and_ends_the_built_in_one(tmp_path) -> None:
-    async with running(tmp_path) as site, Backend(site.web, BUILT_IN).page("news") as early:
-        assert [app["source"] for app in (await site.get())["apps"]] == ["built-in"]
-        assert (await site.get("/1"))["connections"] == 1
+async def test_an_added_app_serves_at_once(tmp_path) -> None:
+    async with running(tmp_path) as site:
+        assert (await site.get())["apps"] == []
         added = await site.post(name="Shop")
-        assert (added["id"].isdecimal(), added["ended_built_in"], added["unconfirmed"]) == (True, True, [])
+        assert (added["id"].isdecimal(), added["unconfirmed"]) == (True, [])
         async with site.backend(added).page("news") as page:
             assert await site.publish(added) == 200
             assert what(await page.recv()) == "said"
@@ -120,10 +121,9 @@ async def test_an_added_app_serves_at_once_and_ends_the_built_in_one(tmp_path) -
             assert f'app_id="{added["id"]}"' in (await site.admin.get("/metrics")).text
             await site.post(f"/{added['id']}/remove")
             assert what(await page.recv()) == 4001
-        assert what(await early.recv()) == 4001
         assert [await site.greeting(key) for key in (BUILT_IN.key, added["key"])] == [4001, 4001]
         assert await site.publish(added) == 404
-        assert "ends when an app is" in (await site.web.get("/", headers={"accept": "text/html"})).text
+        assert "riverbus app add" in (await site.web.get("/", headers={"accept": "text/html"})).text
 
 
 async def test_apps_keep_their_channels_apart_and_their_cache_channels_long(tmp_path) -> None:
@@ -273,7 +273,6 @@ async def test_the_commands_take_a_secret_from_input_or_a_variable(tmp_path) -> 
             "app", "add", "id=7", "key=shop-key", "--secret-file", "-", input=f"\ufeff{SECRET} \r\n"
         )
         assert f"PUSHER_APP_SECRET={SECRET}\nPUSHER_HOST=127.0.0.1\nPUSHER_PORT={site.web.base_url.port}\n" in said
-        assert "built-in app has ended" in said
         rotate = ("app", "set", "7", "name=Shop", "client-events=false", "--rotate", "--secret-variable", "NEW")
         assert "--drop-old-secret" in await site.command(*rotate, env={"NEW": SECRET * 2})
         assert [await site.publish(), await site.publish(SHOP | {"secret": SECRET * 2})] == [200, 200]
@@ -303,7 +302,7 @@ async def test_a_node_that_is_behind_catches_up_before_it_refuses_an_app(tmp_pat
         with monkeypatch.context() as patch:
             patch.setattr(pusher, "catch_up", lambda done: done(NotAccepted("no leader")))
             assert await ask_all() == [4100, 503, 200, 503]  # an event stream reconnects only after 200
-        assert await ask_all() == [4001, 401, 403, 404]
+        assert await ask_all() == [4001, 404, 403, 404]
         waiting = []
         monkeypatch.setattr(pusher, "catch_up", waiting.append)
         asked = asyncio.gather(
@@ -376,17 +375,17 @@ async def test_a_body_in_an_encoding_that_is_not_read_gets_415(tmp_path) -> None
 
 
 @pytest.mark.parametrize("taken", ["1", "stream"])
-async def test_a_kept_built_in_app_ends_only_if_an_app_takes_its_names(tmp_path, taken) -> None:
-    async with running(tmp_path) as site:
+async def test_the_built_in_app_ends_only_if_an_app_takes_its_names(tmp_path, taken) -> None:
+    async with running(tmp_path, for_development=True) as site:
         pusher = site.node.engine.pusher
-        assert not pusher.added.keeps_built_in
-        pusher.added.keeps_built_in = True
-        assert not (await site.post(**SHOP))["ended_built_in"]
+        assert [app["source"] for app in (await site.get())["apps"]] == ["built-in"]
+        assert (await site.get("/1"))["settings"]["client_events"]
+        await site.post(**SHOP)
         assert [pusher.app_of(name).id for name in (b"7:news", b"news")] == ["7", "1"]
         public = {"id": "1", "key": "app-key", "secret": "app-secret"}
         assert [await site.publish(each) for each in (SHOP, public, public | {"id": "7"})] == [200, 200, 401]
         assert await site.publish(public, "7:news") == 400
-        assert (await site.post(id=taken))["ended_built_in"]
+        await site.post(id=taken)
         assert await site.greeting("app-key") == 4001
 
 

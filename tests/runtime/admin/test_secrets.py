@@ -32,6 +32,7 @@ operator_token = "{OPERATING}"
 [[user]]
 name = "ann"
 password = "{PASSWORD}"
+rules = "~* &* +@all"
 [[app]]
 id = "7"
 key = "seven"

@@ -16,7 +16,7 @@ APP = {"id": "1", "key": "key", "secret": "secret"}
 
 
 def config_of(*channels, apps=(APP,)):
-    return Config(file={"app": list(apps), "channel": list(channels)})
+    return Config(file={"app": list(apps), "channel": list(channels)}).for_development()
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from riverbus.runtime.config.apps import BUILT_IN, apps_of
+from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config, ConfigError, load
 from riverbus.runtime.config.warnings import node_warnings
@@ -21,14 +21,13 @@ def configured(*apps: dict[str, Any], **sections: Any) -> Config:
 
 
 def test_an_app_s_channels_begin_with_its_id() -> None:
-    first, second = apps_of(configured(ONE, {**TWO, "prefix": "shop_", "old_secret": "before"}).app)
+    first, second = configured(ONE, {**TWO, "prefix": "shop_", "old_secret": "before"}).apps
     assert (first.prefix, first.secrets, first.is_local) == (b"1:", (ONE["secret"],), False)
     assert (second.prefix, second.secrets) == (b"shop_", (TWO["secret"], "before"))
-    assert apps_of(()) == (BUILT_IN,)
 
 
 def test_an_app_s_streams_have_a_prefix_a_ttl_and_a_size() -> None:
-    apps = apps_of(configured(ONE, {**TWO, "stream_prefix": "ai:", "stream_ttl": "7d", "stream_bytes": "1KiB"}).app)
+    apps = configured(ONE, {**TWO, "stream_prefix": "ai:", "stream_ttl": "7d", "stream_bytes": "1KiB"}).apps
     found = [(app.stream_prefix, app.stream_ttl_s, app.stream_bytes_max) for app in apps]
     assert found == [(b"1:stream:", None, 64 * 2**20), (b"ai:", 7 * 86_400, 1024)]
 
@@ -76,7 +75,7 @@ def test_what_is_good_enough_for_one_machine_is_refused_on_a_network(apps: list[
 
 
 def test_a_connection_s_channels_and_a_member_s_size_have_settings_with_bounds() -> None:
-    usual, large = apps_of(configured(ONE, {**TWO, "channels_per_connection": 4096, "member_bytes": "16KiB"}).app)
+    usual, large = configured(ONE, {**TWO, "channels_per_connection": 4096, "member_bytes": "16KiB"}).apps
     assert [(app.channels_max, app.member_bytes_max) for app in (usual, large)] == [(256, 2048), (4096, 16_384)]
     configured({**ONE, "members": 10_000})
     for wrong, problem in (
@@ -90,7 +89,7 @@ def test_a_connection_s_channels_and_a_member_s_size_have_settings_with_bounds()
 
 def test_an_app_has_limits() -> None:
     given = {"connections": 7, "connections_per_second": 6, "events_per_second": 5, "client_events_per_second": 4}
-    (app,) = apps_of(configured({**ONE, **given, "data": "100KiB"}).app)
+    (app,) = configured({**ONE, **given, "data": "100KiB"}).apps
     assert (app.web_clients_max, app.web_clients_per_second, app.events_per_second, app.client_events_per_second) == (
         7,
         6,
@@ -140,7 +139,8 @@ def test_nodes_compare_their_apps_without_showing_the_secrets() -> None:
 
     assert text(ONE) == text(dict(ONE))
     assert text(ONE) != text({**ONE, "secret": TWO["secret"]})
-    assert text(ONE) != text({**ONE, "client_events": False})
+    assert text(ONE) != text({**ONE, "client_events": True})
+    assert text(ONE).startswith('{"key":"one","client_events":false} '), "as 0.8 states an app without client events"
     assert ONE["secret"] not in text(ONE)
 
 
@@ -156,7 +156,7 @@ def test_an_id_is_a_word_or_a_number(id_) -> None:
 @pytest.mark.parametrize("hooks", ["https://a.example/hook", '[{"url": "https://a.example/hook", "batch": 2}]'])
 def test_an_app_comes_from_the_environment_alone(hooks) -> None:
     given = variables(**ONE, origins="https://a.example, https://b.example", native_clients="true", webhooks=hooks)
-    (app,) = apps_of(load(environ=given).app)
+    (app,) = load(environ=given).apps
     assert (app.id, app.key, app.secret) == tuple(ONE.values())
     assert app.origins == ("https://a.example", "https://b.example")
     assert app.has_native_clients
@@ -174,7 +174,7 @@ def test_an_app_comes_from_the_environment_alone(hooks) -> None:
 )
 def test_the_environment_overrides_an_app_of_the_file_or_adds_one(tmp_path, given, secrets) -> None:
     (path := tmp_path / "riverbus.toml").write_text('[[app]]\nid = 1\nkey = "one"\nsecret = "old"')
-    assert [app.secret for app in apps_of(load(path, environ=variables(**given)).app)] == secrets
+    assert [app.secret for app in load(path, environ=variables(**given)).apps] == secrets
 
 
 def test_a_mistake_in_the_environment_names_its_variable() -> None:

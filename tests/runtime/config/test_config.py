@@ -131,7 +131,7 @@ def test_tables_are_printed_with_all_their_keys_and_those_that_may_be_left_out_w
     assert set(hook) == set(WebhookSection.model_fields)
     told = AppSection(**app)
     given = {"id", "key", "secret", "old_secret", "prefix", "origins", "webhooks", "stream_prefix", "stream_ttl"}
-    given |= {"name", "stream_idle", "tokens"}
+    given |= {"name", "stream_idle", "tokens", "open_history"}
     assert told == AppSection(**{name: app[name] for name in given})
     assert told.webhooks == (WebhookSection(url=hook["url"]),)
     text = default_text()
@@ -218,7 +218,7 @@ def test_listening_beyond_this_machine_with_authentication_is_allowed() -> None:
 
 
 def test_secrets_never_show_in_what_is_printed() -> None:
-    flags = {"user": [{"name": "a", "password": "hunter2hunter2"}], "admin": {"token": "hunter2hunter2"}}
+    flags = {"user": [{"name": "a", "password": "hunter2hunter2", "rules": ""}], "admin": {"token": "hunter2hunter2"}}
     config = load(flags=flags, environ={})
     assert "hunter2" not in f"{config} {config!r} {config.model_dump_json()}"
     with pytest.raises(ConfigError) as caught:
@@ -228,7 +228,7 @@ def test_secrets_never_show_in_what_is_printed() -> None:
 
 def test_users_are_known_by_their_password_or_its_hash() -> None:
     digest = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b"  # of "secret"
-    users = [{"name": "a", "password": "open"}, {"name": "b", "password": f"sha256:{digest}"}]
+    users = [{"name": "a", "password": "open", "rules": ""}, {"name": "b", "password": f"sha256:{digest}", "rules": ""}]
     accounts = Accounts(load(flags={"user": users}, environ={}), lambda: None)
     assert list(accounts.users()) == ["a", "b"]
 

@@ -29,7 +29,9 @@ def test_settings_that_concern_all_nodes_are_stated_as_an_operator_writes_them()
 
 def test_a_password_is_compared_and_not_shown() -> None:
     def user_text(password: str, secret: bytes) -> str:
-        return stated_of(configured(user=[{"name": "ann", "password": password}]), secret)["[[user]] ann"]
+        return stated_of(configured(user=[{"name": "ann", "password": password, "rules": "+@all"}]), secret)[
+            "[[user]] ann"
+        ]
 
     assert user_text("tulip", b"secret") == user_text("tulip", b"secret")
     assert user_text("tulip", b"secret") != user_text("rose", b"secret")

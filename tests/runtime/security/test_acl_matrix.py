@@ -29,6 +29,7 @@ CONFIG = f"""
 [[user]]
 name = "admin"
 password = "{ADMIN}"
+rules = "~* &* +@all"
 
 [[user]]
 name = "worker"

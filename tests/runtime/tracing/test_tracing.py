@@ -27,7 +27,7 @@ ANY_PORT = {"listen": "127.0.0.1:0"}
 @asynccontextmanager
 async def started_node(data):
     flags = {"node": {"data": data}, "resp": ANY_PORT, "admin": ANY_PORT, "peer": ANY_PORT, "http": ANY_PORT}
-    node = Node(load(flags=flags, environ={}))
+    node = Node(load(flags=flags, environ={}, for_development=True))
     try:
         await node.start()
         async with within(30):

@@ -78,7 +78,10 @@ async def test_members_of_different_workers_see_each_other_and_the_node_posts_we
 
     async with await asyncio.start_server(take, "127.0.0.1", 0) as hook:
         url = f"http://127.0.0.1:{hook.sockets[0].getsockname()[1]}/"
-        await reload(clients.node, app(2, 'grace = "0s"', f'webhooks = [{{url = "{url}", events = ["member_*"]}}]'))
+        await reload(
+            clients.node,
+            app(2, "client_events = true", 'grace = "0s"', f'webhooks = [{{url = "{url}", events = ["member_*"]}}]'),
+        )
         ann, bob = await clients.pages_of_two_workers(2)
         await join(ann, "presence-room", "ann")
         assert json.loads((await join(bob, "presence-room", "bob"))["data"])["presence"]["count"] == 2

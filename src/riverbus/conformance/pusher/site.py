@@ -55,7 +55,7 @@ class Site(NamedTuple):
 
 
 def site_of(url: str, tls: ssl.SSLContext | None = None) -> Site:
-    """Reads Pusher's form, http://KEY:SECRET@HOST:PORT/apps/ID. The default app is that of `riverbus serve`.
+    """Reads Pusher's form, http://KEY:SECRET@HOST:PORT/apps/ID. The default app is that of `riverbus dev`.
 
     Raises ValueError, which does not show the secret.
     """

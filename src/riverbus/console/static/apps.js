@@ -62,7 +62,6 @@ const row = (app) => h('a', { class: 'row', key: app.id, href: appLink(app.id) }
 function add(page) {
   let reasons = []
   let isBusy = false
-  let hasBuiltIn = false
 
   async function submit(event) {
     event.preventDefault()
@@ -88,7 +87,6 @@ function add(page) {
             field('ID', input('id'), 'Empty fields are generated.'),
             field('Key', input('key')),
             field('Secret', input('secret', { type: 'password', autocomplete: 'new-password' })))),
-        hasBuiltIn && h('p', { class: 'notice' }, 'Adding the first app disables the built-in app and its demos, and disconnects its clients. Only “riverbus dev” and “make run” keep the built-in app.'),
         problems(reasons),
         h('p', {}, h('button', { 'aria-disabled': isBusy }, 'Add the app'))))
   }
@@ -97,7 +95,6 @@ function add(page) {
   queueMicrotask(() => document.getElementById('app-name')?.focus()) // after the frame has focused the view
   page.attempt(async () => {
     const { apps } = await ask('api/apps', {}, page.signal)
-    hasBuiltIn = apps.length === 1 && apps[0].source === 'built-in'
     draw()
   })
 }

@@ -8,9 +8,10 @@ These rules resolve overlaps:
 - Any other configured app that shares one of these names with an added app is not served. Other nodes may be serving
   the added app, and its data already exists, so this is the only way to keep the two apps isolated. Adding an app and
   reloading the configuration both reject this conflict, but a node can still start with it.
-- The built-in app is disabled permanently when the first app is added, because its secret is public. Only
-  `riverbus dev` keeps it. The built-in app has an empty prefix, but its clients cannot reach the channels of an added
-  app, because the channel names that they may use contain no colon.
+- The built-in app, which only nodes for development have, lets anyone use the channels and streams of Redis clients.
+  It is therefore served only while a Redis client without a password may do everything. The built-in app has an empty
+  prefix, but its clients cannot reach the channels of an added app, because the channel names that they may use
+  contain no colon.
 
 On a gateway (a worker or an edge) the table is empty. A gateway is instead configured with all the apps that its
 upstream node serves.
@@ -21,6 +22,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from riverbus.core.access.apps import AppNames, AppTable
+from riverbus.core.access.replicated import DEFAULT
+from riverbus.core.access.users import Users
 from riverbus.messages.pusher import App
 
 UNSERVED_APPS = "apps that are not served"  # the subject of a warning
@@ -31,24 +34,30 @@ _SHOWN_MAX = 5  # apps in that warning
 class AddedApps:
     def __init__(self) -> None:
         self.configured: Sequence[App] = ()
-        self.keeps_built_in = False
+        self.is_unrestricted = True  # a Redis client without a password may do everything
         self.read: Callable[[bytes], App] | None = None  # the world sets it. It reads settings, or raises ValueError
         self.version = 0  # of the table when `served` last read it
         self.warnings: dict[str, str] = {}
         self._known: dict[bytes, App | str] = {}  # by settings: the app, or why they can't be read
 
+    def follow_users(self, users: Users) -> bool:
+        """Notes what a Redis client without a password may do. Returns True if that changes the served apps."""
+        was_unrestricted, self.is_unrestricted = self.is_unrestricted, users.is_open() and users.rights(DEFAULT) is None
+        return self.is_unrestricted != was_unrestricted and any(app.is_local for app in self.configured)
+
     def served(self, table: AppTable) -> list[App]:
         """Returns the configured and added apps that this node serves, and sets `warnings` about the others."""
         self.version = table.version
+        configured = [app for app in self.configured if self.is_unrestricted or not app.is_local]
         if not table.version:
             self.warnings = {}
-            return list(self.configured)
+            return configured
         apps: dict[str, App] = {}
         problems: list[str] = []
-        for app in self.configured:
+        for app in configured:
             if problem := collision_of(app, table):
                 problems.append(problem)
-            elif not app.is_local or (self.keeps_built_in and not _is_displaced(app, table)):
+            elif not app.is_local or not _is_displaced(app, table):
                 apps[app.id] = app
         known = self._known
         rows = table.present.values() if self.read is not None else ()

@@ -143,6 +143,7 @@ class Registry(Delivery):
         self.pause = Pause(backend, self._on_pause)
         self.backpressure = Backpressure(backend)
         self.users = Users(backend.access(), lambda: backend.view.users, backend.history.is_stream)
+        self.on_users_changed: Callable[[], None] = lambda: None
         self.durable = DurableNames(self)
         self.applied = AppliedEntries(self, self.durable, self.settings, self.users, self.on_user_changed)
         self.client_memory = ClientMemory(self.connections)
@@ -388,6 +389,7 @@ class Registry(Delivery):
                 session.renew_rights()
             elif is_open:
                 session.log_in(DEFAULT)
+        self.on_users_changed()
 
     def unbatch(self) -> None:
         """Moves all batched commands in flight to their pipelines, where their permissions can be checked again."""

@@ -154,7 +154,6 @@ class AppChange(AppSettings):
 
     unconfirmed: list[str]  # the nodes and gateways that may not know the change yet
     secret: NotRequired[str]  # of a new app, and after a rotation
-    ended_built_in: NotRequired[bool]
 
 
 class AppRemoval(TypedDict):

@@ -85,7 +85,10 @@ async def show_app(node: AdminNode, given: Given) -> AppAnswer:
     elif source == CONFIGURED:
         section = next(each for each in node.config.app if each.id == app_id)
     else:
-        section = added_apps.section_of({"id": app_id, "key": BUILT_IN.key, "secret": BUILT_IN.secret, "prefix": ""})
+        fields = {"id": app_id, "key": BUILT_IN.key, "secret": BUILT_IN.secret, "prefix": ""}
+        section = added_apps.section_of(
+            fields | {"client_events": BUILT_IN.has_client_events, "open_history": BUILT_IN.open_history}
+        )
     connections, uncounted = await _connections(node, {"app": app_id})
     return AppAnswer(**_about(node, section, source), connections=connections[app_id], uncounted=uncounted)
 
@@ -115,7 +118,6 @@ async def add_app(node: AdminNode, given: Given) -> AppChange:
         settings = added_apps.changed({}, {**made, **given})
     section = added_apps.section_of(fields_of(settings))
     await _check_configurations(node, section)
-    has_built_in = engine.pusher.built_in is not None
     unknown = (
         f"app {section.id} may have been added, or may still be: see `riverbus app show {section.id}`. It is safe to "
         "repeat a request that states id, key and secret. Otherwise give that app a secret, or remove it"
@@ -126,9 +128,7 @@ async def add_app(node: AdminNode, given: Given) -> AppChange:
         row = engine.view.apps.present.get(section.id)
         if refusal.status != 409 or row is None or row.settings != settings:  # else the request is repeated
             raise
-    answer = await _changed(node, section, has_secret=True)
-    answer["ended_built_in"] = has_built_in and engine.pusher.built_in is None
-    return answer
+    return await _changed(node, section, has_secret=True)
 
 
 async def set_app(node: AdminNode, given: Given) -> AppChange:
@@ -266,7 +266,7 @@ def _no_app(engine: Engine, app_id: str) -> Refusal:
     return Refusal(
         f"app {app_id} was removed: see `riverbus app list`"
         if is_removed
-        else f"there is no app {app_id[:64]}: see `riverbus app list`",
+        else f"there is no app {app_id[:64]}: see `riverbus app list`, or run `riverbus app add`",
         status=404,
     )
 

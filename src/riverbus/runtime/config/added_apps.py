@@ -3,6 +3,9 @@
 Everything here goes by `AppSection`, so a new field needs no line. What is not stated has the default of the release
 that reads it. A field of a later release is ignored, and is kept when other fields change.
 
+The exception is `client_events`, which was on by default until 0.9. It is on if the stored settings omit it, so it is
+always stored for a new app. Nodes of all releases then agree on its value.
+
 No error quotes a secret or a webhook's URL.
 """
 
@@ -46,7 +49,7 @@ def read_app(settings: bytes) -> App:
 
 def section_of(fields: Mapping[str, Any], new: Collection[str] = ()) -> AppSection:
     """Reads stored fields, and checks the `new` ones among them as strictly as a file's. Raises BadSettings."""
-    known = {name: value for name, value in fields.items() if name in FIELDS}
+    known = {"client_events": True} | {name: value for name, value in fields.items() if name in FIELDS}
     try:
         return AppSection.model_validate(known, context=known.keys() - new)
     except ValidationError as error:
@@ -64,8 +67,10 @@ def changed(stored: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
     None gives a field its default. Raises BadSettings.
     """
     fields = {name: value for name, value in {**stored, **changes}.items() if value is not None}
+    if not stored or "client_events" in changes:
+        fields.setdefault("client_events", False)
     section = section_of(fields, new=changes)
-    stated = _written(section, is_stored=True)
+    stated = {name: value for name, value in _written(section, is_stored=True).items() if name in fields}
     if "webhooks" in stated:
         _keep_hidden(stated["webhooks"], stored.get("webhooks", []))
     try:

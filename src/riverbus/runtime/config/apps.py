@@ -1,4 +1,4 @@
-"""The apps of the configuration. Without an [[app]] there is a built-in one, for this machine only."""
+"""The apps of the configuration. `Config.apps` decides when the built-in app is served instead."""
 
 from __future__ import annotations
 
@@ -20,7 +20,16 @@ from riverbus.runtime.config.users import Section
 from riverbus.wire.redis.parsing import RESERVED_PREFIX
 
 SECRET_LENGTH_MIN = 16
-BUILT_IN = App(id="1", key="app-key", secret="app-secret", prefix=b"", is_local=True)
+# The demo chat shows earlier lines of its channel. Other private channels behave as they do in production.
+BUILT_IN = App(
+    id="1",
+    key="app-key",
+    secret="app-secret",
+    prefix=b"",
+    has_client_events=True,
+    open_history=("presence-chat",),
+    is_local=True,
+)
 
 T = TypeVar("T")
 
@@ -124,7 +133,7 @@ class AppSection(Section):
     prefix: str | None = Field(default=None, max_length=200)  # None: the id and a colon
     origins: Annotated[tuple[Origin, ...], BeforeValidator(_listed)] = ()
     native_clients: bool = False
-    client_events: bool = True
+    client_events: bool = False
     open_history: Annotated[tuple[NamePattern, ...], BeforeValidator(_listed)] = ()
     subscription_count: bool = False
     members: int = Field(default=limits.WEB_MEMBERS_MAX, ge=1, le=10_000)
@@ -189,14 +198,6 @@ class AppSection(Section):
             provider=UNSET if self.tokens is None else self.tokens.provider(),
             open_history=self.open_history or UNSET,
         )
-
-
-def apps_of(sections: tuple[AppSection, ...], is_loopback: bool = True) -> tuple[App, ...]:
-    """Returns the configured apps, or the built-in app if there are none.
-
-    The built-in app's secret is public, so a port that a network can reach never has it.
-    """
-    return tuple([section.app() for section in sections]) or ((BUILT_IN,) if is_loopback else ())
 
 
 def new_id() -> str:

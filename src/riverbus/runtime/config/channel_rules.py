@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hmac
 
+import msgspec
 from msgspec import UNSET
 
 from riverbus.core.model.eviction import EVICTION_IN_DOUBT, Eviction
@@ -91,7 +92,11 @@ def _budget_of(config: Config) -> int:
 def _app_text(app: AppSection, secret: bytes) -> str:
     """Like `_user_text`, for an app."""
     secrets = hmac.digest(secret, "\n".join(app.app().stated_secrets).encode(), "sha256")[:4].hex()
-    rest = app.model_dump_json(exclude={"id", "secret", "old_secret"}, exclude_defaults=True)
+    # 0.8 states client_events only if it is off, and equal settings must compare as equal during an upgrade.
+    stated = app.model_dump(mode="json", exclude={"id", "secret", "old_secret"}, exclude_defaults=True)
+    if not stated.pop("client_events", False):
+        stated["client_events"] = False
+    rest = msgspec.json.encode({name: stated[name] for name in AppSection.model_fields if name in stated}).decode()
     return f"{rest} secrets #{secrets}"
 
 

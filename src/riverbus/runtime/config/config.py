@@ -17,7 +17,7 @@ from typing import Any, get_args
 
 from pydantic import BaseModel, ValidationError
 
-from riverbus.runtime.config import apps, container, lint
+from riverbus.runtime.config import apps, container, lint, upgrade
 from riverbus.runtime.config.apps import AppSection, with_variables
 from riverbus.runtime.config.backup_section import Backup, Secret
 from riverbus.runtime.config.complaints import complaint
@@ -25,7 +25,7 @@ from riverbus.runtime.config.sections import LAYERS
 from riverbus.runtime.config.sections import Config as Config
 from riverbus.runtime.config.units import Address, reached_text
 from riverbus.runtime.config.users import Section, User, read_acl_file
-from riverbus.runtime.config.variables import BACKUP_PREFIX, SECRET_FILES, is_container, resolved
+from riverbus.runtime.config.variables import BACKUP_PREFIX, DEV_NODE, SECRET_FILES, is_container, resolved
 from riverbus.text_files import read_text
 
 FLAGS = {  # the keys that flags of `riverbus serve` and `riverbus edge` set
@@ -107,9 +107,10 @@ def contradictions(config: Config) -> list[str]:
     problems += [
         f"user: names must be unique, got {name!r} twice" for name in sorted({n for n in names if names.count(n) > 1})
     ]
-    ids = [app.id for app in apps.apps_of(config.app)]
+    ids = [app.id for app in config.apps]
+    known = f"there is {', '.join(map(repr, ids))}" if ids else "add an [[app]] with this id"
     problems += [
-        f"channel.{number}.app: there is no app {channel.app!r}; there is {', '.join(map(repr, ids))}"
+        f"channel.{number}.app: there is no app {channel.app!r}; {known}"
         for number, channel in enumerate(config.channel)
         if channel.app and channel.app not in ids
     ]
@@ -201,23 +202,18 @@ def load(
     environ: Mapping[str, str] | None = None,
     check: Callable[[Config], list[str]] = node_problems,
     prepares_volume: bool = False,
+    for_development: bool = False,
 ) -> Config:
     """Reads a configuration. Raises ConfigError with all problems.
 
     `flags` is a tree of sections that has only the given flags. `prepares_volume`: a node is to run with the result, so
-    a container's volume gets what was generated for it. Otherwise nothing is written.
+    a container's volume gets what was generated for it. Otherwise nothing is written. `for_development`: see
+    `Config.for_development`.
     """
     variables = os.environ if environ is None else environ
     with _as_problem():
         environ = resolved(variables)
-    layers: dict[str, Any] = {
-        "flags": dict(flags or {}),
-        "environment": from_environment(environ),
-        "file": {} if path is None else _from_file(path),
-        "defaults": {},
-    }
-    _drop_overridden_secrets(layers)
-    app_variables = _add_app(layers)
+    layers, app_variables = _layers(path, flags, environ)
     stated = _validated(layers, path, app_variables)
     with _as_problem():
         if check is edge_problems:
@@ -226,12 +222,36 @@ def load(
             defaults = container.node_defaults(stated, environ, has_file=path is not None)
     config = _validated(layers | {"defaults": defaults.settings}, path, app_variables) if defaults.settings else stated
     config = _with_default_user(_with_acl_file(config))
+    if for_development or DEV_NODE in variables:
+        config = config.for_development()
     if problems := check(config):
         raise ConfigError(problems)
     if prepares_volume and config.node.container:
         with _as_problem():
             container.prepare_volume(config.node.data, defaults.files)
     return config if check is edge_problems else _with_doubts(config, layers, variables)
+
+
+def upgrade_notes(path: Path | None, environ: Mapping[str, str] = os.environ) -> list[str]:
+    """Returns the notes of upgrade.py for a node's settings, even if they are invalid. Raises ConfigError."""
+    with _as_problem():
+        environ = resolved(environ)
+    layers, _ = _layers(path, None, environ)
+    return list(upgrade.notes(layers["file"], layers["environment"]))
+
+
+def _layers(
+    path: Path | None, flags: Mapping[str, Any] | None, environ: Mapping[str, str]
+) -> tuple[dict[str, Any], dict[tuple[str | int, ...], str]]:
+    """Returns the unvalidated settings by layer, and the names of the app's variables. Raises ConfigError."""
+    layers: dict[str, Any] = {
+        "flags": dict(flags or {}),
+        "environment": from_environment(environ),
+        "file": {} if path is None else _from_file(path),
+        "defaults": {},
+    }
+    _drop_overridden_secrets(layers)
+    return layers, _add_app(layers)
 
 
 def load_backup(
@@ -459,7 +479,9 @@ def _problem(item: Any, layers: Mapping[str, Any], path: Path | None, variables:
         name = prefix + ".".join(map(str, location))
         if layer == "flags" and name in FLAGS:
             name = f"{FLAGS[name]} ({name})"
-    if item["type"] == "extra_forbidden":
+    if location in upgrade.REMOVED:
+        text = upgrade.REMOVED[location]
+    elif item["type"] == "extra_forbidden":
         text = "unknown key"
         near = get_close_matches(str(location[-1]), _keys_at(location[:-1]), n=1)
         if near:

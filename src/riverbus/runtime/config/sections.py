@@ -19,8 +19,9 @@ from riverbus.core.model.eviction import NO_EVICTION, POLICIES, Policy
 from riverbus.core.model.glob import literal
 from riverbus.core.model.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
 from riverbus.messages.credentials import trim_secret
+from riverbus.messages.pusher import App
 from riverbus.quoting import echoed
-from riverbus.runtime.config.apps import AppSection, apps_of
+from riverbus.runtime.config.apps import BUILT_IN, AppSection
 from riverbus.runtime.config.backup_section import Backup
 from riverbus.runtime.config.lists import parse_globs, parse_words
 from riverbus.runtime.config.passwords import canonical, read_slow
@@ -34,7 +35,7 @@ from riverbus.runtime.config.units import (
     parse_addresses,
     parse_cluster,
 )
-from riverbus.runtime.config.users import ClientTls, DoubtableSection, GatewayTls, Section, Tls, User
+from riverbus.runtime.config.users import ALL_PERMISSIONS, ClientTls, DoubtableSection, GatewayTls, Section, Tls, User
 from riverbus.units import parse_bytes, parse_choice, parse_duration
 
 LAYERS = ("flags", "environment", "file", "defaults")  # the first one that has a key wins
@@ -242,7 +243,7 @@ class Sentinel(Section):
 
     @property
     def users(self) -> tuple[User, ...]:
-        return () if self.password is None else (User(name=self.user, password=self.password),)
+        return () if self.password is None else (User(name=self.user, password=self.password, rules=ALL_PERMISSIONS),)
 
 
 class Acl(Section):
@@ -263,11 +264,6 @@ class Http(_ClientPort):
     )
     shared: bool = Field(
         default=False, description="Allow several nodes on one machine to listen on the same HTTP port."
-    )
-    keep_built_in_app: bool = Field(
-        default=False,
-        description="Keep the built-in app, whose secret is public, after you add another app. Only for `riverbus "
-        "dev`.",
     )
     compression: bool = Field(
         default=False, description="Compress WebSocket messages for clients that support permessage-deflate."
@@ -596,6 +592,7 @@ class Config(BaseSettings):
     channel: tuple[Channel, ...] = ()
     user: tuple[User, ...] = ()
     app: tuple[AppSection, ...] = ()
+    _is_for_development: bool = False
 
     @classmethod
     def settings_customise_sources(
@@ -629,9 +626,28 @@ class Config(BaseSettings):
     def doubts(self) -> tuple[Doubt, ...]:
         return (*self.eviction.doubts, *self.backup.doubts)
 
+    def for_development(self) -> Self:
+        """Returns this configuration for a node of `riverbus dev` or an embedded bus. No setting has this effect."""
+        config = self.model_copy()
+        config._is_for_development = True
+        return config
+
+    @property
+    def apps(self) -> tuple[App, ...]:
+        """The configured apps. If there are none, a node for development has the built-in app.
+
+        The built-in app's secret is public, and its channels are those of Redis clients. It therefore requires an HTTP
+        port on loopback, and a Redis port that asks for neither a password nor a certificate.
+        """
+        if self.app or not self._is_for_development:
+            return tuple([section.app() for section in self.app])
+        needs_login = self.user and not any(it.name == "default" and it.enabled and it.is_nopass for it in self.user)
+        is_open = self.http.listen.is_loopback and not needs_login and not self.tls.asks_for_certificates
+        return (BUILT_IN,) if is_open else ()
+
     def pattern_of(self, channel: Channel) -> str:
         """The names on the bus that a rule matches."""
-        prefix = next((app.prefix for app in apps_of(self.app) if app.id == channel.app), b"") if channel.app else b""
+        prefix = next((app.prefix for app in self.apps if app.id == channel.app), b"") if channel.app else b""
         return literal(prefix).decode() + channel.match
 
     @property

@@ -48,11 +48,10 @@ _TAIL = """\
 # name = "default"
 # password = "..."
 # passwords = ["..."]    # additional passwords, for example while you rotate a password
-# rules = "~* &* +@all"  # Redis ACL rules; see docs/operate/security.md
+# rules = "~* &* +@all"  # Redis ACL rules; required unless the name is "default"; see docs/operate/security.md
 # enabled = true
 
-# Apps serve browsers, and must be configured identically on all nodes. If you define no app, a built-in app with the
-# key "app-key" and the secret "app-secret" is available to the local machine only.
+# Apps serve browsers, and must be configured identically on all nodes. A node without an app refuses all browsers.
 # You can also define an app with RIVERBUS_APP_ID, RIVERBUS_APP_KEY and so on, or add an app with the same settings
 # to a running cluster with `riverbus app add`. See docs/operate/apps.md.
 # [[app]]
@@ -64,7 +63,7 @@ _TAIL = """\
 # prefix = "1:"          # Redis clients see the app's channel `news` as `1:news`
 # origins = ["https://*.example.com"]  # allowed websites; if omitted, browsers may connect from any origin
 # native_clients = false # when origins is set, also admit clients that are not browsers
-# client_events = true   # allow clients to send events to each other
+# client_events = false  # if true, subscribers of a private or presence channel may send events to it
 # client_events_per_second = 10  # rate limit for each client's events
 # open_history = ["presence-room.*"]  # private and presence channels whose subscribers may also read events from
 #                        # before they subscribed; each entry is a name, or a prefix followed by *; none if omitted

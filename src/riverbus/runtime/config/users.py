@@ -14,6 +14,8 @@ from riverbus.runtime.config.suspect_settings import Doubt
 from riverbus.text_files import read_text
 from riverbus.units import parse_choice
 
+ALL_PERMISSIONS = "~* &* +@all"
+
 
 class Section(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
@@ -80,8 +82,8 @@ class User(Section):
 
     name: str = Field(default="default", min_length=1)
     password: SecretStr | None = Field(default=None, min_length=1)
-    passwords: tuple[SecretStr, ...] = ()  # several, for example during a change
-    rules: str = "~* &* +@all"  # Redis ACL rules: what the user may do
+    passwords: tuple[Annotated[SecretStr, Field(min_length=1)], ...] = ()  # several, for example during a change
+    rules: str = ALL_PERMISSIONS  # Redis ACL rules: what the user may do. Only `default` may omit them
     enabled: bool = True
 
     @model_validator(mode="after")
@@ -100,6 +102,11 @@ class User(Section):
         if len([text for text in self._texts() if text.startswith("scrypt:")]) > 1:
             raise ValueError("a user must have at most one scrypt: password, got several")
         self.slow()
+        if self.name != "default" and "rules" not in self.model_fields_set:
+            raise ValueError(
+                f"rules must be set for the user {self.name!r}: write what it may do, such as "
+                f'rules = "~jobs:* &news.* +@all -@dangerous", or rules = "{ALL_PERMISSIONS}" for all permissions'
+            )
         return self
 
     @property

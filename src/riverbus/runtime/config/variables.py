@@ -14,6 +14,7 @@ from riverbus.text_files import filled_lines, read_text
 
 BACKUP_PREFIX = "RIVERBUS_BACKUP_"  # an empty one of these is unset, also outside a container
 CONTAINER = "RIVERBUS_NODE_CONTAINER"
+DEV_NODE = "STARTED_BY_RIVERBUS_DEV"  # not a setting: `riverbus dev` marks the processes of its nodes with it
 LOGIN_USER = "RIVERBUS_USER"
 LOGIN_PASSWORD = "RIVERBUS_PASSWORD"
 RESP_PASSWORD = "RIVERBUS_RESP_PASSWORD"

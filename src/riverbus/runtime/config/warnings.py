@@ -21,7 +21,6 @@ from riverbus.limits import KIB
 from riverbus.messages.credentials import trim_password, trim_secret
 from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.quoting import echoed, redis_word
-from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.channel_rules import rules_of
 from riverbus.runtime.config.config import Config, ignored_in
 from riverbus.runtime.config.container import is_on_volume
@@ -129,7 +128,7 @@ def _unprotected(config: Config, environ: Mapping[str, str]) -> Iterator[str]:
 
 
 def _of_apps(config: Config) -> Iterator[str]:
-    for number, app in enumerate(apps_of(config.app)):
+    for number, app in enumerate(config.apps):
         if trim_secret(app.secret) != app.secret:
             yield (
                 f"app.{number}.secret: begins or ends with a blank or an invisible character; backends may leave that "
@@ -190,9 +189,9 @@ def advice(pattern: str, app: App, name: bytes) -> str:
 
 def without_app(config: Config) -> Iterator[str]:
     """A warning for each rule that does not say whom it is for, and misses the channels of all apps."""
-    view, apps = ClusterView(1, lambda _: 0), apps_of(config.app)
+    view, apps = ClusterView(1, lambda _: 0), config.apps
     view.set_rules(0, rules_of(config, 1))
     for number, channel in enumerate(config.channel):
         name = Glob(channel.match.encode()).example(_LIKELY, b"1")
-        if channel.app is None and all(missed_rule(view.rule_of, app, name) == channel.match for app in apps):
+        if apps and channel.app is None and all(missed_rule(view.rule_of, app, name) == channel.match for app in apps):
             yield f"channel.{number}: {advice(channel.match, apps[0], name)}"

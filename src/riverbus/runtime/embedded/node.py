@@ -21,7 +21,6 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.ports.interfaces import Links, SnapshotFile, Snapshots
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
-from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.driver import Driver
@@ -197,8 +196,7 @@ class EmbeddedNode(Driver):
         )
         self._abort_web = server.abort
         self._opened.push_async_callback(server.close)
-        self.engine.pusher.added.keeps_built_in = http.keep_built_in_app
-        server.configure(apps_of(self.config.app))
+        server.configure(self.config.apps)
         return (await server.start(Address("127.0.0.1", port), None, is_shared=False)).port
 
     # --- what a test asks ---------------------------------------------------------------------------------------------

@@ -23,7 +23,6 @@ from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.logs import Watch
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import AdminServer, edge_application
-from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.units import Address, as_reached
 from riverbus.runtime.descriptors import shortage
@@ -166,7 +165,7 @@ class EdgeProcess(GatewayDriver, Service):
 
         The built-in app's secret is public, so a port that a network can reach never has it.
         """
-        self.pusher.configure([app for app in apps if app != BUILT_IN or self.config.http.listen.is_loopback])
+        self.pusher.configure([app for app in apps if not app.is_local or self.config.http.listen.is_loopback])
 
     def _on_tick(self) -> None:
         super()._on_tick()

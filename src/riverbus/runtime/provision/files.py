@@ -175,7 +175,7 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
         "admin": {"token": credentials["admin-token"], "operator_token": credentials["operator-token"], "tls": tls},
         "peer": {"tls": tls | {"ca": "ca.pem"}},
         "user": [{"name": "default", "password": f"sha256:{digest}", "rules": "~* &* +@all"}],
-        "app": [app | {"origins": []}],
+        "app": [app | {"origins": [], "client_events": False, "open_history": []}],
     }
 
 
