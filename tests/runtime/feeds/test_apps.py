@@ -41,6 +41,8 @@ async def test_an_app_is_in_force_everywhere_at_once_and_after_a_restart_and_a_r
     served, cluster = ("pusher:connection_established", 200), make_cluster(tmp_path, shards=2, config="", workers=0)
     first, with_workers, late = cluster.nodes
     with_workers.arguments[-1] = "2"
+    for node in cluster.nodes:
+        node.is_dev = False
     take_edges(late)
     take_edges(first)
     edge = new_edge(tmp_path, 101, [home_of(late), home_of(first)])
