@@ -98,7 +98,7 @@ _HEAD = """# What clients can rely on
 clients rely on. It works with any server that speaks RESP or the Pusher protocol, and Riverbus's own test suite runs
 the same checks. This page lists every check, with the results for Riverbus, Redis, Valkey and soketi.
 
-To run the checks, pass the URL of a Redis server or of a Pusher app:
+To run the checks, pass the URL of a Redis server, or of a Pusher app that allows client events:
 
 ```
 riverbus conformance redis://127.0.0.1:6380,127.0.0.1:6381
