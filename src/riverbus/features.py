@@ -70,6 +70,7 @@ APART_BY_DEFAULT = 15  # a stream and the channel of its name are separate unles
 PARTIAL_RULES = 15  # a change of a rule keeps the fields that it omits
 KEPT_KEYS = 15  # a full idempotency table refuses new keys instead of forgetting old keys
 CLOCK_STEPS = 15  # the log's time follows a correction of the majority's clocks at once
+SIGNED_IDS = 15  # resuming a private channel needs a signed ID, or an admission in the log
 
 # The same for operators. `riverbus upgrade`, doctor and the console show these, and upgrading.md has a row for each.
 NEW_FEATURES: tuple[tuple[int, str], ...] = (
@@ -78,4 +79,5 @@ NEW_FEATURES: tuple[tuple[int, str], ...] = (
     (PARTIAL_RULES, "changes to single fields of a rule"),
     (KEPT_KEYS, "idempotency keys that last for their whole window"),
     (CLOCK_STEPS, "prompt clock corrections"),
+    (SIGNED_IDS, "protection of the history of private channels"),
 )

@@ -697,6 +697,7 @@ DRAIN_MS_DEFAULT = 5000  # all clients at once would be a storm of handshakes fo
 WEB_HIGH_BYTES = 64 * KIB  # a subscriber's socket buffer, above which its messages wait in the shared backlog
 WEB_LOW_BYTES = 16 * KIB  # below this the client is served again
 WEB_POLL_S = 10  # how often each client is checked; an event stream then gets a sign of life
+SSE_FLOORS_MAX = 16  # distinct admissions in the ID of an event stream; older ones are merged
 SSE_CHANNELS_MAX = 384  # of one event stream: its longest id still fits into the 8 KiB of a header at nginx and Apache
 SSE_HEADERS_BYTES = 2 * KIB  # an event stream's URL and its longest id leave so much of a head to other headers
 SSE_IDS_BYTES_MAX = 512 * KIB  # the ids in one write to an event stream; further events are read from history

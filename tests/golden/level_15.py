@@ -14,6 +14,9 @@ from riverbus.commands import (
     SAdd,
     SetString,
     StepClock,
+    WebClientAdmitted,
+    WebClientLeft,
+    WebClientOpen,
     XAdd,
     XDel,
     XGroupCreate,
@@ -53,4 +56,10 @@ _CLOCKS = (
     XAdd(b"15:after", _JOB),
     JUMP,
 )
-ENTRIES_OF_15 = (LevelSet(15), *_RULES, *_APART, *_IN_PIECES, *_CLOCKS)
+_ADMISSIONS = (
+    WebClientOpen(b"1:admitted", b"15.1", 15, (1, 1)),
+    WebClientAdmitted(b"1:admitted", b"15.1", b"\x91\x94\x05\x00\x00\xc4\x08a digest"),
+    WebClientAdmitted(b"1:admitted", b"15.0", b"\x90"),  # of another connection, so it does nothing
+    WebClientLeft(b"1:admitted", b"15.1"),
+)
+ENTRIES_OF_15 = (LevelSet(15), *_RULES, *_APART, *_IN_PIECES, *_ADMISSIONS, *_CLOCKS)

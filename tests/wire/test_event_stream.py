@@ -84,7 +84,7 @@ def test_what_is_not_kept_has_no_id_and_a_gap_has_the_one_behind_it() -> None:
 
 
 def test_what_is_told_to_one_listener_is_no_event() -> None:
-    assert read(ENCODER.notice(Notice("pusher_internal:subscription_succeeded", {}, "c", AT))) == ([], "5-7")
+    assert read(ENCODER.notice(Notice("pusher_internal:subscription_succeeded", {}, "c", str(AT)))) == ([], "5-7")
     assert read(ENCODER.notice(Notice("pusher:ping", {}))) == ([], "")
     assert read(ENCODER.fail(Failure(4200, Cause.CLIENT_DROPPED(problem="this node\nstops")))) == ([], "")
 

@@ -32,6 +32,9 @@ def token(
     subscribe: Annotated[
         list[str] | None, typer.Option(help=f"Allow subscribing to these private and presence channels. {_RIGHT}")
     ] = None,
+    history: Annotated[
+        list[str] | None, typer.Option(help=f"Allow reading these channels' events from before subscribing. {_RIGHT}")
+    ] = None,
     user: Annotated[
         str | None, typer.Option(help="ID of the user, for presence channels, sign-in and revocation.")
     ] = None,
@@ -65,7 +68,7 @@ def token(
         output.fail("--admin must come with --app, which names the app to sign for", code=output.USAGE)
     with output.usage_errors("--info: "):
         about = None if info is None else msgspec.json.decode(info, type=msgspec.Raw)
-    rights = Rights(tuple(read or ()), tuple(write or ()), tuple(subscribe or ()), tuple(stop or ()))
+    rights = Rights(*(tuple(names or ()) for names in (read, write, subscribe, stop, history)))
     if app is not None and config is None:
         asked = {"rights": rights, "user": user, "info": about, "ttl_s": ttl}
         output.say(cluster.ask("POST", f"{path_of(app)}/token", dict[str, str], asked)["token"])

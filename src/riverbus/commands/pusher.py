@@ -11,7 +11,7 @@ from msgspec import Meta
 
 from riverbus.commands.bounds import U64, Count, Name, Value, Word
 from riverbus.commands.facts import command
-from riverbus.features import DATABASES_AND_SCRIPTS, TOKENS, WITHDRAWALS
+from riverbus.features import DATABASES_AND_SCRIPTS, SIGNED_IDS, TOKENS, WITHDRAWALS
 from riverbus.limits import WEB_CHANNEL_LENGTH_MAX, WEB_USER_LENGTH_MAX
 
 OCCUPANCY, MEMBERS, COUNTS = 1, 2, 4
@@ -136,6 +136,18 @@ class WebClientLeft(NamedTuple):
     socket: Name
     mark: tuple[Count, ...] = ()
     digests: tuple[Count, ...] | None = None
+
+
+@command("", log=126, level=SIGNED_IDS)
+class WebClientAdmitted(NamedTuple):
+    """Replaces a web client's list of admissions to private channels (core/pusher/admissions.py).
+
+    Reply: 1 if the client has no newer connection.
+    """
+
+    web_client: Name
+    socket: Name
+    admissions: Value
 
 
 @command("", log=124, level=DATABASES_AND_SCRIPTS)

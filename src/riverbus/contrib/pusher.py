@@ -114,13 +114,15 @@ class _BaseApp:
         write: Iterable[str] = (),
         subscribe: Iterable[str] = (),
         stop: Iterable[str] = (),
+        history: Iterable[str] = (),
         info: Any = None,
         ttl: float = 3600,
     ) -> str:
         """Return a token that grants a browser access to streams and channels for `ttl` seconds.
 
         `read` and `write` list streams, and `subscribe` lists channels. `stop` lists streams that the browser may stop
-        without being allowed to write to them. Each item is either a name or a prefix followed by `*`.
+        without being allowed to write to them. `history` lists channels in which the browser may also read the
+        events from before it subscribed. Each item is either a name or a prefix followed by `*`.
 
         `user` is required for presence channels, for signing in and for revoking the token. Other members of a presence
         channel see `info`.
@@ -128,7 +130,8 @@ class _BaseApp:
         Raises `ValueError` if the token would exceed a limit.
         """
         # A lone string is one right. Its characters would be many, and its `*` would allow everything.
-        rights = [(names,) if isinstance(names, str) else tuple(names) for names in (read, write, subscribe, stop)]
+        given = read, write, subscribe, stop, history
+        rights = [(names,) if isinstance(names, str) else tuple(names) for names in given]
         about = None if info is None else msgspec.Raw(json_of(info))
         return issue(self._secret, Rights(*rights), user, about, time.time(), ttl)
 

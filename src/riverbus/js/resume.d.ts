@@ -2,6 +2,8 @@
 export interface Gap {
   after: string
   until: string
+  /** Present if the events exist, but precede the client's admission to a private channel. */
+  reason?: 'history_not_granted'
 }
 
 /** Where a subscription begins: with the newest events, 1,000 at most, or after an event's id. */

@@ -49,6 +49,8 @@ export function resumable(pusher) {
 /**
  * Begins a new subscription with the channel's history. It comes once and in order, before the live events.
  *
+ * In a private channel, events from before the subscription need the app's `open_history` or a token's `rights.history`.
+ *
  * @param channel what `pusher.subscribe` or Echo has just returned, or `pusher.user` before it is signed in
  * @param history `{ last: 50 }` for the newest events, or `{ since: id }` for all after that id
  * @returns the same channel
@@ -297,8 +299,9 @@ function startOf(history) {
     if (Number.isInteger(last) && last >= 0 && last <= HISTORY_EVENTS_MAX) return last ? `-${last}` : 'now'
     throw new RangeError(`last must be a whole number from 0 to ${HISTORY_EVENTS_MAX}, got ${quoted(last)}`)
   }
-  const isId = typeof since === 'string' && /^\d{1,20}(-\d{1,20})?$/.test(since)
-  if (isId && since.split('-').every((part) => part.padStart(20, '0') <= '18446744073709551615')) return since
+  // The id of a private channel ends with the server's signature.
+  const id = typeof since === 'string' && /^(\d{1,20}(?:-\d{1,20})?)(?:\.\w{1,20}){0,2}$/.exec(since)?.[1]
+  if (id && id.split('-').every((part) => part.padStart(20, '0') <= '18446744073709551615')) return since
   throw new TypeError(`since must be an event's id, such as "1700000000000-0", got ${quoted(since)}`)
 }
 
@@ -354,9 +357,10 @@ function keepPositions(pusher) {
       // A node checks an issued id against its history. A confirmation repeats `since`, which may be a made-up time.
       if (!isConfirmation || !/^\d/.test(position.start)) position.isIssued = true
     }
-    const isUnhandled = channel && event === GAP && !wantedOldest && ![channel, pusher.global_emitter].some(handlesGaps)
+    const isUnhandled = channel && event === GAP && ![channel, pusher.global_emitter].some(handlesGaps)
+    const gap = isUnhandled && (typeof data === 'string' ? JSON.parse(data) : data)
     deliver()
-    if (isUnhandled) throwGap(name, typeof data === 'string' ? JSON.parse(data) : data)
+    if (gap && (gap.reason || !wantedOldest)) throwGap(name, gap)
   })
 }
 
@@ -366,10 +370,14 @@ function handlesGaps(dispatcher) {
 }
 
 /** Throws outside pusher-js, so that the error reaches the page's error reporting or ends a Node.js process. */
-function throwGap(channel, { after, until }) {
-  const error = new Error(`events of ${channel} after ${after} are lost: bind "${GAP}", and reload the state there`)
+function throwGap(channel, { after, until, reason }) {
+  const error = new Error(
+    reason === 'history_not_granted'
+      ? `this client may not read earlier events of ${channel}: add it to the app's open_history or the token's rights.history`
+      : `events of ${channel} after ${after} are lost: bind "${GAP}", and reload the state there`
+  )
   setTimeout(() => {
-    throw Object.assign(error, { name: 'HistoryLost', channel, after, until })
+    throw Object.assign(error, { name: 'HistoryLost', channel, after, until, reason })
   })
 }
 

@@ -15,6 +15,8 @@ export interface TokenOptions {
   stop?: Rights
   /** The private and presence channels that the holder may join. */
   subscribe?: Rights
+  /** The channels in which the holder may also read the events from before it subscribed. */
+  history?: Rights
   /** What other members of a presence channel see. */
   info?: unknown
   /** In seconds, up to 86,400. The default is an hour. */

@@ -20,13 +20,13 @@ export function createToken(secret, options = {}) {
   if (typeof options !== 'object' || options === null) {
     throw new TypeError(`the options of createToken must be an object, got ${typeOf(options)}`)
   }
-  const { user, read, write, subscribe, stop, info, ttl = 3600, ...others } = options
+  const { user, read, write, subscribe, history, stop, info, ttl = 3600, ...others } = options
   checkNoOthers(others)
   const isValidTtl = typeof ttl === 'number' && ttl >= 1 && ttl <= TTL_S_MAX
   if (!isValidTtl) throw new RangeError(`ttl must be a number of seconds from 1 to ${TTL_S_MAX}, got ${quoted(ttl)}`)
 
   const iat = Math.floor(Date.now() / 1000)
-  const rights = rightsOf({ read, write, subscribe, stop })
+  const rights = rightsOf({ read, write, subscribe, stop, history })
   const claims = { iat, exp: iat + Math.floor(ttl), sub: subjectOf(user), info: info ?? undefined, rights }
   const signed = `${encode({ alg: 'HS256', typ: 'JWT' })}.${encode(claims)}`
   const token = `${signed}.${createHmac('sha256', secret).update(signed).digest('base64url')}`

@@ -14,6 +14,8 @@ As text, an id is a sequence of items in any order. Each is `~` and bytes in bas
 - 11 to 19 bytes: a digest, 6 bytes of milliseconds and a sequence number. This is the first id that the reader lacks.
   A sequence number with a leading zero byte marks a pin that is no witness;
 - 21 bytes: the same with 8 bytes for each number.
+
+One more item begins with `~.`, and is the signed list of the reader's admissions (core/pusher/admissions.py).
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from hashlib import blake2b
 
-from riverbus.limits import SHARDS_MAX, SSE_CHANNELS_MAX
+from riverbus.limits import SHARDS_MAX, SSE_CHANNELS_MAX, SSE_FLOORS_MAX
 from riverbus.messages import ID_MIN, MessageId, is_time
 
 ITEM = "~"
@@ -31,6 +33,8 @@ TIME_ITEM_BYTES = 11
 PIN_ITEM_BYTES = 19  # at most, unless a channel has 65,536 events in a millisecond or ids that a client has invented
 _DIGEST_BYTES, _MS_BYTES, _WIDE_BYTES = 5, 6, 16
 _IDS = 2**128
+_PROOF = "."
+_ADMISSION_BYTES, _FLOOR_BYTES, _SIGNATURE_BYTES = 11, 42, 24  # as text, at most
 
 
 class Events(bytes):
@@ -56,10 +60,11 @@ class Events(bytes):
 class Position:
     """How far a reader has come in all its channels."""
 
-    __slots__ = ("_items", "_pins", "_starts", "_witnesses", "times")
+    __slots__ = ("_items", "_pins", "_starts", "_witnesses", "proof", "times")
 
     def __init__(self, times: Mapping[int, int]) -> None:
         self.times = dict(times)  # by shard
+        self.proof = ""
         self._pins: dict[bytes, tuple[int, MessageId]] = {}  # by digest: the shard, and the id
         self._items: dict[int | bytes, bytes] = {shard: _time_item(shard, ms) for shard, ms in times.items()}
         self._starts: dict[bytes, MessageId] = {}  # by digest: the pins that are no witnesses
@@ -67,9 +72,13 @@ class Position:
 
     @classmethod
     def read(cls, text: str) -> Position:
-        """Raises ValueError. The result is only good for `after` and `witness_of`."""
+        """Raises ValueError. The result is only good for `proof`, `after` and `witness_of`."""
         times, pins, starts = {}, {}, {}
+        proof = ""
         for item in text.split(ITEM)[1:]:
+            if item.startswith(_PROOF):
+                proof = item.removeprefix(_PROOF)
+                continue
             data = b64decode(item + "=" * (-len(item) % 4), b"-_", validate=True)
             if len(data) == 1 + _MS_BYTES and data[0] < SHARDS_MAX:
                 times[data[0]] = int.from_bytes(data[1:])
@@ -81,7 +90,7 @@ class Position:
         if not times or not text.startswith(ITEM):
             raise ValueError("it has no time")
         position = cls(times)
-        position._pins, position._starts = pins, starts
+        position._pins, position._starts, position.proof = pins, starts, proof
         return position
 
     def __bytes__(self) -> bytes:
@@ -108,6 +117,9 @@ class Position:
         self._pins[digest], self._items[digest] = (shard, after), _pin_item(digest, after, is_issued)
         if not is_issued:
             self._starts[digest] = after
+
+    def prove(self, proof: str) -> None:
+        self.proof, self._items[_PROOF.encode()] = proof, (ITEM + _PROOF + proof).encode()
 
     def witness(self, digest: bytes, shard: int, id_: MessageId) -> None:
         """Makes an ID that the server has issued for a channel the shard's witness, unless that is newer.
@@ -161,8 +173,11 @@ def _inverted(digest: bytes) -> bytes:
     return bytes([byte ^ 0xFF for byte in digest])
 
 
-def id_bytes_max(channels: int, shards: int) -> int:
-    return channels * PIN_ITEM_BYTES + min(channels, shards) * TIME_ITEM_BYTES
+def id_bytes_max(channels: int, shards: int, admissions: int = 0) -> int:
+    proof = (
+        admissions and admissions * _ADMISSION_BYTES + min(admissions, SSE_FLOORS_MAX) * _FLOOR_BYTES + _SIGNATURE_BYTES
+    )
+    return channels * PIN_ITEM_BYTES + min(channels, shards) * TIME_ITEM_BYTES + proof
 
 
 @lru_cache(SHARDS_MAX)  # all readers of an event ask for the same

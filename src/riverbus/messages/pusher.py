@@ -24,7 +24,7 @@ from riverbus.limits import (
     WEB_USER_BYTES_MAX,
     WEB_USER_LENGTH_MAX,
 )
-from riverbus.messages import MessageId
+from riverbus.messages import ID_MIN, MessageId
 from riverbus.messages.credentials import accepted_secrets
 from riverbus.messages.nulls import without_optional_nulls
 from riverbus.messages.refusals import Reason
@@ -166,6 +166,8 @@ class Join(msgspec.Struct, frozen=True):
     since: MessageId | int | None = None
     was: tuple[str, ...] = ()  # the web client's earlier socket ids
     witness: tuple[str, MessageId] | None = None
+    proof: str = ""  # the text of `since`, if that has a signature (core/pusher/admissions.py)
+    floor: MessageId | None = ID_MIN  # the server lets the client read the events after this ID. None: only later ones
 
 
 class Quit(msgspec.Struct, frozen=True):
@@ -232,7 +234,7 @@ class Notice(msgspec.Struct, frozen=True):
     event: str
     data: object
     channel: str | None = None
-    id: MessageId | None = None
+    id: str | None = None
 
 
 class Failure(msgspec.Struct, frozen=True):

@@ -480,6 +480,13 @@ class Cause(Enum):
         "the token's rights.subscribe does not have {channel}",
         "Add the channel name, without the app's prefix, to the token's `rights.subscribe`.",
     )
+    HISTORY_NOT_GRANTED = (
+        403,
+        0,
+        "the client may not read events of {channel} from before it subscribed",
+        "To resume, pass a whole ID that the client received in this channel, with its signature. To allow earlier "
+        "events, add the channel to the app's `open_history` or to the token's `rights.history`.",
+    )
     TOKEN_LACKS_STREAM = (
         403,
         0,

@@ -21,12 +21,13 @@ _NULL = msgspec.Raw(b"null")
 
 
 class Rights(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Each right is a name, or a prefix and `*`. `subscribe` is for channels, and the others are for streams."""
+    """Each right is a name, or a prefix and `*`. `subscribe` and `history` are for channels, the others for streams."""
 
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
     subscribe: tuple[str, ...] = ()
     stop: tuple[str, ...] = ()
+    history: tuple[str, ...] = ()
 
 
 def is_name_pattern(text: str) -> bool:
@@ -92,7 +93,7 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def fault(self, rules: TokenRules = STRICT) -> str | None:
         """Which limit the claims exceed, or None."""
-        rights = (*self.rights.read, *self.rights.write, *self.rights.subscribe, *self.rights.stop)
+        rights = [right for rights in msgspec.structs.astuple(self.rights) for right in rights]
         if not 0 < self.exp - self.iat <= rules.ttl_s_max + rules.backdated_s:
             return f"the token's exp must be after its iat, by at most {rules.ttl_s_max} s"
         if self.sub is not None and not 0 < len(str(self.sub)) <= limits.WEB_USER_LENGTH_MAX:

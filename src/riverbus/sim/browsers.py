@@ -12,12 +12,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
+from functools import partial
 from random import Random
 from typing import Any
 
 import msgspec
 
 from riverbus._native import WebSocketReader
+from riverbus.core.pusher.admissions import id_writer
 from riverbus.core.pusher.ports import HookAnswer
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.signatures import sign
@@ -28,15 +30,11 @@ from riverbus.sim.clients import SimSocket
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.presence_checkers import FILLER, ROOM, PresenceChecker
 from riverbus.sim.process import SimProcess
-from riverbus.wire.pusher.encoder import PusherEncoder
+from riverbus.wire.pusher.encoder import encoders_for
 from riverbus.wire.pusher.reading import read
 
 APP = App(id="1", key="key", secret="a secret", prefix=b"1:", webhooks=(Webhook(url="https://backend", batch=3),))
 OTHER_APP = App(id="2", key="other key", secret="another secret, long enough for tokens", prefix=b"2:")
-_ENCODERS = {
-    app.id: (PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True))
-    for app in (APP, OTHER_APP)
-}
 _PONG_S = 30.0
 _USERS = 4
 _POLL_S = 5.0
@@ -71,7 +69,8 @@ class WebSocketClient(SimSocket):
         self.sent_code = 0  # with which the session has closed it; that may not arrive
         pusher = node.input().pusher
         # As runtime/pusher/connection.py does.
-        self.session = pusher.open(self, _ENCODERS[owner.app.id], owner.app, "page", web_client=owner.path)
+        encoders = encoders_for(owner.app, partial(id_writer, pusher, owner.app.id))
+        self.session = pusher.open(self, encoders, owner.app, "page", web_client=owner.path)
         self.session.greet({})
 
     def say(self, event: str, data: object, channel: str | None = None) -> None:

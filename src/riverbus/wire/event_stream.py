@@ -20,8 +20,8 @@ from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
 from riverbus.messages.event_streams import ITEM, Events, Position
 from riverbus.messages.pusher import App, BadRequest, Event, Failure, Notice
 from riverbus.messages.refusals import Cause
-from riverbus.wire.pusher.encoder import GAP, event_json, read_event
-from riverbus.wire.pusher.reading import read_since
+from riverbus.wire.pusher.encoder import GAP, IdWriters, event_json, gap_data, plain_ids, read_event
+from riverbus.wire.pusher.reading import proof_of, read_since
 from riverbus.wire.redis.parsing import CommandError
 
 _COMMENT = b":\n\n"
@@ -34,7 +34,10 @@ _LINE_END = re.compile("\r\n|\r|\n")
 class EventStreamEncoder:
     """For streams of one channel."""
 
-    def __init__(self, app: str, prefix: bytes = b"", has_envelopes: bool = False) -> None:
+    def __init__(
+        self, app: str, prefix: bytes = b"", has_envelopes: bool = False, id_writers: IdWriters = plain_ids
+    ) -> None:
+        self._id_writers = id_writers
         self.key = f"enveloped event stream {app}" if has_envelopes else f"event stream {app}"
         self.confirmation = _SUBSCRIBED if has_envelopes else b""  # for a reader whose channels have all begun
         self._prefix_size = len(prefix)
@@ -44,7 +47,7 @@ class EventStreamEncoder:
 
     def notice(self, notice: Notice) -> bytes:
         """A stream has no protocol events. It gets the id where its subscription begins, or else a comment."""
-        return _COMMENT if notice.id is None else b"id: %b\n\n" % notice.id.to_bytes()
+        return _COMMENT if notice.id is None else b"id: %b\n\n" % notice.id.encode()
 
     def keepalive(self) -> bytes:
         return _PING if self._has_envelopes else _COMMENT
@@ -65,16 +68,20 @@ class EventStreamEncoder:
         """See `ReplyEncoder`. Client events have no ids."""
         return self._events(channel, first, [read_event(payload) for payload in payloads])
 
-    def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
-        data = msgspec.json.encode({"after": str(after), "until": str(until)}).decode()
+    def gap(
+        self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId, reason: str = ""
+    ) -> bytes:
+        data = msgspec.json.encode(gap_data(after, until, reason)).decode()
         return self._events(channel, until, [(Event(GAP if self._has_envelopes else "gap"), data)])
 
     def _events(self, channel: bytes, first: MessageId, events: Sequence[tuple[Event, str]]) -> bytes:
         """Encodes events with their ids. Each comes with its data as text."""
-        encoded = self._without_ids(self._name_of(channel), events)
+        name = self._name_of(channel)
+        encoded = self._without_ids(name, events)
         if first == ID_MIN:
             return b"".join(encoded)
-        return b"".join([b"id: %d-%d\n%b" % (*first.plus(at), each) for at, each in enumerate(encoded)])
+        write_id = self._id_writers(name)
+        return b"".join([b"id: %b\n%b" % (write_id(first.plus(at)).encode(), each) for at, each in enumerate(encoded)])
 
     def _without_ids(self, name: str, events: Sequence[tuple[Event, str]], event_prefix: str = "") -> list[bytes]:
         if self._has_envelopes:
@@ -106,9 +113,12 @@ class ChannelsEncoder(EventStreamEncoder):
         return named
 
 
-def encoder_for(app: App, channels: int, has_envelopes: bool = False) -> EventStreamEncoder:
-    kind = EventStreamEncoder if channels == 1 else ChannelsEncoder
-    return kind(app.id, app.prefix, has_envelopes)
+def encoder_for(
+    app: App, channels: int, has_envelopes: bool = False, id_writers: IdWriters = plain_ids
+) -> EventStreamEncoder:
+    if channels == 1:
+        return EventStreamEncoder(app.id, app.prefix, has_envelopes, id_writers)
+    return ChannelsEncoder(app.id, app.prefix, has_envelopes)
 
 
 def read_envelope(value: str) -> bool:
@@ -139,7 +149,13 @@ def start_of(last_event_id: str | None, since: str | None) -> tuple[Position | M
     A stream's first ID repeats its `since`, which may be a time that a program has made up.
     """
     start = read_start(last_event_id or since)
-    return start, bool(last_event_id) and since not in (last_event_id, str(last_event_id).removesuffix("-0"))
+    unsigned = str(last_event_id).partition(".")[0]
+    return start, bool(last_event_id) and since not in (last_event_id, unsigned, unsigned.removesuffix("-0"))
+
+
+def signed_id_of(last_event_id: str | None, since: str | None) -> str:
+    """Returns the text of a stream's start if that is a signed ID of one channel."""
+    return proof_of(last_event_id or since)
 
 
 def retry(milliseconds: int) -> bytes:

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from riverbus.commands import Publish
 from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher.admissions import id_writer
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Join, Said
-from riverbus.wire.pusher.encoder import PusherEncoder
+from riverbus.wire.pusher.encoder import encoders_for
 from tests.core.fakes import FakeNode, FakeOutput
 
 APP = App(id="1", key="key", secret="secret", prefix=b"1:")
@@ -29,7 +31,6 @@ class Browser:
 
     def __init__(self, pusher: PusherService, app: App = APP) -> None:
         self.app = app
-        self.encoders = PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True)
         self.last: dict[str, str] = {}  # by channel: the id of its newest event
         self.sockets: tuple[str, ...] = ()
         self.heard: list[tuple[str, Any]] = []
@@ -40,6 +41,10 @@ class Browser:
         self.pusher = pusher
         self.output = FakeOutput()
         self.session = pusher.open(self.output, self.encoders, self.app, "test")
+
+    @property
+    def encoders(self):
+        return encoders_for(self.app, partial(id_writer, self.pusher, self.app.id))
 
     def say(self, *said: Said) -> None:
         self.session.handle(said)

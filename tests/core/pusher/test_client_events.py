@@ -31,6 +31,8 @@ def test_the_others_in_the_channel_get_it_on_all_nodes_and_history_does_not(make
     ann, bob, cas = Browser(pusher), Browser(pusher), Browser(edge_of(there))
     for page in (ann, bob, cas):
         page.subscribe("private-room", since=0)
+    here.settle()
+    there.settle()
     ann.say(event("private-room"))
     here.settle()
     there.settle()

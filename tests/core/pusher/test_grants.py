@@ -47,8 +47,8 @@ class Place:
     def now_s(self) -> int:
         return self.home.engine.wall_ms() // 1000
 
-    def token(self, user="ann", channels=("private-*", ROOM), ttl_s=600, info=None) -> str:
-        return issue(APP.secret, Rights(subscribe=tuple(channels)), user, info, self.now_s, ttl_s)
+    def token(self, user="ann", channels=("private-*", ROOM), ttl_s=600, info=None, history=()) -> str:
+        return issue(APP.secret, Rights(subscribe=tuple(channels), history=history), user, info, self.now_s, ttl_s)
 
     def page(self, *said) -> Browser:
         page = Browser(self.core.pusher, APP)
@@ -94,7 +94,7 @@ def place(request) -> Place:
 
 def test_one_token_opens_many_channels_with_their_history_and_client_events(place) -> None:
     say(place.home.engine, OWN, "old")
-    token = place.token()
+    token = place.token(history=(OWN,))
     ann = place.page(Join(OWN, token, since=5), *[Join(f"private-{number}", token) for number in range(40)])
     assert [event for event, _ in ann.told].count(SUCCEEDED) == 41
     assert ann.take() == [("said", "old")]

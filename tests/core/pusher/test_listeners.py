@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from itertools import count
 from random import Random
 
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 from riverbus import limits
 from riverbus.core.model.rules import NONE, ChannelRule, Rules
 from riverbus.core.pusher import listeners
+from riverbus.core.pusher.admissions import id_writer
 from riverbus.core.pusher.listeners import Credentials, WebListener
 from riverbus.core.pusher.service import PusherService
 from riverbus.messages import MessageId
@@ -27,15 +29,21 @@ from tests.wire.test_event_stream import Heard, read
 class Source:
     """What an `EventSource` does. `heard` has its events."""
 
-    def __init__(self, pusher: PusherService, channels: str, since: str | None = None, app: App = APP) -> None:
+    def __init__(
+        self, pusher: PusherService, channels: str, since: str | None = None, app: App = APP, token: str = ""
+    ) -> None:
+        self.token = token
         self.channels, self.since, self.last_id, self.app = channels, since, since, app
         self.heard: list[Heard] = []
         self.connect(pusher)
 
     def connect(self, pusher: PusherService) -> None:
         names = event_stream.read_names(self.channels)
-        channels = listeners.admit(pusher.tokens, self.app, names, Credentials({}, [], ""), 0.0)
-        encoder, self.output = event_stream.encoder_for(self.app, len(channels.grants)), FakeOutput()
+        now_s = pusher.registry.backend.wall_ms() / 1000
+        channels = listeners.admit(pusher.tokens, self.app, names, Credentials({}, [], self.token), now_s)
+        channels = channels._replace(signed_id=event_stream.signed_id_of(self.last_id, self.since))
+        id_writers = partial(id_writer, pusher, self.app.id)
+        encoder, self.output = event_stream.encoder_for(self.app, len(channels.grants), False, id_writers), FakeOutput()
         self.session = pusher.open(self.output, (encoder, encoder), self.app, "test", is_mute=True, kind=WebListener)
         start, is_issued = event_stream.start_of(self.last_id, self.since)
         self.session.listen(channels, start, is_issued=is_issued)

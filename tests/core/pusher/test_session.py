@@ -162,6 +162,7 @@ def test_pages_that_are_connected_follow_a_changed_app(make_node) -> None:
     page.subscribe("private-a")
     page.app = APP
     page.subscribe("private-b")
+    node.settle()
     pusher.configure([msgspec.structs.replace(APP, secret="new")])
     page.subscribe("private-c")
     node.settle()

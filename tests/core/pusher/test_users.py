@@ -68,6 +68,7 @@ def test_a_backend_reaches_a_user_on_all_his_pages_and_nobody_else(node: FakeNod
 def test_a_backend_reaches_every_user_who_can_sign_in(node: FakeNode, pusher: PusherService, user: str) -> None:
     page = signed_in(node, pusher, user)
     page.session.handle([Join(USER_CHANNEL + user)])
+    node.settle()
     publish(node.registry, APP, [NewEvent("news", "1", [USER_CHANNEL + user])], lambda _: None)
     node.settle()
     assert [event for event, _ in page.take()] == ["pusher:signin_success", LISTED, "news"]

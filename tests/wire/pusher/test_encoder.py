@@ -120,6 +120,6 @@ def test_a_code_that_ends_the_connection_closes_it_and_another_does_not() -> Non
 
 @given(JSON, st.none() | st.text())
 def test_what_one_page_is_told_is_json_text(data: object, channel: str | None) -> None:
-    (event,) = events(PAGES.notice(Notice("pusher:x", data, channel, FIRST)))
+    (event,) = events(PAGES.notice(Notice("pusher:x", data, channel, str(FIRST))))
     assert json.loads(event["data"]) == data
     assert event.get("channel") == channel

@@ -28,19 +28,19 @@ from riverbus.core.access.provider_tokens import UnknownKey, Verified, verify
 from riverbus.core.access.revocations import WHOLE_TOKEN, Revocations, long_term
 from riverbus.messages.pusher import App, decode_json
 from riverbus.messages.refusals import Cause, Reason
-from riverbus.messages.tokens import ALGORITHM, STRICT, Claims, Provider, signature_of
+from riverbus.messages.tokens import ALGORITHM, STRICT, Claims, Provider, Rights, covers, signature_of
 
 # The secret also signs Pusher's strings, parts of which a client chooses. Each of those has a colon or a newline.
 _SHAPE = re.compile(r"[\w-]+\.[\w-]+\.[\w-]*", re.ASCII)
 _CLAIM = re.compile(
-    r"`\$\.(iat|exp|nbf|sub|info|rights(?:\.read|\.write|\.subscribe|\.stop)?)|required field `(iat|exp)`"
+    r"`\$\.(iat|exp|nbf|sub|info|rights(?:\.read|\.write|\.subscribe|\.stop|\.history)?)|required field `(iat|exp)`"
 )
 _TIMES = ("iat", "exp", "nbf")
 _EXPECTED = {
-    **dict.fromkeys(("rights.read", "rights.write", "rights.subscribe", "rights.stop"), "a list of strings"),
+    **dict.fromkeys([f"rights.{right}" for right in Rights.__struct_fields__], "a list of strings"),
     "sub": "a string or an integer",
     "info": "JSON",
-    "rights": "an object with only read, write, stop and subscribe",
+    "rights": "an object with only read, write, stop, subscribe and history",
 }
 _GRANT_BYTES, _RIGHT_BYTES = 800, 64  # the memory of a cached grant, beside its text
 _claims = msgspec.json.Decoder(Claims)
@@ -67,16 +67,19 @@ class Grant(msgspec.Struct, frozen=True, eq=False, gc=False):
         return bool(self.claims.rights.write)
 
     def may_read(self, name: str) -> bool:
-        return _covers(self.claims.rights.read, name)
+        return covers(self.claims.rights.read, name)
 
     def may_write(self, name: str) -> bool:
-        return _covers(self.claims.rights.write, name)
+        return covers(self.claims.rights.write, name)
 
     def may_stop(self, name: str) -> bool:
-        return self.may_write(name) or _covers(self.claims.rights.stop, name)
+        return self.may_write(name) or covers(self.claims.rights.stop, name)
 
     def may_subscribe(self, name: str) -> bool:
-        return _covers(self.claims.rights.subscribe, name)
+        return covers(self.claims.rights.subscribe, name)
+
+    def may_read_history(self, name: str) -> bool:
+        return covers(self.claims.rights.history, name)
 
     def is_revoked(self, table: Revocations, scopes: Sequence[str] = WHOLE_TOKEN) -> bool:
         """True if its user's access was taken away since it was issued: as a whole, or else for one of `scopes`."""
@@ -258,11 +261,6 @@ def _grant(app_id: str, secret: str, payload: bytes, provider: Provider | None =
     if fault := claims.fault(rules):
         return Cause.TOKEN_OVER_LIMIT(problem=fault)
     return Grant(app_id, secret, claims, provider)
-
-
-def _covers(rights: Sequence[str], name: str) -> bool:
-    """True if one of the rights is the name itself, or a prefix of it followed by `*`."""
-    return name in rights or any(right[-1] == "*" and name.startswith(right[:-1]) for right in rights)
 
 
 def _weight(token: str, found: _Verdict) -> int:

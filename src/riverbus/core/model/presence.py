@@ -50,7 +50,7 @@ class MemberChange(NamedTuple):
     hooks: tuple[str, ...] = ()  # the names of the hooks that the app wants for this change
 
 
-class WebOffset(msgspec.Struct, frozen=True, array_like=True):
+class WebOffset(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The position from which a web client resumes.
 
     `sockets` are the ids of its connections, the newest last. `digests` stand for the channels that it had, and are
@@ -64,6 +64,7 @@ class WebOffset(msgspec.Struct, frozen=True, array_like=True):
     number: int
     origin: int  # the boot id of the node that has it, or 0
     left_ms: int
+    admissions: bytes = b""  # see `WebClientAdmitted`
 
 
 def notified_count(members: Mapping[bytes, Present], member: bytes, origin: int) -> int:

@@ -31,7 +31,8 @@ from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.journal.journal import Key
 from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.queries import AppliedTime
-from riverbus.core.pusher import grants, subscribing
+from riverbus.core.pusher import admissions, grants, subscribing
+from riverbus.core.pusher.admissions import Admission, Admissions
 from riverbus.core.pusher.grants import url_token
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.user_connections import OUTDATED, removal_of
@@ -67,6 +68,11 @@ class Admitted(NamedTuple):
 
     grants: dict[str, Grant | None]
     whole: str | None = None
+    signed_id: str = ""  # the reader's last ID, if a stream of one private channel has issued it
+
+    def needs_admissions(self) -> int:
+        """Returns how many channels the reader has by a token that does not include their history."""
+        return sum(grant is not None and not grant.may_read_history(name) for name, grant in self.grants.items())
 
 
 def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, now_s: float) -> Admitted:
@@ -142,6 +148,7 @@ class WebListener(WebSession):
     """
 
     __slots__ = (
+        "_admissions",
         "_began",
         "_confirmation",
         "_cut_at",
@@ -157,6 +164,7 @@ class WebListener(WebSession):
         self.position: Position | None = None  # as far as the output is taken. None: there is one channel
         self._waiting: list[Join] = []  # the next one is last. It leaves when it has begun
         self._began: dict[int, int] = {}  # by shard: the time of the request, if there are several channels
+        self._admissions: dict[str, Admission | None] = {}  # of its restricted channels. None: it has not begun
         self._whole = b""
         self._confirmation = b""
         self._has_ids = False  # the first id is taken
@@ -172,6 +180,7 @@ class WebListener(WebSession):
         """
         self._confirmation = confirmation
         witnesses = self._witnesses(list(channels.grants), start, is_issued)
+        listed = admissions.read_signed_list(self.app, start.proof) if isinstance(start, Position) else {}
         for name, grant in reversed(channels.grants.items()):
             if grant is not None and grant.user is not None:
                 self.pusher.holders.identify(self, grant.user)
@@ -181,7 +190,8 @@ class WebListener(WebSession):
             channel = self.app.prefix + name.encode()
             shard = self.backend.shard_of(channel)
             since = start.after(channel, shard) if isinstance(start, Position) else start
-            self._waiting.append(Join(name, since=since or None, witness=witnesses.get(shard)))
+            floor = self._floor_of(name, grant, listed, channels.signed_id)
+            self._waiting.append(Join(name, since=since or None, witness=witnesses.get(shard), floor=floor))
             if grant is not None:
                 grants.keep(self, name, grant)
         if len(channels.grants) > 1:
@@ -190,7 +200,25 @@ class WebListener(WebSession):
             self._began = {shard: max(applied[shard], self.backend.time_ms(shard)) for shard in shards}
         if channels.whole is not None:
             self._whole = self.app.prefix + channels.whole.encode()
-        self._join_next()
+        unproven = [self.app.prefix + wanted.channel.encode() for wanted in self._waiting if wanted.floor is None]
+        if unproven:  # a lagging process would deliver events from before the request
+            self.is_joining = True
+            subscribing.after_read_index(self, unproven, self._on_read_index)
+        else:
+            self._join_next()
+
+    def _on_read_index(self) -> None:
+        self.is_joining = False
+        self.want_turn()
+
+    def _floor_of(self, name: str, grant: Grant | None, listed: Admissions, signed_id: str) -> MessageId | None:
+        """Returns a channel's `Join.floor`. A URL that the backend has signed includes the history."""
+        if grant is None or not admissions.is_restricted(self, name, grant):
+            return ID_MIN
+        admission = listed.get(admissions.digest_of(name)) or admissions.read_signed_id(self.app, name, signed_id)
+        floor = admissions.floor_of(self, name, admission)
+        self._admissions[name] = None if floor is None else admission
+        return floor
 
     def _witnesses(self, names: list[str], start: Start, is_issued: bool) -> dict[int, tuple[str, MessageId]]:
         """Returns each shard's witness (see `Join`). If any of the reader's events was lost, the newest one was too."""
@@ -222,7 +250,14 @@ class WebListener(WebSession):
         if start.ms >= position.times[shard] or start < end:
             position.pin(channel, shard, start, is_issued=start == end)
         position.witness(digest_of(channel), shard, end)
+        if (name := self.name_of(channel)) in self._admissions:
+            earlier, first = self._admissions[name], position.after(channel, shard)
+            self._admissions[name] = admissions.admit(
+                self, name, first if earlier is None else min(first, earlier.floor)
+            )
         if not self._waiting:
+            if listed := {admissions.digest_of(name): each for name, each in self._admissions.items() if each}:
+                position.prove(admissions.sign_list(self.app, listed))
             self._mark({})
         self.want_turn()
 

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.ports.writes import submit_one
-from riverbus.messages import BusError
+from riverbus.messages import BusError, MessageId
 from riverbus.messages.pusher import Failure, Notice, Said
 
 if TYPE_CHECKING:
@@ -36,6 +36,11 @@ class WebEncoder(ReplyEncoder, Protocol):
     """
 
     def notice(self, notice: Notice) -> bytes: ...
+
+    def gap(
+        self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId, reason: str = ""
+    ) -> bytes:
+        """See `ReplyEncoder`. `reason` is the error code of a gap whose events exist, but are withheld."""
 
     def keepalive(self) -> bytes:
         """Returns the transport's own keepalive: a WebSocket ping frame, or a comment in an event stream."""

@@ -12,6 +12,9 @@ The server therefore tracks the position for each name:
 
 After a reconnect, the mark does not advance until the client has subscribed to all of its channels again.
 
+A mark can be older than the client's admission to a private channel, so the log also stores those admissions
+(admissions.py). Each is written before its subscription is confirmed.
+
 If a node crashes, all of its clients resume from the mark of its slowest client. To keep one *lagging* client from
 holding that shared mark back, a lagging client's checkpoint is saved individually, as if the client had disconnected.
 """
@@ -26,10 +29,11 @@ from typing import Any
 from zlib import crc32
 
 from riverbus import limits
-from riverbus.commands import Command, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
+from riverbus.commands import Command, WebClientAdmitted, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
 from riverbus.core.delivery.checkpoints import Checkpoints
 from riverbus.core.model.presence import Mark, WebOffset
 from riverbus.core.ports.queries import AppliedTime, ResumePosition
+from riverbus.core.pusher.admissions import Admission, Admissions, digest_of, pack, unpack
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.sessions.registry import Registry
@@ -47,6 +51,7 @@ class NamedSession(WebSession):
     """The session of a WebSocket client that resumes by name."""
 
     __slots__ = (
+        "admissions",
         "asked",
         "asked_at",
         "digests",
@@ -70,6 +75,7 @@ class NamedSession(WebSession):
         self.mark: Mark = ()  # what the client has confirmed
         self.marked_at = self.began_at  # when everything up to `mark` had been sent
         self.digests: set[int] | None = set()  # of the channels that it had before, and lacks yet. None: unknown
+        self.admissions: Admissions = {}
         self.resumed: set[bytes] = set()  # the channels that it has again
         # For each open ping: the mark that it confirms, and its time.
         self.asked: deque[tuple[Mark, float] | None] = deque()
@@ -87,6 +93,26 @@ class NamedSession(WebSession):
         self.number, self.mark = offset.number, offset.mark
         self.digests = None if offset.digests is None else set(offset.digests)
         self.sockets.update([socket.decode() for socket in offset.sockets])
+        self.admissions = unpack(offset.admissions)
+
+    def admit(self, name: str, admission: Admission, then: Callable[[], None]) -> None:
+        """Logs an admission, and calls `then` afterward. Those of channels that the client has left are dropped."""
+        if not self.is_returning or len(self.admissions) >= 2 * self.app.channels_max:
+            held = {digest_of(self.name_of(channel)) for channel in (*self.subscribed["bus"], *self.joining)}
+            self.admissions = {digest: each for digest, each in self.admissions.items() if digest in held}
+        self.admissions[digest_of(name)] = admission
+        self._save_admissions(then)
+
+    def _save_admissions(self, then: Callable[[], None]) -> None:
+        def on_written(error: BusError | None) -> None:
+            step = then if error is None else partial(self._save_admissions, then)
+            self.backend.schedule(self.backend.time() + (0 if error is None else _RETRY_MS / 1000), step)
+
+        if self.web_client and self.number:
+            command = WebClientAdmitted(self.web_client, self.socket_id.encode(), pack(self.admissions))
+            write(self.backend, self.shard, command, on_written)
+        else:
+            on_written(None)
 
     @property
     def is_returning(self) -> bool:

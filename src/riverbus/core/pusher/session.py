@@ -287,8 +287,8 @@ class WebSession(Subscriber):
 
     # --- what the client gets -----------------------------------------------------------------------------------------
 
-    def notify(self, event: str, data: object, channel: str | None = None, id_: MessageId | None = None) -> None:
-        self.send(self.encoder.notice(Notice(event, data, channel, id_)))
+    def notify(self, event: str, data: object, channel: str | None = None) -> None:
+        self.send(self.encoder.notice(Notice(event, data, channel)))
 
     def ping(self) -> None:
         """Sends `pusher:ping`.

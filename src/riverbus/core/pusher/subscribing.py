@@ -4,7 +4,8 @@ A new subscriber receives frames in this order:
 
 1. `subscription_succeeded`.
 2. In a cache channel, the newest event, or `cache_miss` if there is none.
-3. A gap notification, if the client requested more history than it may receive, or if the data was rolled back.
+3. A gap notification, if the client requested more history than it may receive (admissions.py), or if the data was
+   rolled back.
 4. The events that the client has missed.
 5. Live events.
 
@@ -17,7 +18,7 @@ confirmation waits for this check, so that the gap follows it directly.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -31,11 +32,12 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import MEMBERS_FULL, RESTORE_GAP, WEB_UNSIGNED
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.queries import PresenceMembers
-from riverbus.core.pusher import grants
+from riverbus.core.pusher import admissions, grants
+from riverbus.core.pusher.resuming import NamedSession
 from riverbus.core.pusher.session import FAILED, PRIVATE, Past, WebSession
 from riverbus.core.pusher.signatures import auth_refusal, is_authorized
 from riverbus.core.pusher.user_connections import OUTDATED, subscription_error, user_named_in
-from riverbus.core.pusher.watches import SUBSCRIPTION
+from riverbus.core.pusher.watches import HISTORY, SUBSCRIPTION
 from riverbus.messages import ID_MIN, START_SEQ, BusError, Kind, Message, MessageId
 from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Notice, Quit
 from riverbus.messages.refusals import Cause, Reason
@@ -66,16 +68,30 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
     if grant is not None:
         grants.keep(session, name, grant)
         wanted = replace(wanted, auth="", channel_data=grant.claims.member().decode())
+    if admissions.is_restricted(session, name, session.grants.get(grants.SIGN_IN) if name[0] == "#" else grant):
+        wanted = replace(wanted, floor=_proven_floor(session, wanted))
     session.registry.fanout.spill()
     if name.startswith(_PRESENCE):
         enter = partial(presence.join, session, wanted, channel)
-        enter() if channel in session.member_of else with_history(session, wanted, channel, lambda _: enter())
+        if channel in session.member_of:
+            enter()
+        else:  # this only loads the channel. The client is admitted once it is a member
+            with_history(session, replace(wanted, floor=ID_MIN), channel, lambda _: enter())
     elif channel in session.subscribed["bus"]:
         session.notify(SUCCEEDED, {}, name)
     elif name.startswith(USER_CHANNEL):
         begin(session, wanted, channel)
     else:
         begin(session, wanted, channel, partial(session.pusher.on_subscribed, session, channel))
+
+
+def _proven_floor(session: WebSession, wanted: Join) -> MessageId | None:
+    """Returns the floor of the client's earlier admission to the channel, or None if it cannot prove one."""
+    name = wanted.channel
+    admission = admissions.read_signed_id(session.app, name, wanted.proof) if wanted.proof else None
+    if admission is None and isinstance(session, NamedSession):
+        admission = session.admissions.get(admissions.digest_of(name))
+    return admissions.floor_of(session, name, admission)
 
 
 def _check_user(session: WebSession, wanted: Join, grant: Grant | None) -> bool:
@@ -119,12 +135,12 @@ class Answer:
 
     def __init__(self, said: object) -> None:
         self._said = said
-        self._frames: dict[str, tuple[MessageId, bytes]] = {}  # by encoder: the last offset, and the frame with it
+        self._frames: dict[str, tuple[str | None, bytes]] = {}  # by encoder: the last offset, and the frame with it
 
-    def give(self, session: WebSession, name: str, offset: MessageId) -> None:
+    def give(self, session: WebSession, name: str, offset: str | None) -> None:
         """Sends the client `subscription_succeeded` for the channel `name`. `offset` is for clients that resume."""
         known, frame = self._frames.get(session.encoder.key, (None, b""))
-        if known != offset:
+        if known != offset or not frame:
             frame = session.encoder.notice(Notice(SUCCEEDED, self._said, name, offset))
             self._frames[session.encoder.key] = offset, frame
         session.send(frame)
@@ -152,10 +168,10 @@ def with_history(session: WebSession, wanted: Join, channel: bytes, start: Calla
         session.registry.reads.drive(_join_all(session))
 
 
-def _join_all(session: WebSession, checked: Join | None = None) -> Task[None]:
+def _join_all(session: WebSession, checked: frozenset[Join] = frozenset()) -> Task[None]:
     """Starts the client's waiting subscriptions in order. Those that don't fit the turn go on from the run queue.
 
-    `checked` is a subscription for which a read index has just completed.
+    `checked` has the subscriptions that were already waiting when a completed read index was requested.
     """
     reads, queue, joining = session.registry.reads, session.registry.queue, session.joining
     try:
@@ -163,19 +179,21 @@ def _join_all(session: WebSession, checked: Join | None = None) -> Task[None]:
             channel, waiting = next(iter(joining.items()))
             wanted, start = waiting
             is_unknown = yield from _is_witness_unknown(session, wanted)
-            if is_unknown and wanted is not checked:
-                _join_after_read_index(session, wanted, channel)
+            if (is_unknown or _may_lag(session, wanted)) and wanted not in checked:
+                _join_after_read_index(session)
                 return
             recent = yield from fetching(
                 reads.volume, partial(_recent_events, session, wanted, channel), is_patient=True
             )
             if joining.get(channel) is waiting and not session.is_closed:
+                if _saves_admission(session, wanted, channel, checked):
+                    return
                 del joining[channel]
                 start(Past(recent, is_unknown))
             if joining:
                 queue.spend(_JOIN_US)
                 if queue.left <= 0:
-                    session.registry.spawn(_join_rest(session))
+                    session.registry.spawn(_join_rest(session, checked))
                     return
     except OSError as error:
         session.on_unreadable(reads.report(error))
@@ -184,8 +202,8 @@ def _join_all(session: WebSession, checked: Join | None = None) -> Task[None]:
     session.handle_postponed()
 
 
-def _join_rest(session: WebSession) -> Task[None]:
-    session.registry.reads.drive(_join_all(session))
+def _join_rest(session: WebSession, checked: frozenset[Join]) -> Task[None]:
+    session.registry.reads.drive(_join_all(session, checked))
     yield _JOIN_US
 
 
@@ -197,17 +215,41 @@ def _is_witness_unknown(session: WebSession, wanted: Join) -> Task[bool]:
     return (yield from may_be_lost(session, channel, id_, is_issued=wanted.witness is not None))
 
 
-def _join_after_read_index(session: WebSession, wanted: Join, channel: bytes) -> None:
+def _may_lag(session: WebSession, wanted: Join) -> bool:
+    """True if this process could deliver events from before the client's admission, because it has not applied them.
+
+    A new member has waited for its own write, and an event stream has one read index for all its channels.
+    """
+    return wanted.floor is None and not session.is_mute and not wanted.channel.startswith(_PRESENCE)
+
+
+def _join_after_read_index(session: WebSession) -> None:
     """Continues the waiting subscriptions once this process has every event that another one may have delivered."""
-    backend, drive = session.backend, session.registry.reads.drive
+    checked = frozenset([wanted for wanted, _ in session.joining.values()])
+    after_read_index(session, session.joining, lambda: session.registry.reads.drive(_join_all(session, checked)))
+
+
+def after_read_index(session: WebSession, channels: Iterable[bytes], then: Callable[[], None]) -> None:
+    """Calls `then` when the channels have all acknowledged events, or the client has left."""
+    backend = session.backend
+    shards = sorted({backend.shard_of(channel) for channel in channels})
 
     def on_read_index(error: BusError | None) -> None:
-        if error is None:
-            drive(_join_all(session, wanted))
+        if error is None or session.is_closed:
+            then()
         else:
-            backend.schedule(backend.time() + _CHECK_AGAIN_S, partial(drive, _join_all(session)))
+            backend.schedule(backend.time() + _CHECK_AGAIN_S, partial(backend.await_read_index, shards, on_read_index))
 
-    backend.await_read_index([backend.shard_of(channel)], on_read_index)
+    backend.await_read_index(shards, on_read_index)
+
+
+def _saves_admission(session: WebSession, wanted: Join, channel: bytes, checked: frozenset[Join]) -> bool:
+    """Logs the admission of a client that resumes by name. True if its subscriptions continue after that write."""
+    if wanted.floor is not None or not isinstance(session, NamedSession) or _proven_floor(session, wanted) is not None:
+        return False
+    admission = admissions.admit(session, wanted.channel, session.backend.history.end(channel))
+    session.admit(wanted.channel, admission, lambda: session.registry.reads.drive(_join_all(session, checked)))
+    return True
 
 
 def _recent_events(session: WebSession, wanted: Join, channel: bytes) -> list[Message]:
@@ -215,7 +257,7 @@ def _recent_events(session: WebSession, wanted: Join, channel: bytes) -> list[Me
     session.backend.history.last_id(channel)  # makes the channel resident
     if wanted.channel.startswith(_PRESENCE):  # ... and at a gateway its members
         session.backend.query(session.backend.shard_of(channel), PresenceMembers(channel))
-    if wanted.since and isinstance(wanted.since, int):
+    if wanted.since and isinstance(wanted.since, int) and wanted.floor is not None:
         return session.backend.history.newest(channel, min(wanted.since, HISTORY_EVENTS_MAX + 1))
     return session.backend.history.newest(channel, 1) if not wanted.since and _CACHE.match(wanted.channel) else []
 
@@ -231,17 +273,24 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, past: Past, answe
         session.sockets.update([socket for socket in was if len(socket) <= limits.WEB_SOCKET_LENGTH_MAX])
     end = start = session.backend.history.end(channel)
     cached: Message | None = None
+    withheld: MessageId | None = None
     if session.backend.view.rule_of(channel).durability != NONE:
         if since:
-            start = _start(recent, end, since)
+            start, withheld = _limit(session, wanted, channel, _start(recent, end, since))
         elif recent:
             cached = recent[0]
             start = cached.id.previous()
         if since is None and (missed := session.missed_since(channel)) is not None:
+            if not session.is_mute:  # an event stream's request was authorized at that time
+                missed, withheld = _limit(session, wanted, channel, missed)
             start = min(start, missed)
     # If the connection ends before what was missed has arrived, the client comes back with this id.
-    answer.give(session, name, start)
-    if len(recent) > HISTORY_EVENTS_MAX:
+    answer.give(session, name, admissions.starting_id(session, name, start) if session.is_resuming else None)
+    if withheld is not None:
+        reason = Cause.HISTORY_NOT_GRANTED(channel=name)
+        session.pusher.debug.refuse_session(session, HISTORY, reason.cause.status, reason, name)
+        session.send(session.encoder.gap("bus", channel, None, withheld, start, reason.cause.code))
+    elif len(recent) > HISTORY_EVENTS_MAX:
         session.send(session.encoder.gap("bus", channel, None, ID_MIN, start))
     elif past.is_rolled_back:
         session.counters.drop(RESTORE_GAP, session.label)
@@ -259,6 +308,20 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, past: Past, answe
         session.want_turn()
     elif not isinstance(since, MessageId) and _CACHE.match(name):
         session.on_cache_miss(channel)
+
+
+def _limit(session: WebSession, wanted: Join, channel: bytes, start: MessageId) -> tuple[MessageId, MessageId | None]:
+    """Raises a subscription's start to the client's floor.
+
+    Returns the new start, and the ID after which requested events are withheld, if any are.
+    """
+    history = session.backend.history
+    if wanted.floor is not None and wanted.since is None:  # a client that resumes by name was admitted after its mark
+        return max(start, wanted.floor), None
+    floor = history.end(channel) if wanted.floor is None else wanted.floor
+    if wanted.floor is None and isinstance(wanted.since, int):
+        start = ID_MIN
+    return (floor, start) if start < min(floor, history.last_id(channel)) else (start, None)
 
 
 def _may_spare(session: WebSession, message: Message) -> bool:

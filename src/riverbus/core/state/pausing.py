@@ -29,6 +29,7 @@ MAY_BE_HEAVY: frozenset[type] = frozenset(kind for kind in _ON_KEYS if FACTS[kin
 ROWS_OF: dict[type, Callable[[Any], int]] = {
     commands.PresenceUpdate: lambda it: len(it.come) + len(it.gone),
     commands.WebClientOpen: lambda _: 1,
+    commands.WebClientAdmitted: lambda _: 1,
     commands.WebClientLeft: lambda _: 1,
     commands.WebClientsLost: lambda it: len(it.web_clients),
     commands.RevokeTokens: lambda _: 1,

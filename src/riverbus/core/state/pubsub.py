@@ -204,6 +204,11 @@ def change_web_offsets(space: Keyspace, command: commands.WebClientLeft | comman
     return _charged(space, tables.web_clients.lose(command, space.steady_ms))
 
 
+def admit_web_client(space: Keyspace, command: commands.WebClientAdmitted) -> Reply:
+    space.work += limits.ROW_WORK
+    return _charged(space, space.tables.web_clients.admit(command))
+
+
 def advance_web_offsets(space: Keyspace, command: commands.WebClientsAt) -> Reply:
     return _charged(space, space.tables.web_clients.advance(command, space.steady_ms, space.level))
 

@@ -17,8 +17,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from riverbus import limits
-from riverbus.commands import WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
+from riverbus.commands import WebClientAdmitted, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
 from riverbus.core.model.levels import APP_SHARES, DISTINCT_SOCKETS, LEVEL, SCALED_TABLES
 from riverbus.core.model.ordered import OrderedTable, SortedKeys
 from riverbus.core.model.presence import Mark, WebOffset
@@ -68,7 +70,9 @@ class WebOffsets:
         elif not self._make_room(command.web_client, time_ms, level, budget):
             return None
         self.opened += 1
-        offset = WebOffset(mark, sockets, digests, self.opened, command.origin, 0)
+        offset = WebOffset(
+            mark, sockets, digests, self.opened, command.origin, 0, b"" if known is None else known.admissions
+        )
         self._put(command.web_client, offset)
         return offset
 
@@ -84,7 +88,19 @@ class WebOffsets:
         else:
             self._release(command.web_client, known)
         mark, digests = (command.mark, command.digests) if command.mark else (known.mark, known.digests)
-        self._put(command.web_client, WebOffset(mark, known.sockets, digests, 0, 0, max(time_ms, 1)))
+        self._put(command.web_client, WebOffset(mark, known.sockets, digests, 0, 0, max(time_ms, 1), known.admissions))
+        return 1
+
+    def admit(self, command: WebClientAdmitted) -> int:
+        """Stores a client's admissions, unless the client has connected again since."""
+        known = self.offsets.find(command.web_client)
+        if known is None or known.sockets[-1] != command.socket:
+            return 0
+        floor = self.floors.get(known.origin)
+        self._release(command.web_client, known)
+        self._put(command.web_client, replace(known, admissions=command.admissions))
+        if floor is not None:  # releasing the origin's only client has dropped it
+            self.floors[known.origin] = floor
         return 1
 
     def advance(self, command: WebClientsAt, time_ms: int, level: int) -> int:
@@ -102,7 +118,7 @@ class WebOffsets:
             known = self.offsets[web_client]
             mark, digests = self._resume_point(known)
             self._release(web_client, known)
-            self._put(web_client, WebOffset(mark, known.sockets, digests, 0, 0, max(time_ms, 1)))
+            self._put(web_client, WebOffset(mark, known.sockets, digests, 0, 0, max(time_ms, 1), known.admissions))
         return len(lost)
 
     def _resume_point(self, known: WebOffset) -> tuple[Mark, tuple[int, ...] | None]:
@@ -224,5 +240,5 @@ def _is_forgotten(offset: WebOffset, time_ms: int) -> bool:
 
 
 def _size(web_client: bytes, offset: WebOffset) -> int:
-    names = sum(map(len, offset.sockets)) + len(web_client)
+    names = sum(map(len, offset.sockets)) + len(web_client) + len(offset.admissions)
     return OFFSET_COST + names + 40 * len(offset.digests or ()) + 40 * len(offset.mark)

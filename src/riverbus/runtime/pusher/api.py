@@ -18,7 +18,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import parse_query
-from riverbus.core.pusher import grants, publishing, users
+from riverbus.core.pusher import admissions, grants, publishing, users
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
 from riverbus.core.pusher.subscribing import is_private
@@ -226,7 +226,8 @@ class Api:
             raise BadRequest(Cause.CHANNEL_NAME_INVALID(got=name))
         query = history.read_query(exchange.query)
         page = await self.info.history(exchange.app, name, query)
-        return json(history.page_json(name, query, page), UNCACHED)
+        write_id = admissions.id_writer(self._core.pusher, exchange.app.id, name)
+        return json(history.page_json(name, query, page, write_id), UNCACHED)
 
     async def _users(self, exchange: Exchange) -> Response:
         name = _channel_of(exchange)

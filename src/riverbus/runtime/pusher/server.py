@@ -25,8 +25,8 @@ from riverbus.core.access.tokens import bearer_of
 from riverbus.core.model.counters import API_CROWDED, CLIENTS_MEMORY, WEB_FULL, WEB_OVERSIZED, WEB_REFUSED
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.shares import Shares
-from riverbus.core.pusher import grants, listeners
-from riverbus.core.pusher.listeners import Credentials
+from riverbus.core.pusher import admissions, grants, listeners
+from riverbus.core.pusher.listeners import Admitted, Credentials
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.event_streams import id_bytes_max
 from riverbus.messages.pusher import App, BadRequest, Failure, failure_of
@@ -62,7 +62,7 @@ from riverbus.runtime.streams.routes import FOLDER, NO_APP, StreamRoutes
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.pusher.deflate import Deflater
-from riverbus.wire.pusher.encoder import PusherEncoder
+from riverbus.wire.pusher.encoder import PusherEncoder, encoders_for
 
 _WEBSOCKET = re.compile(r"/app/[^/]+\Z")
 # The retry time of an event stream: each client gets its own, so they don't all return at once.
@@ -154,7 +154,7 @@ class PusherServer:
             if (app := self.pusher.apps.get(key)) is None:
                 self._encoders.pop(key, None)
                 continue
-            self._encoders[key] = PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True)
+            self._encoders[key] = encoders_for(app, partial(admissions.id_writer, self.pusher, app.id))
             if app.webhooks and self._posts_hooks and self._poster is None:
                 self._poster = self.pusher.hooks.poster = HttpPoster(self.turn)
         for session in sessions:
@@ -327,7 +327,8 @@ class PusherServer:
             _begin_stream(request, is_over=True, headers=(error_header(app.message),))
             return None
         query = dict(pairs := parse_qsl(request.query))
-        start, is_issued = event_stream.start_of(request.header(b"last-event-id"), query.get("since"))
+        ids = request.header(b"last-event-id"), query.get("since")
+        start, is_issued = event_stream.start_of(*ids)
         has_envelopes = event_stream.read_envelope(query.get("envelope", "0"))
         bearer = bearer_of(request.headers.get(b"authorization", b"")) or b""
         given = Credentials(query, [value for name, value in pairs if name == "auth"], bearer.decode("latin-1"))
@@ -337,21 +338,24 @@ class PusherServer:
             _begin_stream(request, is_over=True, comment=error, headers=(error_header(error),))
             return None
         channels = listeners.admit(self.pusher.tokens, app, names, given, time.time())
+        channels = channels._replace(signed_id=event_stream.signed_id_of(*ids))
         listeners.check_removals(self.pusher.registry.backend.view.revocations, channels)
-        self._check_room(request, len(channels.grants))
+        self._check_room(request, channels)
         _begin_stream(request, is_over=request.method == "HEAD")
         if not request.is_answered:
-            encoder = event_stream.encoder_for(app, len(channels.grants), has_envelopes)
+            id_writers = partial(admissions.id_writer, self.pusher, app.id)
+            encoder = event_stream.encoder_for(app, len(channels.grants), has_envelopes, id_writers)
             origin = request.header(b"origin")
             WebConnection(self, transport).listen(app, encoder, address, origin, channels, start, is_issued)
             request.connection.detach()
         return None
 
-    def _check_room(self, request: Request, channels: int) -> None:
+    def _check_room(self, request: Request, channels: Admitted) -> None:
         """Refuses a stream now that could not come back with its longest id. Raises BadRequest."""
-        id_bytes = id_bytes_max(channels, len(self.pusher.registry.backend.view.shards))
+        count, shards = len(channels.grants), len(self.pusher.registry.backend.view.shards)
+        id_bytes = id_bytes_max(count, shards, channels.needs_admissions())
         most = limits.HTTP_HEAD_BYTES_MAX - limits.SSE_HEADERS_BYTES - id_bytes
-        if channels > 1 and len(request.path) + len(request.query) > most:
+        if count > 1 and len(request.path) + len(request.query) > most:
             raise BadRequest(Cause.SSE_URL_TOO_LONG(most=most))
 
     def take_over(self, request: Request) -> WebConnection:

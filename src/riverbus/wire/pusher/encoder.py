@@ -9,17 +9,29 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Callable, Sequence
 from copy import copy
+from typing import TypeAlias
 
 import msgspec
 
 from riverbus._native import close_frame, data_frame
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
-from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, Notice, SparingFrames, decode_json, failure_of
+from riverbus.messages.pusher import (
+    RESERVED_EVENTS,
+    App,
+    Event,
+    Failure,
+    Notice,
+    SparingFrames,
+    decode_json,
+    failure_of,
+)
 from riverbus.messages.refusals import Cause
 from riverbus.wire.pusher.deflate import Deflater
 
 GAP = "pusher:gap"
 PING_FRAME = b"\x89\x00"
+
+IdWriters: TypeAlias = Callable[[str], Callable[[MessageId], str]]  # by a channel's name (core/pusher/admissions.py)
 
 _MESSAGE, _BINARY = Event("message"), Event("binary")
 _events = msgspec.json.Decoder(Event)
@@ -37,12 +49,17 @@ class _Delivered(msgspec.Struct, omit_defaults=True):
     id: str | None = None
 
 
+def plain_ids(name: str) -> Callable[[MessageId], str]:
+    return str
+
+
 class PusherEncoder:
-    def __init__(self, app: str, prefix: bytes, has_ids: bool = False) -> None:
+    def __init__(self, app: str, prefix: bytes, has_ids: bool = False, id_writers: IdWriters = plain_ids) -> None:
         """`has_ids`: events say their ids, for clients that resume."""
         self.key = f"pusher {app} with ids" if has_ids else f"pusher {app}"
         self._prefix_size = len(prefix)
         self._has_ids = has_ids
+        self._id_writers = id_writers
         self._frame: Callable[[bytes], bytes] = data_frame
         self._deflating: PusherEncoder | None = None
 
@@ -60,7 +77,7 @@ class PusherEncoder:
         if notice.channel is not None:
             message["channel"] = notice.channel
         if notice.id is not None and self._has_ids:
-            message["id"] = str(notice.id)
+            message["id"] = notice.id
         return self._frame(_encode(message))
 
     def keepalive(self) -> bytes:
@@ -91,10 +108,11 @@ class PusherEncoder:
     ) -> bytes:
         """See `ReplyEncoder`. Clients are subscribed in the space "bus"."""
         name = channel[self._prefix_size :].decode(errors="replace")
-        frames, spared, size, has_ids = [], [], 0, self._has_ids and first != ID_MIN
+        frames, spared, size = [], [], 0
+        write_id = self._id_writers(name) if self._has_ids and first != ID_MIN else None
         for at, payload in enumerate(payloads):
             event, data = read_event(payload)
-            id_ = str(first.plus(at)) if has_ids else None
+            id_ = None if write_id is None else write_id(first.plus(at))
             frame = self._frame(event_json(event, name, data, id_))
             if event.socket is not None:
                 spared.append((event.socket, size, size + len(frame)))
@@ -106,9 +124,20 @@ class PusherEncoder:
         sparing.spared = spared
         return sparing
 
-    def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
+    def gap(
+        self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId, reason: str = ""
+    ) -> bytes:
         name = channel[self._prefix_size :].decode(errors="replace")
-        return self.notice(Notice(GAP, {"after": str(after), "until": str(until)}, name, until))
+        return self.notice(Notice(GAP, gap_data(after, until, reason), name, self._id_writers(name)(until)))
+
+
+def encoders_for(app: App, id_writers: IdWriters) -> tuple[PusherEncoder, PusherEncoder]:
+    """Returns an app's encoder for plain clients, and that for clients that resume."""
+    return PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, True, id_writers)
+
+
+def gap_data(after: MessageId, until: MessageId, reason: str) -> dict[str, str]:
+    return {"after": str(after), "until": str(until), **({"reason": reason} if reason else {})}
 
 
 def event_json(event: Event, channel: str, data: str, id_: str | None = None) -> bytes:

@@ -6,7 +6,7 @@ A cursor is a message id. That needs no escapes in a URL, so all server librarie
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from riverbus.limits import HISTORY_PAGE_EVENTS, HISTORY_PAGE_EVENTS_MAX
 from riverbus.messages import Message, MessageId
@@ -14,7 +14,8 @@ from riverbus.messages.history_pages import HistoryPage, HistoryQuery
 from riverbus.messages.pusher import BadRequest
 from riverbus.messages.refusals import Cause
 from riverbus.wire.pusher.encoder import read_event
-from riverbus.wire.redis.parsing import CommandError, stream_id
+from riverbus.wire.pusher.reading import read_id
+from riverbus.wire.redis.parsing import CommandError
 
 _NEWEST_FIRST, _OLDEST_FIRST = "newest_first", "oldest_first"
 _IS_NEWEST_FIRST = {_NEWEST_FIRST: True, "backwards": True, _OLDEST_FIRST: False, "forwards": False}
@@ -43,21 +44,23 @@ def read_query(query: Mapping[str, str]) -> HistoryQuery:
 
 def _read_cursor(text: str) -> MessageId | None:
     try:
-        return stream_id(text.encode()) if text else None
+        return read_id(text) if text else None
     except CommandError:
         rule = "a page's next_cursor, or an event's id such as 1700000000000-0"
         raise BadRequest(Cause.PARAMETER_INVALID(name="cursor", rule=rule, got=text)) from None
 
 
-def page_json(name: str, query: HistoryQuery, page: HistoryPage) -> dict[str, object]:
-    """Returns the response's body for a page of the channel `name`."""
+def page_json(
+    name: str, query: HistoryQuery, page: HistoryPage, write_id: Callable[[MessageId], str]
+) -> dict[str, object]:
+    """Returns the response's body for a page of the channel `name`. `write_id` writes the ID that is for browsers."""
     return {
         "items": [_item(name, message) for message in page.events],
         "direction": _NEWEST_FIRST if query.is_newest_first else _OLDEST_FIRST,
         "limit": query.limit,
         "has_more": page.next_cursor is not None,
         "next_cursor": None if page.next_cursor is None else str(page.next_cursor),
-        "last_id": str(page.last_id),
+        "last_id": write_id(page.last_id),
         "continuity": {"truncated_by_retention": page.has_gap},
     }
 

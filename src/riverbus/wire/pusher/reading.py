@@ -13,6 +13,7 @@ from riverbus.messages.pusher import ClientEvent, Join, Malformed, Ping, Pong, Q
 from riverbus.wire.redis.parsing import CommandError, stream_id
 
 _COUNT = re.compile(r"-\d{1,20}")
+_SIGNED = re.compile(r"(\d+-\d+)(?:\.\d{1,20})?\.[0-9a-f]{16}", re.ASCII)
 _ANY = msgspec.Raw(b"{}")
 _NULL = msgspec.Raw(b"null")
 Parsed = TypeVar("Parsed")
@@ -60,7 +61,7 @@ def _join(message: _Message) -> Join:
     witness = None
     if issued is not None and isinstance(start, MessageId):
         witness = channel, start if issued else MessageId(start.ms, SEQ_MAX)
-    return Join(channel, auth or "", _signed_text(channel_data), start, was, witness)
+    return Join(channel, auth or "", _signed_text(channel_data), start, was, witness, proof_of(since))
 
 
 def _signed_text(channel_data: msgspec.Raw) -> str | None:
@@ -75,7 +76,18 @@ def read_since(since: str) -> MessageId | int:
         return 0
     if _COUNT.fullmatch(since):
         return -int(since)
-    return stream_id(since.encode())
+    return read_id(since)
+
+
+def read_id(text: str) -> MessageId:
+    """Parses an ID, which may be followed by a signature. Raises CommandError."""
+    signed = _SIGNED.fullmatch(text)
+    return stream_id((text if signed is None else signed[1]).encode())
+
+
+def proof_of(since: str | None) -> str:
+    """Returns `since` if it has the form of a signed ID (core/pusher/admissions.py), or else an empty text."""
+    return since if since and _SIGNED.fullmatch(since) else ""
 
 
 _READERS: dict[str, Callable[[_Message], Any]] = {
