@@ -66,7 +66,7 @@ def test_a_node_that_restarts_alone_knows_a_withdrawal_that_it_has_confirmed(mon
     answers = []
     withdraw(world.nodes[0].input().pusher, APP, "ann", OWN, 0, answers.append)
     world.clock.run_for(5.0, lambda: bool(answers))
-    assert answers == [{}]
+    assert answers == [None]
     for node in world.nodes:
         node.crash()
     monkeypatch.setattr(limits, "APPLIED_PER_TURN", 1)  # the replay takes many turns

@@ -26,13 +26,13 @@ observe/health.py evaluates the node's health. consensus/replica.py explains whi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
 from riverbus import limits
 from riverbus._native import Log, Raft
-from riverbus.core.access.users import Access
+from riverbus.core.access.users import USERS_SHARD, Access
 from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.cluster.full_leader import FullLeader
 from riverbus.core.cluster.held_scripts import HeldScripts
@@ -144,15 +144,20 @@ class Engine(CoreBase):
             settings.origin,
             batched=BATCHED,
             short_transactions=ShortTransactions,
-            others=OtherNodes(self.peer_nodes, self.questions.ask),
+            others=OtherNodes(
+                self.peer_nodes,
+                self.questions.ask,
+                is_only_node=lambda: not self.members.peers,
+                is_quorum=self._is_quorum,
+                silent_s=lambda: self._contact.silent_s(self.members.peers),
+            ),
         )
         self.local.uses = KeyUses(self.timers, registry.counters, settings.origin)
         self.fanout: Fanout = registry.fanout
         client_list.add_jobs(registry)
         registry.reports.add("groups", Groups(self, self.local).report)
-        self.pusher = PusherService(
-            registry, settings.origin, persist_commit_indexes=self.batches.persist_commit_indexes
-        )
+        registry.confirmations.persist_commit_indexes = self.batches.persist_commit_indexes
+        self.pusher = PusherService(registry, settings.origin)
         self.pusher.add_reports()
         self.streams = StreamService(self.pusher, LocalSource(registry))
         registry.reports.add(storage_shares.REPORT, lambda _: headroom.stream_budgets(self.machines))
@@ -423,6 +428,10 @@ class Engine(CoreBase):
 
     def peer_nodes(self) -> Sequence[int]:
         return self.members.peers
+
+    def _is_quorum(self, nodes: Collection[int]) -> bool:
+        electorate = self.shards[USERS_SHARD].replica.electorate
+        return bool(electorate.peers) and electorate.is_majority(nodes)
 
     def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None], enough: int | None = None) -> None:
         """Sends a question to all peers, or only to the connected voters if there are at least `enough` of them."""

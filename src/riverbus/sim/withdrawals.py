@@ -26,8 +26,9 @@ from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.signatures import TIMESTAMP_APART_S
 from riverbus.core.pusher.user_connections import TERMINATED
-from riverbus.core.pusher.withdrawals import CLUSTER, Unconfirmed, withdraw
-from riverbus.messages import BusError, Kind
+from riverbus.core.pusher.withdrawals import Outcome, withdraw
+from riverbus.core.sessions.confirmations import Unconfirmed
+from riverbus.messages import Kind
 from riverbus.messages.revocations import EVERYTHING
 from riverbus.messages.tokens import Rights, issue
 from riverbus.sim.browsers import OTHER_APP, PusherJs, WebClients, WebSocketClient
@@ -112,12 +113,11 @@ class Moderator:
         account.asked.add(scope)
         withdraw(core.pusher, OTHER_APP, account.name, scope, self.now_s, partial(self._on_answer, account, scope))
 
-    def _on_answer(self, account: _Account, scope: str, answer: Unconfirmed | BusError) -> None:
-        if isinstance(answer, BusError):
+    def _on_answer(self, account: _Account, scope: str, answer: Outcome) -> None:
+        if answer is not None and not isinstance(answer, Unconfirmed):
             return
-        if CLUSTER not in answer:
-            account.logged.setdefault(scope, self._events)
-        if not answer:
+        account.logged.setdefault(scope, self._events)
+        if answer is None:
             account.confirmed.setdefault(scope, self._events)
             self._world.tally.withdrawals += 1
         if self._web_clients.is_stopped:

@@ -17,7 +17,6 @@ from riverbus.core.pusher.ports import HookAnswer
 from riverbus.core.pusher.signatures import sign
 from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages.pusher import ClientEvent, Join, Malformed, Quit, Renew, SignIn, Webhook
-from riverbus.messages.revocations import EVERYTHING
 from riverbus.messages.tokens import Rights, issue
 from riverbus.runtime.admin.debug import answer_of, question_of
 from tests.core.gateway.one_server import Server, named
@@ -120,37 +119,6 @@ def test_the_life_of_a_connection_is_recorded_once_by_its_process(server, where)
     assert own[3].details["data"] == {"is": True}
     assert own[-1].details["reason"] == "an operator disconnected it"
     assert watcher.poll() == []
-
-
-@pytest.mark.parametrize("where", ["1", "1/worker-1", "1/edge paris"])
-def test_a_ban_records_the_subscribers_that_it_cannot_reach(server, where):
-    def ban(scope):
-        answers = []
-        withdraw(server.two.pusher, APP, "ann", scope, 0, answers.append)
-        server.advance(0.5)
-        assert answers == [{}]
-        return watcher.poll()
-
-    place = {"1": server, "1/worker-1": server.one}.get(where, server.edge)
-    watcher = Watcher(server, kind="refusal", user="ann")
-    page_at(place).subscribe("news")
-    page_at(place, OTHER).subscribe("private-team")
-    bob = page_at(place)
-    bob.subscribe("private-team")
-    sign_in(bob, "bob")
-    assert ban(EVERYTHING) == []
-    unnamed = page_at(place)
-    unnamed.subscribe("private-team")
-    page_at(place).subscribe("private-orders")
-    assert ban("private-empty") == []
-    for scope, count in (("private-team", 1), (EVERYTHING, 2)):
-        [record] = ban(scope)
-        assert (record.process, record.what, record.details["error_code"]) == (where, "ban", "ban_incomplete")
-        assert record.text == (
-            "the ban of user ann can't reach subscribers that name no user: "
-            f"this process has {count}, such as socket {unnamed.session.socket_id} in private-team"
-        )
-        assert "sign channel_data with a user_id" in record.advice
 
 
 @pytest.mark.parametrize("where", ["1", "1/worker-1", "1/edge paris"])

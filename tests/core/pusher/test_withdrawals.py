@@ -13,7 +13,8 @@ from riverbus.commands import WithdrawAccess
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import users
 from riverbus.core.pusher.signatures import sign
-from riverbus.core.pusher.withdrawals import CLUSTER, withdraw
+from riverbus.core.pusher.withdrawals import Outcome, withdraw
+from riverbus.core.sessions.confirmations import Unconfirmed
 from riverbus.messages.pusher import ClientEvent, Join, Quit, SignIn, Webhook
 from riverbus.messages.revocations import EVERYTHING, Revocation
 from tests.core.pusher.browser import SUCCEEDED, Browser, say
@@ -39,11 +40,11 @@ class Site(Place):
             self.linked = self.home.add_gateway(is_worker=kind == "worker")
             self.core = self.linked.gateway
 
-    def take(self, scope: str, user: str = "ann", at=None, app=APP) -> dict[str, str]:
+    def take(self, scope: str, user: str = "ann", at=None, app=APP) -> Outcome:
         answers = []
         withdraw((at or self.core).pusher, app, user, scope, 0, answers.append)
         self.home.settle()
-        for _ in range(100):
+        for _ in range(200):
             if not answers:
                 self.home.advance(limits.TICK_S)
         return answers[0]
@@ -77,7 +78,7 @@ def test_a_ban_closes_every_connection_that_has_named_the_user(site) -> None:
     site.tell(pages[1], named(pages[1], OWN))
     site.tell(pages[2], Quit(ROOM))
     bob = site.member("bob")
-    assert site.take(EVERYTHING) == {}
+    assert site.take(EVERYTHING) is None
     assert [site.tell(page)[-1] for page in pages] == [4009] * 5
     assert site.tell(bob) == [("pusher_internal:member_removed", {"user_id": "ann"})]
     assert [site.hears(page) for page in (*pages, bob)] == [False] * 5 + [True]
@@ -107,7 +108,7 @@ def test_an_app_without_tokens_does_not_wait_and_can_ban_again_within_a_second(s
 
 def test_a_removal_takes_one_channel_with_its_client_events(site) -> None:
     bob, ann = site.member("bob"), site.member()
-    assert site.take(TEAM) == {}
+    assert site.take(TEAM) is None
     assert site.tell(ann) == [REMOVED]
     assert (site.hears(ann, TEAM), site.hears(ann, OWN), site.hears(bob, TEAM)) == (False, True, True)
     [(_, error)] = site.tell(ann, ClientEvent("client-typing", TEAM, msgspec.Raw(b"1")))
@@ -193,7 +194,7 @@ def test_a_full_table_still_ends_the_access_and_the_answer_says_so(site, scope, 
     limit_table(monkeypatch, "REVOCATIONS", 1)
     site.revoke("bob")
     ann = site.member()
-    assert "limits.retained" in site.take(scope)[CLUSTER]
+    assert "limits.retained" in site.take(scope).reason
     assert not site.hears(ann, TEAM)
 
 
@@ -207,7 +208,7 @@ def test_an_edge_that_misses_the_call_is_named_and_delivers_nothing_later(troubl
         site.linked.cut()
     for user in "uvwxyz":
         submit_one(engine, 0, WithdrawAccess(APP.id, user, site.now_s, TEAM))
-    assert list(site.take(TEAM, at=engine)) == [f"1/edge gateway {site.core.origin}"]
+    assert f"not confirmed by 1/edge gateway {site.core.origin} " in str(site.take(TEAM, at=engine))
     say(engine, TEAM, "later")
     site.home.settle()
     if trouble == "skipped":
@@ -247,24 +248,26 @@ def test_a_removal_outlasts_a_restart() -> None:
 
 
 def test_a_ban_is_not_confirmed_if_its_sync_times_out(site, monkeypatch) -> None:
-    pusher, ann = site.home.engine.pusher, site.member()
-    persist = pusher.persist_commit_indexes
+    confirmations, ann = site.home.engine.registry.confirmations, site.member()
+    persist = confirmations.persist_commit_indexes
 
     def with_a_stalled_disk(done) -> None:
         monkeypatch.setattr(site.home, "sync_log", lambda: None)
         monkeypatch.setattr(type(site.home), "has_log_work", False)  # or `settle` would wait for the disk
         persist(done)
 
-    monkeypatch.setattr(pusher, "persist_commit_indexes", with_a_stalled_disk)
-    assert site.take(EVERYTHING) == {"1": "its disk is too slow"}
+    monkeypatch.setattr(confirmations, "persist_commit_indexes", with_a_stalled_disk)
+    answer = site.take(EVERYTHING)
+    assert isinstance(answer, Unconfirmed)
+    assert "1 (its disk is too slow)" in answer.reason
     assert site.tell(ann)[-1] == 4009
 
 
 def test_a_ban_holds_after_another_app_has_filled_the_table(site, monkeypatch) -> None:
     limit_table(monkeypatch, "REVOCATIONS", 3)
     other, old = replace(APP, id="2", prefix=b"2:"), site.token()
-    assert [CLUSTER in site.take(EVERYTHING, user, app=other) for user in "abcd"] == [False, False, False, True]
-    assert site.take(EVERYTHING) == {}
+    assert [site.take(EVERYTHING, user, app=other) is None for user in "abcd"] == [True, True, True, False]
+    assert site.take(EVERYTHING) is None
     assert not site.hears(site.page(Join(OWN, old)))
 
 
@@ -273,7 +276,7 @@ def test_an_app_with_tokens_can_ban_without_waiting(site) -> None:
     for user in "abcd":
         old = site.token(user)
         assert site.hears(site.page(Join(OWN, old)))
-        assert site.take(EVERYTHING, user, app=replace(APP, ban_waits=False)) == {}
+        assert site.take(EVERYTHING, user, app=replace(APP, ban_waits=False)) is None
         assert not site.hears(site.page(Join(OWN, old)))
     assert site.home.now - began < 1
 

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from riverbus.core.pusher.withdrawals import withdraw
+from riverbus.messages import NotAccepted
 from riverbus.messages.revocations import EVERYTHING
 from riverbus.runtime.config.apps import AppSection
 from tests.core.state.shard import limit_table
@@ -60,7 +61,7 @@ async def test_a_ban_ends_live_reads_at_once() -> None:
         poll = asyncio.create_task(front.client.get(f"{streaming.URL}?live=long-poll&{query}"))
         async with streaming.events(front, query) as read:
             await anext(read)
-            assert await front.node.turn.call(withdraw, pusher, streaming.APP, "ann", EVERYTHING, 0) == {}
+            assert await front.node.turn.call(withdraw, pusher, streaming.APP, "ann", EVERYTHING, 0) is None
             await streaming.append(front, "later")
             assert [each async for each in read] == []
         assert (await poll).status_code == 401
@@ -68,13 +69,14 @@ async def test_a_ban_ends_live_reads_at_once() -> None:
         assert not any(pusher.holders._holders.values())
 
 
-async def test_a_ban_without_room_in_the_table_is_unconfirmed(monkeypatch) -> None:
+async def test_a_ban_without_room_in_the_table_fails(monkeypatch) -> None:
     limit_table(monkeypatch, "REVOCATIONS", 1)
     path = f"/sse/key/private-a?token={BACKEND.token(USER, subscribe='private-*')}"
     async with within(30), serving(APP) as front, front.stream(path) as lines:
         url = f"http://{front.address}"
         await BACKEND.revoke_tokens(url, "bob")
-        assert list(await BACKEND.terminate_connections(url, USER)) == ["cluster"]
+        with pytest.raises(NotAccepted, match=r"507 .*limits.retained"):
+            await BACKEND.terminate_connections(url, USER)
         assert "ended all connections" in [line async for line in lines][-1]
 
 

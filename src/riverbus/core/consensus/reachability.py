@@ -30,12 +30,22 @@ class PeerReachability:
     def __init__(self, links: Links) -> None:
         self._links = links
         self.silent_ticks: dict[int, int] = {}  # by peer; set it to 0 at each sign of life
+        self._ticks = 0
 
     def on_tick(self) -> None:
+        self._ticks += 1
         self.silent_ticks = {peer: ticks + 1 for peer, ticks in self.silent_ticks.items()}
 
     def is_up(self, peer: int) -> bool:
         return self._links.is_up(peer) and self.silent_ticks.get(peer, 0) <= _UNHEARD_TICKS
+
+    def silent_s(self, peers: Iterable[int]) -> dict[int, float]:
+        """Returns a lower bound on the silence of these peers, and of former peers that this node has heard from.
+
+        A peer may have been in contact just before this node started.
+        """
+        ticks = dict.fromkeys(peers, self._ticks) | self.silent_ticks
+        return {peer: max(0, count - 1) * limits.TICK_S for peer, count in ticks.items()}
 
 
 def missing_majority(replicas: Iterable[Replica], members: Members, links: Reachable) -> list[int]:

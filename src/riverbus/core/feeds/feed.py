@@ -326,6 +326,7 @@ class Feed:
                     partial(self._read, request, lambda: [backend.history.is_stream(name, True) for name in channels])
                 )
             case records.ReadIndex(_, shards) if shards and max(shards) < len(backend.view.shards):
+                self._registry.gateways.on_lease_request(self)
                 backend.await_strict_read_index(shards, partial(self._on_read_index, request))
             case records.AskCluster(_, question, is_for_home):
                 ask = self._registry.ask_node if is_for_home else self._registry.ask_cluster

@@ -38,8 +38,7 @@ from riverbus.core.sessions.gateways import title_of
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import ID_MIN
 from riverbus.messages.pusher import USER_CHANNEL, App
-from riverbus.messages.refusals import Cause, Reason
-from riverbus.messages.revocations import EVERYTHING
+from riverbus.messages.refusals import Reason
 
 if TYPE_CHECKING:
     from riverbus.core.pusher.session import WebSession
@@ -211,24 +210,6 @@ class DebugLog:
         if self.watches:
             self.offer(refusal.app, watches.REFUSAL, refusal.what, _subjects_of(refusal), _details_of(refusal))
         self._refusals.add(refusal)
-
-    def check_ban(self, app: App, user: str, scope: str, sessions: Sequence[WebSession]) -> Task[None]:
-        """Records that a ban from a channel, or from EVERYTHING, can't reach the subscribers that name no user.
-
-        It examines every session, so call it only if the app is watched.
-        """
-        unnamed: list[Subject] = []
-        for session in sessions:
-            is_unnamed = session.app.id == app.id and not session.users and not session.is_closed
-            names = session.private_names() if is_unnamed else []
-            if banned := [name for name in names if scope in (EVERYTHING, name)]:
-                unnamed.append(Subject(banned[0], session.socket_id, user))
-            yield 2 + len(names)
-        if unnamed:
-            cause, first = Cause.BAN_INCOMPLETE, unnamed[0]
-            reason = cause(user=user, count=len(unnamed), socket=first.socket_id, channel=first.channel)
-            refusal = WebRefusal(app.id, "ban", cause.status, cause.code, str(reason), address="")
-            self.offer(app.id, watches.REFUSAL, refusal.what, [first], _details_of(refusal))
 
     # --- what this node's clients and gateways publish (`Watcher`) ----------------------------------------------------
 

@@ -80,20 +80,17 @@ class PusherService:
         registry: Registry,
         origin: int,
         *,
-        persist_commit_indexes: Callable[[Callable[[bool], None]], None] = lambda done: done(True),
         keys_from_home: FetchKeys | None = None,
     ) -> None:
         """Puts the service together, and attaches it to the registry.
 
-        `origin` is this process's boot id, a random number of 64 bits. A node passes `persist_commit_indexes` (see
-        `LogBatches`), and a gateway `keys_from_home`.
+        `origin` is this process's boot id, a random number of 64 bits. A gateway passes `keys_from_home`.
         """
         self.registry = registry
         self.provider_keys = ProviderKeys(registry, keys_from_home)
         self.tokens = Tokens(lambda: registry.backend.view.revocations, self.provider_keys.keys_of)
         self.token_waits = TokenWaits(registry, self.tokens, self.provider_keys)
         self.holders = AccessHolders(registry.backend)
-        self.persist_commit_indexes = persist_commit_indexes
         self._followed_stamp = registry.backend.view.revocations.stamp
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)
@@ -104,6 +101,7 @@ class PusherService:
         self.returns = NamedSessions(registry, origin)
         registry.applied.web_clients = self
         self.added = AddedApps()
+        registry.on_users_changed = self._follow_users
         self.apps: dict[str, App] = {}  # by key. A change replaces the dict
         self.by_id: dict[str, App] = {}
         self.built_in: App | None = None
@@ -140,7 +138,7 @@ class PusherService:
     def add_reports(self) -> None:
         self.registry.reports.add(debug_log.REPORT, self.debug.report)
         self.registry.reports.add(search.REPORT, partial(search.report, self.sessions))
-        withdrawals.add_reports(self)
+        self.registry.confirmations.on_withdrawal = partial(withdrawals.on_confirming, self)
 
     @property
     def is_alone(self) -> bool:
@@ -166,7 +164,11 @@ class PusherService:
         def on_read_index(error: BusError | None) -> None:  # at a gateway, the view may follow in the same frame
             backend.schedule(backend.time(), partial(done, error))
 
-        backend.await_strict_read_index((USERS_SHARD,), on_read_index)
+        self.registry.access_lease.renew(on_read_index)
+
+    def _follow_users(self) -> None:
+        if self.added.follow_users(self.registry.users):
+            self._follow_apps()
 
     def _follow_apps(self) -> None:
         """Updates the served apps, and disconnects the clients of those removed, disabled or with a new prefix."""
@@ -440,7 +442,7 @@ class PusherService:
         self._is_polling = bool(self.sessions) or self.is_alone or self.returns.is_busy
         if self._is_polling:
             backend.schedule(now + _POLL_S, self._poll)
-            backend.await_strict_read_index((0,), self._on_read_index)
+            self.registry.access_lease.renew(self._on_read_index)
             self.counts.poll()
             self.returns.poll(now)
         if self.is_alone:

@@ -18,6 +18,7 @@ import msgspec
 from riverbus import limits
 from riverbus.commands import Dismiss
 from riverbus.core.access.tokens import is_token
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.presence import MemberChange
@@ -112,7 +113,7 @@ class SignedIn:
     def disconnect(self, channel: bytes) -> None:
         """Closes the connections that have signed in as the user of this channel."""
         for session in self._presence.web_clients_of((channel, _USER)):
-            session.fail(TERMINATED)
+            session.end_access(TERMINATED)
 
     # --- who is online ------------------------------------------------------------------------------------------------
 
@@ -201,8 +202,7 @@ def _send_events(session: WebSession, by_event: dict[str, list[str]]) -> None:
 
 def terminate(backend: Backend, app: App, user: str, done: Done = lambda error: None) -> None:
     """Ends a user's connections without storing a row (withdrawals.py). `done` is called once that is in the log."""
-    channel = channel_of(app, user)
-    write(backend, backend.shard_of(channel), Dismiss(channel), done)
+    write(backend, USERS_SHARD, Dismiss(channel_of(app, user)), done)
 
 
 def _refuse(session: WebSession, reason: Reason) -> None:

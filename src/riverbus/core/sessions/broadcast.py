@@ -15,7 +15,7 @@ An unreached process may already have done its part, or may do it later. Every j
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Generic, NamedTuple
 
 import msgspec
@@ -40,6 +40,9 @@ class OtherNodes(NamedTuple):
 
     numbers: Callable[[], Sequence[int]]
     ask: AskNodes
+    is_only_node: Callable[[], bool] = lambda: False
+    is_quorum: Callable[[Collection[int]], bool] = lambda _nodes: False
+    silent_s: Callable[[], Mapping[int, float]] = dict  # by peer: at least this long ago it last sent anything
 
 
 NO_OTHER_NODES = OtherNodes(tuple, lambda _nodes, _question, _deadline, done: done([]))

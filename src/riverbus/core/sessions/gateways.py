@@ -28,6 +28,7 @@ from riverbus.core.model.budgets import Fill, fullest
 from riverbus.core.model.counters import Counters, LostHistory, Totals
 from riverbus.core.model.status import GatewaysStatus, GatewayStatus, LostEdge, SessionsStatus, Usage, summed
 from riverbus.core.ports.interfaces import FeedLink
+from riverbus.core.sessions.access_lease import EXPIRED_AFTER_S
 from riverbus.core.sessions.command_logs import Slow, Slowlog
 from riverbus.limits import GATEWAYS_MAX
 
@@ -189,6 +190,8 @@ class Gateways:
         self.linked: dict[int, Linked] = {}  # by origin
         self.ended: deque[Ended] = deque(maxlen=_ENDED_KEPT)
         self.lost_edges = LostEdges()
+        # By origin: the gateway's title, and when it last asked to renew its lease (access_lease.py).
+        self.lease_requests: dict[int, tuple[str, float]] = {}
         self.at_edges: Counters | None = None
         self._rejected = {True: 0, False: 0}  # by `is_worker`
         self._apps: Totals = {}  # of workers
@@ -218,10 +221,15 @@ class Gateways:
             since = self.linked.pop(feed.origin).since
             if not linked.is_stopping and not feed.is_worker:
                 self.lost_edges.add(feed.origin, feed.name, linked.gauges.connected + linked.gauges.browsers, now)
+            else:  # its clients end with it
+                self.lease_requests.pop(feed.origin, None)
         elif not feed.is_worker:
             return
         self.ended.append(Ended(feed.origin, title_of(feed), feed.is_worker, since, now))
         self._totals.workers_ended += feed.is_worker
+
+    def on_lease_request(self, feed: Fed) -> None:
+        self.lease_requests[feed.origin] = title_of(feed), self._backend.time()
 
     def on_report(self, feed: Fed, poll: int, data: bytes) -> None:
         """Adds a gateway's encoded `Report` to the node's statistics. Raises msgspec.DecodeError."""
@@ -259,6 +267,8 @@ class Gateways:
         Call it with each sample of the status, so that one poll lies between any two samples.
         """
         self._poll, self._poll_at = self._poll + 1, self._backend.time()
+        oldest = self._poll_at - EXPIRED_AFTER_S
+        self.lease_requests = {origin: it for origin, it in self.lease_requests.items() if it[1] > oldest}
         if self.linked:
             question = cluster_query.encode(cluster_query.About(REPORT_NOW, {"round": str(self._poll)}))
             self.ask(question, list(self.linked), self._poll_at + _POLL_S, lambda _: None)

@@ -54,6 +54,7 @@ from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.model.eviction import NO_TOUCH
 from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL, PIPELINE_TOO_LARGE
 from riverbus.core.model.request_budget import RequestBudget
+from riverbus.core.sessions.access_lease import AccessLease
 from riverbus.core.sessions.applied_entries import AppliedEntries
 from riverbus.core.sessions.backpressure import Backpressure, Pause
 from riverbus.core.sessions.broadcast import NO_OTHER_NODES, ClusterBroadcast, OtherNodes
@@ -61,6 +62,7 @@ from riverbus.core.sessions.client_ids import first_client_id
 from riverbus.core.sessions.client_memory import ClientMemory
 from riverbus.core.sessions.clients import Clients
 from riverbus.core.sessions.command_logs import Monitors, Slowlog
+from riverbus.core.sessions.confirmations import Confirmations
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
@@ -167,6 +169,8 @@ class Registry(Delivery):
         self._take_directly(handlers if direct is None else direct, batched or {})
         self.gateways = Gateways(self, self.slowlog)
         self.everywhere = ClusterBroadcast(self, self.gateways.lost_edges, others)
+        self.access_lease = AccessLease(backend, others.is_only_node)
+        self.confirmations = Confirmations(self, others)
         Clients(self, self).add_reports()
 
     def is_gone(self, id_: int) -> bool:

@@ -1,0 +1,178 @@
+"""Decides whether a change of access that was committed in shard 0 is in force in the whole cluster.
+
+Committing the change is not enough, because events in other shards, and events that bypass the Raft log, are not
+ordered after it. A request that takes access away therefore calls `Confirmations.confirm` before it reports success.
+
+A cluster-wide job (broadcast.py) asks every process to catch up with shard 0. A process that does not confirm is
+harmless once its lease has expired (access_lease.py). To obtain a lease, a node must reach a quorum, directly or
+through the leader, and a gateway must reach its upstream node. Each node therefore reports how long the processes that
+it has heard from could still hold a lease. If a quorum of nodes reports, every valid lease was obtained through one of
+them.
+
+For example, a node that crashed a minute ago is in no report, so the request succeeds. If it crashed 2 s ago, it cannot
+be told apart from a partitioned node that still serves clients, and the request fails with `Unconfirmed`.
+
+A process can also stay in contact and still never confirm, for example because it reaches only some of the nodes. So
+that it cannot make requests fail indefinitely, a request that is repeated after the announced time waits until every
+lease from before the change has expired.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from math import ceil, inf
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from riverbus.core.delivery import cluster_query
+from riverbus.core.delivery.awaiting import awaiting
+from riverbus.core.delivery.reports import NO_ANSWER, Given, NodeReport, as_given, ask_gateways, from_given
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.membership import name_of
+from riverbus.core.sessions.access_lease import EXPIRED_AFTER_S
+from riverbus.core.sessions.broadcast import GATEWAY_WAIT_S, OtherNodes
+from riverbus.messages import OutcomeUnknown
+
+if TYPE_CHECKING:
+    from riverbus.core.ports.interfaces import Done
+    from riverbus.core.sessions.registry import Registry
+
+# Release 0.8 asks for and answers these reports too.
+_IN_CLUSTER, _AT_NODE, _AT_GATEWAY = "withdrawal", "withdrawal at node", "withdrawal at gateway"
+_PATIENCE_S = 1.0  # a request waits this long for a lease to expire, instead of failing
+_REPEAT_WITHIN_S = 300.0  # a request that comes later than this after a failure is not treated as a repetition
+
+
+class Unconfirmed(OutcomeUnknown):
+    """The change is committed, but some process may still serve clients without knowing it."""
+
+
+class Withdrawal(msgspec.Struct):
+    """What a change takes from a Pusher app's user (core/pusher/withdrawals.py). Empty for any other change."""
+
+    app_id: str
+    user: str
+    scope: str
+    has_row: bool = True
+
+
+class Findings(msgspec.Struct):
+    """What the processes know about the credentials of a withdrawal's app."""
+
+    has_tokens: bool
+    urls_expire_s: int = 0  # see core/pusher/signed_urls.py
+
+
+class _Answer(Findings, kw_only=True):
+    """The answer of a process, including the processes that it has asked."""
+
+    unconfirmed: dict[str, str] = {}  # the reasons, by name. The answering process has the empty name
+    confirmed: list[int] = []  # the peer numbers of nodes, and the origins of gateways
+    # Likewise by number: each process that may hold a lease, with its name and the seconds left. None if unknown.
+    leases: dict[int, tuple[str, float]] | None = None
+
+    def include(self, name: str, other: _Answer) -> None:
+        self.has_tokens |= other.has_tokens
+        self.urls_expire_s = max(self.urls_expire_s, other.urls_expire_s)
+        self.unconfirmed |= {f"{name}/{part}" if part else name: why for part, why in other.unconfirmed.items()}
+        self.confirmed += other.confirmed
+
+
+class Confirmations:
+    """Requests confirmations from all processes, and gives this process's own."""
+
+    def __init__(self, registry: Registry, others: OtherNodes) -> None:
+        self._registry = registry
+        self._backend = registry.backend
+        self._others = others
+        self._repeat_at = inf  # when a failed request was told to be repeated
+        self.on_withdrawal: Callable[[Withdrawal], Findings] = lambda _: Findings(has_tokens=False)
+        # A node sets this to `LogBatches.persist_commit_indexes`.
+        self.persist_commit_indexes: Callable[[Callable[[bool], None]], None] = lambda done: done(True)
+        registry.reports.add(_IN_CLUSTER, self._answer_for_cluster)
+        registry.everywhere.add(_AT_NODE, self._answer_for_node)
+        registry.reports.add(_AT_GATEWAY, self._answer_for_process)
+
+    def confirm(self, done: Done) -> None:
+        """Calls `done` with None when all changes committed so far are in force everywhere, or with `Unconfirmed`."""
+        self.confirm_withdrawal(Withdrawal("", "", ""), lambda _, error: done(error))
+
+    def confirm_withdrawal(self, what: Withdrawal, done: Callable[[Findings, Unconfirmed | None], None]) -> None:
+        """Like `confirm`, but also calls `on_withdrawal` in each process, and passes the combined findings on."""
+        question = cluster_query.encode(cluster_query.About(_IN_CLUSTER, dict(as_given(what))))
+        self._registry.ask_node(question, partial(self._judge, self._backend.time(), done))
+
+    def _judge(self, began_at: float, done: Callable[[Findings, Unconfirmed | None], None], raw: list[bytes]) -> None:
+        reports = cluster_query.decode_answers(raw, NodeReport)
+        report = reports[0] if reports else NodeReport(0, refusal=NO_ANSWER)
+        if report.refusal:
+            answer = _Answer(has_tokens=True, unconfirmed={"cluster": report.refusal})
+        else:
+            answer = msgspec.json.decode(report.json, type=_Answer)
+        now = self._backend.time()
+        waits = _seconds_left(answer)
+        left_s = min(max(waits.values(), default=0.0), began_at + EXPIRED_AFTER_S - now)
+        is_repeated = self._repeat_at <= now < self._repeat_at + _REPEAT_WITHIN_S
+        if left_s <= _PATIENCE_S or is_repeated:
+            self._repeat_at = now if waits and is_repeated else inf
+            self._backend.schedule(now + max(0.0, left_s), partial(done, answer, None))
+            return
+        if not now < self._repeat_at < inf:
+            self._repeat_at = now + left_s
+        names = ", ".join(f"{name} ({answer.unconfirmed.get(name, NO_ANSWER)})" for name in sorted(waits))
+        problem = f"the change is stored, but not confirmed by {names}"
+        done(answer, Unconfirmed(f"{problem}: repeat the request in {ceil(self._repeat_at - now)} s"))
+
+    # --- the job ------------------------------------------------------------------------------------------------------
+
+    def _answer_for_cluster(self, given: Given) -> Task[_Answer]:
+        own = self._answer_for_node(given)
+        answers, unreached = yield from self._registry.everywhere.run(_AT_NODE, given, _Answer, own)
+        found = _Answer(has_tokens=False, unconfirmed=unreached)
+        leases: dict[int, tuple[str, float]] = {}
+        for node, answer in answers.items():
+            found.include(name_of(node), answer)
+            if "" not in answer.unconfirmed:
+                found.confirmed.append(node)
+            for number, lease in (answer.leases or {}).items():
+                leases[number] = max(lease, leases.get(number, lease), key=lambda it: it[1])
+        are_all_known = all(answer.leases is not None for answer in answers.values())
+        if are_all_known and self._others.is_quorum(found.confirmed):
+            found.leases = leases
+        return found
+
+    def _answer_for_node(self, given: Given) -> Task[_Answer]:
+        """Catches up, and then asks the gateways. One that attaches later receives the change before any event."""
+        found = yield from self._answer_for_process(given)
+        if not (yield from awaiting(self._registry, self.persist_commit_indexes)):
+            found.unconfirmed[""] = "its disk is too slow"  # a restart could hide the change for a while
+        for origin, name, answer in (yield from ask_gateways(_AT_GATEWAY, given, _Answer, wait_s=GATEWAY_WAIT_S)):
+            found.include(name, answer)
+            if not answer.unconfirmed:
+                found.confirmed.append(origin)
+        now, own = self._backend.time(), name_of(self._backend.topology().node)
+        heard = {peer: (name_of(peer), silent_s) for peer, silent_s in self._others.silent_s().items()}
+        for origin, (title, asked_at) in self._registry.gateways.lease_requests.items():
+            heard[origin] = f"{own}/{title}", now - asked_at
+        found.leases = {
+            number: (name, EXPIRED_AFTER_S - ago_s)
+            for number, (name, ago_s) in heard.items()
+            if ago_s < EXPIRED_AFTER_S
+        }
+        return found
+
+    def _answer_for_process(self, given: Given) -> Task[_Answer]:
+        what = from_given(given, Withdrawal)
+        error = yield from awaiting(self._registry, self._registry.access_lease.renew)
+        findings = self.on_withdrawal(what)
+        unconfirmed = {} if error is None else {"": "it could not catch up with the log"}
+        return _Answer(findings.has_tokens, findings.urls_expire_s, unconfirmed=unconfirmed)
+
+
+def _seconds_left(answer: _Answer) -> dict[str, float]:
+    """Returns the name of each process that may still serve clients without the change, and for how long."""
+    if answer.leases is None:
+        return dict.fromkeys(answer.unconfirmed, EXPIRED_AFTER_S)
+    return dict(lease for number, lease in answer.leases.items() if number not in answer.confirmed)
