@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Aggregate, Count, Name, SetOperation, Sources, Stored
-from riverbus.commands.facts import READ, Order, command, stored, storing
+from riverbus.commands.facts import READ, Order, Reach, command, stored, storing
 from riverbus.commands.sorted_sets import RangeEnd
 from riverbus.features import BITS_AND_ALGEBRA
 
@@ -15,7 +15,7 @@ def _name(it: Combine | CombineCount | CombineStore) -> str:
     return ("z" if it.is_sorted else "s") + it.operation
 
 
-@command(_name, Order.READ, keys=READ, log=240, level=BITS_AND_ALGEBRA, one_shard=True)
+@command(_name, Order.READ, keys=READ, reach=Reach.NONE, log=240, level=BITS_AND_ALGEBRA, one_shard=True)
 class Combine(NamedTuple):
     """SUNION, SINTER, SDIFF, and if it `is_sorted` ZUNION, ZINTER, ZDIFF. These also read sets, with scores of 1.
 
@@ -30,7 +30,15 @@ class Combine(NamedTuple):
     with_scores: bool = False
 
 
-@command(lambda it: f"{_name(it)}card", Order.READ, keys=READ, log=241, level=BITS_AND_ALGEBRA, one_shard=True)
+@command(
+    lambda it: f"{_name(it)}card",
+    Order.READ,
+    keys=READ,
+    reach=Reach.NONE,
+    log=241,
+    level=BITS_AND_ALGEBRA,
+    one_shard=True,
+)
 class CombineCount(NamedTuple):
     """SINTERCARD and ZINTERCARD. They stop counting at `limit`, unless that is 0."""
 

@@ -8,15 +8,15 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta
 
 from riverbus.commands.bounds import I64, BitOperation, Count, FieldVerb, Name, Overflow, Sources, Stored, Value, Word
-from riverbus.commands.facts import READ, WRITE, Order, Subjects, command, has_few_elements, stored, storing
+from riverbus.commands.facts import READ, WRITE, Order, Reach, Subjects, command, has_few_elements, stored, storing
 from riverbus.features import BITS_AND_ALGEBRA
 from riverbus.limits import BIT_FIELDS_MAX
 
 BITS_MAX = 2**32  # Redis parses offsets below this. A write is also bound by the size of a string
 HLL_WORK = 4  # to read all registers of a HyperLogLog takes as long as so many small writes
 
-_read = partial(command, order=Order.READ, keys=READ, level=BITS_AND_ALGEBRA)
-_write = partial(command, order=Order.WRITE, level=BITS_AND_ALGEBRA, changes_elements=True)
+_read = partial(command, order=Order.READ, keys=READ, level=BITS_AND_ALGEBRA, reach=Reach.NONE)
+_write = partial(command, order=Order.WRITE, level=BITS_AND_ALGEBRA, changes_elements=True, reach=Reach.NONE)
 
 
 class BitAccess(NamedTuple):

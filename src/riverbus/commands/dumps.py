@@ -19,7 +19,7 @@ from typing import Annotated, Literal, NamedTuple, TypeAlias
 from msgspec import Meta, Struct
 
 from riverbus.commands.bounds import Count, Name, Value
-from riverbus.commands.facts import READ, WRITE, Order, command
+from riverbus.commands.facts import READ, WRITE, Order, Reach, command
 from riverbus.features import KEY_DUMPS
 from riverbus.limits import IDMP_DURATION_S_MAX, IDMP_SIZE_MAX
 from riverbus.messages import MessageId
@@ -46,7 +46,7 @@ class RestoreTerms(NamedTuple):
     frequency: Count | None = None
 
 
-@command("restore", Order.WRITE, keys=WRITE, cost_us=30)
+@command("restore", Order.WRITE, keys=WRITE, cost_us=30, reach=Reach.LOG)
 class RestoreKey(NamedTuple):
     """RESTORE as a client sends it. Its node makes a `RestoreValue` or a `RestoreStream` of it."""
 

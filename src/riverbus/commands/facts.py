@@ -36,6 +36,15 @@ class Order(IntEnum):
     ALONE = 3  # everything: for example, SUBSCRIBE must neither receive earlier publishes nor precede earlier reads
 
 
+class Reach(IntEnum):
+    """Which log of messages a command can read or change through a name. Permissions depend on what that log holds."""
+
+    NONE = 0  # none, for example because the command fails on a stream
+    STREAM = 1  # the log of the key, if the key is a stream
+    LOG = 2  # also the history of the channel with that name, if a new stream would share that history
+    HISTORY = 3  # the log of the channel, which a stream may share
+
+
 class Subjects(NamedTuple):
     """What a command touches, for ACLs. Keys come with READ, WRITE, both, or EXISTS."""
 
@@ -62,6 +71,7 @@ class Facts:
     has_limit: bool = False  # stored data may take it over a limit of its own, which refuses its whole transaction
     is_expanding: bool = False  # it may add far more than its arguments hold, so its transaction is rehearsed
     changes_elements: bool = False  # it writes to a collection, a bitmap or a HyperLogLog
+    reach: Reach = Reach.STREAM
     needs_no_auth: bool = False
     is_for_subscribers: bool = False  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool = False  # is not queued by MULTI
@@ -118,6 +128,9 @@ def stored(it: Any) -> Subjects:
 storing = partial(
     command, order=Order.WRITE, level=BITS_AND_ALGEBRA, one_shard=True, is_expanding=True, changes_elements=True
 )
+
+
+stream_command = partial(command, reach=Reach.LOG)
 
 
 def nothing(_: Any) -> Subjects:
@@ -191,8 +204,8 @@ def types_taken_by(function: Callable[..., Any]) -> tuple[Any, ...]:
 
 # --- what hashes, sets, sorted sets and lists share -------------------------------------------------------------------
 
-collection_write = partial(command, order=Order.WRITE, level=COLLECTIONS, changes_elements=True)
-collection_read = partial(command, order=Order.READ, level=COLLECTIONS)
+collection_write = partial(command, order=Order.WRITE, level=COLLECTIONS, changes_elements=True, reach=Reach.NONE)
+collection_read = partial(command, order=Order.READ, level=COLLECTIONS, reach=Reach.NONE)
 
 
 def has_few_elements(command: Any) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Count, NackMode, Name, References
-from riverbus.commands.facts import READ, WRITE, Order, ShardOf, command
+from riverbus.commands.facts import READ, WRITE, Order, ShardOf, Subjects, stream_command
 from riverbus.features import DATABASES_AND_SCRIPTS, STREAMS_APART
 from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS, READ_GROUP_NEW_MAX
 from riverbus.messages import MessageId
@@ -14,7 +14,7 @@ from riverbus.messages import MessageId
 _REDELIVERY_WORK = 32  # the least that it takes to hand out pending entries
 
 
-@command("xgroup|create", Order.WRITE, keys=WRITE, log=8, has_limit=True)
+@stream_command("xgroup|create", Order.WRITE, keys=WRITE, log=8, has_limit=True)
 class XGroupCreate(NamedTuple):
     """XGROUP CREATE: adds a consumer group to a stream. `after` is None for `$`."""
 
@@ -25,7 +25,11 @@ class XGroupCreate(NamedTuple):
     entries_read: I64 | None = None
 
 
-@command("xgroup|create", Order.WRITE, keys=WRITE, log=206, level=STREAMS_APART, has_limit=True)
+def _key_and_channel(it: ChannelGroupCreate) -> Subjects:
+    return Subjects(((it.key, WRITE),), (it.key,))
+
+
+@stream_command("xgroup|create", Order.WRITE, subjects=_key_and_channel, log=206, level=STREAMS_APART, has_limit=True)
 class ChannelGroupCreate(NamedTuple):
     """`XGroupCreate` with CHANNEL: the stream shares the channel's log, whatever the rule says."""
 
@@ -36,7 +40,7 @@ class ChannelGroupCreate(NamedTuple):
     entries_read: I64 | None = None
 
 
-@command("xgroup|setid", Order.WRITE, keys=WRITE, log=9)
+@stream_command("xgroup|setid", Order.WRITE, keys=WRITE, log=9)
 class XGroupSetId(NamedTuple):
     key: Name
     group: Name
@@ -44,20 +48,20 @@ class XGroupSetId(NamedTuple):
     entries_read: I64 | None = None
 
 
-@command("xgroup|destroy", Order.WRITE, keys=WRITE, log=10, frees_space=True)
+@stream_command("xgroup|destroy", Order.WRITE, keys=WRITE, log=10, frees_space=True)
 class XGroupDestroy(NamedTuple):
     key: Name
     group: Name
 
 
-@command("xgroup|createconsumer", Order.WRITE, keys=WRITE, log=11, has_limit=True)
+@stream_command("xgroup|createconsumer", Order.WRITE, keys=WRITE, log=11, has_limit=True)
 class XGroupCreateConsumer(NamedTuple):
     key: Name
     group: Name
     consumer: Name
 
 
-@command("xgroup|delconsumer", Order.WRITE, keys=WRITE, log=12, frees_space=True)
+@stream_command("xgroup|delconsumer", Order.WRITE, keys=WRITE, log=12, frees_space=True)
 class XGroupDelConsumer(NamedTuple):
     """XGROUP DELCONSUMER: removes a consumer. Reply: how many entries it had pending."""
 
@@ -88,7 +92,9 @@ def _work_of_claim(it: XAutoClaim) -> int:
     return max(1 + it.limit // 8, 1 if it.just_id else _REDELIVERY_WORK)
 
 
-@command("xreadgroup", Order.WRITE, order_of=_order_of_read, keys=READ, log=13, work=_work_of_read, has_limit=True)
+@stream_command(
+    "xreadgroup", Order.WRITE, order_of=_order_of_read, keys=READ, log=13, work=_work_of_read, has_limit=True
+)
 class XReadGroup(NamedTuple):
     """XREADGROUP: hands entries to a consumer of a group.
 
@@ -108,7 +114,7 @@ class XReadGroup(NamedTuple):
     claim_ms: Count | None = None
 
 
-@command(
+@stream_command(
     "xack", Order.WRITE, keys=WRITE, log=14, is_plain=lambda it: len(it.ids) < 16, frees_space=True, work=_work_of_ack
 )
 class XAck(NamedTuple):
@@ -117,7 +123,9 @@ class XAck(NamedTuple):
     ids: Sequence[MessageId]  # a tuple, or the native `Ids`
 
 
-@command("bus.ack", Order.WRITE, keys=WRITE, log=131, level=DATABASES_AND_SCRIPTS, frees_space=True, work=_work_of_ack)
+@stream_command(
+    "bus.ack", Order.WRITE, keys=WRITE, log=131, level=DATABASES_AND_SCRIPTS, frees_space=True, work=_work_of_ack
+)
 class BusAck(NamedTuple):
     """BUS.ACK: acknowledges entries, and drops those that all groups are done with and the rule no longer keeps."""
 
@@ -126,7 +134,7 @@ class BusAck(NamedTuple):
     ids: Sequence[MessageId] = ()
 
 
-@command("xackdel", Order.WRITE, keys=WRITE, log=5, frees_space=True)
+@stream_command("xackdel", Order.WRITE, keys=WRITE, log=5, frees_space=True)
 class XAckDel(NamedTuple):
     """XACKDEL of Redis 8.2: acknowledges and deletes entries.
 
@@ -139,7 +147,7 @@ class XAckDel(NamedTuple):
     ids: tuple[MessageId, ...]
 
 
-@command("xnack", Order.WRITE, keys=WRITE, log=17)
+@stream_command("xnack", Order.WRITE, keys=WRITE, log=17)
 class XNack(NamedTuple):
     """XNACK of Redis 8.8: gives pending entries back to their group.
 
@@ -154,7 +162,7 @@ class XNack(NamedTuple):
     force: bool = False
 
 
-@command("xclaim", Order.WRITE, keys=WRITE, log=15, has_limit=True)
+@stream_command("xclaim", Order.WRITE, keys=WRITE, log=15, has_limit=True)
 class XClaim(NamedTuple):
     key: Name
     group: Name
@@ -169,7 +177,7 @@ class XClaim(NamedTuple):
     last_id: MessageId | None = None
 
 
-@command("xautoclaim", Order.WRITE, keys=WRITE, log=16, work=_work_of_claim, has_limit=True)
+@stream_command("xautoclaim", Order.WRITE, keys=WRITE, log=16, work=_work_of_claim, has_limit=True)
 class XAutoClaim(NamedTuple):
     """XAUTOCLAIM: moves idle pending entries to a consumer.
 
@@ -185,7 +193,7 @@ class XAutoClaim(NamedTuple):
     just_id: bool = False
 
 
-@command("xpending", Order.READ, keys=READ, log=64)
+@stream_command("xpending", Order.READ, keys=READ, log=64)
 class XPending(NamedTuple):
     """XPENDING: lists a group's pending entries.
 
@@ -201,12 +209,12 @@ class XPending(NamedTuple):
     min_idle_ms: Count = 0
 
 
-@command("xinfo|groups", Order.READ, keys=READ, log=65)
+@stream_command("xinfo|groups", Order.READ, keys=READ, log=65)
 class XInfoGroups(NamedTuple):
     key: Name
 
 
-@command("xinfo|consumers", Order.READ, keys=READ, log=66)
+@stream_command("xinfo|consumers", Order.READ, keys=READ, log=66)
 class XInfoConsumers(NamedTuple):
     key: Name
     group: Name

@@ -13,7 +13,7 @@ from typing import Annotated, Literal, NamedTuple
 from msgspec import Meta
 
 from riverbus.commands.bounds import Count, Name, Value
-from riverbus.commands.facts import WRITE, Order, command
+from riverbus.commands.facts import WRITE, Order, command, stream_command
 from riverbus.features import ANSWER_STEPS, HTTP_STREAMS, STREAM_WRITERS
 from riverbus.limits import STREAM_HEADER_BYTES_MAX, STREAM_MESSAGES_MAX, STREAM_MESSAGES_PER_WRITE, STREAM_TTL_S_MAX
 from riverbus.messages import MessageId
@@ -75,7 +75,7 @@ class StreamDelete(NamedTuple):
     key: Name
 
 
-@command("bus.close", Order.WRITE, keys=WRITE, log=19, level=HTTP_STREAMS, is_plain=True, frees_space=True)
+@stream_command("bus.close", Order.WRITE, keys=WRITE, log=19, level=HTTP_STREAMS, is_plain=True, frees_space=True)
 class BusClose(NamedTuple):
     """BUS.CLOSE: closes a stream to further entries. Reply: 1, or 0 if the stream was closed already."""
 

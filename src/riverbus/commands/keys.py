@@ -7,7 +7,7 @@ from typing import Annotated, Literal, NamedTuple
 from msgspec import Meta
 
 from riverbus.commands.bounds import I64, Condition, Count, Name, ObjectFact, Pattern, Value, Word
-from riverbus.commands.facts import EXISTS, READ, WRITE, Order, Subjects, command, moved
+from riverbus.commands.facts import EXISTS, READ, WRITE, Order, Reach, Subjects, command, moved
 from riverbus.features import DATABASES_AND_SCRIPTS, EVICTION, ISOLATED_LISTINGS, KEY_COPIES, SCRIPT_CLOCKS
 from riverbus.limits import DATABASES
 
@@ -135,7 +135,9 @@ class FlushDatabase(NamedTuple):
     is_whole: bool = False
 
 
-@command(lambda it: "renamenx" if it.nx else "rename", Order.WRITE, subjects=moved, log=22, one_shard=True)
+@command(
+    lambda it: "renamenx" if it.nx else "rename", Order.WRITE, subjects=moved, log=22, one_shard=True, reach=Reach.LOG
+)
 class Rename(NamedTuple):
     """Renames a key. RENAME: Status OK; RENAMENX (`nx`): 1, or 0 if the new key is there."""
 
@@ -158,7 +160,7 @@ class CopyKey(NamedTuple):
     to: Annotated[int, Meta(ge=0, lt=DATABASES)] | None = None
 
 
-@command("move", Order.WRITE, keys=READ | WRITE, log=130, level=DATABASES_AND_SCRIPTS)
+@command("move", Order.WRITE, keys=READ | WRITE, log=130, level=DATABASES_AND_SCRIPTS, reach=Reach.LOG)
 class Move(NamedTuple):
     """Moves a key to the database `to`. Reply: 1, or 0 if the key is not here, or exists there already."""
 
@@ -186,7 +188,7 @@ class Expire(NamedTuple):
     command: Word = "expire"
 
 
-@command(lambda it: _TTL_NAMES[it.in_seconds, it.is_absolute], Order.READ, keys=READ, log=77)
+@command(lambda it: _TTL_NAMES[it.in_seconds, it.is_absolute], Order.READ, keys=READ, log=77, reach=Reach.NONE)
 class Ttl(NamedTuple):
     """Asks when a key expires: TTL (in_seconds), PTTL, EXPIRETIME (is_absolute, in_seconds), PEXPIRETIME."""
 
@@ -231,7 +233,7 @@ def _read(it: GetString) -> Subjects:
     return Subjects(((it.key, READ | WRITE if it.command == "getex" else READ),))
 
 
-@command(order=Order.READ, subjects=_read, log=80)
+@command(order=Order.READ, subjects=_read, log=80, reach=Reach.NONE)
 class GetString(NamedTuple):
     """Reads a string: GET, or GETEX without an option (`command`)."""
 
@@ -244,7 +246,7 @@ class StrLen(NamedTuple):
     key: Name
 
 
-@command("getrange", Order.READ, keys=READ, log=132, level=DATABASES_AND_SCRIPTS)
+@command("getrange", Order.READ, keys=READ, log=132, level=DATABASES_AND_SCRIPTS, reach=Reach.NONE)
 class GetRange(NamedTuple):
     """GETRANGE: reads a part of a string. Both ends are inclusive; below 0 they count from the string's end."""
 
@@ -253,7 +255,7 @@ class GetRange(NamedTuple):
     end: I64
 
 
-@command("mget", Order.READ, keys=READ, log=110, level=DATABASES_AND_SCRIPTS)
+@command("mget", Order.READ, keys=READ, log=110, level=DATABASES_AND_SCRIPTS, reach=Reach.NONE)
 class MGet(NamedTuple):
     """MGET: reads several strings.
 
@@ -275,7 +277,7 @@ class MSet(NamedTuple):
     command: Word = "mset"
 
 
-@command(order=Order.WRITE, keys=READ | WRITE, log=112, level=DATABASES_AND_SCRIPTS, is_plain=True)
+@command(order=Order.WRITE, keys=READ | WRITE, log=112, level=DATABASES_AND_SCRIPTS, is_plain=True, reach=Reach.NONE)
 class Increase(NamedTuple):
     """INCR, INCRBY, DECR, DECRBY (`command`)."""
 
@@ -284,7 +286,9 @@ class Increase(NamedTuple):
     command: Word = "incr"
 
 
-@command("incrbyfloat", Order.WRITE, keys=READ | WRITE, log=133, level=DATABASES_AND_SCRIPTS, is_plain=True)
+@command(
+    "incrbyfloat", Order.WRITE, keys=READ | WRITE, log=133, level=DATABASES_AND_SCRIPTS, is_plain=True, reach=Reach.NONE
+)
 class IncreaseFloat(NamedTuple):
     """INCRBYFLOAT: adds to a key's number.
 
@@ -295,7 +299,16 @@ class IncreaseFloat(NamedTuple):
     by: Value
 
 
-@command("append", Order.WRITE, keys=WRITE, log=113, level=DATABASES_AND_SCRIPTS, is_plain=True, has_limit=True)
+@command(
+    "append",
+    Order.WRITE,
+    keys=WRITE,
+    log=113,
+    level=DATABASES_AND_SCRIPTS,
+    is_plain=True,
+    has_limit=True,
+    reach=Reach.NONE,
+)
 class Append(NamedTuple):
     """APPEND: adds bytes to the end of a string. Reply: the string's length."""
 
@@ -303,12 +316,12 @@ class Append(NamedTuple):
     value: Value
 
 
-@command("getdel", Order.WRITE, keys=READ | WRITE, log=31, frees_space=True)
+@command("getdel", Order.WRITE, keys=READ | WRITE, log=31, frees_space=True, reach=Reach.NONE)
 class GetDel(NamedTuple):
     key: Name
 
 
-@command("getex", Order.WRITE, keys=READ | WRITE, log=32, frees_space=True)
+@command("getex", Order.WRITE, keys=READ | WRITE, log=32, frees_space=True, reach=Reach.NONE)
 class GetEx(NamedTuple):
     """GETEX: reads a string, and changes its expiry. Without `expire_ms` or `persist`, `GetString` is used instead."""
 

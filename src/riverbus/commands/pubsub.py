@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Annotated, NamedTuple
 
 from riverbus.commands.bounds import NOT_EMPTY, Count, Name, Payloads, ReplyStyle, Value
-from riverbus.commands.facts import WRITE, Command, Order, Subjects, command, nothing
+from riverbus.commands.facts import WRITE, Command, Order, Reach, Subjects, command, nothing
 from riverbus.features import DATABASES_AND_SCRIPTS
 from riverbus.messages import XADD, Kind, MessageId
 
@@ -45,6 +45,7 @@ def _subscribed_to(it: Subscribe) -> Subjects:
     Order.WRITE,
     subjects=_touched,
     log=50,
+    reach=Reach.LOG,
     is_plain=True,
     work=lambda it: 1 + len(it.payloads) // 16,
 )

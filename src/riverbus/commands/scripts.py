@@ -7,7 +7,7 @@ from typing import Annotated, Literal, NamedTuple, TypeAlias
 from msgspec import Meta
 
 from riverbus.commands.bounds import U64, Count
-from riverbus.commands.facts import READ, WRITE, Command, Order, Subjects, command
+from riverbus.commands.facts import READ, WRITE, Command, Order, Reach, Subjects, command
 from riverbus.features import DEFERRED_READS, DRAFTED_SCRIPTS, FORWARDED_SCRIPTS, LOADED_SCRIPTS, PIPELINES
 from riverbus.limits import DATABASES
 
@@ -17,7 +17,7 @@ def _touched(it: Eval) -> Subjects:
     return Subjects(tuple([(key, access) for key in it.keys]))
 
 
-@command(order=Order.ALONE, subjects=_touched, cost_us=20)
+@command(order=Order.ALONE, subjects=_touched, cost_us=20, reach=Reach.NONE)
 class Eval(NamedTuple):
     """EVAL, EVALSHA, FCALL and their _RO forms (`command`). `script` is the text, its digest, or a function's name.
 

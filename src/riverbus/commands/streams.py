@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, NamedTuple
 
 from riverbus.commands.bounds import Count, Name, References, Value
-from riverbus.commands.facts import EXISTS, READ, WRITE, Order, command
+from riverbus.commands.facts import EXISTS, READ, WRITE, Order, Reach, Subjects, command, stream_command
 from riverbus.features import DATABASES_AND_SCRIPTS
 from riverbus.messages import MessageId, Reply
 
@@ -26,11 +26,15 @@ class Trim(NamedTuple):
     node_entries: Count = 100
 
 
+def _its_channel(it: ChannelRange | BusLen) -> Subjects:
+    return Subjects(channels=(it.channel,))
+
+
 def _ignores_groups(command: XAdd | XTrim) -> bool:
     return command.trim is None or command.trim.references == "keepref"
 
 
-@command("xadd", Order.WRITE, keys=WRITE, log=1, is_plain=_ignores_groups)
+@stream_command("xadd", Order.WRITE, keys=WRITE, log=1, is_plain=_ignores_groups)
 class XAdd(NamedTuple):
     """XADD: appends an entry to a stream.
 
@@ -50,7 +54,7 @@ class XAdd(NamedTuple):
     idempotent_id: Value | None = None
 
 
-@command("xadd", Order.WRITE, keys=WRITE, log=134, level=DATABASES_AND_SCRIPTS)
+@stream_command("xadd", Order.WRITE, keys=WRITE, log=134, level=DATABASES_AND_SCRIPTS)
 class XAddCapped(NamedTuple):
     """Pipelined XADDs with `*` and the same MAXLEN, as levels 5 and 6 have logged them. Reply: that of each.
 
@@ -64,7 +68,7 @@ class XAddCapped(NamedTuple):
     limit: Count
 
 
-@command("xcfgset", Order.WRITE, keys=WRITE, log=7)
+@stream_command("xcfgset", Order.WRITE, keys=WRITE, log=7)
 class XCfgSet(NamedTuple):
     """XCFGSET: the idempotency window of a stream; None keeps what holds. Forgets what the window has."""
 
@@ -73,7 +77,7 @@ class XCfgSet(NamedTuple):
     idmp_max_size: Count | None
 
 
-@command("xtrim", Order.WRITE, keys=WRITE, log=2, is_plain=_ignores_groups, frees_space=True)
+@stream_command("xtrim", Order.WRITE, keys=WRITE, log=2, is_plain=_ignores_groups, frees_space=True)
 class XTrim(NamedTuple):
     """XTRIM: removes the oldest entries of a stream. Reply: how many entries are gone."""
 
@@ -81,7 +85,7 @@ class XTrim(NamedTuple):
     trim: Trim
 
 
-@command("xdel", Order.WRITE, keys=WRITE, log=3, is_plain=lambda it: len(it.ids) == 1, frees_space=True)
+@stream_command("xdel", Order.WRITE, keys=WRITE, log=3, is_plain=lambda it: len(it.ids) == 1, frees_space=True)
 class XDel(NamedTuple):
     """XDEL: deletes entries by their ids. Reply: how many of the entries existed."""
 
@@ -89,7 +93,7 @@ class XDel(NamedTuple):
     ids: tuple[MessageId, ...]
 
 
-@command("xdelex", Order.WRITE, keys=WRITE, log=4, frees_space=True)
+@stream_command("xdelex", Order.WRITE, keys=WRITE, log=4, frees_space=True)
 class XDelEx(NamedTuple):
     """XDELEX: deletes entries with regard to their groups, as in Redis 8.2.
 
@@ -101,7 +105,7 @@ class XDelEx(NamedTuple):
     ids: tuple[MessageId, ...]
 
 
-@command("xsetid", Order.WRITE, keys=WRITE, log=6, is_plain=True)
+@stream_command("xsetid", Order.WRITE, keys=WRITE, log=6, is_plain=True)
 class XSetId(NamedTuple):
     key: Name
     last_id: MessageId
@@ -109,7 +113,7 @@ class XSetId(NamedTuple):
     max_deleted: MessageId | None = None
 
 
-@command(lambda it: "xrevrange" if it.reverse else "xrange", Order.READ, keys=READ, log=60)
+@stream_command(lambda it: "xrevrange" if it.reverse else "xrange", Order.READ, keys=READ, log=60)
 class XRange(NamedTuple):
     """XRANGE and XREVRANGE: reads the entries between two ids.
 
@@ -123,12 +127,12 @@ class XRange(NamedTuple):
     reverse: bool
 
 
-@command("xlen", Order.READ, keys=EXISTS, log=61)
+@stream_command("xlen", Order.READ, keys=EXISTS, log=61)
 class XLen(NamedTuple):
     channel: Name
 
 
-@command(lambda it: "xrevrange" if it.reverse else "xrange", Order.READ, keys=READ)
+@command(lambda it: "xrevrange" if it.reverse else "xrange", Order.READ, subjects=_its_channel, reach=Reach.HISTORY)
 class ChannelRange(NamedTuple):
     """`XRange` with CHANNEL: it reads the channel's history, whatever key has that name."""
 
@@ -139,14 +143,14 @@ class ChannelRange(NamedTuple):
     reverse: bool
 
 
-@command("bus.len", Order.READ, keys=EXISTS)
+@command("bus.len", Order.READ, subjects=_its_channel)
 class BusLen(NamedTuple):
     """XLEN of a channel's history, whatever key has that name."""
 
     channel: Name
 
 
-@command("bus.read", Order.READ, keys=READ)
+@stream_command("bus.read", Order.READ, keys=READ)
 class BusRead(NamedTuple):
     """Reads a stream as a GET over HTTP does: with its end, and with an error for a gap."""
 
@@ -157,7 +161,7 @@ class BusRead(NamedTuple):
 NEWEST: Final = "+"  # XREAD from the newest entry; in the log from level 8 on
 
 
-@command("xread", Order.READ, keys=READ, log=62)
+@stream_command("xread", Order.READ, keys=READ, log=62)
 class XRead(NamedTuple):
     """XREAD: reads the entries of each stream after an id.
 
@@ -170,7 +174,7 @@ class XRead(NamedTuple):
     block_ms: Count | None
 
 
-@command("xinfo|stream", Order.READ, keys=READ, log=63)
+@stream_command("xinfo|stream", Order.READ, keys=READ, log=63)
 class XInfoStream(NamedTuple):
     key: Name
     full: bool

@@ -12,7 +12,7 @@ from msgspec import Meta
 
 from riverbus import limits
 from riverbus.commands.bounds import Count, Name
-from riverbus.commands.facts import WRITE, Order, command
+from riverbus.commands.facts import WRITE, Order, command, stream_command
 from riverbus.commands.http_streams import StreamProducer, StreamVerdict, StreamWrite
 from riverbus.features import ANSWER_STEPS, STREAM_WRITERS
 from riverbus.messages import MessageId
@@ -114,7 +114,7 @@ class LeaseRenew(NamedTuple):
     lease: _Text
 
 
-@command("bus.take", Order.WRITE, keys=WRITE)
+@stream_command("bus.take", Order.WRITE, keys=WRITE)
 class BusTake(NamedTuple):
     key: Name
     writer: bytes
@@ -124,14 +124,14 @@ class BusTake(NamedTuple):
     from_step: bytes = b""
 
 
-@command("bus.step", Order.WRITE, keys=WRITE)
+@stream_command("bus.step", Order.WRITE, keys=WRITE)
 class BusStep(NamedTuple):
     key: Name
     producer: StreamProducer
     name: bytes
 
 
-@command(order=Order.WRITE, keys=WRITE)
+@stream_command(order=Order.WRITE, keys=WRITE)
 class BusAppend(NamedTuple):
     """BUS.APPEND, and with an `end` BUS.END."""
 
@@ -142,7 +142,7 @@ class BusAppend(NamedTuple):
     command: str = "bus.append"
 
 
-@command("bus.lease", Order.ALONE, keys=WRITE)
+@stream_command("bus.lease", Order.ALONE, keys=WRITE)
 class BusLease(NamedTuple):
     """BUS.LEASE. The key only chooses the shard, and shows the client's right to write streams."""
 

@@ -8,28 +8,39 @@ and every channel. A pattern subscription is allowed only if the selector grants
 The keys and channels come from the command's metadata (commands/facts.py), so commands in transactions and blocking
 commands are checked in the same way as all others.
 
-A stream shares its messages with the channel of the same name, so a write to a channel can also modify a key. In that
-case the user needs write permission for the key too (`_with_streams`).
+A stream can share its log with the channel of the same name, so the permissions also depend on what is stored:
+
+- A write to a channel that modifies such a stream needs write permission for the key too (`_with_streams`).
+- A command on a key whose log holds published messages needs the channel too, and a read of a channel whose log holds
+  stream entries needs the key too. `stored_denial` decides this for every command, from the command's `Facts.reach`.
+  For example, a user with `~* resetchannels` may use the stream `jobs`, but not a consumer group that reads a channel.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from riverbus import commands
 from riverbus._native import GlobIndex
 from riverbus.commands import (
+    EXISTS,
     FACTS,
     PUBLISH_NAMES,
+    READ,
     WRITE,
     Command,
     Order,
     Publish,
+    Reach,
     Subjects,
+    is_plain,
     keys_of,
+    name_in_database,
     name_of,
     stored_name,
+    touched_by,
+    without_database,
 )
 from riverbus.commands.users import KEY_FIRST
 from riverbus.core.access.rules import Selector, User, bytes_of
@@ -41,6 +52,7 @@ COMMAND, KEY, CHANNEL = "command", "key", "channel"  # the reasons of ACL LOG
 _RANK = {COMMAND: 0, KEY: 1, CHANNEL: 2}
 _VERDICT_COST = 250  # the bytes of an entry of `Verdicts`, without its name
 _READ = Order.READ  # an enum lookup takes as long as a call
+_NO_REACH, _HISTORY = Reach.NONE, Reach.HISTORY
 
 Categories = Mapping[str, frozenset[str]]  # of each command, by its full name: "client|list" -> {"admin", ...}
 IsStream = Callable[[bytes, bool], bool]  # `History.is_stream`
@@ -155,12 +167,13 @@ class Verdicts(dict[_Asked, _Denials]):
 class Rights:
     """The rights of one user who is restricted in some way. `user` is the user's name."""
 
-    __slots__ = ("_grants", "_is_stream", "_verdicts", "may_transact", "user")
+    __slots__ = ("_grants", "_hears_all", "_is_stream", "_verdicts", "may_transact", "user")
 
     def __init__(self, user: User, categories: Categories, is_stream: IsStream, verdicts: Verdicts) -> None:
         self._is_stream = is_stream
         self.user = user.name
         self._grants = [_Grants(each, categories) for each in (user.root, *user.selectors)]
+        self._hears_all = all(each.is_allchannels for each in (user.root, *user.selectors))
         self._verdicts = verdicts
         self.may_transact = self.denial(commands.Multi()) is None and self.denial(commands.Exec()) is None
 
@@ -172,11 +185,9 @@ class Rights:
         facts = FACTS[type(command)]
         names = facts.keys_of(command)
         name = facts.name if isinstance(facts.name, str) else facts.name(command)
-        is_plain = facts.is_plain  # a bool, or a function of the command
+        plain = facts.is_plain  # a bool, or a function of the command
         # The verdict on such a command depends only on its type, its name, and its key or channel.
-        is_cacheable = len(names) == 1 and (
-            facts.order is _READ or is_plain is True or (is_plain and is_plain(command))
-        )
+        is_cacheable = len(names) == 1 and (facts.order is _READ or plain is True or (plain and plain(command)))
         if is_cacheable:
             asked = self, type(command), name, names[0]
             of_channel, of_stream = self._verdicts.get(asked) or self._verdicts.add(asked, self._denials(command))
@@ -187,6 +198,42 @@ class Rights:
         if subjects.channels and facts.order is Order.WRITE:
             subjects = _with_streams(subjects, lambda channel: self._changes_key(command, channel))
         return self._judge(name, command, subjects)
+
+    def names_in_doubt(self, command: Command) -> Sequence[bytes]:
+        """Returns the stored names whose logs decide whether the user may run a command. Usually there are none.
+
+        The command has the names of its database.
+        """
+        facts = FACTS[type(command)]
+        if facts.reach is _NO_REACH or (self._hears_all and facts.reach is not _HISTORY):
+            return ()
+        names = touched_by(command)
+        if len(names) != 1 or not (facts.order is _READ or is_plain(command)):
+            return names if names and self._denial_if_mixed(command, names) else ()
+        asked = self, type(command), "mixed " + name_of(command), names[0]  # apart from the verdicts of `denial`
+        known = self._verdicts.get(asked) or self._verdicts.add(asked, (None, self._denial_if_mixed(command, names)))
+        return () if known[1] is None else names
+
+    def stored_denial(self, command: Command, is_mixed: Callable[[bytes, Reach], bool]) -> Denial | None:
+        """Returns why the stored data forbids a command that `denial` allows, or None.
+
+        The command has the names of its database. `is_mixed` is described in core/state/streams/mixed_logs.py.
+        """
+        mixed = [name for name in self.names_in_doubt(command) if is_mixed(name, FACTS[type(command)].reach)]
+        return self._denial_if_mixed(command, mixed) if mixed else None
+
+    def _denial_if_mixed(self, stored: Command, names: Sequence[bytes]) -> Denial | None:
+        """Returns the verdict on a command if the logs of these names belong to both a key and a channel."""
+        command = without_database(stored)
+        facts, name = FACTS[type(command)], name_of(command)
+        subjects = facts.subjects_of(command)
+        if facts.reach is _HISTORY:
+            both = subjects._replace(keys=tuple([(each, READ) for each in names]))
+        elif any(access != EXISTS for _, access in subjects.keys):
+            both = subjects._replace(channels=(*subjects.channels, *map(name_in_database, names)))
+        else:
+            return None
+        return self._judge(name, command, both)
 
     def _changes_key(self, command: Command, channel: bytes) -> bool:
         """True if this write to a channel also changes a stream of that name."""

@@ -168,7 +168,7 @@ class GatewaySession(Session):
 
         if type(command) in SUBSCRIBING:
             self._watch()
-        elif runs_at_gateway(command):
+        elif self._runs_here(command):
             deadline = self.backend.time() + limits.GATEWAY_ANSWER_S
             self._run_when_fed(self._count_of(self._needs_no_names), deadline)
         elif self._refuses(command):
@@ -188,7 +188,12 @@ class GatewaySession(Session):
 
     def _needs_no_names(self, command: Command) -> bool:
         """True if the gateway runs the command itself, and it is not one that subscribes."""
-        return runs_at_gateway(command) and type(command) not in SUBSCRIBING
+        return self._runs_here(command) and type(command) not in SUBSCRIBING
+
+    def _runs_here(self, command: Command) -> bool:
+        """True if the gateway runs the command itself. Only the home can check permissions that depend on the data."""
+        rights = self.rights
+        return runs_at_gateway(command) and (rights is None or not rights.names_in_doubt(command))
 
     def _may_read_here(self, traced: Command) -> bool:
         """True for a new XREAD BLOCK, which may begin at the gateway.
@@ -202,7 +207,7 @@ class GatewaySession(Session):
         """Returns how many commands at the head of the backlog are plain writes, or pass the test."""
         for count, command in enumerate(map(bare, self._backlog)):
             is_always_plain = FACTS[type(command)].is_plain is True  # spares a deep pipeline the test
-            if not is_always_plain and not test(command):
+            if not (is_always_plain and self.rights is None) and not test(command):
                 return count
         return len(self._backlog)
 

@@ -24,6 +24,7 @@ from riverbus.core.loop.cold_reads import STUCK, STUCK_REPLY
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.ports.queries import StreamLastId
 from riverbus.core.ports.writes import Result, Write, first_error
+from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
@@ -77,6 +78,9 @@ class GroupRead(BlockingWrite):
 
     def ask(self) -> None:
         """Submits the XREADGROUP to the log. With several shards, it first checks that each key has the group."""
+        if self.session.rights is not None and (refusal := self.session.refusal_of(self.command)) is not None:
+            self._end(refusal)  # for example, messages were published while it waited
+            return
         self.is_asking = True
         if self.command.claim_ms is not None and self.session.blocked_read is self:
             self.session.registry.queue.spend(QUANTUM_US)  # the entries that it may claim are looked up
@@ -144,7 +148,7 @@ class GroupRead(BlockingWrite):
         if session.is_closed:
             return
         if result is not NULL_ARRAY:
-            self._end(result)
+            self._end(result if session.rights is None else stored_rights.checked_reply(session, self.command, result))
         elif self._last_reply is not None:
             self._end(self._last_reply)
         else:

@@ -149,10 +149,7 @@ class ShortTransactions:
         """Returns the writes as the log takes them. Returns none if one is refused, or belongs in no log."""
         registry, rights = self._registry, session.rights
         if rights is not None:
-            if registry.warming is None:
-                are_allowed = not any(map(rights.denial, writes))
-            else:
-                are_allowed = all(is_allowed_now(session, write) for write in writes)
+            are_allowed = all(is_allowed_now(session, write) for write in writes)
             if not (are_allowed and rights.may_transact):
                 return []
         if session.database:

@@ -46,9 +46,12 @@ def expects_one_log(session: Session, name: bytes) -> bool:
     """True if the client takes this name's stream and channel for one, although a rule keeps them apart.
 
     The Python client 0.1 knows no CHANNEL: its stream commands are meant for the channel, whatever the rule.
+    That holds only if its user has permission for the channel.
     """
     view = session.backend.view
-    return is_client_0_1(session) and view.rule_of(name).streams_at(view.level) == APART
+    if not is_client_0_1(session) or view.rule_of(name).streams_at(view.level) != APART:
+        return False
+    return session.rights is None or session.rights.may_hear("channel", name)
 
 
 def is_client_0_1(session: Session) -> bool:

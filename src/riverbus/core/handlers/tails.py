@@ -26,6 +26,7 @@ from riverbus.core.handlers.streams import entries_of
 from riverbus.core.local.state import machine_of
 from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import NOTHING, Steps, Task, streamed
+from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, lookups
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
@@ -288,6 +289,11 @@ class TailReader(BlockingCommand, Read):
             self.block()
         else:
             self.unblock(streamed(reply))
+
+    def unblock(self, reply: Reply = NULL_ARRAY) -> None:
+        if self.session.rights is not None and not self.session.is_closed:
+            reply = stored_rights.checked_reply(self.session, self.command, reply)
+        BlockingCommand.unblock(self, reply)
 
     def wake(self, shared: dict[Hashable, Reply] | None) -> None:
         session, command = self.session, self.command

@@ -209,7 +209,7 @@ def _checked(session: Session, transaction: QueuedTransaction) -> Task[list[Comm
     for some in steps_of(transaction.commands):
         if queued:
             yield limits.QUANTUM_US
-        placed = judged(session, list(some))
+        placed = judged(session, list(some), database)
         if database or commands.Select in map(type, placed):
             placed, database = _in_databases(session, placed, database)
         if (refusal := first_refusal(session.backend, placed)) is not None:

@@ -27,9 +27,10 @@ from riverbus.core.access.rules import (
 )
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery.replies import PendingReply, error_reply
-from riverbus.core.handlers.reads import expect, read_shards
+from riverbus.core.handlers.reads import expect, read_keys, read_shards
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.refusals import LOGINS_BUSY, WRONG_PASS
+from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
 from riverbus.limits import ACL_NAME_BYTES_MAX, PASSWORD_BYTES_MAX
@@ -171,7 +172,16 @@ def dry_run(session: Session, command: commands.AclDryRun) -> Reply:
         return command.wrong
     rights = known.rights(name)
     denial = None if rights is None else rights.denial(command.command)
-    return OK if denial is None else denial.describe(name)
+    if rights is None or denial is not None:
+        return OK if denial is None else denial.describe(name)
+    stored = commands.in_database(command.command, session.database)
+
+    def produce() -> Reply:
+        denial = stored_rights.denial_of(session.registry, rights, stored)
+        return OK if denial is None else denial.describe(name)
+
+    doubts = rights.names_in_doubt(stored)
+    return read_keys(session, doubts, produce) if doubts else OK
 
 
 # --- changes ----------------------------------------------------------------------------------------------------------

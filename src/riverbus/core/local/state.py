@@ -10,7 +10,7 @@ from types import GeneratorType
 from typing import Any
 from zlib import crc32
 
-from riverbus.commands import APART_PREFIX, OTHERS, keys_of
+from riverbus.commands import APART_PREFIX, OTHERS, Reach, keys_of
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.loop.cold_reads import waiting_for
 from riverbus.core.loop.steps import Made, Task
@@ -28,6 +28,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.uses import KeyUses
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.scanning import Page
+from riverbus.core.state.streams import mixed_logs
 from riverbus.core.state.streams.http_reads import read_page
 from riverbus.limits import SCAN_NAMES_PER_STEP
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId, is_time
@@ -110,6 +111,10 @@ class LocalState:
             return machine.is_xadd_stream(channel) if of_xadd else machine.is_stream(channel)
         except OSError:
             return True  # which takes more rights
+
+    def is_mixed(self, name: bytes, reach: Reach) -> bool | None:
+        machine = self.machines[self.shard_of(name)]
+        return mixed_logs.is_mixed(machine.keyspace, name, reach, machine.time_ms)
 
     def invariants(self) -> None:
         view, first = self.view, self.machines[USERS_SHARD].keyspace.tables

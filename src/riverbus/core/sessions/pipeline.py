@@ -34,6 +34,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import islice
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -54,6 +55,7 @@ from riverbus.commands import (
     Publish,
     Reset,
     XRead,
+    count_of,
     declared_names,
     in_database,
     is_plain,
@@ -69,6 +71,7 @@ from riverbus.core.model.eviction import NO_TOUCH
 from riverbus.core.model.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.model.rules import QUORUM
 from riverbus.core.ports.writes import ack_of
+from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.client_memory import ITEM_BYTES, command_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, LongReplies
 from riverbus.core.sessions.message_barrier import AFTER_MESSAGES, MessageBarrier, is_plain_subscriber
@@ -260,6 +263,8 @@ class Pipeline:
 
         is_restricted = self._rights is not None
         may_need_data = is_restricted or facts.is_plain is not True
+        if is_restricted and self._warming is None:
+            self._warming = self._search_for_rights(asked)
         if may_need_data and self._warming is None and registry.warming is not None:
             self._warming = registry.warming.for_command(session, asked, behind, at)
         try:
@@ -300,6 +305,20 @@ class Pipeline:
             session.wants_room = True
             return True
         return session.unread_bytes > limits.OUTBOX_UNREAD_BYTES and not is_plain(command)  # until `on_writable`
+
+    def _search_for_rights(self, asked: Command) -> Task[None] | None:
+        """Returns a task that reads what the permissions for a command depend on, or None if they depend on nothing."""
+        session, rights = self._session, self._rights
+        registry = session.registry
+        assert rights is not None
+        command = in_database(asked, session.database) if session.database else asked
+        if registry.replicas is None or not session.is_authenticated or not rights.names_in_doubt(command):
+            return None
+        if rights.denial(asked) is not None:
+            return None
+        return stored_rights.preparing(
+            session, command, lambda: registry.warming and registry.warming.for_command(session, asked, (), 0)
+        )
 
     def _waits_for_fetch(self, warming: Task[None]) -> bool:
         """Advances the prefetch of the next command's data. Returns True while it is unfinished. Raises DiskStuck."""
@@ -468,7 +487,8 @@ class Pipeline:
         if self.owner is self:
             self._session.last_command = name
         try:
-            reply = self._handlers[type(command)](self._session, command)
+            refusal = None if self._rights is None else self._stored_refusal(facts, command)
+            reply = refusal or self._handlers[type(command)](self._session, command)
         except OSError as error:  # safe to answer here, because a write reads the state before it reserves a reply slot
             if facts.order is not _WRITE and type(command) is not Exec:
                 raise
@@ -483,6 +503,17 @@ class Pipeline:
         elif self._exclusive is not None:
             self._waiting = command
         self._asked = None  # release the command, which may be large
+
+    def _stored_refusal(self, facts: Facts, command: Command) -> Reply:
+        """Returns the reply to a command that the stored data forbids, or None. Raises OSError for a write."""
+        try:
+            refusal = stored_rights.refusal_of(self._session, command)
+        except OSError:
+            if facts.order is _WRITE:
+                raise
+            return None  # a read is checked again when it reads
+        count = count_of(command)
+        return refusal if refusal is None or count == 1 else Several((refusal,) * count)
 
     # --- waiting ----------------------------------------------------------------------------------------------------
 
@@ -567,6 +598,8 @@ class Pipeline:
         if error is not None:
             pending.resolve(error_reply(error))
             return
+        if self._rights is not None and pending.asked is not None and self._rights.names_in_doubt(pending.asked):
+            produce = partial(stored_rights.checked_read, session, pending.asked, produce)
         must_queue = self._long.tasks or self._queue.left <= 0 or not session.has_room_for(pending.slot)
         if must_queue:
             self._long.add(pending, produce, pending.asked)

@@ -32,6 +32,7 @@ from riverbus.core.access.rules import User
 from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.model.counters import USER_REVOKED
+from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.tracking import Tracking
 from riverbus.core.sessions.transaction import QueuedTransaction
@@ -244,7 +245,10 @@ class Session(Subscriber):
             return None
         denial = self.rights.denial(without_database(command))
         if denial is None:
-            return None
+            try:
+                return stored_rights.refusal_of(self, command)
+            except OSError as error:
+                return self.registry.reads.report(error)
         self.on_denied(denial, "toplevel")
         return denial.reply(self.user)
 

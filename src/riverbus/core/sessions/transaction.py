@@ -30,6 +30,7 @@ from riverbus.commands import (
     LibraryWrite,
     Order,
     Publish,
+    Select,
     Transaction,
     Watch,
     count_of,
@@ -48,6 +49,7 @@ from riverbus.core.model.refusals import (
 from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import MEMORY, QUORUM
 from riverbus.core.ports.writes import Result, Write, messages_in
+from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.writing import admit, is_allowed_now, on_written
 from riverbus.messages import (
@@ -401,6 +403,9 @@ def reply_of_exec(session: Session, transaction: Transaction, began: float, resu
     budget = session.registry.request_budget
     if not isinstance(result, list):
         return aborted(budget.explained(result, "exec").text) if isinstance(result, ErrorReply) else result
+    if session.rights is not None:
+        ran = [command for command in transaction.commands for _ in range(count_of(command))]
+        result = [stored_rights.checked_reply(session, *each) for each in zip(ran, result, strict=True)]
     if ErrorReply in map(type, result):
         names = [name_of(command) for command in transaction.commands for _ in range(count_of(command))]
         for at, reply in enumerate(result):
@@ -416,18 +421,26 @@ def count_publishes(session: Session, count: int, began: float, result: Result) 
         session.counters.count_publishes(count, session.backend.time() - began, not isinstance(result, list))
 
 
-def judged(session: Session, commands: list[Command]) -> list[Command]:
-    """Returns a transaction's commands, with a refusal instead of each that the user may no longer run."""
+def judged(session: Session, commands: list[Command], database: int | None = None) -> list[Command]:
+    """Returns a transaction's commands, with a refusal instead of each that the user may not run now.
+
+    With the `database` of the first command, it also checks what depends on the stored data, and may raise OSError.
+    """
     if session.rights is None:
         return commands
     kept: list[Command] = []
     for command in commands:
         denial = session.rights.denial(command)
-        if denial is None:
+        stored = denial
+        if denial is None and database is not None:
+            stored = stored_rights.denial_of(session.registry, session.rights, in_database(command, database))
+            database = command.number if type(command) is Select else database
+        if stored is None:
             kept.append(command)
             continue
-        session.on_denied(denial, "multi")
-        kept += [Answered(denial.reply_in_exec(), name_of(command))] * count_of(command)
+        session.on_denied(stored, "multi")
+        refusal = stored.reply(session.user) if denial is None else denial.reply_in_exec()
+        kept += [Answered(refusal, name_of(command))] * count_of(command)
     return kept
 
 

@@ -34,6 +34,7 @@ from riverbus.core.loop.steps import NOTHING, Task
 from riverbus.core.model.counters import MEMORY_UNCONFIRMED, Counters
 from riverbus.core.model.rules import MEMORY, QUORUM
 from riverbus.core.ports.writes import Result, Write, ack_of
+from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.long_replies import KeyFetcher
 from riverbus.messages import BusError, ErrorReply, Reply, Several
 
@@ -75,11 +76,14 @@ class TransactionBatch(Protocol):
 
 
 def is_allowed_now(session: Session, command: Command) -> bool:
-    """True if the session's restricted user may run the command. Also returns False if deciding needs a disk read."""
+    """True if the session's restricted user may run the command. Also returns False if only its pipeline can decide."""
     warming = session.registry.warming
     rights = session.rights
     assert rights is not None
-    return not (warming is not None and warming.lacks_for_rights(session, command)) and rights.denial(command) is None
+    if (warming is not None and warming.lacks_for_rights(session, command)) or rights.denial(command) is not None:
+        return False
+    stored = in_database(command, session.database) if session.database else command
+    return not rights.names_in_doubt(stored) or stored_rights.is_settled(session.registry, rights, stored)
 
 
 def start_batch(session: Session, command: Command, behind: Sequence[Command], at: int) -> int:
@@ -230,6 +234,8 @@ def on_written(write: Write) -> None:
         reply: Reply = Several(_with_errors(session.counters, write, pending.name))
     else:
         reply = results[0] if len(results) == 1 else Several(results)
+        if session.rights is not None:
+            reply = stored_rights.checked_reply(session, write.commands[0], reply)
     if not write.is_final:
         session.counters.early_answers += pending.count
         session.begin(_WRITE, 0, pending.charge_bytes)

@@ -199,7 +199,8 @@ class ReplicaHost:
         self._registry.applied.on_entry(applied)
         if shard.number in engine.idle_streams.watches:
             engine.idle_streams.watches[shard.number].on_applied(applied)
-        if replica.machine.keyspace.tables.users.changed_index == index:
+        shares_channel = shard.number == USERS_SHARD and replica.machine.store.shared_index == index
+        if shares_channel or replica.machine.keyspace.tables.users.changed_index == index:  # both affect permissions
             engine.intake.users_changed = index
         if is_fed:
             engine.feeds.end_entry(replica, index, applied)

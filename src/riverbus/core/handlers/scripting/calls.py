@@ -9,6 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 from types import GeneratorType
 from typing import Any
 
@@ -19,8 +20,10 @@ from riverbus.core.handlers.atomic import PARTS
 from riverbus.core.handlers.connection import PONG, time_reply
 from riverbus.core.handlers.listings import as_listing
 from riverbus.core.handlers.parts import first_refusal
+from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.refusals import NOT_IN_SCRIPT
+from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.drafts.draft import Draft
 from riverbus.core.state.dumps.unpacking import unpack
@@ -56,7 +59,21 @@ class ScriptCaller(ABC):
             self.database = command.number
             self.calls["select"] += 1
             return OK
-        return self._start(in_database(command, self.database) if self.database else command)
+        command = in_database(command, self.database) if self.database else command
+        if self.rights is not None and self.rights.names_in_doubt(command):
+            return self._carry_out_if_allowed(self.rights, command)
+        return self._start(command)
+
+    def _carry_out_if_allowed(self, rights: Rights, command: Command) -> Steps:
+        """Carries out a command whose permissions depend on what is stored, once its keys can be read."""
+        if type(command) in ON_DRAFTS or FACTS[type(command)].order is Order.WRITE:
+            refusal = yield from self._open(command, touched_by(command))
+            if refusal is not None:
+                return self.draft.refuse(refusal)
+        registry = self._registry
+        yield from stored_rights.searching(registry, rights, command)
+        denial = yield from fetching(registry.reads.volume, partial(stored_rights.denial_of, registry, rights, command))
+        return (yield from self._carry_out(command)) if denial is None else self._deny(denial)
 
     def _start(self, command: Command) -> Reply | Steps:
         """Returns the task of `_carry_out`. A subclass may return the reply at once."""

@@ -147,11 +147,11 @@ class DraftCaller(ScriptCaller):
             facts = _DIRECT.get(kind)
         if facts is None:
             return super().call(command)
-        is_denied = self.rights is not None and self.rights.denial(command) is not None
-        if is_denied:
+        stored = in_database(command, self.database) if self.database else command
+        rights = self.rights
+        if rights is not None and (rights.denial(command) is not None or rights.names_in_doubt(stored)):
             return super().call(command)
-        if self.database:
-            command = in_database(command, self.database)
+        command = stored
         names = facts.keys_of(command)
         if self._checks_names and not self._opened.issuperset(names):
             return self._carry_out(command)

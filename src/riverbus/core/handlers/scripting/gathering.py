@@ -40,6 +40,7 @@ from riverbus.core.model.known_scripts import SCRIPTS_SHARD
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.interfaces import Script
 from riverbus.core.ports.writes import APPENDING, ack_of
+from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.client_memory import ITEM_BYTES
 from riverbus.core.sessions.sequencing import AT_NODE, KEY_READS, MAY_BLOCK, ON_KEYS, Sequencing
 from riverbus.core.sessions.session import Session
@@ -195,6 +196,8 @@ class GatheredPipeline:
             raise _OwnWay
         denial = session.rights.denial(command)
         if denial is None:
+            if not stored_rights.is_clear(session.registry, session.rights, in_database(command, self._database)):
+                raise _OwnWay
             return False
         concerns_transaction = self._multi_at is not None or type(command) is Exec
         if concerns_transaction or not self._may_mix or self.slow_reason is not None:

@@ -52,6 +52,7 @@ from riverbus.core.loop.steps import Task, whole
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.refusals import INTERNAL_ERROR, SCRIPT_KILLED
 from riverbus.core.ports.interfaces import Script, ScriptAborted
+from riverbus.core.sessions import stored_rights
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.sequencing import KEY_READS
 from riverbus.core.sessions.transaction import aborted
@@ -192,6 +193,8 @@ class _DraftRun:
         draft.reply_max = limits.DEFERRED_REPLY_BYTES if may_defer else limits.SEQUENCE_COMMAND_BYTES
         encoder = self._registry.scripting.encoders[caller.scripts.protocol - 2]
         try:
+            if caller.rights is not None and not self._is_clear(step):
+                raise SentBack("slow path")
             data = encoder.encode_within(caller.run_step(step), draft.reply_max)
             lacks_room = draft.store.cut.refused or draft.store.disk_refusals
             if data is None or draft.refusal is not None or draft.work > draft.work_max or lacks_room:
@@ -208,6 +211,11 @@ class _DraftRun:
             self._registry.queue.left -= _COMMAND_US + limits.WORK_US * (draft.work - work_before)
             self._is_full |= caller.draft.work >= limits.DRAFT_WORK or caller.draft.size >= limits.DRAFT_BYTES
         return data
+
+    def _is_clear(self, step: Any) -> bool:
+        """True if the stored data allows a step. Its node has checked that too, but may have been lagging."""
+        assert self._caller.rights is not None
+        return step is None or stored_rights.is_clear(self._registry, self._caller.rights, step)
 
     def _defer(self, read: commands.Command, data: bytes) -> LoggedRead:
         """Returns what the log gets in place of a read's reply. The draft keeps that for the leader's own clients."""

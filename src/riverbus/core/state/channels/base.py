@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import OrderedDict
 from typing import Any, cast
 
 import msgspec
@@ -64,6 +65,8 @@ class BaseStore(ChannelStore, ABC):
         self.hidden = 0  # streams in the catalog that FLUSHALL has deleted, and no sweep has freed yet
         self.database_flushes: dict[int, DatabaseFlush] = {}  # by database
         self.disk_refusals = 0  # appends refused at `stored_max`; not replicated
+        self.shared_index = 0  # of the last entry that gave the messages of a channel a key; not replicated
+        self.searched = OrderedDict[tuple[bytes, int], tuple[int, MessageId]]()  # see streams/mixed_logs.py
         self.mixed: tuple[bytes, int] | None = None  # a log that got both XADD and PUBLISH, and when; not replicated
 
     def on_level(self) -> None:

@@ -28,6 +28,7 @@ from riverbus.core.state.keys import flushing, stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, HttpState, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
+from riverbus.core.state.streams import mixed_logs
 from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply, Status
 
@@ -255,7 +256,9 @@ def _rename(space: BaseKeyspace, key: Key, new_name: bytes) -> None:
     former = target.last_id
     floor = max(key.floor, former)
     memory = key.memory - len(key.name) + len(new_name)
-    renamed = replace(key, name=new_name, version=space.entry.index, memory=memory, floor=floor, log_name=log_name)
+    renamed = replace(key, name=new_name, version=space.entry.index, memory=memory, floor=floor)
+    mixed_logs.on_moving(store, renamed, log_name)
+    renamed.log_name = log_name
     renamed.created = space.entry.index if store.level >= HTTP_STREAMS else 0
     store.set_explicit(target, True)
     store.set_key(target, renamed)

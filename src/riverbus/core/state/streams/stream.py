@@ -24,6 +24,7 @@ from riverbus.core.state.keys import stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.lifetime import empty_like, make_explicit, make_implicit, move
+from riverbus.core.state.streams import mixed_logs
 from riverbus.limits import RELOADED_BYTES_MAX
 from riverbus.messages import ID_MIN, OK, XADD, ErrorReply, Reply
 from riverbus.quoting import redis_word
@@ -84,6 +85,8 @@ def create(space: BaseKeyspace, name: bytes, is_for_group: bool = False, is_shar
         channel = store.to_disk(channel)
     key = space.new_stream_key(channel, make_explicit(store, channel, space.entry.time_ms))
     stream_generations.on_created(space, key, channel)
+    if is_shared or channel.length:
+        store.shared_index = space.entry.index
     if channel.length and store.level >= STREAM_ORIGINS:
         key.is_channel = is_for_group
         if not is_for_group:
@@ -114,6 +117,8 @@ def xsetid(space: BaseKeyspace, command: XSetId) -> Reply:
     space.store.preserve(channel)
     space.touch(key)
     stream_generations.on_id_chosen(space, key, channel.last_id, command.last_id)
+    if command.last_id < channel.last_id:
+        mixed_logs.on_rewound(space.store, channel)
     channel.last_ms, channel.last_seq = command.last_id
     if channel.dropped_id > channel.last_id:
         channel.dropped_ms, channel.dropped_seq = command.last_id
@@ -174,6 +179,7 @@ def separate(space: BaseKeyspace, key: StreamKey, channel: Channel) -> None:
     store, log_name = space.store, APART_PREFIX + key.name
     log = empty_like(store, log_name, channel, space.entry.time_ms)
     space.touch(key)
+    mixed_logs.on_moving(store, key, log_name)
     store.preserve(channel)
     make_explicit(store, log, space.entry.time_ms)
     if channel.is_on_disk:
