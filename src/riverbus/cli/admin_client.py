@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     import httpx2
 
 TIMEOUT_S = 2.0
-_CHANGE_TIMEOUT_S = 10.0  # a node answers a change within five seconds
+CHANGE_TIMEOUT_S = 20.0  # a node stores a change within 5 s, and may wait 13 s more until it is confirmed
 POLL_S = 0.5  # between two requests for the progress of a change
 TOKEN_VARIABLE = "RIVERBUS_ADMIN_OPERATOR_TOKEN"
 _SHAPING = Lock()  # msgspec crashes if a thread decodes a type that another one is still analysing
@@ -172,7 +172,7 @@ class Cluster:
         lonely: T | None = None
         for endpoint in self.endpoints:
             try:
-                timeout_s = TIMEOUT_S if lonely else _CHANGE_TIMEOUT_S
+                timeout_s = TIMEOUT_S if lonely else CHANGE_TIMEOUT_S
                 status, answer = ask(endpoint, path, self.token, self.tls, method, given, timeout_s)
             except OSError as error:
                 problems.append(f"no node answers at {endpoint}: {output.reason(error)}")

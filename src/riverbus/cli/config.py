@@ -10,7 +10,7 @@ import msgspec
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster, ask, shaped, with_cluster
+from riverbus.cli.admin_client import CHANGE_TIMEOUT_S, Cluster, ask, shaped, with_cluster
 from riverbus.messages.credentials import trim_secret
 from riverbus.runtime.admin.answers import Reload
 from riverbus.text_files import read_first_line
@@ -71,13 +71,14 @@ def reload(cluster: Cluster) -> None:
     problems: list[str] = []
     for endpoint in cluster.endpoints:
         try:
-            code, answer = ask(endpoint, "/reload", cluster.token, cluster.tls, "POST")
+            code, answer = ask(endpoint, "/reload", cluster.token, cluster.tls, "POST", timeout_s=CHANGE_TIMEOUT_S)
             reloaded = shaped(answer, Reload) if code == 200 else None
         except (OSError, msgspec.ValidationError) as error:
             problems.append(f"no node answers at {endpoint}: {output.reason(error)}")
             continue
         if reloaded is None:
-            problems += [f"{endpoint} keeps its old settings: {reason}" for reason in cluster.reasons_of(code, answer)]
+            outcome = "has taken the new settings" if code == 503 else "keeps its old settings"
+            problems += [f"{endpoint} {outcome}: {reason}" for reason in cluster.reasons_of(code, answer)]
             continue
         output.say(f"{endpoint}: taken: {', '.join(reloaded['taken']) or 'nothing has changed'}")
         if reloaded["needs_restart"]:

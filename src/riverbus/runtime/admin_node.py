@@ -141,6 +141,9 @@ class AdminNode(Driver, Service):
     @abstractmethod
     def reload(self) -> Reloaded: ...
 
+    @abstractmethod
+    async def confirm_reloads(self) -> None: ...
+
     def status(self) -> BasicStatus:
         if self.engine is not None and self._takes_clients:
             status = self._engine_status(self.engine)

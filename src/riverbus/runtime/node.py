@@ -78,6 +78,7 @@ class Node(AdminNode):
         """
         super().__init__(config)
         self._reread = reread
+        self._confirmed = config  # gateways are known to follow its users and apps
         self.loop.set_exception_handler(self.on_loop_exception)
         self._worker_count = workers_of(config)
         self._edges = FeedPort(self)
@@ -390,6 +391,17 @@ class Node(AdminNode):
             self._schedule.configure(config.backup)
         self._on_reloaded(*reloaded)
         return reloaded
+
+    async def confirm_reloads(self) -> None:
+        """Returns when no worker or edge can serve clients with this node's earlier users and apps.
+
+        Raises Unconfirmed.
+        """
+        config, engine = self.config, self.ready_engine()
+        has_gateways = engine.feeds.linked or engine.registry.gateways.lease_requests
+        if has_gateways and (config.user, config.app) != (self._confirmed.user, self._confirmed.app):
+            await self.turn.call(engine.registry.confirmations.confirm)
+        self._confirmed = config
 
     def _check_apps(self, config: Config) -> None:
         """Raises ConfigError if an app of this configuration collides with an added app."""

@@ -44,6 +44,9 @@ class Node:
             raise ConfigError(self.problems)
         return Reloaded(["history.count"], [])
 
+    async def confirm_reloads(self) -> None:
+        pass
+
     async def backup(self) -> AsyncGenerator[bytes, None]:
         async def parts() -> AsyncGenerator[bytes, None]:
             yield b"every "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 
 import httpx2
 import pytest
@@ -13,6 +14,7 @@ from tests.kit import processes
 from tests.kit.cluster import Cluster, Node, make_cluster, operate, running, supervised
 from tests.kit.deadlines import deadline, within
 from tests.kit.edges import home_of, new_edge, take_edges
+from tests.kit.waiting import keep_up
 from tests.runtime.admin.test_apps import app_of, what
 from tests.runtime.pusher.serving import Backend
 
@@ -29,13 +31,19 @@ async def answers(server: Node, fields) -> tuple[int | str, int]:
         return what(await page.recv()), published.status_code
 
 
+async def operate_until_confirmed(asked: Node, *words: str) -> None:
+    """Runs a command that fails because a process is silent, and repeats it after the announced time."""
+    wait_s = re.search(r"not confirmed by .*repeat the request in (\d+) s", await operate(asked, *words, code=1))[1]
+    await keep_up("the silence of a process, until its lease has expired", int(wait_s))
+    await operate(asked, *words)
+
+
 @pytest.mark.full
 async def test_an_app_is_in_force_everywhere_at_once_and_after_a_restart_and_a_restore(tmp_path) -> None:
     async def change(*words: str, expected: tuple[int | str, int], of=None):
-        """On a busy machine a process may confirm too late, and then only a new app is sure to be served."""
         answer = json.loads(await operate(first, "app", *words, "--json"))
         found = await asyncio.gather(*(answers(server, of or answer) for server in servers))
-        assert found == [expected] * len(servers) or (of is not None and answer["unconfirmed"])
+        assert found == [expected] * len(servers)
         return answer
 
     served, cluster = ("pusher:connection_established", 200), make_cluster(tmp_path, shards=2, config="", workers=0)
@@ -51,7 +59,7 @@ async def test_an_app_is_in_force_everywhere_at_once_and_after_a_restart_and_a_r
         gone = await change("add", expected=served)
         await change("set", gone["id"], "enabled=false", expected=(4003, 403), of=gone)
         await late.kill()
-        await operate(first, "app", "remove", gone["id"])
+        await operate_until_confirmed(first, "app", "remove", gone["id"])
         kept = json.loads(await operate(first, "app", "add", "--json"))
         assert "3" in kept["unconfirmed"]
         await late.start()

@@ -1,8 +1,9 @@
 """The operations that add, change, remove and show apps. operating.py lists them.
 
 A change reads the app after a read index, and is written only if nobody has changed the app since. Otherwise it begins
-again. So two operators lose neither change, and every stored app has passed `AppSection` as a whole. It is answered
-once all nodes and gateways in reach serve it.
+again. So two operators lose neither change, and every stored app has passed `AppSection` as a whole. A new app is
+answered once all nodes and gateways in reach serve it. Any other change may take access away, so it succeeds only if no
+process can still serve clients without it.
 
 Every change that states its values can be repeated: if the app is already as it asks, it succeeds.
 """
@@ -25,6 +26,7 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.feeds.apps import APPS_IN_FORCE, InForce
 from riverbus.core.model.rules import COMMANDED, CONFIGURED
 from riverbus.core.ports.writes import submit_one
+from riverbus.core.sessions.confirmations import Unconfirmed
 from riverbus.messages import ErrorReply, OutcomeUnknown
 from riverbus.messages.pusher import decode_json
 from riverbus.messages.tokens import Rights, issue
@@ -128,7 +130,7 @@ async def add_app(node: AdminNode, given: Given) -> AppChange:
         row = engine.view.apps.present.get(section.id)
         if refusal.status != 409 or row is None or row.settings != settings:  # else the request is repeated
             raise
-    return await _changed(node, section, has_secret=True)
+    return _changed(node, section, await _spread(node), has_secret=True)
 
 
 async def set_app(node: AdminNode, given: Given) -> AppChange:
@@ -154,9 +156,16 @@ async def set_app(node: AdminNode, given: Given) -> AppChange:
         with _checked():
             settings = added_apps.changed(stored, changes | _old_secret(stored, changes, rotates, drops))
         if settings == row.settings or await _write(node, AppSet(row.id, row.key, row.version, settings), unknown):
-            return await _changed(node, added_apps.section_of(fields_of(settings)), has_secret=rotates)
+            break
         if node.loop.time() >= until:
             raise Refusal(f"nothing was changed: others keep changing app {app_id}. Try again")
+    only_adds_secret = rotates and not drops and changes.keys() == {"secret"}
+    if not only_adds_secret:
+        await _confirm(
+            node, ". The rotation has made a secret that you did not get, so set one of your own" if rotates else ""
+        )
+    unconfirmed = await _spread(node) if only_adds_secret else []
+    return _changed(node, added_apps.section_of(fields_of(settings)), unconfirmed, has_secret=rotates)
 
 
 async def remove_app(node: AdminNode, given: Given) -> AppRemoval:
@@ -168,7 +177,8 @@ async def remove_app(node: AdminNode, given: Given) -> AppRemoval:
         await _write(node, AppRemove(app_id), f"app {app_id} may have been removed: it is safe to repeat this")
     elif _source_of(node, app_id) == CONFIGURED:
         raise _not_added(node, app_id)
-    return AppRemoval(id=app_id, unconfirmed=await _spread(node))
+    await _confirm(node)
+    return AppRemoval(id=app_id, unconfirmed=[])
 
 
 def _old_secret(stored: Fields, changes: Fields, rotates: bool, drops: bool) -> Fields:
@@ -214,6 +224,14 @@ async def _check_configurations(node: AdminNode, section: AppSection) -> None:
                     f"the configuration of node {name} has app {names.id}, with the prefix {names.prefix!r}: a new app "
                     "needs an id and a key of its own, and a prefix that begins like none of that app's"
                 )
+
+
+async def _confirm(node: AdminNode, advice: str = "") -> None:
+    """Raises Refusal unless the changes so far are in force in every process that may still serve clients."""
+    try:
+        await node.turn.call(node.ready_engine().registry.confirmations.confirm)
+    except Unconfirmed as error:
+        raise Refusal(f"{error}{advice}", status=503) from None
 
 
 async def _spread(node: AdminNode) -> list[str]:
@@ -277,8 +295,7 @@ def _not_added(node: AdminNode, app_id: str) -> Refusal:
     return Refusal(f"app {app_id} is in this node's configuration: change it there, and run `riverbus config reload`")
 
 
-async def _changed(node: AdminNode, section: AppSection, has_secret: bool) -> AppChange:
-    unconfirmed = await _spread(node)
+def _changed(node: AdminNode, section: AppSection, unconfirmed: list[str], has_secret: bool) -> AppChange:
     answer = cast("AppChange", {**_about(node, section, COMMANDED), "unconfirmed": unconfirmed})
     if has_secret:
         answer["secret"] = section.secret.get_secret_value()

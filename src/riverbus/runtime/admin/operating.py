@@ -66,6 +66,7 @@ async def _reload(node: AdminNode, given: Given) -> object:
         reloaded = node.reload()
     except ConfigError as error:
         raise Refusal(*error.problems, status=400) from None
+    await node.confirm_reloads()
     return Reload(taken=reloaded.taken, needs_restart=reloaded.needs_restart, warnings=alarming(node.warnings()))
 
 
