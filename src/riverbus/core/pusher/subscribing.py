@@ -137,8 +137,9 @@ class Answer:
         self._said = said
         self._frames: dict[str, tuple[str | None, bytes]] = {}  # by encoder: the last offset, and the frame with it
 
-    def give(self, session: WebSession, name: str, offset: str | None) -> None:
-        """Sends the client `subscription_succeeded` for the channel `name`. `offset` is for clients that resume."""
+    def give(self, session: WebSession, name: str, start: MessageId) -> None:
+        """Sends the client `subscription_succeeded` for the channel `name`. `start` is for clients that resume."""
+        offset = admissions.starting_id(session, name, start) if session.is_resuming else None
         known, frame = self._frames.get(session.encoder.key, (None, b""))
         if known != offset or not frame:
             frame = session.encoder.notice(Notice(SUCCEEDED, self._said, name, offset))
@@ -285,7 +286,7 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, past: Past, answe
                 missed, withheld = _limit(session, wanted, channel, missed)
             start = min(start, missed)
     # If the connection ends before what was missed has arrived, the client comes back with this id.
-    answer.give(session, name, admissions.starting_id(session, name, start) if session.is_resuming else None)
+    answer.give(session, name, start)
     if withheld is not None:
         reason = Cause.HISTORY_NOT_GRANTED(channel=name)
         session.pusher.debug.refuse_session(session, HISTORY, reason.cause.status, reason, name)
