@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from riverbus import limits
-from riverbus.core.pusher import grants
 from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages.pusher import Join
+from riverbus.messages.revocations import ONLY_TOKENS
 from riverbus.messages.tokens import Rights, issue
 from riverbus.sim.world import Options, World
 from tests.core.pusher.browser import Browser, say
@@ -48,7 +48,7 @@ def test_delivery_ends_at_nodes_and_gateways_though_the_leader_dies(seed: int) -
     world.clock.run_for(0.5)
     assert heard_of("before") == {user: [True] * 4 for user in pages}
     outcomes = []
-    grants.revoke(servers[-1].input(), APP, "revoked", 0, outcomes.append)
+    withdraw(servers[-1].input().pusher, APP, "revoked", ONLY_TOKENS, 0, outcomes.append)
     assert world.clock.run_for(2.0, lambda: bool(outcomes))
     assert not isinstance(outcomes[0], Exception)
     leader.crash()

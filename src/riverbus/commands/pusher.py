@@ -49,7 +49,8 @@ class Dismiss(NamedTuple):
     user: Name
 
 
-@command("", log=254, level=TOKENS, frees_space=True)  # a full disk must not keep a stolen token alive
+# A full disk must not keep a stolen token alive.
+@command("", log=254, level=TOKENS, frees_space=True, is_followed=True)
 class RevokeTokens(NamedTuple):
     """Refuses the tokens that a user got up to this second (core/access/revocations.py). Reply: 1, or an error."""
 

@@ -79,8 +79,8 @@ class _BaseApp:
         Call this method only after you have checked that the user may subscribe.
 
         `member` identifies the user, as in `{"user_id": ...}`. In a presence channel, other members see this value,
-        including its `"user_info"`. Pass `member` for private channels too, because otherwise `terminate_connections`
-        and `remove_user` can't find the subscriber.
+        including its `"user_info"`. Pass `member` for private channels too. Otherwise `terminate_connections`
+        and `remove_user` must make the subscriber authorize again, whichever user they name.
 
         Raises `ValueError` if the socket ID is invalid, if the channel name contains a colon, or if the channel is
         encrypted and the app has no `encryption_key`.
@@ -136,8 +136,10 @@ class _BaseApp:
         return issue(self._secret, Rights(*rights), user, about, time.time(), ttl)
 
     def _end_access(self, url: str, path: str, tls: SSLContext | None) -> dict[str, str]:
-        """Post a request that takes access away, and return the processes that have not confirmed it."""
-        return dict(self._request("POST", url, path, {}, tls).get("unconfirmed", {}))
+        """Post a request that takes access away. A node of release 0.8 reports unconfirmed processes with a 200."""
+        if unconfirmed := self._request("POST", url, path, {}, tls).get("unconfirmed"):
+            raise OutcomeUnknown(f"not confirmed by {', '.join(unconfirmed)}: repeat the request")
+        return {}
 
     def _history(
         self, url: str, channel: str, limit: int, direction: str, cursor: MessageId | str | None, tls: SSLContext | None
@@ -248,8 +250,8 @@ class App(_BaseApp):
     ) -> dict[str, str]:
         """Close all of a user's connections, SSE streams and live stream reads, and revoke the user's tokens.
 
-        Returns a mapping from each Riverbus process that did not confirm the request to the reason. If the mapping is
-        empty, no later event reaches the user. See `revoke_tokens` for `url` and the errors.
+        When the call returns, no later event reaches the user. The result is always an empty dictionary. See
+        `revoke_tokens` for `url` and the errors.
         """
         return await asyncio.to_thread(self._end_access, url, f"{_user_path(user)}/terminate_connections", tls)
 

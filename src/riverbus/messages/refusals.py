@@ -709,14 +709,24 @@ class Cause(Enum):
     USER_REMOVED = 403, 0, "the app has removed this user from {channel}", _RETURN
     ACCESS_CHANGED = 0, 4200, "this connection is older than a change of its user's access", _RECONNECTS
     REVOCATIONS_FULL = 507, 0, "{problem}", "Retry after older revocations have expired, or rotate the app's secret."
-    BAN_INCOMPLETE = (
-        200,
+    ACCESS_UNCONFIRMED = (
+        504,
         0,
-        "the ban of user {user} can't reach subscribers that name no user: this process has {count}, such as socket "
-        "{socket} in {channel}",
-        "If one of these subscribers is the banned user, that user still receives events. To identify subscribers, "
-        "make the auth endpoint sign channel_data with a user_id for private channels too. Alternatively, call "
-        "pusher.signin(), or use tokens that identify a user.",
+        "{problem}",
+        "Repeat the request. A process that has just lost contact with the cluster may still serve the user.",
+    )
+    AUTH_OUTDATED = (
+        401,
+        4200,
+        "this authorization names no user, and may be older than a ban or removal: ask for a new one",
+        "No action is needed if clients authorize again. To spare them, sign them in, or sign a user_id in "
+        "channel_data. Add `issued` to signed URLs.",
+    )
+    SSE_ISSUED_INVALID = (
+        401,
+        0,
+        "issued must be a time in Unix seconds, at most {ahead} s from now and at most {most} s before expires",
+        "Sign the URL with the current time and a shorter lifetime.",
     )
 
     # --- events -------------------------------------------------------------------------------------------------------

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from riverbus.core.access.jwks import KeySet
 from riverbus.core.access.revocations import Revocations
-from riverbus.core.pusher import grants
-from riverbus.messages.revocations import EVERYTHING
+from riverbus.core.pusher.withdrawals import withdraw
+from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
 from riverbus.runtime.config.providers import TokensSection
 from tests.core.access.signers import PROVIDER, Signer, jwks
 from tests.core.access.test_provider_tokens import APP, EC, NOW, check
@@ -95,7 +95,7 @@ def test_a_long_token_stays_revoked_until_it_expires(site, scope):  # noqa: F811
     if scope:
         assert site.take(scope, app=app) == {}
     else:
-        grants.revoke(site.core, app, "ann", 0, lambda _: None)
+        withdraw(site.core.pusher, app, "ann", ONLY_TOKENS, 0, lambda _: None)
         site.home.advance(1.0)
     table = site.core.view.revocations
     assert table.expire(now_s + 30 * DAY_S, 10) == 1

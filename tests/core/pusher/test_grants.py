@@ -14,10 +14,10 @@ from riverbus.commands import RevokeTokens
 from riverbus.core.access.revocations import Revocations
 from riverbus.core.feeds.revocations import RevocationsCursor
 from riverbus.core.ports.writes import submit_one
-from riverbus.core.pusher import grants
-from riverbus.messages import ErrorReply, NotAccepted, OutcomeUnknown
+from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages.feed import TokensRevoked
-from riverbus.messages.pusher import ClientEvent, Join, Quit, Renew, SignIn
+from riverbus.messages.pusher import BadRequest, ClientEvent, Join, Quit, Renew, SignIn
+from riverbus.messages.revocations import ONLY_TOKENS
 from riverbus.messages.tokens import Rights, issue
 from tests.core.gateway.rig import Home
 from tests.core.pusher import browser
@@ -63,10 +63,12 @@ class Place:
 
     def revoke(self, user="ann", sent_s=0):
         outcomes = []
-        grants.revoke(self.core, APP, user, sent_s, outcomes.append)
+        withdraw(self.core.pusher, APP, user, ONLY_TOKENS, sent_s, outcomes.append)
         self.home.settle()
-        [outcome] = outcomes
-        return outcome if isinstance(outcome, ErrorReply | NotAccepted | OutcomeUnknown) else DONE
+        for _ in range(200):
+            if not outcomes:
+                self.home.advance(limits.TICK_S)
+        return outcomes[0] or DONE
 
     def hears(self, page: Browser, channel: str = OWN) -> bool:
         page.take()
@@ -211,7 +213,7 @@ def test_a_full_table_refuses_more_users_and_forgets_only_what_has_expired(place
     for command in (RevokeTokens("1", "old", old_s), RevokeTokens("1", "clock ahead", place.now_s + 10**6)):
         submit_one(place.home.engine, 0, command)
     place.home.settle()
-    assert isinstance(place.revoke("bob"), ErrorReply)
+    assert isinstance(place.revoke("bob"), BadRequest)
     assert place.revoke("ann") == DONE
     place.home.advance(2)
     assert place.revoke("bob") == DONE

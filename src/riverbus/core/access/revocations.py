@@ -40,6 +40,9 @@ class Revocations:
         self._order: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])  # by `changes` at its last change
         self._stamps: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])  # of the withdrawals
         self.stamp = 0  # the highest of them
+        # For each app and scope, with an empty user: the highest stamp and second of its withdrawals.
+        self._last_stamps: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])
+        self._last_seconds: SortedKeys[_Key] = SortedKeys(tuple[str, str, str])
         self.changes = 0  # not replicated, like the next
         self.refused = 0
         self.memory = 0
@@ -61,6 +64,11 @@ class Revocations:
     def stamp_of(self, app_id: str, user: str, scope: str) -> int:
         """Returns the stamp of the last withdrawal of this scope from the user, or 0."""
         return self._stamps.find((app_id, user, scope)) or 0
+
+    def last_withdrawal(self, app_id: str, scope: str) -> tuple[int, int]:
+        """Returns the highest stamp and second of the withdrawals of this scope from any user, or zeros."""
+        key = app_id, "", scope
+        return self._last_stamps.find(key) or 0, self._last_seconds.find(key) or 0
 
     def withdrawn_after(self, stamp: int) -> list[_Key]:
         """Returns the app, the user and the scope of each withdrawal with a higher stamp."""
@@ -86,6 +94,10 @@ class Revocations:
             if has_new_stamp:
                 self._stamps.put(key, row.stamp)
                 self.stamp = max(self.stamp, row.stamp)
+            if row.stamp:
+                last_stamp, last_s = self.last_withdrawal(row.app_id, row.scope)
+                self._last_stamps.put((row.app_id, "", row.scope), max(last_stamp, row.stamp))
+                self._last_seconds.put((row.app_id, "", row.scope), max(last_s, row.until_s))
             if known_s is None or known_s < row.until_s or has_new_stamp:
                 self.changes += 1
                 self._seconds.put(key, max(row.until_s, known_s or 0))
@@ -114,6 +126,7 @@ class Revocations:
             self.expire(now_s, len(self))
 
     def _remove(self, key: _Key) -> None:
+        until_s = self._seconds[key]
         self._seconds.discard(key)
         self._order.discard(key)
         self.memory -= _size(key)
@@ -121,6 +134,9 @@ class Revocations:
         self._shares.add(app_id, -_size(key))
         if scope != ONLY_TOKENS:
             self._stamps.discard(key)
+            if self._last_seconds.find(last := (app_id, "", scope)) == until_s:  # all rows of the scope have expired
+                self._last_stamps.discard(last)
+                self._last_seconds.discard(last)
             count = len(self._stamps)
             self.stamp = self._stamps[self._stamps.between(count - 1, count)[0]] if count else 0
 
@@ -165,8 +181,12 @@ def long_term(app_id: str, second: int) -> tuple[str, int]:
 
     The second is shifted, so that the table, its copies and their expiry treat the row like any other.
     """
-    digest = blake2b(app_id.encode(), digest_size=8).hexdigest()  # an id may leave no room for a mark
-    return f"+{digest}", second + limits.PROVIDER_TTL_S_MAX - limits.TOKEN_TTL_S_MAX
+    return derived_id("+", app_id), second + limits.PROVIDER_TTL_S_MAX - limits.TOKEN_TTL_S_MAX
+
+
+def derived_id(mark: str, app_id: str) -> str:
+    """Returns an id for further rows of an app. No app has this id."""
+    return mark + blake2b(app_id.encode(), digest_size=8).hexdigest()  # an id may leave no room for a mark
 
 
 def _key_of(row: Revocation) -> _Key:

@@ -21,7 +21,7 @@ from math import inf
 
 from riverbus import limits
 from riverbus._native import BadMessage, Run, Runs
-from riverbus.commands import FACTS, WebClientOpen, WithdrawAccess, XAdd
+from riverbus.commands import FACTS, RevokeTokens, WebClientOpen, WithdrawAccess, XAdd
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery.fanout import DELIVERED, Fanout
@@ -258,7 +258,7 @@ class FeedCursor:
                 add(item)
         elif isinstance(item, feed.PresenceUpdated):
             self._add_presence(shard, item)
-        elif isinstance(item, WithdrawAccess):
+        elif isinstance(item, RevokeTokens | WithdrawAccess):
             self.owes_revocations = True
         elif isinstance(item, feed.UserDismissed):
             if item.command.user in watches.rooms:

@@ -19,7 +19,16 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import BadMessage, Runs
-from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost, WithdrawAccess
+from riverbus.commands import (
+    AppRemove,
+    AppSet,
+    Command,
+    Dismiss,
+    PresenceUpdate,
+    RevokeTokens,
+    WebClientsLost,
+    WithdrawAccess,
+)
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.consensus.batch_numbers import FEED_NUMBERS, SEQ_MASK, batch_number_of, feed_of
 from riverbus.core.consensus.forwarded_writes import ForwardedWrites, header_of, writes_in
@@ -263,7 +272,7 @@ class Feeds:
             self._items.append(self._presence_record(command, cast("list[MemberChange]", outcome)))
         elif isinstance(command, Dismiss):
             self._items.append(records.UserDismissed(command))
-        elif isinstance(command, WithdrawAccess):
+        elif isinstance(command, RevokeTokens | WithdrawAccess):
             self._items.append(command)
         elif isinstance(command, WebClientsLost):
             self._items.append(records.OffsetsLost(command))

@@ -21,7 +21,7 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from riverbus._native import Runs
-from riverbus.commands import WithdrawAccess
+from riverbus.commands import RevokeTokens, WithdrawAccess
 from riverbus.core.access.replicated import encode_users
 from riverbus.core.access.rules import User
 from riverbus.core.model.rules import rules_to_bytes
@@ -48,6 +48,7 @@ Item: TypeAlias = (
     | UsersChanged
     | TailsFed
     | TailsLost
+    | RevokeTokens
     | WithdrawAccess
 )
 

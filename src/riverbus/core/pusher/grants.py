@@ -22,9 +22,11 @@ from riverbus.core.access.tokens import Grant, is_token
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import WEB_UNSIGNED
 from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher import signed_urls
 from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import App, Failure, Renew
 from riverbus.messages.refusals import Cause, Reason
+from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
     from riverbus.core.access.revocations import Revocations
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
 
 SIGN_IN = ""  # in `WebSession.grants`; no channel has this name
 _REFUSED, _LAPSED = 4009, 4200
+_EXPIRY_LATE_S = 0.01  # the wall clock is read in whole milliseconds
 
 
 def grant_of(session: WebSession, token: str) -> Grant | Reason:
@@ -55,6 +58,22 @@ def keep(session: WebSession, name: str, grant: Grant) -> None:
     held = session.grants.get(name)
     if not _has(session, name) or (held is not None and held.user == grant.user):
         session.grants[name] = grant
+        _watch_expiry(session, grant)
+    if grant.claims.iat == signed_urls.UNDATED:
+        lifetimes_s = session.pusher.holders.url_lifetimes_s
+        lifetime_s = int(grant.claims.exp) - session.backend.wall_ms() // 1000
+        lifetimes_s[grant.app_id] = max(lifetime_s, lifetimes_s.get(grant.app_id, 0))
+
+
+def _watch_expiry(session: WebSession, grant: Grant) -> None:
+    """Schedules a check for the moment when a grant expires, if the session's next poll could be too late."""
+    backend = session.backend
+    left_s = grant.claims.exp - backend.wall_ms() / 1000
+    if left_s < 2 * limits.WEB_POLL_S:
+        at = backend.time() + left_s
+        if not backend.time() < session.checks_grants_at <= at + _EXPIRY_LATE_S:
+            session.checks_grants_at = at + _EXPIRY_LATE_S / 2
+            backend.schedule(session.checks_grants_at, partial(has_lapsed, session))
 
 
 def release(session: WebSession, name: str) -> None:
@@ -83,10 +102,15 @@ def renew(session: WebSession, said: Renew) -> None:
         user = grant.user
         own = [name for name, held in session.grants.items() if held.user == user]
         if own or not session.grants:
-            session.grants.update({name: grant for name in own if name == SIGN_IN or grant.may_subscribe(name)})
+            session.grants.update({name: grant for name in own if name == SIGN_IN or _covers(session, grant, name)})
+            _watch_expiry(session, grant)
             return
         grant = Cause.TOKEN_USER_CHANGED()
     refuse(session, grant, "token")
+
+
+def _covers(session: WebSession, grant: Grant, name: str) -> bool:
+    return grant.may_subscribe(name) and withdrawal_of(session.backend.view.revocations, grant, name) is None
 
 
 def refuse(session: WebSession, reason: Reason, what: str = "signin") -> None:
@@ -97,17 +121,15 @@ def refuse(session: WebSession, reason: Reason, what: str = "signin") -> None:
 
 def has_lapsed(session: WebSession) -> bool:
     """Ends the connection and returns True if one of its grants no longer holds."""
+    if session.is_closed:
+        return True
     now_s = session.backend.wall_ms() / 1000
     for grant in dict.fromkeys(session.grants.values()):
         if reason := session.pusher.tokens.lapse(session.app, grant, now_s):
-            session.fail(Failure(_LAPSED, reason), "token")
+            session.send_away(Failure(_LAPSED, reason), "token")
             return True
+        _watch_expiry(session, grant)
     return False
-
-
-def revoke(backend: Backend, app: App, user: str, sent_s: int, done: Callable[[object], None]) -> None:
-    """Refuses the tokens that a user has got up to now. It has failed if `done` gets an ErrorReply or a BusError."""
-    write_revocation(backend, app, RevokeTokens(app.id, user, present_second(backend, sent_s)), done)
 
 
 def write_revocation(
@@ -139,3 +161,34 @@ def present_second(backend: Backend, sent_s: int) -> int:
 def is_removed(table: Revocations, grant: Grant | None, name: str) -> bool:
     """True if the token's user was removed from the channel since the token was issued."""
     return grant is not None and grant.is_revoked(table, (name,))
+
+
+def is_outdated(table: Revocations, grant: Grant | None, name: str) -> bool:
+    """True if a token or signed URL names no user, and may be older than a ban or a removal from this channel."""
+    if grant is None or not table.stamp or grant.user is not None:
+        return False
+    scopes = name, EVERYTHING
+    if grant.claims.iat == signed_urls.UNDATED:
+        return any(signed_urls.may_predate_withdrawal(table, grant, scope) for scope in scopes)
+    issued_s = int(grant.claims.iat) + (0 if grant.provider is None else grant.provider.rules.backdated_s)
+    rows = [(grant.app_id, issued_s)]
+    if grant.claims.exp - issued_s > limits.TOKEN_TTL_S_MAX:
+        rows.append(long_term(grant.app_id, issued_s))
+    return any(second <= table.last_withdrawal(app_id, scope)[1] for app_id, second in rows for scope in scopes)
+
+
+def withdrawal_of(table: Revocations, grant: Grant, name: str) -> Reason | None:
+    """Returns why a token has lost a channel that it covers, or None."""
+    if is_removed(table, grant, name):
+        return Cause.USER_REMOVED(channel=name)
+    return Cause.AUTH_OUTDATED() if is_outdated(table, grant, name) else None
+
+
+def private_channel_of(app: App, key: bytes) -> str | None:
+    """Returns the app's private channel that has the name of a stream's key, and so may share the stream's log.
+
+    With the default `stream_prefix`, there is none.
+    """
+    name = key.removeprefix(app.prefix)
+    is_private = name.startswith((b"private-", b"presence-")) and key.startswith(app.prefix)
+    return name.decode(errors="replace") if is_private else None

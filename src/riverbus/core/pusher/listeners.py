@@ -104,7 +104,12 @@ def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, no
 
 
 def check_removals(table: Revocations, channels: Admitted) -> None:
-    """Raises BadRequest if the reader's user was removed from all its channels. Otherwise it gets the others."""
+    """Raises BadRequest if the reader's user was removed from all its channels. Otherwise it gets the others.
+
+    It is also raised if a credential without a user must be replaced.
+    """
+    if any(grants.is_outdated(table, grant, name) for name, grant in channels.grants.items()):
+        raise BadRequest(Cause.AUTH_OUTDATED())
     names = [name for name in channels.grants if name != channels.whole]
     if all(grants.is_removed(table, channels.grants[name], name) for name in names):
         raise BadRequest(Cause.USER_REMOVED(channel=names[0]))
@@ -193,6 +198,7 @@ class WebListener(WebSession):
             floor = self._floor_of(name, grant, listed, channels.signed_id)
             self._waiting.append(Join(name, since=since or None, witness=witnesses.get(shard), floor=floor))
             if grant is not None:
+                self.pusher.holders.admit(self, name, grant)
                 grants.keep(self, name, grant)
         if len(channels.grants) > 1:
             shards = sorted({self.backend.shard_of(self.app.prefix + name.encode()) for name in channels.grants})

@@ -171,7 +171,12 @@ class NamedSession(WebSession):
         self.asked_at = self.backend.time()
         if self.asked:
             return True
-        if self.is_blocked or self.is_returning or (self.catch_up is not None and not self.catch_up.is_empty):
+        if (
+            self.is_blocked
+            or self.is_cut_off
+            or self.is_returning
+            or (self.catch_up is not None and not self.catch_up.is_empty)
+        ):
             return False
         if not self.has_output and self.taken_bytes == self.quiet_bytes:
             self._come_to(self.returns.mark, self.asked_at)

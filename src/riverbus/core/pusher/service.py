@@ -23,6 +23,7 @@ from riverbus.commands import (
     Command,
     Dismiss,
     PresenceUpdate,
+    RevokeTokens,
     StreamTake,
     WebClientsLost,
     WithdrawAccess,
@@ -51,7 +52,7 @@ from riverbus.core.pusher.token_waits import TokenWaits
 from riverbus.core.pusher.user_connections import AccessHolders
 from riverbus.core.pusher.users import SignedIn
 from riverbus.core.sessions.registry import Registry
-from riverbus.messages import BusError
+from riverbus.messages import BusError, NotAccepted
 from riverbus.messages.http_streams import END_HOOKS, OWN_ENDS
 from riverbus.messages.pusher import (
     USER_CHANNEL,
@@ -68,9 +69,10 @@ from riverbus.messages.pusher import (
     failure_of,
 )
 from riverbus.messages.refusals import Cause, Reason
-from riverbus.messages.revocations import EVERYTHING
+from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
 
 _POLL_S = 1.0
+_CUT_OFF = Failure(4200, Cause.NO_MAJORITY())  # the client may try another node at once
 _NO_TRAFFIC = AppTraffic()
 
 
@@ -90,8 +92,10 @@ class PusherService:
         self.provider_keys = ProviderKeys(registry, keys_from_home)
         self.tokens = Tokens(lambda: registry.backend.view.revocations, self.provider_keys.keys_of)
         self.token_waits = TokenWaits(registry, self.tokens, self.provider_keys)
-        self.holders = AccessHolders(registry.backend)
-        self._followed_stamp = registry.backend.view.revocations.stamp
+        self.holders = AccessHolders(registry)
+        table = registry.backend.view.revocations
+        self._followed = table, table.stamp, table.changes
+        registry.access_lease.on_expired.append(self._on_lease_expired)
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)
         self.sightings = ClientWebhookEvents(registry.backend, registry.counters, origin)
@@ -190,19 +194,26 @@ class PusherService:
         self.counts.configure(list(apps.values()))
         for session in sessions:
             self._follow_app(session)
+        self._check_readers()
         self.on_apps(keys, sessions)
 
     def _follow_app(self, session: WebSession) -> None:
         before = session.app
+        app = self.apps.get(before.key)
         if (refusal := self.refusal(before.key)) is not None:
-            session.fail(refusal)
-            return
-        app = self.apps[before.key]
-        if (before.id, before.prefix) != (app.id, app.prefix):
-            session.fail(failure_of(Cause.APP_CHANGED()))
+            session.send_away(refusal)
+        elif app is None or (before.id, before.prefix) != (app.id, app.prefix):
+            session.send_away(failure_of(Cause.APP_CHANGED()))
         else:
             session.app = app
-            self._start_wanted(session, before)
+            if session.has_signature and not set(before.secrets) <= set(app.secrets):
+                session.send_away(failure_of(Cause.APP_CHANGED()))
+            elif not grants.has_lapsed(session):
+                self._start_wanted(session, before)
+
+    def _check_readers(self) -> None:
+        for reader in list(self.holders.readers):
+            reader.check_access()
 
     def app_of(self, channel: bytes) -> App | None:
         """Returns the app whose prefix the channel has. The built-in app's is empty, so any other goes first."""
@@ -340,6 +351,7 @@ class PusherService:
         self.token_waits.forget(session)
         self.presence.on_end(session)
         self.users.on_end(session)
+        self.holders.unidentified.discard(session)
         for user in session.users:
             self.holders.remove(session.app.id, user, session)
 
@@ -351,6 +363,8 @@ class PusherService:
     def count_readers(self, app: App, more: int) -> None:
         """Adds `more` to the connection counts, for live readers of streams that have no session."""
         self._readers += more
+        if more > 0 and not self._is_polling:
+            self._poll()
         self.traffic[app.id].connected += more
         self.tally.note(WEB_CLIENTS, "", more)
         self.tally.note(APP_WEB_CLIENTS, app.id, more)
@@ -375,18 +389,37 @@ class PusherService:
     # --- withdrawals of access ----------------------------------------------------------------------------------------
 
     def follow_withdrawals(self) -> None:
-        """Acts on the new withdrawals in the table of revocations. Call it before anything later is delivered."""
+        """Acts on the new rows in the table of revocations. Call it before anything later is delivered."""
         table = self.registry.backend.view.revocations
-        followed, self._followed_stamp = self._followed_stamp, table.stamp
-        if self.sessions or self._readers or self.presence.has_members:
-            for key in table.withdrawn_after(followed):
-                self.withdraw(*key, table.stamp_of(*key))
+        (followed_table, stamp, changes), self._followed = self._followed, (table, table.stamp, table.changes)
+        if not (self.sessions or self._readers or self.presence.has_members):
+            return
+        for key in table.withdrawn_after(stamp):
+            self.withdraw(*key, table.stamp_of(*key))
+        if table is followed_table:
+            for app_id, user, _, *withdrawal in table.since(changes):
+                if not withdrawal:
+                    self.withdraw(app_id, user, ONLY_TOKENS)
+        else:  # a snapshot does not say which rows are new
+            for session in [session for session in self.sessions.values() if session.grants]:
+                grants.has_lapsed(session)
+            self._check_readers()
 
     def withdraw(self, app_id: str, user: str, scope: str, stamp: float = inf) -> None:
-        """Takes a channel, or EVERYTHING, from the user's connections that began here before `stamp`."""
-        self.holders.withdraw(app_id, user, scope, stamp)
+        """Takes a channel, EVERYTHING or ONLY_TOKENS from the user's connections that began here before `stamp`."""
         if (app := self.by_id.get(app_id)) is not None:
-            self.presence.end_grace((app.prefix + scope.encode(), user.encode()))
+            self.holders.withdraw(app, user, scope, stamp)
+            if scope != ONLY_TOKENS:
+                self.presence.end_grace((app.prefix + scope.encode(), user.encode()))
+
+    def _on_lease_expired(self) -> None:
+        """Sends away all clients that have presented a credential, because it may have been withdrawn since."""
+        for session in self.sessions.values():
+            if session.has_signature or session.grants:
+                session.on_blocked()  # so that it loses the events of this turn too
+                session.send_away(_CUT_OFF)
+        for reader in list(self.holders.readers):
+            reader.fail(NotAccepted(str(_CUT_OFF.message)))
 
     def expel(self, session: WebSession, channel: bytes) -> None:
         """Ends a subscription at any stage. Its member gets no grace period."""
@@ -414,7 +447,7 @@ class PusherService:
             self.users.on_changes(changes)
         elif isinstance(command, Dismiss):
             self._on_dismiss(command)
-        elif isinstance(command, WithdrawAccess):
+        elif isinstance(command, RevokeTokens | WithdrawAccess):
             self.follow_withdrawals()
         elif isinstance(command, WebClientsLost):
             self.returns.on_lost(command)
@@ -434,12 +467,12 @@ class PusherService:
     def _poll(self) -> None:
         """Checks a share of the clients for silence and lapsed tokens, so that each is checked every WEB_POLL_S.
 
-        It runs once a second. It also polls subscriber counts and resume points, and disconnects some clients while
-        this node reaches no majority.
+        It runs once a second. It also renews the access lease, polls subscriber counts and resume points, and
+        disconnects some clients while this node reaches no majority.
         """
         backend, queue = self.registry.backend, self._queue
         now = backend.time()
-        self._is_polling = bool(self.sessions) or self.is_alone or self.returns.is_busy
+        self._is_polling = bool(self.sessions or self._readers) or self.is_alone or self.returns.is_busy
         if self._is_polling:
             backend.schedule(now + _POLL_S, self._poll)
             self.registry.access_lease.renew(self._on_read_index)
@@ -448,7 +481,7 @@ class PusherService:
         if self.is_alone:
             staying = [session for session in self.sessions.values() if not session.is_closing]
             for session in staying[: len(self.sessions) // limits.WEB_LEAVE_S + 1]:
-                session.fail(Failure(4200, Cause.NO_MAJORITY()))  # it may try another node at once
+                session.fail(_CUT_OFF)
         # The share must not shrink as closed sessions leave the queue, or the clients behind them are checked late.
         self._queue_lengths.append(len(queue))
         for _ in range(min(len(queue), max(self._queue_lengths) // limits.WEB_POLL_S + 1)):

@@ -21,6 +21,7 @@ from riverbus.core.journal.journal import Party
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import WEB_SILENT
 from riverbus.core.ports.interfaces import Output
+from riverbus.core.pusher import grants
 from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
 from riverbus.core.pusher.shared_limits import NOTHING
 from riverbus.core.pusher.user_connections import TERMINATED, removal_of
@@ -28,7 +29,7 @@ from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import ErrorReply, Message, MessageId
 from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames, failure_of
 from riverbus.messages.refusals import Cause
-from riverbus.messages.revocations import EVERYTHING
+from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
 
 FAILED = "pusher:subscription_error"
 PRIVATE = ("private-", "presence-")
@@ -59,9 +60,11 @@ class WebSession(Subscriber):
         "access_stamp",
         "app",
         "began_at",
+        "checks_grants_at",
         "encoders",
         "ended_by",
         "grants",
+        "has_signature",
         "heard_at",
         "is_joining",
         "is_let_in",
@@ -69,6 +72,7 @@ class WebSession(Subscriber):
         "is_pinged",
         "is_resuming",
         "joining",
+        "last_words",
         "member_of",
         "missed_counts",
         "missed_members",
@@ -109,6 +113,9 @@ class WebSession(Subscriber):
         self.ended_by: tuple[int, str] | None = None  # the code and reason of its end, if either side has given one
         self.is_let_in = False  # it was let into a channel for which its app's backend has signed
         self.grants: dict[str, Grant] = {}  # by the names of the channels that it has by a token (grants.py)
+        self.checks_grants_at = 0.0  # when the next of them expires, if that is soon
+        self.has_signature = False  # it has a private channel or a sign-in by a Pusher signature
+        self.last_words: tuple[Failure, float] | None = None  # the arguments of `send_away`
         # Subscriptions that wait for the disk, in order.
         self.joining: dict[bytes, tuple[Join, Callable[[Past], None]]] = {}
         self.is_joining = False  # a task works on them
@@ -171,7 +178,7 @@ class WebSession(Subscriber):
         self.heard_at = self.backend.time()
         self.is_pinged = False
         for message in messages:
-            if self.is_closed or self.is_closing:
+            if self.is_closed or self.is_closing or self.is_cut_off:
                 return
             if not self.pusher.token_waits.holds(self, message):
                 self.handle_one(message)
@@ -191,7 +198,7 @@ class WebSession(Subscriber):
         """Handles the client events that have waited for the subscriptions sent before them."""
         events, self.postponed = self.postponed, ()
         for event in events:
-            if not self.is_closed and not self.is_closing:
+            if not self.is_closed and not self.is_closing and not self.is_cut_off:
                 self.pusher.handlers[ClientEvent](self, event)
 
     def on_cache_miss(self, channel: bytes) -> None:
@@ -253,8 +260,18 @@ class WebSession(Subscriber):
     def private_names(self) -> list[str]:
         return [name for name in map(self.name_of, self._all_channels()) if name.startswith(PRIVATE)]
 
+    @property
+    def is_starting(self) -> bool:
+        """True if the client may have been admitted to a channel whose subscription has not begun."""
+        return self.is_joining or any(
+            self.app.prefix + name.encode() not in self.subscribed["bus"] for name in self.grants
+        )
+
     def withdraw(self, scope: str) -> None:
-        """Takes away the channel of this name, or EVERYTHING."""
+        """Takes away the channel of this name, EVERYTHING, or with ONLY_TOKENS what revoked tokens have granted."""
+        if scope == ONLY_TOKENS:
+            grants.has_lapsed(self)
+            return
         if scope == EVERYTHING:
             self.end_access(TERMINATED)
             return
@@ -275,6 +292,34 @@ class WebSession(Subscriber):
         for channel in self._all_channels():
             self.pusher.expel(self, channel)
         self.fail(failure)
+
+    def send_away(self, failure: Failure, refused: str = "", close_at: float = 0.0) -> None:
+        """Stops all deliveries now, and closes the connection with an error, but not before `close_at`.
+
+        Unlike `end_access`, this is for a client that may come back. It keeps its grace period in presence channels,
+        and the position from which it resumes. The run queue ends the session, so many can be sent away in one turn.
+        """
+        if not self.is_closed and not self.is_cut_off:
+            self.registry.fanout.spill()
+            self._record(failure, refused)
+            self.last_words, self.is_cut_off = (failure, close_at), True
+            self.need_catch_up()
+            self.want_turn()
+
+    def close_without_backlog(self) -> None:
+        if self.last_words is None or self.is_closing:
+            super().close_without_backlog()
+            return
+        failure, close_at = self.last_words
+        self.output.write(self.take())
+        self.on_closed()
+
+        def close() -> None:
+            self.is_closing = True
+            self.output.write(self.encoder.fail(failure))
+            self.output.close()
+
+        close() if close_at <= self.backend.time() else self.backend.schedule(close_at, close)
 
     # --- for clients that resume by name (resuming.py) ----------------------------------------------------------------
 
@@ -304,13 +349,18 @@ class WebSession(Subscriber):
 
         `refused` says what the client has asked for in vain (core/journal/web_refusals.py), unless the code does.
         """
+        if self.is_cut_off:
+            return
+        self._record(failure, refused)
+        self.send(self.encoder.fail(failure))
+        self.is_closing = self.is_closing or failure.is_final
+
+    def _record(self, failure: Failure, refused: str) -> None:
         if not self.is_closed and not self.is_closing:
             if refused := refused or _REFUSED.get(failure.code, ""):
                 self.pusher.debug.refuse_session(self, refused, failure.code, failure.message, failure.channel or "")
             if failure.is_final:
                 self.ended_by = failure.code, str(failure.message)
-        self.send(self.encoder.fail(failure))
-        self.is_closing = self.is_closing or failure.is_final
 
     def on_close_frame(self, code: int, reason: str) -> None:
         """Records the code and reason of the frame that closes the WebSocket.
@@ -327,7 +377,7 @@ class WebSession(Subscriber):
         super().disconnect(reason)
 
     def send(self, frame: bytes) -> None:
-        if not self.is_closed and not self.is_closing:
+        if not self.is_closed and not self.is_closing and not self.is_cut_off:
             self.add_reply(frame)
 
     def own_part(self, frames: SparingFrames) -> bytes:

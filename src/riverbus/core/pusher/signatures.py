@@ -20,21 +20,30 @@ TIMESTAMP_APART_S = 600
 sign = hmac_sha256
 
 
+def _secret_of(app: App, signature: str, text: str) -> str | None:
+    """Returns the secret that has signed the text: the present one, or another that the app accepts. Otherwise None."""
+    if signature.isascii():
+        for secret in app.secrets:
+            if hmac.compare_digest(sign(secret, text), signature):
+                return secret
+    return None
+
+
 def is_signed(app: App, signature: str, text: str) -> bool:
-    """True if the text is signed with the present secret, or with another that the app accepts, such as the old one."""
-    if not signature.isascii():
-        return False
-    is_present = hmac.compare_digest(sign(app.secret, text), signature)
-    return is_present or any(hmac.compare_digest(sign(other, text), signature) for other in app.secrets[1:])
+    return _secret_of(app, signature, text) is not None
 
 
-def is_authorized(app: App, auth: str, text: str) -> bool:
-    """True if `auth` has the app's key and its signature of the text.
+def signer_of(app: App, auth: str, text: str) -> str | None:
+    """Returns the secret with which `auth` signs the text, or None.
 
     `auth` is `KEY:signature`, as an app's backend gives it to a client.
     """
     key, _, signature = auth.partition(":")
-    return key == app.key and is_signed(app, signature, text)
+    return _secret_of(app, signature, text) if key == app.key else None
+
+
+def is_authorized(app: App, auth: str, text: str) -> bool:
+    return signer_of(app, auth, text) is not None
 
 
 def auth_refusal(app: App, auth: str, text: str) -> Reason:

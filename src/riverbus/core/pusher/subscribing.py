@@ -32,7 +32,7 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import MEMBERS_FULL, RESTORE_GAP, WEB_UNSIGNED
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.queries import PresenceMembers
-from riverbus.core.pusher import admissions, grants
+from riverbus.core.pusher import admissions, grants, signed_urls
 from riverbus.core.pusher.resuming import NamedSession
 from riverbus.core.pusher.session import FAILED, PRIVATE, Past, WebSession
 from riverbus.core.pusher.signatures import auth_refusal, is_authorized
@@ -100,7 +100,7 @@ def _check_user(session: WebSession, wanted: Join, grant: Grant | None) -> bool:
     user = user_named_in(wanted.channel_data) if grant is None else grant.user
     if user is not None and not holders.identify(session, user):
         return False
-    if grant is not None and user is not None:
+    if grant is not None:
         is_removed = grants.is_removed(session.backend.view.revocations, grant, name)
         must_reconnect = False
     else:
@@ -112,8 +112,8 @@ def _check_user(session: WebSession, wanted: Join, grant: Grant | None) -> bool:
         session.counters.drop(WEB_UNSIGNED, session.label)
         session.notify_removed(name)
     if must_reconnect:
-        session.fail(OUTDATED)
-    return not (is_removed or must_reconnect)
+        session.send_away(OUTDATED)
+    return not (is_removed or must_reconnect) and holders.admit(session, name, grant)
 
 
 def refuse(session: WebSession, name: str, reason: Reason) -> None:
@@ -349,6 +349,8 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | R
             return Cause.TOKEN_LACKS_CHANNEL(channel=name)
         if grant.user is None and name.startswith(_PRESENCE):
             return Cause.TOKEN_USER_MISSING(purpose="a presence channel")
+        if grants.is_outdated(session.backend.view.revocations, grant, name):
+            return Cause.AUTH_OUTDATED()
     elif name.startswith(PRIVATE):
         texts = _signed_texts(session.socket_id, wanted)
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
@@ -412,12 +414,7 @@ def stream_access(
         if isinstance(grant, Reason):
             return grant
         return grant if grant.may_subscribe(name) else Cause.TOKEN_LACKS_CHANNEL(channel=name)
-    expires = query.get("expires", "")
-    if not is_authorized(app, auth, f"sse:{expires}:{name}"):
-        return auth_refusal(app, auth, f"sse:{expires or 'EXPIRES'}:{name}")
-    if not expires.isdecimal() or int(expires[:20]) < now_s:
-        return Cause.AUTH_EXPIRED()
-    return None
+    return signed_urls.grant_of(app, name, query, now_s)
 
 
 def _start(recent: list[Message], end: MessageId, since: MessageId | int) -> MessageId:

@@ -11,6 +11,8 @@ A Pusher signature contains no timestamp, but it is valid for only one socket. I
 as its connection, and each connection records the revocation number (`stamp`) that was current when it started. If a
 signature may predate a withdrawal, the client must reconnect. Asking for a new signature would not help, because the
 backend would produce the same bytes for the same socket.
+
+unidentified.py handles the connections that belong to no user.
 """
 
 from __future__ import annotations
@@ -23,16 +25,21 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 from riverbus import limits
+from riverbus.core.pusher.unidentified import UnidentifiedSessions
 from riverbus.messages.pusher import decode_json, failure_of
 from riverbus.messages.refusals import Cause, Reason
-from riverbus.messages.revocations import EVERYTHING
+from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
 
 if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import Backend
+    from riverbus.core.access.tokens import Grant
     from riverbus.core.pusher.session import WebSession
+    from riverbus.core.sessions.registry import Registry
+    from riverbus.messages import BusError
+    from riverbus.messages.pusher import App
 
 TERMINATED = failure_of(Cause.USER_BANNED())
 OUTDATED = failure_of(Cause.ACCESS_CHANGED())
+UNKNOWN_USER = ""  # holds the live readers whose stream is also a private channel, and whose token names no user
 _TOO_MANY_USERS = failure_of(Cause.USERS_TOO_MANY())
 
 
@@ -42,7 +49,16 @@ class AccessHolder(Protocol):
     access_stamp: int  # `Revocations.stamp` when it began
 
     def withdraw(self, scope: str) -> None:
-        """Takes away the channel of this name, or EVERYTHING."""
+        """Takes away the channel of this name, EVERYTHING, or with ONLY_TOKENS what revoked tokens have granted."""
+
+
+class StreamReader(AccessHolder, Protocol):
+    """A live reader of a stream (core/streams/reading.py)."""
+
+    def check_access(self) -> bool:
+        """Ends the reader and returns False if its credential or its app is no longer valid."""
+
+    def fail(self, error: BusError) -> None: ...
 
 
 class _Named(msgspec.Struct):
@@ -53,11 +69,16 @@ _named = msgspec.json.Decoder(_Named)
 
 
 class AccessHolders:
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
+    def __init__(self, registry: Registry) -> None:
+        self._backend = registry.backend
+        self._lease = registry.access_lease
+        self.unidentified = UnidentifiedSessions(registry)
+        self.readers: dict[StreamReader, None] = {}
+        self._last_stamps: dict[str, float] = {}  # by app id: the newest withdrawal, even if its row has expired
         # By app id and user. Most users have one connection, and a list takes a third of a dict's memory.
         self._holders = defaultdict[str, dict[str, list[AccessHolder]]](dict)
         self.apps_with_tokens: set[str] = set()  # the ids of the apps whose tokens this process has accepted
+        self.url_lifetimes_s: dict[str, int] = {}  # by app id: the longest of its undated URLs (signed_urls.py)
 
     def add(self, app_id: str, user: str, holder: AccessHolder) -> None:
         self._holders[app_id].setdefault(user, []).append(holder)
@@ -68,11 +89,40 @@ class AccessHolders:
         if not of_app[user]:
             del of_app[user]
 
-    def withdraw(self, app_id: str, user: str, scope: str, stamp: float = inf) -> None:
-        """Takes a channel, or EVERYTHING, from the user's connections that began before `stamp`."""
-        for holder in list(self._holders[app_id].get(user, ())):
+    def withdraw(self, app: App, user: str, scope: str, stamp: float = inf) -> None:
+        """Takes a scope from the connections that began before `stamp`, and that are or may be this user's."""
+        of_app = self._holders[app.id]
+        for holder in [*of_app.get(user, ()), *of_app.get(UNKNOWN_USER, ())]:
             if holder.access_stamp < stamp:
                 holder.withdraw(scope)
+        if scope != ONLY_TOKENS:
+            self._last_stamps[app.id] = min(stamp, self._backend.view.revocations.stamp)
+            self.unidentified.withdraw(app.id, app.prefix, scope, stamp)
+
+    def admit(self, session: WebSession, scope: str, grant: Grant | None) -> bool:
+        """Records that a valid token, or else a signature, grants a channel or with EVERYTHING a sign-in.
+
+        Returns False if the client must reconnect instead, because the credential may predate a withdrawal.
+        """
+        if self._lease.has_expired_since(session.began_at) or (grant is None and self._has_outlived_rows(session)):
+            session.send_away(OUTDATED)
+            return False
+        if not session.users:
+            table, app_id = self._backend.view.revocations, session.app.id
+            is_signed_earlier = grant is None and self._predates_a_withdrawal(session)
+            if is_signed_earlier and any(
+                table.last_withdrawal(app_id, each)[0] > session.access_stamp for each in (scope, EVERYTHING)
+            ):
+                self.unidentified.send_away(session)
+                return False
+            self.unidentified.add(session)
+        session.has_signature |= grant is None
+        return True
+
+    def _has_outlived_rows(self, session: WebSession) -> bool:
+        """True if the row of a withdrawal that happened during this connection may have expired."""
+        is_old = self._backend.time() - session.began_at > limits.TOKEN_TTL_S_MAX
+        return is_old and self._last_stamps.get(session.app.id, 0) > session.access_stamp
 
     def identify(self, session: WebSession, user: str) -> bool:
         """Records that a connection is this user's. Returns False if that has ended it.
@@ -86,10 +136,12 @@ class AccessHolders:
             return False
         session.users += (user,)
         self.add(session.app.id, user, session)
-        if self._predates_a_withdrawal(session):
+        self.unidentified.discard(session)
+        is_unknown = self._has_outlived_rows(session)
+        if is_unknown or self._predates_a_withdrawal(session):
             names = session.private_names()
-            if names and self.is_outdated(session, (EVERYTHING, *names)):
-                session.end_access(OUTDATED)
+            if names and (is_unknown or self.is_outdated(session, (EVERYTHING, *names))):
+                session.send_away(OUTDATED)
                 return False
         return True
 

@@ -100,6 +100,8 @@ class SignedIn:
         if grant is None and session.pusher.holders.is_outdated(session, [EVERYTHING]):
             session.end_access(OUTDATED)
             return
+        if not session.pusher.holders.admit(session, EVERYTHING, grant):
+            return
         if grant is not None:
             grants.keep(session, grants.SIGN_IN, grant)
         session.notify("pusher:signin_success", {"user_data": user_data})

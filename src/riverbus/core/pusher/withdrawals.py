@@ -24,7 +24,9 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from riverbus import limits
 from riverbus.commands import RevokeTokens, WithdrawAccess
-from riverbus.core.pusher import grants, users
+from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher import grants, signed_urls, users
 from riverbus.core.sessions.confirmations import Findings, Unconfirmed, Withdrawal
 from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import App, BadRequest
@@ -58,7 +60,7 @@ class _WithdrawalCall:
     _what: Withdrawal
     _next_second_at: float
     _done: Callable[[Outcome], None]
-    _refusal: BadRequest | None = None
+    _outcome: Outcome = None  # a failure that is reported after the remaining steps
 
     def __post_init__(self) -> None:
         self._backend = self._pusher.registry.backend
@@ -73,16 +75,13 @@ class _WithdrawalCall:
         else:
             grants.write_revocation(self._backend, app, WithdrawAccess(app.id, user, until_s, scope), self._on_row)
 
-    def _on_row(self, outcome: object) -> None:
-        if not isinstance(outcome, ErrorReply):
-            self._confirm(outcome if isinstance(outcome, BusError) else None)
-            return
-        self._what.has_row = False
-        self._refusal = BadRequest(Cause.REVOCATIONS_FULL(problem=outcome.text.removeprefix("ERR ")))
-        if self._what.scope == ONLY_TOKENS:
-            self._done(self._refusal)
-        else:
+    def _on_row(self, write: object) -> None:
+        self._outcome = _failure_of(write)
+        self._what.has_row = self._outcome is None
+        if self._what.has_row or (isinstance(write, ErrorReply) and self._what.scope != ONLY_TOKENS):
             self._confirm(None)
+        else:
+            self._done(self._outcome)
 
     def _confirm(self, error: BusError | None) -> None:
         if error is None:
@@ -91,17 +90,35 @@ class _WithdrawalCall:
             self._done(error)
 
     def _on_confirmed(self, found: Findings, error: Unconfirmed | None) -> None:
-        if self._refusal or error:
-            self._done(self._refusal or error)
-            return
+        if error is not None and self._outcome is None:
+            self._outcome = error
+        if found.urls_expire_s and self._what.has_row:
+            self._next_second_at = max(self._next_second_at, self._backend.time() + 1 + limits.WITHDRAWAL_SKEW_S)
+            row = signed_urls.row_for(self._app.id, self._what.scope, found.urls_expire_s)
+            submit_one(self._backend, USERS_SHARD, row, partial(self._finish, found))
+        else:
+            self._finish(found, None)
+
+    def _finish(self, found: Findings, last_write: object) -> None:
+        outcome = self._outcome or _failure_of(last_write)
         answer_at = self._backend.time()
-        if found.has_tokens and self._what.scope != ONLY_TOKENS and self._app.ban_waits is not False:
+        has_timestamps = found.has_tokens and self._what.scope != ONLY_TOKENS
+        if outcome is None and has_timestamps and self._app.ban_waits is not False:
             answer_at = max(answer_at, self._next_second_at)
-        self._backend.schedule(answer_at, partial(self._done, None))
+        self._backend.schedule(answer_at, partial(self._done, outcome))
+
+
+def _failure_of(write: object) -> Outcome:
+    if isinstance(write, ErrorReply):
+        return BadRequest(Cause.REVOCATIONS_FULL(problem=write.text.removeprefix("ERR ")))
+    return write if isinstance(write, BusError) else None
 
 
 def on_confirming(pusher: PusherService, what: Withdrawal) -> Findings:
     """Does this process's part of a withdrawal, after the process has tried to catch up with the log."""
     if not what.has_row:
         pusher.withdraw(what.app_id, what.user, what.scope)
-    return Findings(what.app_id in pusher.holders.apps_with_tokens)
+    found = Findings(what.app_id in pusher.holders.apps_with_tokens)
+    if what.scope != ONLY_TOKENS and (lifetime_s := pusher.holders.url_lifetimes_s.get(what.app_id)):
+        found.urls_expire_s = pusher.registry.backend.wall_ms() // 1000 + lifetime_s
+    return found

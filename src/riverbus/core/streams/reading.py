@@ -23,9 +23,10 @@ from riverbus.core.access.tokens import Grant
 from riverbus.core.delivery.waiting import BlockedRead
 from riverbus.core.model.shares import Shares
 from riverbus.core.ports.queries import ReadStream
+from riverbus.core.pusher import grants
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.session import WebSession
-from riverbus.core.pusher.user_connections import TERMINATED
+from riverbus.core.pusher.user_connections import TERMINATED, UNKNOWN_USER
 from riverbus.core.pusher.watches import READER, Subject, stream_name
 from riverbus.core.streams.ports import EventEncoder, ReadClient, Shared, StreamSource
 from riverbus.core.streams.tenants import Tenant
@@ -121,7 +122,12 @@ class PageReader:
 
     def _lapse(self, grant: Grant) -> Reason | None:
         pusher = self.service.pusher
-        return pusher.tokens.lapse(pusher.apps.get(self.read.app.key), grant, self.backend.wall_ms() / 1000)
+        read, now_s = self.read, self.backend.wall_ms() / 1000
+        lapse = pusher.tokens.lapse(pusher.apps.get(read.app.key), grant, now_s)
+        table = self.backend.view.revocations
+        if lapse is None and table.stamp and (channel := grants.private_channel_of(read.app, read.key)):
+            return grants.withdrawal_of(table, grant, channel)
+        return lapse
 
     def _record(self, first: StreamPage) -> None:
         """Notes the reader in its app's debug log. HEAD reads no message, and a refusal has a record of its own."""
@@ -166,13 +172,24 @@ class LiveReader(PageReader, BlockedRead):
         if self.read.tenant:
             self.service.live_readers.add(self.read.tenant, 1)
         self.access_stamp = self.backend.view.revocations.stamp
-        if user := self.read.user:
+        self.service.pusher.holders.readers[self] = None
+        if (user := self._holder) is not None:
             self.service.pusher.holders.add(self.read.app.id, user, self)
         self._wait(limits.WEB_POLL_S)
         self.fetch()
 
+    @property
+    def _holder(self) -> str | None:
+        """The user whose withdrawals concern this reader, or None."""
+        read = self.read
+        if read.user or read.grant is None:
+            return read.user or None
+        return None if grants.private_channel_of(read.app, read.key) is None else UNKNOWN_USER
+
     def _wait(self, seconds: float) -> None:
         now = self.backend.time()
+        if self.read.grant is not None:
+            seconds = min(seconds, self.read.grant.claims.exp - (self.backend.wall_ms() - 1) / 1000)
         self.service.pusher.registry.blocked.add(self, min(self._ends_at, now + seconds))
 
     def leave(self) -> None:
@@ -186,12 +203,28 @@ class LiveReader(PageReader, BlockedRead):
             self.queue_position = 0
             if self.read.tenant:
                 self.service.live_readers.add(self.read.tenant, -1)
-            if user := self.read.user:
+            del self.service.pusher.holders.readers[self]
+            if (user := self._holder) is not None:
                 self.service.pusher.holders.remove(self.read.app.id, user, self)
 
     def withdraw(self, scope: str) -> None:
-        if scope == EVERYTHING:
+        if scope == EVERYTHING and self.read.user:
             self.fail(BadRequest(TERMINATED.message))
+        else:
+            self.check_access()
+
+    def check_access(self) -> bool:
+        """Ends the reader and returns False if its credential or its app is no longer valid."""
+        read = self.read
+        app = self.service.pusher.apps.get(read.app.key)
+        reason = None if read.grant is None else self._lapse(read.grant)
+        if app is None or not app.is_enabled or app.stream_prefix != read.app.stream_prefix:
+            reason = reason or Cause.APP_CHANGED()
+        elif read.grant is None and not set(read.app.secrets) <= set(app.secrets):  # it may have sent that secret
+            reason = Cause.APP_CHANGED()
+        if reason is not None:
+            self.fail(BadRequest(reason))
+        return reason is None
 
     def release_client(self) -> ReadClient | None:
         client, self.client = self.client, None
@@ -261,16 +294,11 @@ class LiveReader(PageReader, BlockedRead):
 
         It runs every WEB_POLL_S, and more often for a short TTL: a stream does not expire under a live reader.
         """
-        pusher = self.service.pusher
         read = self.read
         facts = self.facts
-        app = pusher.apps.get(read.app.key)
-        lapse = None if read.grant is None else self._lapse(read.grant)
-        if lapse:
-            self.fail(BadRequest(lapse))
-        elif app is None or not app.is_enabled or app.stream_prefix != read.app.stream_prefix:
-            self.fail(BadRequest(Cause.APP_CHANGED()))
-        elif self.backend.time() >= self._ends_at:
+        if not self.check_access():
+            return
+        if self.backend.time() >= self._ends_at:
             self.end()
         else:
             self.wait_on()

@@ -14,8 +14,8 @@ from riverbus.commands.http_streams import StreamWrite
 from riverbus.core.access.tokens import Grant
 from riverbus.core.model.shares import Shares
 from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher import grants
 from riverbus.core.pusher.service import PusherService
-from riverbus.core.pusher.session import PRIVATE
 from riverbus.core.streams import search
 from riverbus.core.streams.ports import ReadClient, StreamSource
 from riverbus.core.streams.reading import EventReader, LiveReader, LongPoll, PageReader, StreamRead
@@ -32,16 +32,6 @@ class MissingRight(BadRequest):
     def __init__(self, grant: Grant, right: str) -> None:
         super().__init__(Cause.TOKEN_LACKS_STREAM(right=right))
         self.grant = grant
-
-
-def _private_channel_of(app: App, stream: str) -> str | None:
-    """Returns the app's private channel that has the name of a stream's key, and so may share the stream's log.
-
-    With the default `stream_prefix`, there is none.
-    """
-    key = app.stream_prefix + stream.encode(errors="surrogateescape")
-    channel = key.removeprefix(app.prefix).decode(errors="replace")
-    return channel if key.startswith(app.prefix) and channel.startswith(PRIVATE) else None
 
 
 class StreamService:
@@ -80,9 +70,12 @@ class StreamService:
                 raise MissingRight(grant, "stop and rights.write")
         elif not (grant.may_write(name) if writes else grant.may_read(name)):
             raise MissingRight(grant, "write" if writes else "read")
-        channel = _private_channel_of(app, name)
-        if channel is not None and not (grant.may_subscribe(channel) and grant.may_read_history(channel)):
-            raise MissingRight(grant, "subscribe and rights.history")
+        channel = grants.private_channel_of(app, app.stream_prefix + name.encode(errors="surrogateescape"))
+        if channel is not None:
+            if not (grant.may_subscribe(channel) and grant.may_read_history(channel)):
+                raise MissingRight(grant, "subscribe and rights.history")
+            if reason := grants.withdrawal_of(self._backend.view.revocations, grant, channel):
+                raise BadRequest(reason)
         self.pusher.holders.apps_with_tokens.add(app.id)
         return grant
 

@@ -133,8 +133,6 @@ def _refusal(record: Record, app: App) -> Words:
     error_code = details.get("error_code", "")  # a process of 0.5 gives none, and a later one may know more
     cause = CAUSES.get(error_code)
     advice = "" if cause is None else cause.advice
-    if cause is Cause.BAN_INCOMPLETE:  # its request has succeeded
-        return details["reason"], advice
     what = _REFUSED.get(record.what, record.what) + (f" to {channel}" if channel else "")
     if record.subject.stream and record.subject.user:
         what += f" by user {record.subject.user}"

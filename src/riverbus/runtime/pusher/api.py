@@ -18,15 +18,16 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import parse_query
-from riverbus.core.pusher import admissions, grants, publishing, users
+from riverbus.core.pusher import admissions, publishing
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
 from riverbus.core.pusher.subscribing import is_private
 from riverbus.core.pusher.withdrawals import withdraw
-from riverbus.messages import BusError, ErrorReply
+from riverbus.core.sessions.confirmations import Unconfirmed
+from riverbus.messages import BusError
 from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json, is_target
 from riverbus.messages.refusals import Cause
-from riverbus.messages.revocations import EVERYTHING
+from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
 from riverbus.runtime.pusher.channel_info import PRESENCE, ChannelInfo
 from riverbus.runtime.pusher.dispatch import (
     GET,
@@ -79,10 +80,10 @@ class Api:
             (GET, "/apps/{app}/channels/{channel}/history", one_by_one(self._history)),  # Sockudo's
             (GET, "/channels/{channel}/history", one_by_one(self._history)),
             (POST, "/apps/{app}/channels/{channel}/events", one_by_one(self._channel_event)),
-            (POST, "/apps/{app}/users/{user:path}/revoke_tokens", one_by_one(self._revoke)),
-            (POST, "/users/{user:path}/revoke_tokens", one_by_one(self._revoke)),
         )
         withdrawals = (
+            (POST, "/apps/{app}/users/{user:path}/revoke_tokens", one_by_one(self._revoke)),
+            (POST, "/users/{user:path}/revoke_tokens", one_by_one(self._revoke)),
             (POST, "/apps/{app}/users/{user:path}/terminate_connections", one_by_one(self._terminate)),
             (POST, "/users/{user:path}/terminate_connections", one_by_one(self._terminate)),  # Python's library uses it
             (POST, "/apps/{app}/channels/{channel}/users/{user:path}/remove", one_by_one(self._remove)),
@@ -239,9 +240,6 @@ class Api:
         user = exchange.target.params["user"]
         if not 0 < len(user) <= limits.WEB_USER_LENGTH_MAX:
             return json({})  # no connection has such a user
-        if exchange.app.terminate_revokes is False:
-            await self._turn.call(users.terminate, self._core, exchange.app, user)
-            return json({})
         return await self._withdraw(exchange, user, EVERYTHING)
 
     async def _remove(self, exchange: Exchange) -> Response:
@@ -251,20 +249,15 @@ class Api:
         return await self._withdraw(exchange, _user_of(exchange), name)
 
     async def _withdraw(self, exchange: Exchange, user: str, scope: str) -> Response:
-        """Takes access away. The status is 200 even if that is unconfirmed: libraries hide the body of any other."""
-        unconfirmed = await self._turn.call(withdraw, self._core.pusher, exchange.app, user, scope, _sent_s(exchange))
-        return json({"unconfirmed": unconfirmed} if unconfirmed else {})
+        """Takes access away, and responds with 200 only if the access has ended in every process."""
+        try:
+            await self._turn.call(withdraw, self._core.pusher, exchange.app, user, scope, _sent_s(exchange))
+        except Unconfirmed as error:
+            return refused(Cause.ACCESS_UNCONFIRMED(problem=error.reason))
+        return json({})
 
-    def _revoke(self, exchange: Exchange) -> None:
-        def done(outcome: object) -> None:
-            if isinstance(outcome, ErrorReply):
-                exchange.respond(refused(Cause.REVOCATIONS_FULL(problem=outcome.text.removeprefix("ERR "))))
-            else:
-                acknowledge(exchange, outcome)
-
-        user = _user_of(exchange)
-        self._turn.enter()
-        grants.revoke(self._core, exchange.app, user, _sent_s(exchange), done)
+    async def _revoke(self, exchange: Exchange) -> Response:
+        return await self._withdraw(exchange, _user_of(exchange), ONLY_TOKENS)
 
 
 def _user_of(exchange: Exchange) -> str:

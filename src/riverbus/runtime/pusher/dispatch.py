@@ -268,6 +268,18 @@ def confirm_apps(exchange: Exchange) -> None:
         raise BadRequest(Cause.APP_UNCONFIRMED())
 
 
+def holds_lease(exchange: Exchange) -> bool:
+    """True if this process knows all changes of access that it must (core/sessions/access_lease.py).
+
+    Call it within a turn. Like `knows_apps`, it may raise an exception so that the request waits for a read index.
+    """
+    lease = exchange.port.pusher.registry.access_lease
+    if lease.use():
+        return True
+    knows_apps(exchange)
+    return lease.is_held
+
+
 def token_error(exchange: Exchange, app: App, token: str) -> Reason | None:
     """Returns why a request's token can't be judged now, or None. Call it within a turn.
 

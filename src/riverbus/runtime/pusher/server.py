@@ -379,6 +379,9 @@ class PusherServer:
             return refusal
         if self.http.service.is_draining:
             return _STOPS
+        if not dispatch.holds_lease(request.state):
+            self.pusher.registry.counters.drop(WEB_REFUSED, address)
+            return failure_of(Cause.NO_MAJORITY())
         app = self.pusher.apps[app_key]
         is_new = not request.state.has_awaited_token  # else it was counted before its wait
         return self.pusher.crowd(app, address, self.web_clients_max, is_new) or app

@@ -32,7 +32,7 @@ from riverbus.core.streams.writing import Change, Outcome, PendingWrite, Writes
 from riverbus.messages import BusError
 from riverbus.messages.http_streams import NOW, LeaseRequest, StreamPage
 from riverbus.messages.pusher import App, BadRequest
-from riverbus.messages.refusals import Cause
+from riverbus.messages.refusals import Cause, Reason
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import connection_of
 from riverbus.runtime.pusher import origins
@@ -43,6 +43,7 @@ from riverbus.runtime.pusher.dispatch import (
     Route,
     Target,
     confirm_apps,
+    holds_lease,
     is_prefix,
     one_by_one,
     overload_error,
@@ -167,13 +168,15 @@ class StreamRoutes:
             raise BadRequest(refusal.message)
         if headers.get(b"sec-fetch-dest", b"empty") not in _DESTINATIONS:
             raise BadRequest(Cause.STREAM_EMBEDDED())
+        if not self.server.turn.has_begun:
+            self.server.turn.enter()  # the lease and tokens need the time
+        if not holds_lease(exchange):
+            self._refuse_for_now(exchange, Cause.APP_UNCONFIRMED())
         if exchange.target.route is self._batch_route:
             return  # its names and tokens are in its body
         (name, key), writes = requests.read_name(app, params["name"]), request.method not in GET
         query = requests.read_query(request.query) if request.query else {}
         bearer = bearer_of(headers.get(b"authorization", b""))
-        if not self.server.turn.has_begun:
-            self.server.turn.enter()  # a token needs the time
         if app.provider is not UNSET:
             self._await_token(exchange, app, query, bearer)
         is_stop = b"stream-closed" in headers and _is_stop(request)
@@ -191,9 +194,13 @@ class StreamRoutes:
         """Lets a request wait for its identity provider's keys. Raises BadRequest if they can't be had."""
         token = query.get("token", "") if bearer is None else bearer.decode("latin-1")
         if reason := token_error(exchange, app, token):
-            error = BadRequest(reason)
-            _Get(self, exchange, query.get("live", "")).fail(error)  # in a way that an EventSource retries
-            raise error
+            self._refuse_for_now(exchange, reason)
+
+    def _refuse_for_now(self, exchange: Exchange, reason: Reason) -> None:
+        """Responds in a way that an EventSource retries, and raises BadRequest."""
+        error = BadRequest(reason)
+        _Get(self, exchange, requests.read_query(exchange.request.query).get("live", "")).fail(error)
+        raise error
 
     def _count_refusal(self, reason: str, exchange: Exchange) -> None:
         self._pusher.registry.counters.drop(reason, self.server.address_of(exchange).host)
