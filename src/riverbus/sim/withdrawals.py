@@ -2,18 +2,20 @@
 
 The backend stops signing subscriptions for a user before it withdraws the user's access. The user's browser keeps
 trying the credentials that it already has: its token on any process, and its signatures on the socket for which they
-were issued. It also requests history. Half of the published events bypass the Raft log.
+were issued. It also requests history. Half of the published events bypass the Raft log. Each user has four browsers,
+of which two have credentials that name no user.
 
 - A5: An event that is published after a confirmed withdrawal does not reach the user. In a cluster with one shard, this
-  holds for logged events even if some process has not confirmed the withdrawal. In runs where nodes join and leave, the
-  rule is checked only for those logged events.
-- A6: A client loses only the access that the backend asked to withdraw from its user.
+  holds for logged events even if some process has not confirmed the withdrawal.
+- A6: A client loses only the access that the backend asked to withdraw from its user. Only a client that names no user
+  is made to authorize again because of another user.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import product
 from math import inf
 from random import Random
 from typing import Any
@@ -29,6 +31,7 @@ from riverbus.core.pusher.user_connections import TERMINATED
 from riverbus.core.pusher.withdrawals import Outcome, withdraw
 from riverbus.core.sessions.confirmations import Unconfirmed
 from riverbus.messages import Kind
+from riverbus.messages.refusals import Cause
 from riverbus.messages.revocations import EVERYTHING
 from riverbus.messages.tokens import Rights, issue
 from riverbus.sim.browsers import OTHER_APP, PusherJs, WebClients, WebSocketClient
@@ -66,8 +69,9 @@ class Moderator:
             return
         self.accounts = [self._new_account() for _ in range(_USERS)]
         for seat in range(_USERS):
-            for has_token in (False, True):
-                StubbornClient(self._web_clients, self, seat, has_token, Random(self._random.getrandbits(64)))
+            for has_token, is_named in product((False, True), repeat=2):
+                random = Random(self._random.getrandbits(64))
+                StubbornClient(self._web_clients, self, seat, random, has_token=has_token, is_named=is_named)
         self._publish_some()
         self._world.clock.after(1.0, self._call_some)
 
@@ -136,8 +140,6 @@ class Moderator:
     def on_heard(self, account: _Account, server: SimProcess, message: dict[str, Any]) -> None:
         era, _, number = message["data"].rpartition("/")
         is_ordered = message["event"] == "logged" and self._world.swarm.shards == 1
-        if self._world.swarm.has_operator and not is_ordered:
-            return
         ends = account.logged if is_ordered else account.confirmed
         last = min(ends.get(message["channel"], inf), ends.get(EVERYTHING, inf))
         if era == self._world.era and int(number) > last:
@@ -147,15 +149,21 @@ class Moderator:
         if scope not in account.asked:
             self._world.say("A6", account.name, f"lost {scope}, and the backend has taken {sorted(account.asked)}")
 
+    def on_named_bystander_disturbed(self, account: _Account) -> None:
+        self._world.say("A6", account.name, "was treated like a client that names no user")
+
 
 class StubbornClient(PusherJs):
     """A web client that comes back after any close code, and subscribes again after any refusal."""
 
-    def __init__(self, web_clients: WebClients, backend: Moderator, seat: int, has_token: bool, random: Random) -> None:
+    def __init__(
+        self, web_clients: WebClients, backend: Moderator, seat: int, random: Random, *, has_token: bool, is_named: bool
+    ) -> None:
         super().__init__(web_clients, f"stubborn client {seat}", random, OTHER_APP)
         self._backend = backend
         self._seat = seat
         self._has_token = has_token
+        self._is_named = is_named
         self._account = backend.accounts[seat]
         self._issued_s = backend.now_s - TIMESTAMP_APART_S - 1  # older than any call, by any clock that takes one
 
@@ -180,11 +188,18 @@ class StubbornClient(PusherJs):
                 if data["type"] == "Removed":
                     self._backend.on_withdrawn(self._account, message["channel"])
                 self.clock.after(self.random.uniform(*_RETRY_PACE_S), partial(self._join, socket, message["channel"]))
+            case "pusher:error" if self._is_named and data.get("error_code") == Cause.AUTH_OUTDATED.code:
+                self._backend.on_named_bystander_disturbed(self._account)
             case "logged" | "relayed":
                 self._backend.on_heard(self._account, socket.node, message)
 
     def _log_in(self, socket: WebSocketClient) -> None:
         """Gets the credentials for a new connection, and uses them now or later."""
+        if self.socket is not socket or self.web_clients.is_stopped:
+            return
+        if not socket.session.registry.access_lease.is_held:  # a real process admits nobody until then
+            self.clock.after(limits.TICK_S, partial(self._log_in, socket))
+            return
         self._account = account = self._backend.accounts[self._seat]
         delay_s = self.random.choice((0.0, 0.0, 1.0))
         for name in _CHANNELS:
@@ -200,10 +215,19 @@ class StubbornClient(PusherJs):
     def _join(self, socket: WebSocketClient, name: str) -> None:
         if self.socket is not socket or self.web_clients.is_stopped:
             return
-        user = self._account.name
+        user = self._account.name if self._is_named else None
         if self._has_token:
-            token = issue(self.app.secret, Rights(subscribe=("*",)), user, None, self._issued_s, limits.TOKEN_TTL_S_MAX)
+            token = issue(
+                self.app.secret,
+                Rights(subscribe=("*",), history=("*",)),
+                user,
+                None,
+                self._issued_s,
+                limits.TOKEN_TTL_S_MAX,
+            )
             socket.say("pusher:subscribe", {"channel": name, "auth": token, "since": "-2"})
+        elif user is None:
+            self.subscribe(socket, name, since="-2")
         else:
             data = msgspec.json.encode({"user_id": user}).decode()
             self.subscribe(socket, name, f":{data}", channel_data=data, since="-2")

@@ -493,3 +493,7 @@ class PusherService:
 
     def _on_read_index(self, error: BusError | None) -> None:
         self._failed_reads = 0 if error is None else self._failed_reads + 1
+        if self.is_alone and not self._is_polling:  # the last client left while the reads were waiting
+            self._is_polling = True
+            backend = self.registry.backend
+            backend.schedule(backend.time() + _POLL_S, self._poll)

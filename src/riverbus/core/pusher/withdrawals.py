@@ -102,8 +102,7 @@ class _WithdrawalCall:
     def _finish(self, found: Findings, last_write: object) -> None:
         outcome = self._outcome or _failure_of(last_write)
         answer_at = self._backend.time()
-        has_timestamps = found.has_tokens and self._what.scope != ONLY_TOKENS
-        if outcome is None and has_timestamps and self._app.ban_waits is not False:
+        if outcome is None and found.has_tokens and self._app.ban_waits is not False:
             answer_at = max(answer_at, self._next_second_at)
         self._backend.schedule(answer_at, partial(self._done, outcome))
 
