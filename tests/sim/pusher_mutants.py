@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 from riverbus.commands import Hook, HooksSent
 from riverbus.core.cluster.dead_processes import DeadProcessCleanup
-from riverbus.core.pusher import subscribing
+from riverbus.core.pusher import admissions, subscribing
 from riverbus.core.pusher.client_events import ClientWebhookEvents
 from riverbus.core.pusher.hooks import Hooks
 from riverbus.core.pusher.member_lists import MemberList, _answer_of
@@ -113,6 +113,12 @@ def any_signature_will_do() -> Iterator[None]:
 
 
 @contextmanager
+def signatures_include_history() -> Iterator[None]:
+    with patch.object(admissions, "is_restricted", lambda *_: False):
+        yield
+
+
+@contextmanager
 def pages_hear_before_the_log() -> Iterator[None]:
     """A page's event is passed on at once, and its webhook may die with the node."""
     add = ClientWebhookEvents.add
@@ -167,5 +173,6 @@ PUSHER_MUTANTS: dict[str, Mutant] = {
     "marks without answers": Mutant(marks_without_answers, ("E5",), _CALM),
     "nobody is spared": Mutant(nobody_is_spared, ("E6",), _PAGES),
     "any signature will do": Mutant(any_signature_will_do, ("E7",), _PAGES),
+    "signatures include history": Mutant(signatures_include_history, ("E7",), _PAGES),
     "pages hear before the log": Mutant(pages_hear_before_the_log, ("E2", "E4"), _CUT_OFF),
 }

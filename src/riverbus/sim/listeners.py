@@ -13,6 +13,8 @@ disconnected instead (C35). Across reconnects, the guarantee depends on the clie
 E6: An event that excludes a socket ID never reaches that client, not even from history.
 
 E7: A client receives only events that were sent to its app and channel, and only if it is authorized to subscribe.
+In a private channel, it receives no event that was acknowledged before its first request to subscribe. A gap for that
+reason is correct only for a client that the cluster has not admitted yet, as when an upgrade has just been finalized.
 """
 
 from __future__ import annotations
@@ -23,11 +25,15 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from riverbus.core.pusher.publishing import NewEvent, publish
+from riverbus.core.model.levels import SIGNED_IDS
+from riverbus.core.pusher.admissions import digest_of
+from riverbus.core.pusher.publishing import NewEvent, Outcome, publish
+from riverbus.core.pusher.resuming import NamedSession
 from riverbus.core.pusher.signatures import sign
 from riverbus.limits import WEB_AWAY_MS
-from riverbus.messages import MessageId
+from riverbus.messages import BusError, MessageId
 from riverbus.messages.pusher import USER_CHANNEL, Event
+from riverbus.messages.refusals import Cause
 from riverbus.sim.browsers import APP, OTHER_APP, PusherJs, WebClients, WebSocketClient
 from riverbus.sim.cluster import SimCluster
 
@@ -52,6 +58,8 @@ class EventListener(PusherJs):
         self.seen_at = 0.0  # when it was last connected, as far as it knows
         self._is_greeted = False
         self._last: dict[str, str] = {}  # by channel: the id of its newest event, for resume.js
+        self._admitted: set[str] = set()  # the channels in which it can prove an admission
+        self._may_be_withheld: dict[str, bool] = {}  # by channel: its newest subscription had no such proof
         self._said = 0
 
     def choose(self, socket: WebSocketClient) -> None:
@@ -74,6 +82,13 @@ class EventListener(PusherJs):
         if self._is_greeted:
             self._is_greeted, self.seen_at = False, self.clock.now
 
+    def _note_admission(self, socket: WebSocketClient, channel: str, id_: str) -> None:
+        is_logged = isinstance(socket.session, NamedSession) and digest_of(channel) in socket.session.admissions
+        if is_logged or "." in id_:
+            self._admitted.add(channel)
+        else:
+            self._admitted.discard(channel)
+
     def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None:
         channel = message.get("channel", "")
         if "id" in message:
@@ -87,9 +102,12 @@ class EventListener(PusherJs):
                 for name in CHANNELS:
                     self.clock.after(self.random.uniform(0.0, 0.1), partial(self._join, socket, name))
             case "pusher_internal:subscription_succeeded":
+                self._may_be_withheld[channel] = channel not in self._admitted or self.heard[channel].due is None
+                self._note_admission(socket, channel, message.get("id", ""))
                 self.checker.on_subscribed(self, channel)
             case "pusher:gap":
-                self.checker.on_gap(self, channel, MessageId(*map(int, data["until"].split("-"))))
+                is_withheld = data.get("reason") == Cause.HISTORY_NOT_GRANTED.code and self._may_be_withheld[channel]
+                self.checker.on_gap(self, channel, MessageId(*map(int, data["until"].split("-"))), is_withheld)
             case "number":
                 self.checker.on_event(self, channel, data)
             case "client-hello":
@@ -131,6 +149,28 @@ class Stranger(PusherJs):
         socket.say("client-hello", "a stranger speaks", "private-news")
 
 
+class Latecomer(PusherJs):
+    """A web client that its backend admits to the private channel, and that asks for earlier events too."""
+
+    kind = "latecomer"
+
+    def __init__(self, listeners: Listeners, random: Random) -> None:
+        super().__init__(listeners.web_clients, "a latecomer", random)
+        self._listeners = listeners
+        self._earlier: frozenset[str] = frozenset()
+
+    def choose(self, socket: WebSocketClient) -> None:
+        self.do(self.random.choice(("reload", "away")), socket)
+
+    def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None:
+        if message["event"] == "pusher:connection_established":
+            is_protected = socket.session.backend.view.level >= SIGNED_IDS
+            self._earlier = frozenset(self._listeners.acknowledged if is_protected else ())
+            self.subscribe(socket, "private-news", since=self.random.choice((None, "now", "0", "-50")))
+        elif message["event"] == "number" and data in self._earlier:
+            self._listeners.checker.say("E7", self, message["channel"], f"got {data!r}, from before its admission")
+
+
 class Listeners:
     """All listening web clients, and their checker."""
 
@@ -145,6 +185,7 @@ class Listeners:
         self._random = random
         self._count = web_clients.world.swarm.browsers
         self._published = 0
+        self.acknowledged: set[str] = set()  # the texts of the events
 
     def begin(self) -> None:
         """Starts the listeners, a stranger, and the backend that publishes to them."""
@@ -152,7 +193,9 @@ class Listeners:
             return
         for number in range(self._count):
             self.checker.watch(EventListener(self, number, Random(self._random.getrandbits(64))))
-        Stranger(self, Random(self._random.getrandbits(64)))
+        seed = self._random.getrandbits(64)
+        Stranger(self, Random(seed))
+        Latecomer(self, Random(seed + 1))
         self._publish()
 
     def _publish(self) -> None:
@@ -173,8 +216,13 @@ class Listeners:
         ]
         spared = self._random.choice(sockets) if sockets and self._random.random() < 0.3 else None
         self._published += 1
-        event = NewEvent("number", f"{app.id} {channel} {self._published}", channel=channel, socket_id=spared)
-        node.on_client_bytes(lambda: publish(node.input().registry, app, [event], lambda outcome: None))
+        text = f"{app.id} {channel} {self._published}"
+        event = NewEvent("number", text, channel=channel, socket_id=spared)
+        node.on_client_bytes(lambda: publish(node.input().registry, app, [event], partial(self._on_published, text)))
+
+    def _on_published(self, text: str, outcome: Outcome) -> None:
+        if not isinstance(outcome, BusError):
+            self.acknowledged.add(text)
 
     def stop(self) -> None:
         for web_client in self.checker.web_clients:
@@ -275,10 +323,11 @@ class EventChecker:
         events = self._log(web_client, channel).events()[start:end]
         return [event.text for event in events if event.socket is None or event.socket not in web_client.all_sockets]
 
-    def on_gap(self, web_client: EventListener, channel: str, until: MessageId) -> None:
+    def on_gap(self, web_client: EventListener, channel: str, until: MessageId, is_withheld: bool) -> None:
         if web_client.kind == "plain":
             self.say("C35", web_client, channel, "was sent a gap notification, which it has not asked for")
-        self._world.on_gap(web_client.app.prefix.decode() + channel, until)
+        if not is_withheld:
+            self._world.on_gap(web_client.app.prefix.decode() + channel, until)
         heard, events = web_client.heard[channel], self._log(web_client, channel).events()
         behind = sum(event.id <= until for event in events)
         heard.due = max(heard.due or 0, behind)
