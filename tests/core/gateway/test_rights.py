@@ -100,9 +100,9 @@ def test_a_gateway_that_is_behind_cannot_write_for_a_deleted_user(home, linked, 
     bob = bob_at(linked)
     home.advance(4.5)  # its proxy is released
     linked.down.is_stalled = True
-    admin.do(*NEW_BOB)
+    assert admin.do(*NEW_BOB) == []  # the gateway has not confirmed the change
     bob.do("SET k v")
-    assert admin.do("GET k") is None
+    assert home.connect().do("GET k") is None
 
 
 def test_a_login_is_not_undone_by_an_earlier_deletion_that_the_gateway_gets_late(monkeypatch, home, linked, admin):

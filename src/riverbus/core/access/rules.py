@@ -375,3 +375,14 @@ def _apply_command(selector: Selector, rule: str) -> None:
     inner = name + "|"
     selector.commands = [each for each in selector.commands if each[1:] != name and not each[1:].startswith(inner)]
     selector.commands.append(rule)
+
+
+def only_grants(rule: str) -> bool:
+    """True if a rule takes nothing from any user. A new password may, because it ends `nopass`."""
+    return rule[:1] in ("+", "~", "%", "&", "(") or rule.lower() in (
+        "on",
+        "nopass",
+        "allkeys",
+        "allchannels",
+        "allcommands",
+    )

@@ -102,6 +102,15 @@ class Users:
         configured = self._access.users()
         return name in configured or (bool(configured) and name == DEFAULT)
 
+    def is_stored(self, name: str) -> bool:
+        """True if ACL SETUSER has defined this user. A gateway has all users as configured, but with their versions."""
+        if self.is_configured(name):
+            return (user := self._access.users().get(name)) is not None and user.version > 0
+        return name in self._replicated().users
+
+    def has_stored(self) -> bool:
+        return bool(self._replicated().users) or any(user.version for user in self._access.users().values())
+
     def is_open(self) -> bool:
         """True if a new connection is logged in as `default` without a password."""
         default = self.get(DEFAULT)

@@ -2,7 +2,8 @@
 
 ACL SETUSER and ACL DELUSER are replicated through shard 0 (access/replicated.py). Before it submits them, this node
 makes two checks that depend on local knowledge: whether the commands named in the ACL rules exist, and whether the
-node's configuration defines the user.
+node's configuration defines the user. A change that may take access away is answered only when it is in force in the
+whole cluster (sessions/confirmations.py).
 
 ACL USERS, LIST and GETUSER wait for a read index, so every node returns the same answer. ACL LOG is separate on each
 node.
@@ -11,8 +12,11 @@ node.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from riverbus import commands
+from riverbus._native import size_of
+from riverbus.commands import Command, Order
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.rules import (
     RuleError,
@@ -23,6 +27,7 @@ from riverbus.core.access.rules import (
     checked_name,
     merged,
     one_line,
+    only_grants,
     text_of,
 )
 from riverbus.core.access.users import USERS_SHARD
@@ -30,7 +35,9 @@ from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.handlers.reads import expect, read_keys, read_shards
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.refusals import LOGINS_BUSY, WRONG_PASS
+from riverbus.core.ports.writes import Result, submit_one
 from riverbus.core.sessions import stored_rights
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
 from riverbus.limits import ACL_NAME_BYTES_MAX, PASSWORD_BYTES_MAX
@@ -97,10 +104,10 @@ def log_in(session: Session, user: bytes | None, password: bytes, command: bytes
             return
         if held_s and not users.failures.was_right(login):
             answer(refusal)
-        elif users.is_current or users.is_configured(name):
+        elif users.is_configured(name) or (users.is_current and not session.registry.stored_users.lacks_lease(name)):
             users.check_password(name, password, checked)
         else:
-            session.backend.await_strict_read_index((USERS_SHARD,), caught_up)
+            session.registry.access_lease.renew(caught_up)
 
     if check > now:
         session.backend.schedule(check, poll)
@@ -199,7 +206,15 @@ def set_user(session: Session, command: commands.AclSetUser) -> Reply:
         return ErrorReply(error.describe())
     if known.is_configured(name):
         return _of_configuration(name)
-    return write_to(session, USERS_SHARD, commands.AclSetUser(command.name, tuple(rules)))
+    change = commands.AclSetUser(command.name, tuple(rules))
+    if all(map(only_grants, texts)):
+        return write_to(session, USERS_SHARD, change)
+
+    def is_new() -> bool:
+        user = known.get(name)
+        return user is not None and user.version == 1 and user.created > 0
+
+    return _write_and_confirm(session, change, is_new)
 
 
 def del_user(session: Session, command: commands.AclDelUser) -> Reply:
@@ -209,7 +224,37 @@ def del_user(session: Session, command: commands.AclDelUser) -> Reply:
             return _DEFAULT_STAYS
         if known.is_configured(name):
             return _of_configuration(name)
-    return write_to(session, USERS_SHARD, command)
+    return _write_and_confirm(session, command)
+
+
+def _write_and_confirm(session: Session, change: Command, is_harmless: Callable[[], bool] = lambda: False) -> Reply:
+    """Writes a change that may take access away, and reports success once the change is in force in every process.
+
+    A change that has no effect is confirmed too, because it may repeat one that was not confirmed.
+    """
+    registry = session.registry
+    pending = PendingReply(session.pipeline.owner, Order.WRITE, 1, size_of(change))
+    session.pipeline.expect(pending)
+
+    def answer(reply: Reply, error: BusError | None) -> None:
+        if not session.is_closed:
+            pending.resolve(reply if error is None else error_reply(error))
+
+    def on_written(result: Result) -> None:
+        if isinstance(result, BusError):
+            answer(None, result)
+        elif isinstance(result, ErrorReply) or is_harmless() or _is_only_process(registry):
+            answer(result, None)
+        else:
+            registry.confirmations.confirm(partial(answer, result))
+
+    submit_one(session.backend, USERS_SHARD, change, on_written, session)
+    return NOTHING
+
+
+def _is_only_process(registry: Registry) -> bool:
+    gateways = registry.gateways
+    return not (registry.everywhere.peer_nodes() or gateways.linked or gateways.lease_requests)
 
 
 def _of_configuration(name: str) -> ErrorReply:

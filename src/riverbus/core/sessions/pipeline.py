@@ -106,6 +106,7 @@ class Pipeline:
         "_exclusive",
         "_handlers",
         "_is_ordinary",
+        "_lease",
         "_long",
         "_own_ways",
         "_pending",
@@ -141,6 +142,7 @@ class Pipeline:
         self._long = LongReplies(session, self, session.registry)
         self._exclusive: PendingReply | None = None  # a command that all later commands wait for, such as EXEC
         self._waiting: Command | None = None  # the command that `_exclusive` belongs to
+        self._lease: BusError | bool = False  # True while a command waits for a renewal, or the error of that
         self._is_ordinary = False
         self._rights: Rights | None = None  # a copy of `session.rights`
         self._asked: Command | None = None  # the command that is being executed
@@ -198,6 +200,7 @@ class Pipeline:
         self._rights = session.rights
         self._is_ordinary = (
             session.is_authenticated
+            and not session.awaits_lease
             and session.transaction is None
             and self.reply_mode == "on"
             and not self._session.is_closing
@@ -252,6 +255,9 @@ class Pipeline:
         if is_occupied and self._waits_for_connection(asked):
             return 0
 
+        if session.awaits_lease and not facts.needs_no_auth and (count := self._without_lease(asked)) is not None:
+            return count
+
         has_followers = at < len(behind)
         if has_followers and self._own_ways <= 0 and self.opens_sequence(asked, behind, at):
             return self._try_sequence(asked, len(behind) - at)
@@ -305,6 +311,34 @@ class Pipeline:
             session.wants_room = True
             return True
         return session.unread_bytes > limits.OUTBOX_UNREAD_BYTES and not is_plain(command)  # until `on_writable`
+
+    def _without_lease(self, asked: Command) -> int | None:
+        """Makes a command wait for the process's lease (stored_users.py), or refuses it if the renewal has failed.
+
+        Returns the number of commands answered, or None if the lease is held again.
+        """
+        session = self._session
+        lease = session.registry.access_lease
+        if self._lease is False and not lease.is_held:
+            self._lease = True
+            lease.renew(self._on_lease)
+        if self._lease is True:
+            return 0
+        error, self._lease = self._lease, False
+        if isinstance(error, BusError) and not lease.is_held:
+            self.command_name = ""
+            _answer_by_mode(self, refuse(session, asked, error_reply(error)))
+            return 1
+        if not lease.is_held:  # the answer came too late, for example after a freeze
+            return self._without_lease(asked)
+        session.awaits_lease = False
+        self.update_ordinary()
+        return None
+
+    def _on_lease(self, error: BusError | None) -> None:
+        self._lease = error or False
+        if not self._session.is_closed:
+            self._session.want_turn()
 
     def _search_for_rights(self, asked: Command) -> Task[None] | None:
         """Returns a task that reads what the permissions for a command depend on, or None if they depend on nothing."""

@@ -70,6 +70,7 @@ from riverbus.core.sessions.relay_problems import RelayProblems
 from riverbus.core.sessions.scripting import Scripting
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
+from riverbus.core.sessions.stored_users import StoredUsers
 from riverbus.core.sessions.watch_turns import WatchTurns
 from riverbus.core.sessions.writing import TransactionBatch, WritePrefetch, is_allowed_now, start_all
 from riverbus.messages import MessageId
@@ -171,6 +172,7 @@ class Registry(Delivery):
         self.everywhere = ClusterBroadcast(self, self.gateways.lost_edges, others)
         self.access_lease = AccessLease(backend, others.is_only_node)
         self.confirmations = Confirmations(self, others)
+        self.stored_users = StoredUsers(self)
         Clients(self, self).add_reports()
 
     def is_gone(self, id_: int) -> bool:
@@ -352,6 +354,7 @@ class Registry(Delivery):
         caches.
         """
         self.reads.on_tick()
+        self.stored_users.on_tick()
         topology = self.backend.topology()
         self.masters.poll(topology.nodes[0])
         if not topology.is_led:  # this node may miss writes, so it cannot send invalidations for them

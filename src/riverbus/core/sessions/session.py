@@ -55,6 +55,7 @@ class Session(Subscriber):
 
     __slots__ = (
         "_encoders",
+        "awaits_lease",
         "blocked_read",
         "database",
         "flags",
@@ -196,6 +197,7 @@ class Session(Subscriber):
         self.user_created = user.created
         self.user_version = user.version
         self.rights: Rights | None = users.rights_of(user)  # None allows everything
+        self.awaits_lease = self.registry.stored_users.lacks_lease(name)  # before its next command
         self.registry.by_user = {}
 
     def renew_rights(self, is_forced: bool = False) -> None:
