@@ -115,6 +115,8 @@ def test_a_durable_name_gets_again_what_its_gateway_had_not_written_at_the_end(h
 def test_logins_are_the_homes_and_a_right_that_is_taken_ends_the_subscription(home, linked):
     admin = home.connect()
     admin.do("ACL SETUSER ann on >secret &a +@all", "ACL SETUSER default >other")
+    home.advance(0.1)
+    assert admin.read() == [b"OK"]  # once the gateway has confirmed the change
     linked.cut()
     linked.link()
     linked.down.is_stalled = True

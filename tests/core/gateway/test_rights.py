@@ -121,6 +121,7 @@ def test_a_login_is_not_undone_by_an_earlier_deletion_that_the_gateway_gets_late
 def test_a_gateway_that_lags_publishes_nothing_with_a_lost_right(home, linked, admin, change, kept):
     bob, other, listener = bob_at(linked), linked.connect(), home.connect()
     listener.do("SUBSCRIBE open secret other")
+    home.advance(0.2)  # the gateway obtains its lease
     linked.down.is_stalled = True
     admin.do(*change)
     bob.do("PUBLISH open 1", "PUBLISH secret 2", "PUBLISH open 3")

@@ -32,7 +32,7 @@ def is_mixed(space: BaseKeyspace, name: bytes, reach: Reach, now_ms: int) -> boo
     store, key = space.store, space.see(name, now_ms)
     if reach is Reach.HISTORY:
         log = store.get(name)
-        return log is not None and isinstance(key, StreamKey) and _holds(store, key, log, _ENTRIES)
+        return log is not None and isinstance(key, StreamKey) and _holds(store, key, log, _ENTRIES, now_ms)
     if not isinstance(key, StreamKey):
         log = store.log_of(name) if reach is Reach.LOG else None
         return log is not None and not log.is_explicit and visible_length(log, store.cut_ms(log, now_ms)) > 0
@@ -41,14 +41,14 @@ def is_mixed(space: BaseKeyspace, name: bytes, reach: Reach, now_ms: int) -> boo
     if key.is_channel is False and key.log_name.startswith(OTHERS) and store.level >= APART_BY_DEFAULT:
         return False
     log = store.get(key.log_name)
-    return log is not None and _holds(store, key, log, _PUBLISHED)
+    return log is not None and _holds(store, key, log, _PUBLISHED, now_ms)
 
 
-def _holds(store: BaseStore, key: StreamKey, log: Channel, kinds: int) -> bool | None:
+def _holds(store: BaseStore, key: StreamKey, log: Channel, kinds: int, now_ms: int) -> bool | None:
     """Continues the search for a message of these kinds. Returns None if the search has not ended."""
     search = log.name, kinds
     created, after = store.searched.get(search, (-1, ID_MIN))
-    found = read_after(log, -1, after if created == key.created else ID_MIN, 1, None, kinds)
+    found = read_after(log, store.cut_ms(log, now_ms), after if created == key.created else ID_MIN, 1, None, kinds)
     cursor = found.runs[0][1].previous() if found.runs else found.cursor
     if log.length > _SHORT_LENGTH or found.more:
         if search not in store.searched and len(store.searched) >= _REMEMBERED_MAX:
