@@ -25,8 +25,8 @@ In three cases the client does not receive the code:
 
 - If an SSE stream has already started, it ends with a comment that contains only the error message.
 - If a client sends an invalid WebSocket frame, it receives only the WebSocket close code.
-- `ban_incomplete` and `presence_delayed` appear only in the debug log. The same applies to `node_out_of_files` if the
-  client was connecting to subscribe to channels.
+- `presence_delayed` appears only in the debug log. The same applies to `node_out_of_files` if the client was
+  connecting to subscribe to channels.
 
 ## All codes
 
