@@ -372,6 +372,10 @@ class Node(AdminNode):
                 self.workers.read_certificates()
             raise
         reloaded = Reloaded(changed(self.config, config), changed(config, new))
+        if config.user != self.config.user:
+            gateways = self.engine.registry.gateways
+            for linked in gateways.linked.values():  # each may use the old users until it confirms, or loses its link
+                gateways.on_lease_request(linked.feed)
         self.config = config
         self._edges.configure(edge_secrets)
         self.turn.enter()

@@ -182,7 +182,7 @@ async def test_a_configured_app_that_comes_later_never_shares_the_names_of_an_ad
         same = SHOP | {"secret": "the secret of the file goes first"}
         (tmp_path / "riverbus.toml").write_text("[[app]]\n" + "".join(f'{k} = "{v}"\n' for k, v in same.items()))
         site.node.reload()
-        await site.post("/7/remove")
+        assert "still serves app 7" in await site.post("/7/remove", status=409)
         assert [await site.publish(), await site.publish(same)] == [401, 200]
         assert UNSERVED_APPS not in site.node.warnings()
 

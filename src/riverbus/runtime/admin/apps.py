@@ -162,14 +162,16 @@ async def set_app(node: AdminNode, given: Given) -> AppChange:
     only_adds_secret = rotates and not drops and changes.keys() == {"secret"}
     if not only_adds_secret:
         await _confirm(
-            node, ". The rotation has made a secret that you did not get, so set one of your own" if rotates else ""
+            node,
+            app_id,
+            ". The rotation has made a secret that you did not get, so set one of your own" if rotates else "",
         )
     unconfirmed = await _spread(node) if only_adds_secret else []
     return _changed(node, added_apps.section_of(fields_of(settings)), unconfirmed, has_secret=rotates)
 
 
 async def remove_app(node: AdminNode, given: Given) -> AppRemoval:
-    """Removes an added app. If the configuration has taken the app over, it loses its row and is still served."""
+    """Removes an added app. If the configuration has taken the app over, it loses its row, and the request fails."""
     engine, app_id = await _current(node), given["app"]
     if app_id not in engine.view.apps.rows:
         raise _no_app(engine, app_id) if _source_of(node, app_id) == COMMANDED else _not_added(node, app_id)
@@ -177,7 +179,7 @@ async def remove_app(node: AdminNode, given: Given) -> AppRemoval:
         await _write(node, AppRemove(app_id), f"app {app_id} may have been removed: it is safe to repeat this")
     elif _source_of(node, app_id) == CONFIGURED:
         raise _not_added(node, app_id)
-    await _confirm(node)
+    await _confirm(node, app_id)
     return AppRemoval(id=app_id, unconfirmed=[])
 
 
@@ -226,12 +228,20 @@ async def _check_configurations(node: AdminNode, section: AppSection) -> None:
                 )
 
 
-async def _confirm(node: AdminNode, advice: str = "") -> None:
-    """Raises Refusal unless the changes so far are in force in every process that may still serve clients."""
+async def _confirm(node: AdminNode, app_id: str, advice: str = "") -> None:
+    """Raises Refusal unless an app's changes are in force in every process that may still serve clients."""
+    engine = node.ready_engine()
     try:
-        await node.turn.call(node.ready_engine().registry.confirmations.confirm)
+        await node.turn.call(engine.registry.confirmations.confirm)
     except Unconfirmed as error:
         raise Refusal(f"{error}{advice}", status=503) from None
+    found, _ = await _ask(node, APPS_IN_FORCE, {"configured": "1"}, InForce)
+    for name, report in found.items():
+        if any(names.id == app_id and engine.view.apps.has_same(names) for names in report.configured):
+            raise Refusal(
+                f"the change is stored, but node {name} still serves app {app_id} from its configuration: change the "
+                f"app there too, and run `riverbus config reload`{advice}"
+            )
 
 
 async def _spread(node: AdminNode) -> list[str]:
