@@ -144,8 +144,9 @@ class Operator:
         return all(_is_outlived(group, lost) for group in groups)
 
     def can_bear(self, wrong: Set[int]) -> bool:
-        """Would most of the members still have right clocks?"""
-        return _is_outlived([member.peer for member in self._newest.members], wrong)
+        """Would most of the members, and of the voters, still have right clocks? Only the voters' clocks count."""
+        groups = [member.peer for member in self._newest.members], self._newest.voters
+        return all(_is_outlived(group, wrong) for group in groups)
 
     def _serving(self) -> SimNode | None:
         serving = [node for node in self._nodes if node.takes_clients]

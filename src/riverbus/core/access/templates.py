@@ -59,7 +59,6 @@ def rights_of(templates: Rights, claims: Mapping[str, object], most: int = limit
         write=names(templates.write, _STREAMS),
         subscribe=names(templates.subscribe, _CHANNELS),
         stop=names(templates.stop, _STREAMS),
-        history=names(templates.history, _CHANNELS),
     )
 
 
@@ -100,11 +99,10 @@ class _Segment(NamedTuple):
 def check(templates: Rights) -> None:
     """Raises ValueError if a template is malformed, or could give one user the names of another."""
     streams = (*templates.read, *templates.write, *templates.stop)
-    channels = (*templates.subscribe, *templates.history)
-    count = len(streams) + len(channels)
+    count = len(streams) + len(templates.subscribe)
     if count > limits.TOKEN_RIGHTS_MAX:
         raise ValueError(f"there must be at most {limits.TOKEN_RIGHTS_MAX} rights in all, got {count}")
-    for some, syntax in ((streams, _STREAMS), (channels, _CHANNELS)):
+    for some, syntax in ((streams, _STREAMS), (templates.subscribe, _CHANNELS)):
         for template in some:
             _check_form(template, syntax)
         with_claims = {template: _segments(template, syntax) for template in some if _CLAIM.search(template)}

@@ -70,7 +70,6 @@ class RightsSection(Section):
     write: Texts = ()
     subscribe: Texts = ()
     stop: Texts = ()
-    history: Texts = ()
 
     @model_validator(mode="after")
     def _keeps_users_apart(self) -> Self:
@@ -78,7 +77,7 @@ class RightsSection(Section):
         return self
 
     def rights(self) -> Rights:
-        return Rights(self.read, self.write, self.subscribe, self.stop, self.history)
+        return Rights(self.read, self.write, self.subscribe, self.stop)
 
 
 class TokensSection(Section):
