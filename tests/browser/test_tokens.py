@@ -61,7 +61,9 @@ class Backend:
             user = line.split()[1][1:].decode()
             self.requests[user].append(time.monotonic())
             body = (
-                "sorry" if self.is_broken else APP.token(self.other_user or user, subscribe=self.rights, ttl=self.ttl)
+                "sorry"
+                if self.is_broken
+                else APP.token(self.other_user or user, subscribe=self.rights, history="*", ttl=self.ttl)
             )
             writer.write(f"HTTP/1.0 200 OK\r\naccess-control-allow-origin: *\r\n\r\n{body}".encode())
         writer.close()

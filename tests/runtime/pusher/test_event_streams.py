@@ -66,7 +66,7 @@ async def test_a_bad_list_is_refused_with_its_cause() -> None:
 
 
 async def test_private_channels_need_a_token_or_a_signature_each_and_one_refusal_refuses_all() -> None:
-    token, both = BACKEND.token(subscribe=["private-a*", "presence-b"]), "private-a,c,presence-b"
+    token, both = BACKEND.token(subscribe=["private-a*", "presence-b"], history="*"), "private-a,c,presence-b"
     events = ["private-a:message", "1", "c:message", "2", "presence-b:message", "3"]
     async with within(30), serving(APP) as front:
         for number, name in enumerate(both.split(","), 1):
@@ -90,7 +90,7 @@ async def test_the_right_to_a_name_with_a_comma_opens_that_channel_as_before_and
     async with within(30), serving(APP) as front:
         for channel in ("private-a", "private-b", name):
             front.publish(f"1:{channel}".encode(), channel.encode())
-        for query in (signed(name), f"token={BACKEND.token(subscribe=name)}"):
+        for query in (signed(name), f"token={BACKEND.token(subscribe=name, history=name)}"):
             assert await heard(front, f"{name}?{query}", 1) == [name]
 
 

@@ -35,7 +35,7 @@ CONFIG = f'[[app]]\nid = "1"\nkey = "key"\nsecret = "{APP.secret}"\nnative_clien
 @pytest.mark.uvloop
 async def test_an_event_stream_takes_a_token_and_ends_when_that_is_revoked(monkeypatch) -> None:
     monkeypatch.setattr(limits, "WEB_POLL_S", 2)
-    token = BACKEND.token("a/b ü", subscribe="private-a")
+    token = BACKEND.token("a/b ü", subscribe="private-a", history="private-a")
     async with within(30), serving(APP) as front:
         front.publish(b"1:private-a", b"old")
         async with (
