@@ -350,9 +350,11 @@ class Pipeline:
             return None
         if rights.denial(asked) is not None:
             return None
-        return stored_rights.preparing(
-            session, command, lambda: registry.warming and registry.warming.for_command(session, asked, (), 0)
-        )
+
+        def prefetch() -> Task[None] | None:
+            return None if registry.warming is None else registry.warming.for_command(session, asked, (), 0)
+
+        return stored_rights.preparing(session, command, prefetch)
 
     def _waits_for_fetch(self, warming: Task[None]) -> bool:
         """Advances the prefetch of the next command's data. Returns True while it is unfinished. Raises DiskStuck."""

@@ -9,46 +9,32 @@ Configured users do not depend on the log, and neither does `default` until ACL 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
-from riverbus.core.model.counters import USER_REVOKED
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.registry import Registry
-    from riverbus.messages import BusError
+from riverbus.core.access.users import Users
+from riverbus.core.sessions.access_lease import AccessLease
+from riverbus.messages import BusError
 
 
 class StoredUsers:
-    """Renews a process's lease while the cluster has stored users, and acts when the lease expires."""
+    """Renews a process's lease while the cluster has stored users, and calls `suspend` while the lease is lost."""
 
-    def __init__(self, registry: Registry) -> None:
-        self._registry = registry
+    def __init__(self, users: Callable[[], Users], lease: AccessLease, suspend: Callable[[], None]) -> None:
+        self._users = users
+        self._lease = lease
+        self._suspend = suspend
         self._is_renewing = False
-        registry.access_lease.on_expired.append(self._suspend)
+        lease.on_expired.append(suspend)
 
     def lacks_lease(self, user: str) -> bool:
-        return self._registry.users.is_stored(user) and not self._registry.access_lease.is_held
+        return self._users().is_stored(user) and not self._lease.is_held
 
     def on_tick(self) -> None:
-        registry = self._registry
-        if registry.users.has_stored() and not self._is_renewing and not registry.access_lease.use():
+        if self._users().has_stored() and not self._is_renewing and not self._lease.use():
             self._is_renewing = True
-            registry.access_lease.renew(self._on_renewed)
+            self._lease.renew(self._on_renewed)
 
     def _on_renewed(self, _: BusError | None) -> None:
         self._is_renewing = False
-        if not self._registry.access_lease.is_held:  # it may never have been held
+        if not self._lease.is_held:  # it may never have been held
             self._suspend()
-
-    def _suspend(self) -> None:
-        registry, view = self._registry, self._registry.backend.view
-        has_other_sources = len(view.shards) > 1 or view.has_special_rules  # such as durability `none`
-        for session in list(registry.by_id.values()):
-            if not session.is_authenticated or not registry.users.is_stored(session.user):
-                continue
-            is_listening = session.is_subscriber or session.blocked_read is not None
-            if (is_listening and has_other_sources) or session in registry.monitors:
-                session.disconnect(USER_REVOKED)
-            elif not session.awaits_lease:
-                session.awaits_lease = True
-                session.pipeline.update_ordinary()
