@@ -9,7 +9,7 @@ import pytest
 
 import riverbus
 from riverbus.contrib.pusher import App
-from riverbus.core.pusher.signatures import is_authorized
+from riverbus.core.pusher.signatures import signer_of
 from riverbus.messages.pusher import App as Configured
 from riverbus.wire.pusher.encoder import read_event
 
@@ -31,12 +31,12 @@ async def test_an_event_is_what_pages_get(data: Any) -> None:
 
 def test_nodes_accept_what_the_backend_has_signed() -> None:
     private = APP.authorize("1.2", "private-a")
-    assert is_authorized(CONFIGURED, private["auth"], "1.2:private-a")
+    assert signer_of(CONFIGURED, private["auth"], "1.2:private-a")
     presence = APP.authorize("1.2", "presence-a", {"user_id": 7, "user_info": {"name": "é"}})
     assert json.loads(presence["channel_data"]) == {"user_id": 7, "user_info": {"name": "é"}}
-    assert is_authorized(CONFIGURED, presence["auth"], f"1.2:presence-a:{presence['channel_data']}")
+    assert signer_of(CONFIGURED, presence["auth"], f"1.2:presence-a:{presence['channel_data']}")
     user = APP.sign_in("1.2", {"id": "ann"})
-    assert is_authorized(CONFIGURED, user["auth"], f"1.2::user::{user['user_data']}")
+    assert signer_of(CONFIGURED, user["auth"], f"1.2::user::{user['user_data']}")
 
 
 def test_pages_of_an_encrypted_channel_get_its_secret() -> None:

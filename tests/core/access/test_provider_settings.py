@@ -93,7 +93,7 @@ def test_a_long_token_stays_revoked_until_it_expires(site, scope):  # noqa: F811
     grant = check(EC.token(NOW), app=app)
     old, new = (replace(grant, claims=replace(grant.claims, iat=at, exp=at + 30 * DAY_S)) for at in (now_s, now_s + 5))
     if scope:
-        assert site.take(scope, app=app) == {}
+        assert site.take(scope, app=app) is None
     else:
         withdraw(site.core.pusher, app, "ann", ONLY_TOKENS, 0, lambda _: None)
         site.home.advance(1.0)

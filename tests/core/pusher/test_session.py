@@ -156,18 +156,18 @@ def test_pages_of_an_app_that_is_gone_or_disabled_are_sent_away(make_node) -> No
 def test_pages_that_are_connected_follow_a_changed_app(make_node) -> None:
     node = make_node()
     pusher = edge_of(node)
-    page = Browser(pusher)
+    page, old = Browser(pusher), Browser(pusher)
     page.app = msgspec.structs.replace(APP, secret="new", old_secret=APP.secret)
     pusher.configure([page.app])
     page.subscribe("private-a")
-    page.app = APP
-    page.subscribe("private-b")
+    old.subscribe("private-b")
     node.settle()
     pusher.configure([msgspec.structs.replace(APP, secret="new")])
+    page.app = APP
     page.subscribe("private-c")
     node.settle()
-    events = [message["event"] for message in page.read()]
-    assert events == [SUCCEEDED, SUCCEEDED, "pusher:subscription_error"]
+    assert [message["event"] for message in page.read()] == [SUCCEEDED, "pusher:subscription_error"]
+    assert [message.get("event") or message["close"] for message in old.read()] == [SUCCEEDED, "pusher:error", 4200]
     pusher.configure([msgspec.structs.replace(APP, prefix=b"other:")])
     node.settle()
     assert page.read()[-1] == {"close": 4200}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.pusher.signatures import is_authorized, is_signed_body, request_refusal, sign
+from riverbus.core.pusher.signatures import is_signed_body, request_refusal, sign, signer_of
 from riverbus.messages.pusher import App
 
 SECRET = "7ad3773142a6692b25b8"
@@ -26,15 +26,15 @@ def refusal(now_s: float = NOW_S, method: str = "POST", path: str = "/apps/3/eve
 
 def test_a_page_is_let_in_by_the_signature_of_the_documentation() -> None:
     auth = f"{APP.key}:58df8b0c36d6982b82c3ecf6b4662e34fe8c25bba48f5369f135bf843651c3a4"
-    assert is_authorized(APP, auth, "1234.1234:private-foobar")
-    assert not is_authorized(APP, auth, "1234.1235:private-foobar")
-    assert not is_authorized(APP, auth.replace(APP.key, "another"), "1234.1234:private-foobar")
-    assert not is_authorized(APP, "", "1234.1234:private-foobar")
-    assert not is_authorized(APP, f"{APP.key}:é", "1234.1234:private-foobar")
+    assert signer_of(APP, auth, "1234.1234:private-foobar")
+    assert not signer_of(APP, auth, "1234.1235:private-foobar")
+    assert not signer_of(APP, auth.replace(APP.key, "another"), "1234.1234:private-foobar")
+    assert not signer_of(APP, "", "1234.1234:private-foobar")
+    assert not signer_of(APP, f"{APP.key}:é", "1234.1234:private-foobar")
 
 
 def test_the_old_secret_holds_while_it_is_being_changed() -> None:
-    assert is_authorized(APP, f"{APP.key}:{sign('the one before', 'text')}", "text")
+    assert signer_of(APP, f"{APP.key}:{sign('the one before', 'text')}", "text")
 
 
 def test_the_request_of_the_documentation_is_believed() -> None:

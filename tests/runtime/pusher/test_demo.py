@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from riverbus import limits
-from riverbus.core.pusher.signatures import is_authorized
+from riverbus.core.pusher.signatures import signer_of
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.pusher import demo_answer
@@ -50,12 +50,12 @@ async def test_channels_and_users_are_signed(path: str) -> None:
 
     async with within(30), serving() as front:
         private = await signed(front, path, channel_name="private-a")
-        assert is_authorized(BUILT_IN, private["auth"], "1.1:private-a")
+        assert signer_of(BUILT_IN, private["auth"], "1.1:private-a")
         member = await signed(front, path, channel_name="presence-a", user_id="7", name="Ann")
         assert json.loads(member["channel_data"]) == {"user_id": "7", "user_info": {"name": "Ann"}}
-        assert is_authorized(BUILT_IN, member["auth"], "1.1:presence-a:" + member["channel_data"])
+        assert signer_of(BUILT_IN, member["auth"], "1.1:presence-a:" + member["channel_data"])
         user = await signed(front, "/pusher/user-auth", user_id="7")
-        assert is_authorized(BUILT_IN, user["auth"], "1.1::user::" + user["user_data"])
+        assert signer_of(BUILT_IN, user["auth"], "1.1::user::" + user["user_data"])
 
 
 async def test_what_is_said_again_with_the_same_number_is_there_once() -> None:

@@ -206,7 +206,7 @@ class PusherService:
             session.send_away(failure_of(Cause.APP_CHANGED()))
         else:
             session.app = app
-            if session.has_signature and not set(before.secrets) <= set(app.secrets):
+            if not set(session.signers) <= set(app.secrets):
                 session.send_away(failure_of(Cause.APP_CHANGED()))
             elif not grants.has_lapsed(session):
                 self._start_wanted(session, before)
@@ -415,7 +415,7 @@ class PusherService:
     def _on_lease_expired(self) -> None:
         """Sends away all clients that have presented a credential, because it may have been withdrawn since."""
         for session in self.sessions.values():
-            if session.has_signature or session.grants:
+            if session.signers or session.grants:
                 session.on_blocked()  # so that it loses the events of this turn too
                 session.send_away(_CUT_OFF)
         for reader in list(self.holders.readers):

@@ -24,6 +24,7 @@ from riverbus.core.ports.interfaces import Output
 from riverbus.core.pusher import grants
 from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
 from riverbus.core.pusher.shared_limits import NOTHING
+from riverbus.core.pusher.signatures import signer_of
 from riverbus.core.pusher.user_connections import TERMINATED, removal_of
 from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import ErrorReply, Message, MessageId
@@ -64,7 +65,6 @@ class WebSession(Subscriber):
         "encoders",
         "ended_by",
         "grants",
-        "has_signature",
         "heard_at",
         "is_joining",
         "is_let_in",
@@ -80,6 +80,7 @@ class WebSession(Subscriber):
         "pusher",
         "second",
         "signed_in",
+        "signers",
         "socket_id",
         "sockets",
         "users",
@@ -114,7 +115,7 @@ class WebSession(Subscriber):
         self.is_let_in = False  # it was let into a channel for which its app's backend has signed
         self.grants: dict[str, Grant] = {}  # by the names of the channels that it has by a token (grants.py)
         self.checks_grants_at = 0.0  # when the next of them expires, if that is soon
-        self.has_signature = False  # it has a private channel or a sign-in by a Pusher signature
+        self.signers: tuple[str, ...] = ()  # the secrets of the Pusher signatures that it has presented
         self.last_words: tuple[Failure, float] | None = None  # the arguments of `send_away`
         # Subscriptions that wait for the disk, in order.
         self.joining: dict[bytes, tuple[Join, Callable[[Past], None]]] = {}
@@ -249,6 +250,13 @@ class WebSession(Subscriber):
             yield _TIME_OUT_US
 
     # --- withdrawals of access (user_connections.py) ------------------------------------------------------------------
+
+    def accepts(self, auth: str, text: str) -> bool:
+        """True if `auth` is the app's signature of the text. The connection then ends if that secret is dropped."""
+        secret = signer_of(self.app, auth, text)
+        if secret is not None and secret not in self.signers:
+            self.signers += (secret,)
+        return secret is not None
 
     def name_of(self, channel: bytes) -> str:
         return channel[len(self.app.prefix) :].decode()

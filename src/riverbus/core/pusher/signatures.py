@@ -42,10 +42,6 @@ def signer_of(app: App, auth: str, text: str) -> str | None:
     return _secret_of(app, signature, text) if key == app.key else None
 
 
-def is_authorized(app: App, auth: str, text: str) -> bool:
-    return signer_of(app, auth, text) is not None
-
-
 def auth_refusal(app: App, auth: str, text: str) -> Reason:
     """Returns why `auth` is not authorized.
 

@@ -35,7 +35,7 @@ from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import admissions, grants, signed_urls
 from riverbus.core.pusher.resuming import NamedSession
 from riverbus.core.pusher.session import FAILED, PRIVATE, Past, WebSession
-from riverbus.core.pusher.signatures import auth_refusal, is_authorized
+from riverbus.core.pusher.signatures import auth_refusal
 from riverbus.core.pusher.user_connections import OUTDATED, subscription_error, user_named_in
 from riverbus.core.pusher.watches import HISTORY, SUBSCRIPTION
 from riverbus.messages import ID_MIN, START_SEQ, BusError, Kind, Message, MessageId
@@ -353,7 +353,7 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | R
             return Cause.AUTH_OUTDATED()
     elif name.startswith(PRIVATE):
         texts = _signed_texts(session.socket_id, wanted)
-        if not any(is_authorized(app, wanted.auth, text) for text in texts):
+        if not any(session.accepts(wanted.auth, text) for text in texts):
             return auth_refusal(app, wanted.auth, texts[0])
     if _is_one_too_many(session, channel):
         return Cause.CHANNELS_TOO_MANY(most=app.channels_max)

@@ -116,7 +116,6 @@ class AccessHolders:
                 self.unidentified.send_away(session)
                 return False
             self.unidentified.add(session)
-        session.has_signature |= grant is None
         return True
 
     def _has_outlived_rows(self, session: WebSession) -> bool:

@@ -28,7 +28,7 @@ from riverbus.core.pusher import grants
 from riverbus.core.pusher.members import Presence, member_of
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
-from riverbus.core.pusher.signatures import auth_refusal, is_authorized
+from riverbus.core.pusher.signatures import auth_refusal
 from riverbus.core.pusher.user_connections import OUTDATED, TERMINATED
 from riverbus.core.pusher.watches import SIGNIN
 from riverbus.core.sessions.registry import Registry
@@ -79,7 +79,7 @@ class SignedIn:
                 return
             grant = found
             user_data = msgspec.json.encode({"id": grant.user, "user_info": grant.claims.info}).decode()
-        elif not is_authorized(session.app, said.auth, text := f"{session.socket_id}::user::{user_data}"):
+        elif not session.accepts(said.auth, text := f"{session.socket_id}::user::{user_data}"):
             grants.refuse(session, auth_refusal(session.app, said.auth, text))
             return
         try:
