@@ -52,7 +52,8 @@ async def test_a_node_without_keys_says_why_and_recovers(monkeypatch) -> None:
         provider = replace(PROVIDER, jwks=f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/keys")
         token = SIGNER.token(time.time())
         stream = f"/streams/key/runs/ann/7?token={token}"
-        async with serving(App(id="1", key="key", secret="short", prefix=b"1:", provider=provider)) as front:
+        app = App(id="1", key="key", secret="short", prefix=b"1:", provider=provider, open_history=("private-ann",))
+        async with serving(app) as front:
             for cause, answer in FAILURES.items():
                 monkeypatch.setattr(limits, "JWKS_ANSWER_S", 60 if answer else 0.05)
                 refused = await front.client.get(stream)
