@@ -9,6 +9,7 @@ from pathlib import Path
 
 from tests.kit.cluster import KEEP_EVERYTHING, READY_S, Cluster, Node, make_cluster, supervised
 from tests.kit.ports import free_ports
+from tests.runtime.certificates import Authority
 
 SECRET = "a secret of this test's edges"
 
@@ -41,13 +42,20 @@ def new_edge(path: Path, number: int, homes: Sequence[str], *arguments: str, sec
 
 @asynccontextmanager
 async def with_edges(
-    path: Path, nodes: int = 3, edges: int = 1, shards: int = 1, config: str = KEEP_EVERYTHING
+    path: Path, nodes: int = 3, edges: int = 1, shards: int = 1, config: str = KEEP_EVERYTHING, has_tls: bool = False
 ) -> AsyncIterator[tuple[Cluster, list[Node]]]:
     """A cluster that can commit, and edges that know all its nodes and are ready."""
     cluster = make_cluster(path, nodes, shards, config)
+    arguments, tls = [], {}
+    if has_tls:
+        authority = Authority(path / "tls")
+        arguments = ["--homes-ca", str(authority.ca)]
+        cert, key = map(str, authority.issue("server"))
+        tls = {"RIVERBUS_GATEWAY_TLS_CERT": cert, "RIVERBUS_GATEWAY_TLS_KEY": key}
     for node in cluster.nodes:
         take_edges(node)
-    front = [new_edge(path, 101 + at, [home_of(node) for node in cluster.nodes]) for at in range(edges)]
+        node.environment |= tls
+    front = [new_edge(path, 101 + at, [home_of(node) for node in cluster.nodes], *arguments) for at in range(edges)]
     async with supervised(Cluster([*cluster.nodes, *front])):
         yield cluster, front
 

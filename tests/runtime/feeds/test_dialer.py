@@ -10,7 +10,7 @@ from riverbus.runtime.config.units import Address
 from riverbus.runtime.feeds import dialer as dialing
 from riverbus.runtime.feeds.dialer import Dialer
 from riverbus.runtime.feeds.link import Link
-from riverbus.runtime.feeds.login import HomeLogin
+from riverbus.runtime.feeds.login import HomeLogin, Load
 from tests.kit.ports import free_ports
 from tests.kit.waiting import until
 from tests.runtime.feeds.test_login import DOORS, NEW
@@ -31,7 +31,7 @@ class Stalled(asyncio.Protocol):
 
 
 @asynccontextmanager
-async def homes(*kinds):
+async def homes(*kinds, loads=None):
     """A kind is "stalled", "dead", or the id of a cluster. Yields the addresses, and those that got a feed."""
     addresses = [Address("127.0.0.1", port) for port in free_ports(len(kinds))]
     fed, protocols, made, servers = [], [], [], []
@@ -41,7 +41,8 @@ async def homes(*kinds):
             if error is None:
                 fed.append(address)
 
-        link = Link(lambda send: HomeLogin(b"", [NEW], kind, lambda _: "", send), on_end, made.append)
+        load = Load() if loads is None else loads[addresses.index(address)]
+        link = Link(lambda send: HomeLogin(b"", [NEW], kind, lambda _: "", send, lambda: load), on_end, made.append)
         protocols.append(Stalled(made.append) if kind == "stalled" else link)
         return protocols[-1]
 
@@ -81,6 +82,24 @@ async def test_edges_spread_and_each_goes_round_its_homes(monkeypatch):
         dialer = dialer_of(addresses)
         visited = [await next_home(dialer) for _ in range(6)]
         assert (set(visited), visited[:3]) == (set(addresses), visited[3:])
+
+
+async def test_an_edge_takes_the_fit_home_with_the_fewest_edges_and_then_the_next_best(monkeypatch):
+    monkeypatch.setattr(dialing, "HEAD_START_S", 60)
+    monkeypatch.setattr(dialing, "FIRST_CHOICE_S", 0)
+    loads = [Load(edges=3), Load(is_unfit=True), Load(edges=1), Load(edges=2)]
+    async with homes("a", "a", "a", "a", loads=loads) as (addresses, _):
+        for seed in range(6):
+            dialer = dialer_of(addresses, seed)
+            assert [await next_home(dialer) for _ in range(3)] == [addresses[at] for at in (2, 3, 0)]
+
+
+async def test_a_new_edge_waits_for_a_node_that_is_starting(monkeypatch):
+    monkeypatch.setattr(dialing, "FIRST_CHOICE_S", 60)
+    loads = [Load(edges=1), Load(is_unfit=True)]
+    async with homes("a", "a", loads=loads) as (addresses, _):
+        asyncio.get_running_loop().call_later(0.3, loads.__setitem__, 1, Load())
+        assert await next_home(dialer_of(addresses)) == addresses[1]
 
 
 async def test_dead_and_stalled_homes_are_passed_without_waiting_for_their_deadline(monkeypatch):

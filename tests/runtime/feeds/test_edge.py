@@ -18,7 +18,7 @@ from riverbus.messages.feed import VERSION
 from riverbus.runtime.feeds.login import EdgeLogin, Hello, encode
 from tests.kit.cluster import READY_S, Cluster, make_cluster, operate, supervised
 from tests.kit.deadlines import within
-from tests.kit.edges import SECRET, home_of, new_edge, secret_file, take_edges, with_edges
+from tests.kit.edges import SECRET, current_home, home_of, new_edge, secret_file, take_edges, with_edges
 from tests.kit.processes import dev, read_line, stop
 from tests.kit.waiting import until
 from tests.runtime.certificates import Authority
@@ -126,6 +126,22 @@ async def test_tls_protects_the_link_and_all_ports_and_each_mistake_is_named(tmp
         await wary.wait_says("its certificate is refused")
         assert (await without_tls.get("/livez"))[0] == 200
         assert await without_tls.stop() == 0
+
+
+async def test_edges_choose_different_nodes_and_leave_a_frozen_one_without_its_tls_shutdown(tmp_path):
+    async with with_edges(tmp_path, edges=2, has_tls=True) as (cluster, edges):
+        homes = [await current_home(cluster, edge) for edge in edges]
+        assert homes[0] is not homes[1]
+        async with client_of(edges[0]) as client, client.pubsub() as subscriber:
+            await subscriber.subscribe("news")
+            await next_message(subscriber)
+            homes[0].pause()
+            try:
+                assert await client.publish("news", "after") >= 1  # the frozen node still counts the subscriber
+                assert (await next_message(subscriber))["data"] == b"after"
+                assert await current_home(cluster, edges[0]) not in homes
+            finally:
+                homes[0].resume()
 
 
 async def test_an_edge_lets_no_stranger_use_what_its_home_offers_only_on_loopback(tmp_path):

@@ -1,7 +1,10 @@
-"""Finds a home for an edge. The homes are tried in a random order, so edges spread over them, and the last one last.
+"""Finds a home for an edge: the node with the fewest edges, among those that answer quickly.
 
-Writes wait during a change of home. So the next home is tried as soon as one has failed or has been
-silent for HEAD_START_S. The slow attempt goes on, for the home may just be far away, and the first to succeed is taken.
+The homes are tried in a random order, and the last one last. Writes wait during a change of home, so the next home is
+tried as soon as one has failed, has other edges, or has been silent for HEAD_START_S. The slow attempt goes on, because
+the home may just be far away. Once any home has answered, the others have another HEAD_START_S to prove better.
+
+A home that the edge has recently left ranks last, because it may have few edges for the same reason.
 A home that fails, or whose link ends at once, is left alone for a time that doubles.
 """
 
@@ -14,6 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
+from typing import cast
 
 import structlog
 
@@ -22,7 +26,7 @@ from riverbus.messages.feed import VERSION
 from riverbus.runtime import outgoing
 from riverbus.runtime.config.units import Address, words_of
 from riverbus.runtime.feeds.link import Link
-from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, EdgeLogin, Hello, LoginError, Unfinished
+from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, EdgeLogin, Hello, Load, LoginError, Unfinished
 from riverbus.runtime.security.tls import reason_of
 
 log = structlog.get_logger("riverbus.edge")
@@ -30,6 +34,8 @@ log = structlog.get_logger("riverbus.edge")
 HEAD_START_S = 0.1
 PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 1.0
 STEADY_S = 2.0  # a link that ends sooner counts as a failure
+SHUNNED_S = 10.0  # how long a home that the edge has left ranks last
+FIRST_CHOICE_S = 3.0  # a new edge has no clients yet, so it can wait for nodes that start at the same time
 _SAID_S = 60.0  # the same trouble with a home is logged once in this time
 
 
@@ -38,6 +44,7 @@ class _Home:
     address: Address
     pause_s: float = 0.0
     not_before: float = 0.0
+    shunned_until: float = 0.0
     trouble: str = ""
     said_at: float = 0.0
 
@@ -81,11 +88,17 @@ class Dialer:
 
         The feed begins with the login's `rest`. Open the link before the loop goes on.
         """
+        patient_until = None
         while True:
-            link, home = await self._race()
-            if link.is_open:  # its login was some turns of the loop ago
+            link, home, is_best = await self._race()
+            patient_until = patient_until or self._loop.time() + (0 if self.cluster_id else FIRST_CHOICE_S)
+            if not link.is_open:  # its login was some turns of the loop ago
+                self._on_failure(home, "the home has closed the connection")
+            elif is_best or self._loop.time() >= patient_until:
                 break
-            self._on_failure(home, "the home has closed the connection")
+            else:
+                link.drop("other homes may be starting")
+                await asyncio.sleep(self._random.uniform(PAUSE_S_MIN, 4 * PAUSE_S_MIN))
         login = link.login
         assert isinstance(login, EdgeLogin)
         login.accept()
@@ -95,6 +108,7 @@ class Dialer:
     def on_lost(self, reason: str) -> None:
         home, self._linked = self._linked, None
         assert home is not None
+        home.shunned_until = self._loop.time() + SHUNNED_S
         self._homes.sort(key=lambda each: each is home)
         if self._loop.time() < self._linked_at + STEADY_S:
             self._on_failure(home, reason)
@@ -102,7 +116,8 @@ class Dialer:
             home.pause_s, home.trouble = 0.0, ""
             log.warning("the link to the home has ended", home=str(home.address), reason=reason)
 
-    async def _race(self) -> tuple[Link, _Home]:
+    async def _race(self) -> tuple[Link, _Home, bool]:
+        """Logs in at the best home that answers. Also returns whether no other could be better, even in a moment."""
         turns = [asyncio.Event() for _ in range(len(self._homes) + 1)]
         turns[0].set()
         tries = {
@@ -110,13 +125,30 @@ class Dialer:
             for at, home in enumerate(self._homes)
         }
         try:
-            done, _ = await asyncio.wait(tries, return_when=asyncio.FIRST_COMPLETED)
-            first = next(task for task in tries if task in done)
-            return first.result(), tries.pop(first)
+            best = await self._choose(tries)
+            link, home = best.result(), tries.pop(best)
+            are_all_fit = all(task.done() and not _load_of(task.result()).is_unfit for task in tries)
+            return link, home, are_all_fit or _load_of(link) == Load()
         finally:
             for task in tries:
                 if not task.cancel() and not task.cancelled() and task.exception() is None:
-                    task.result().drop("another home was faster")
+                    task.result().drop("another home was chosen")
+
+    async def _choose(self, tries: dict[asyncio.Task[Link], _Home]) -> asyncio.Task[Link]:
+        """Waits for the first login, and briefly for any that could be better. Of equals, the first in order wins."""
+        await asyncio.wait(tries, return_when=asyncio.FIRST_COMPLETED)
+        until = self._loop.time() + HEAD_START_S
+        while True:
+            best = min((task for task in tries if task.done()), key=lambda task: self._rank(tries[task], task.result()))
+            rank = self._rank(tries[best], best.result())
+            hopeful = [task for task, home in tries.items() if not task.done() and self._rank(home, None) < rank]
+            if not hopeful or (left_s := until - self._loop.time()) <= 0:
+                return best
+            await asyncio.wait(hopeful, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+
+    def _rank(self, home: _Home, link: Link | None) -> tuple[bool, Load]:
+        """Returns a home's rank, of which the lowest is the best. Before its login, that is the best possible one."""
+        return home.shunned_until > self._loop.time(), Load() if link is None else _load_of(link)
 
     async def _keep_trying(self, home: _Home, turn: asyncio.Event, next_turn: asyncio.Event) -> Link:
         await turn.wait()
@@ -127,10 +159,14 @@ class Dialer:
                     next_turn.set()
                     await asyncio.sleep(pause_s)
                 try:
-                    return await self._log_in(home.address)
+                    link = await self._log_in(home.address)
                 except (LoginError, OSError, UnicodeError) as error:  # the last one: a name that can't be in the DNS
                     self._on_failure(home, _reason(error))
                     next_turn.set()
+                else:
+                    if self._rank(home, link) > (False, Load()):
+                        next_turn.set()
+                    return link
         finally:
             head_start.cancel()
 
@@ -149,7 +185,7 @@ class Dialer:
         try:
             error = await ended
         except asyncio.CancelledError:
-            link.drop("another home was faster")
+            link.drop("another home was chosen")
             raise
         if isinstance(error, Unfinished) and not link.login.theirs.nonce:
             hint = "is that its gateway.listen, and has it TLS?" if tls is None else "does it want a certificate?"
@@ -165,6 +201,10 @@ class Dialer:
         if reason != home.trouble or now >= home.said_at + _SAID_S:
             log.warning("no link to a home", home=str(home.address), reason=reason)
             home.trouble, home.said_at = reason, now
+
+
+def _load_of(link: Link) -> Load:
+    return cast(EdgeLogin, link.login).load
 
 
 def _reason(error: Exception) -> str:

@@ -3,8 +3,10 @@
 It implements `FeedLink` of core/ports/interfaces.py. Each frame follows its length, in four bytes with the highest
 first. An edge's link begins with a login (login.py). A worker's needs none.
 
-`on_lost` is called exactly once, and never from within `send` or `close`. No frame is delivered after
-`close`. A large frame may take seconds on a slow link. Meanwhile the owner gets empty frames, as signs of life.
+`on_lost` is called exactly once, and never from within `send` or `close`. It follows `close` in the next turn, without
+waiting for the other end, which may be silent. No frame is delivered after `close`.
+
+A large frame may take seconds on a slow link. Meanwhile the owner gets empty frames, as signs of life.
 """
 
 from __future__ import annotations
@@ -126,6 +128,7 @@ class Link(FramedConnection):
             self.drop(reason)
         else:
             super().close(reason)
+            self._loop.call_soon(self._release)
 
     def drop(self, reason: str) -> None:
         super().drop(reason)
@@ -167,9 +170,13 @@ class Link(FramedConnection):
             self._end_login(Unfinished(f"{closed}: {error}" if error else closed))
         self.is_lost_by_peer = not self.reason
         self.reason = self.reason or ("the other end has closed the link" if error is None else str(error))
+        self._transport = None
+        self._release()
+
+    def _release(self) -> None:
+        """Tells the owner that the link has ended, unless the owner knows already."""
         on_lost = self._on_lost
         self.open(_nothing, _nothing, _nothing)  # nobody collects cycles (runtime/collector.py)
-        self._transport = None
         self._frames = Frames()
         on_lost(self.reason)
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import msgspec
 
@@ -55,8 +55,16 @@ class Proof(msgspec.Struct, tag=True):
     digest: bytes
 
 
+class Load(NamedTuple):
+    """How suitable a home is for one more edge. The lowest value is the best."""
+
+    is_unfit: bool = False
+    edges: int = 0  # linked, or welcomed and still choosing
+
+
 class Welcome(msgspec.Struct, tag=True):
     cluster_id: str
+    load: Load = Load()
 
 
 class Accepted(msgspec.Struct, tag=True):
@@ -187,6 +195,7 @@ class EdgeLogin(Login):
     def __init__(self, mine: Hello, secret: bytes, send: Callable[[bytes], None]) -> None:
         super().__init__(mine, send)
         self.cluster_id = ""
+        self.load = Load()
         self._secret = secret
 
     def accept(self) -> None:
@@ -204,7 +213,7 @@ class EdgeLogin(Login):
                 )
             return Welcome
         assert isinstance(frame, Welcome)
-        self.cluster_id = frame.cluster_id
+        self.cluster_id, self.load = frame.cluster_id, frame.load
         return None
 
 
@@ -221,8 +230,11 @@ class HomeLogin(Login):
         cluster_id: str,
         judge: Callable[[ClientPorts], str],
         send: Callable[[bytes], None],
+        load: Callable[[], Load] = Load,
     ) -> None:
         super().__init__(Hello(VERSION, nonce), send)
+        self.is_welcomed = False
+        self._load = load
         self.secret = b""  # the one that the edge has proved
         self._secrets = secrets
         self._cluster_id = cluster_id
@@ -254,4 +266,5 @@ class HomeLogin(Login):
         self.client_ports = theirs.client_ports
         if reason := self._judge(self.client_ports):
             raise LoginError(reason)
-        self._send(encode(Proof(self._transcript().proof(_HOME, self.secret))) + encode(Welcome(self._cluster_id)))
+        welcome, self.is_welcomed = Welcome(self._cluster_id, self._load()), True
+        self._send(encode(Proof(self._transcript().proof(_HOME, self.secret))) + encode(welcome))

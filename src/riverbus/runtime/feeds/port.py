@@ -23,7 +23,7 @@ from riverbus.runtime.config.units import cannot_listen
 from riverbus.runtime.descriptors import Newcomers, newcomers_max
 from riverbus.runtime.driver import Driver
 from riverbus.runtime.feeds.link import Link
-from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, HomeLogin, LoginError, Unfinished
+from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, HomeLogin, Load, LoginError, Unfinished
 from riverbus.runtime.listening import hosts_of
 from riverbus.runtime.security.accounts import edge_secrets_of
 from riverbus.runtime.security.tls import WENT_AWAY, Certificates, Gate
@@ -135,7 +135,14 @@ class FeedPort:
         return link if self._gate is None else self._gate.behind(link)
 
     def _new_login(self, send: Callable[[bytes], None]) -> HomeLogin:
-        return HomeLogin(secrets.token_bytes(NONCE_BYTES), self._secrets, self._cluster_id, self._danger, send)
+        nonce = secrets.token_bytes(NONCE_BYTES)
+        return HomeLogin(nonce, self._secrets, self._cluster_id, self._danger, send, self._load)
+
+    def _load(self) -> Load:
+        """Counts the edges that are still choosing too, so that edges which start together choose different nodes."""
+        engine = self._node.engine
+        choosing = sum(isinstance(link.login, HomeLogin) and link.login.is_welcomed for link in self._newcomers)
+        return Load(engine is None or engine.is_unfit(), len(self._linked) + choosing)
 
     def _on_connected(self, link: Link) -> None:
         if len(self._newcomers) >= newcomers_max(NEWCOMERS_MAX):
