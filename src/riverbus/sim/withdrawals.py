@@ -178,6 +178,8 @@ class StubbornClient(PusherJs):
             return
         if socket.sent_code == TERMINATED.code:
             self._backend.on_withdrawn(self._account, EVERYTHING)
+        if self._is_named and socket.session.ended_by == (Cause.AUTH_OUTDATED.socket_code, Cause.AUTH_OUTDATED.text):
+            self._backend.on_named_bystander_disturbed(self._account)
         self._lose(self.random.uniform(0.0, 0.5))
 
     def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None:
@@ -188,8 +190,6 @@ class StubbornClient(PusherJs):
                 if data["type"] == "Removed":
                     self._backend.on_withdrawn(self._account, message["channel"])
                 self.clock.after(self.random.uniform(*_RETRY_PACE_S), partial(self._join, socket, message["channel"]))
-            case "pusher:error" if self._is_named and data.get("error_code") == Cause.AUTH_OUTDATED.code:
-                self._backend.on_named_bystander_disturbed(self._account)
             case "logged" | "relayed":
                 self._backend.on_heard(self._account, socket.node, message)
 
@@ -197,7 +197,7 @@ class StubbornClient(PusherJs):
         """Gets the credentials for a new connection, and uses them now or later."""
         if self.socket is not socket or self.web_clients.is_stopped:
             return
-        if not socket.session.registry.access_lease.is_held:  # a real process admits nobody until then
+        if not socket.session.pusher.registry.access_lease.is_held:  # a real process admits nobody until then
             self.clock.after(limits.TICK_S, partial(self._log_in, socket))
             return
         self._account = account = self._backend.accounts[self._seat]

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 
 import pytest
 
 from riverbus.core.pusher.withdrawals import withdraw
 from riverbus.messages import NotAccepted
-from riverbus.messages.revocations import EVERYTHING
+from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
+from riverbus.messages.tokens import Rights, issue
 from riverbus.runtime.config.apps import AppSection
 from tests.core.state.shard import limit_table
 from tests.kit.deadlines import within
@@ -27,7 +29,7 @@ async def next_event(lines: AsyncIterator[str]) -> str:
 
 
 async def test_an_event_stream_loses_one_channel_and_then_all_and_cannot_resume_them() -> None:
-    query = f"?since=0&token={BACKEND.token(USER, subscribe='private-*')}"
+    query = f"?since=0&token={BACKEND.token(USER, subscribe='private-*', history='private-*')}"
     one, both = f"/sse/key/private-a{query}", f"/sse/key/private-a,private-b{query}"
     async with within(30), serving(APP) as front, front.stream(one) as single, front.stream(both) as early:
         url = f"http://{front.address}"
@@ -55,18 +57,35 @@ async def test_a_bad_removal_is_refused_with_its_cause() -> None:
 
 
 @pytest.mark.virtual_time
-async def test_a_ban_ends_live_reads_at_once() -> None:
+@pytest.mark.parametrize("scope", [EVERYTHING, ONLY_TOKENS])
+async def test_a_ban_or_a_revocation_ends_live_reads_at_once(scope) -> None:
     async with streaming.streaming() as front:
         pusher, query = front.server.pusher, f"offset=now&token={streaming.token(read=('*',))}"
         poll = asyncio.create_task(front.client.get(f"{streaming.URL}?live=long-poll&{query}"))
         async with streaming.events(front, query) as read:
             await anext(read)
-            assert await front.node.turn.call(withdraw, pusher, streaming.APP, "ann", EVERYTHING, 0) is None
+            assert await front.node.turn.call(withdraw, pusher, streaming.APP, "ann", scope, 0) is None
             await streaming.append(front, "later")
             assert [each async for each in read] == []
         assert (await poll).status_code == 401
         assert (await front.client.get(f"{streaming.URL}?{query}")).status_code == 401
         assert not any(pusher.holders._holders.values())
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("user", "status"), [("ann", 403), (None, 401)])
+async def test_a_removal_ends_the_reads_of_a_stream_that_is_the_channel(user, status) -> None:
+    async with streaming.streaming(own_stream_prefix=b"1:") as front:
+        pusher, url, rights = front.server.pusher, "/streams/k/private-a", Rights(("*",), (), ("*",), (), ("*",))
+        assert (await front.client.put(url, headers=streaming.WRITER)).status_code == 201
+        query = f"offset=now&token={issue(streaming.APP.secret, rights, user, None, time.time_ns() / 1e9, 600)}"
+        async with streaming.events(front, query, url) as read:
+            await anext(read)
+            await front.node.turn.call(withdraw, pusher, pusher.by_id["1"], "ann", "private-a", 0)
+            await streaming.append(front, "later", url=url)
+            assert [each async for each in read] == []
+        assert (await front.client.get(f"{url}?{query}")).status_code == status
+        assert (await front.client.get(f"{streaming.URL}?{query}")).status_code == 200
 
 
 async def test_a_ban_without_room_in_the_table_fails(monkeypatch) -> None:

@@ -73,7 +73,11 @@ def _watch_expiry(session: WebSession, grant: Grant) -> None:
         at = backend.time() + left_s
         if not backend.time() < session.checks_grants_at <= at + _EXPIRY_LATE_S:
             session.checks_grants_at = at + _EXPIRY_LATE_S / 2
-            backend.schedule(session.checks_grants_at, partial(has_lapsed, session))
+            backend.schedule(session.checks_grants_at, partial(_check, session))
+
+
+def _check(session: WebSession) -> None:
+    has_lapsed(session)
 
 
 def release(session: WebSession, name: str) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from math import inf
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.messages.pusher import failure_of
@@ -61,7 +61,7 @@ class UnidentifiedSessions:
         joining = {session: None for session in self._joining[app_id] if session.is_starting}
         self._joining[app_id] = joining
         groups = [members for _, members in self._fanout.receiving([channel])]
-        subscribers = [cast("WebSession", each) for members in groups for each in members if each in known]
+        subscribers = [each for members in groups for each in members if each in known]
         return subscribers + [each for each in joining if channel in each.joining or name in each.grants]
 
     def send_away(self, session: WebSession) -> None:

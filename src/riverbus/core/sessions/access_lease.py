@@ -24,7 +24,6 @@ from riverbus import limits
 from riverbus.core.access.users import USERS_SHARD
 
 if TYPE_CHECKING:
-    from riverbus.core.loop.timers import Timer
     from riverbus.core.ports.interfaces import Backend, Done
     from riverbus.messages import BusError
 
@@ -41,7 +40,7 @@ class AccessLease:
         self._backend = backend
         self._is_only_node = is_only_node
         self._asked_at = self._expires_at = -inf
-        self._timer: Timer | None = None
+        self._has_timer = False
         # These run before any output of the turn is written, even in the first turn after a freeze.
         self.on_expired: list[Callable[[], None]] = []
 
@@ -74,14 +73,15 @@ class AccessLease:
     def _on_read_index(self, asked_at: float, done: Done, error: BusError | None) -> None:
         if error is None:
             self._expires_at = max(self._expires_at, asked_at + LEASE_S)
-            if self._timer is None and not self._is_only_node():
-                self._timer = self._backend.schedule(self._expires_at, self._on_timer)
+            if not self._has_timer and not self._is_only_node():
+                self._has_timer = True
+                self._backend.schedule(self._expires_at, self._on_timer)
         done(error)
 
     def _on_timer(self) -> None:
-        self._timer = None
-        if self._backend.time() < self._expires_at:
-            self._timer = self._backend.schedule(self._expires_at, self._on_timer)
+        self._has_timer = self._backend.time() < self._expires_at
+        if self._has_timer:
+            self._backend.schedule(self._expires_at, self._on_timer)
         elif not self.is_held:
             for callback in self.on_expired:
                 callback()

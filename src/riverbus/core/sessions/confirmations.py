@@ -65,7 +65,7 @@ class Findings(msgspec.Struct):
     urls_expire_s: int = 0  # see core/pusher/signed_urls.py
 
 
-class _Answer(Findings, kw_only=True):
+class _Confirmation(Findings, kw_only=True):
     """The answer of a process, including the processes that it has asked."""
 
     unconfirmed: dict[str, str] = {}  # the reasons, by name. The answering process has the empty name
@@ -73,7 +73,7 @@ class _Answer(Findings, kw_only=True):
     # Likewise by number: each process that may hold a lease, with its name and the seconds left. None if unknown.
     leases: dict[int, tuple[str, float]] | None = None
 
-    def include(self, name: str, other: _Answer) -> None:
+    def include(self, name: str, other: _Confirmation) -> None:
         self.has_tokens |= other.has_tokens
         self.urls_expire_s = max(self.urls_expire_s, other.urls_expire_s)
         self.unconfirmed |= {f"{name}/{part}" if part else name: why for part, why in other.unconfirmed.items()}
@@ -108,9 +108,9 @@ class Confirmations:
         reports = cluster_query.decode_answers(raw, NodeReport)
         report = reports[0] if reports else NodeReport(0, refusal=NO_ANSWER)
         if report.refusal:
-            answer = _Answer(has_tokens=True, unconfirmed={"cluster": report.refusal})
+            answer = _Confirmation(has_tokens=True, unconfirmed={"cluster": report.refusal})
         else:
-            answer = msgspec.json.decode(report.json, type=_Answer)
+            answer = msgspec.json.decode(report.json, type=_Confirmation)
         now = self._backend.time()
         waits = _seconds_left(answer)
         left_s = min(max(waits.values(), default=0.0), began_at + EXPIRED_AFTER_S - now)
@@ -127,10 +127,10 @@ class Confirmations:
 
     # --- the job ------------------------------------------------------------------------------------------------------
 
-    def _answer_for_cluster(self, given: Given) -> Task[_Answer]:
+    def _answer_for_cluster(self, given: Given) -> Task[_Confirmation]:
         own = self._answer_for_node(given)
-        answers, unreached = yield from self._registry.everywhere.run(_AT_NODE, given, _Answer, own)
-        found = _Answer(has_tokens=False, unconfirmed=unreached)
+        answers, unreached = yield from self._registry.everywhere.run(_AT_NODE, given, _Confirmation, own)
+        found = _Confirmation(has_tokens=False, unconfirmed=unreached)
         leases: dict[int, tuple[str, float]] = {}
         for node, answer in answers.items():
             found.include(name_of(node), answer)
@@ -143,12 +143,12 @@ class Confirmations:
             found.leases = leases
         return found
 
-    def _answer_for_node(self, given: Given) -> Task[_Answer]:
+    def _answer_for_node(self, given: Given) -> Task[_Confirmation]:
         """Catches up, and then asks the gateways. One that attaches later receives the change before any event."""
         found = yield from self._answer_for_process(given)
         if not (yield from awaiting(self._registry, self.persist_commit_indexes)):
             found.unconfirmed[""] = "its disk is too slow"  # a restart could hide the change for a while
-        for origin, name, answer in (yield from ask_gateways(_AT_GATEWAY, given, _Answer, wait_s=GATEWAY_WAIT_S)):
+        for origin, name, answer in (yield from ask_gateways(_AT_GATEWAY, given, _Confirmation, wait_s=GATEWAY_WAIT_S)):
             found.include(name, answer)
             if not answer.unconfirmed:
                 found.confirmed.append(origin)
@@ -163,15 +163,15 @@ class Confirmations:
         }
         return found
 
-    def _answer_for_process(self, given: Given) -> Task[_Answer]:
+    def _answer_for_process(self, given: Given) -> Task[_Confirmation]:
         what = from_given(given, Withdrawal)
         error = yield from awaiting(self._registry, self._registry.access_lease.renew)
         findings = self.on_withdrawal(what)
         unconfirmed = {} if error is None else {"": "it could not catch up with the log"}
-        return _Answer(findings.has_tokens, findings.urls_expire_s, unconfirmed=unconfirmed)
+        return _Confirmation(findings.has_tokens, findings.urls_expire_s, unconfirmed=unconfirmed)
 
 
-def _seconds_left(answer: _Answer) -> dict[str, float]:
+def _seconds_left(answer: _Confirmation) -> dict[str, float]:
     """Returns the name of each process that may still serve clients without the change, and for how long."""
     if answer.leases is None:
         return dict.fromkeys(answer.unconfirmed, EXPIRED_AFTER_S)
