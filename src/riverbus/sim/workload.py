@@ -418,7 +418,10 @@ class Reader(Asking):
 
 
 class Administrator(Reconnecting):
-    """Changes a user that nobody logs in as. Leaders then send the batches of nodes and gateways that lag back."""
+    """Changes a user that nobody logs in as. Leaders then send the batches of nodes and gateways that lag back.
+
+    It only grants, because a change that takes access away waits for other processes and so has no deadline of a write.
+    """
 
     def __init__(self, world: SimCluster, name: str, seeds: Random) -> None:
         super().__init__(world, name, seeds)
@@ -426,4 +429,4 @@ class Administrator(Reconnecting):
 
     def _change(self) -> None:
         if self.connection is not None:
-            self.send(command(b"ACL", b"SETUSER", b"nobody", self.random.choice((b"on", b"off"))))
+            self.send(command(b"ACL", b"SETUSER", b"nobody", self.random.choice((b"on", b"allkeys"))))
