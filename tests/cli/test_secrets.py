@@ -14,7 +14,7 @@ from riverbus.cli.config import password
 from riverbus.cli.options import Login
 from riverbus.cli.token import token
 from riverbus.client.address import parse_url
-from riverbus.core.pusher.signatures import is_signed, sign
+from riverbus.core.pusher.signatures import sign, signer_of
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.config.config import load
 from riverbus.runtime.config.warnings import node_warnings
@@ -64,7 +64,11 @@ def test_a_password_keeps_its_blanks_and_a_refusal_says_so(saved):
 def test_an_app_accepts_its_secret_as_stated_and_trimmed(text):
     config = load(flags={"app": [{"id": "1", "key": "k", "secret": text, "old_secret": " "}]}, environ={})
     app = config.app[0].app()
-    assert [is_signed(app, sign(secret, "text"), "text") for secret in (text, SECRET, "")] == [True, True, False]
+    assert [bool(signer_of(app, f"{app.key}:{sign(secret, 'text')}", "text")) for secret in (text, SECRET, "")] == [
+        True,
+        True,
+        False,
+    ]
     assert "app.0.secret: begins or ends" in str(node_warnings(config, {}))
 
 

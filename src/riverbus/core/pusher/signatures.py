@@ -22,15 +22,11 @@ sign = hmac_sha256
 
 def _secret_of(app: App, signature: str, text: str) -> str | None:
     """Returns the secret that has signed the text: the present one, or another that the app accepts. Otherwise None."""
-    if signature.isascii():
-        for secret in app.secrets:
-            if hmac.compare_digest(sign(secret, text), signature):
-                return secret
-    return None
-
-
-def is_signed(app: App, signature: str, text: str) -> bool:
-    return _secret_of(app, signature, text) is not None
+    if not signature.isascii():
+        return None
+    if hmac.compare_digest(sign(app.secret, text), signature):
+        return app.secret
+    return next((other for other in app.secrets[1:] if hmac.compare_digest(sign(other, text), signature)), None)
 
 
 def signer_of(app: App, auth: str, text: str) -> str | None:
@@ -74,7 +70,7 @@ def request_refusal(app: App, method: str, paths: Sequence[str], query: dict[str
         return Cause.TIMESTAMP_SKEWED(most=TIMESTAMP_APART_S, apart=apart)
     signed = sorted_query(query, "auth_signature")
     for path in paths:
-        if is_signed(app, query["auth_signature"], f"{method}\n{path}\n{signed}"):
+        if _secret_of(app, query["auth_signature"], f"{method}\n{path}\n{signed}") is not None:
             return None
     text = f"{method}\n{paths[0]}\n{signed}"
     return Cause.SIGNATURE_WRONG(signed=text)

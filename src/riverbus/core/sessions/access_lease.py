@@ -41,6 +41,7 @@ class AccessLease:
         self._is_only_node = is_only_node
         self._asked_at = self._expires_at = -inf
         self._has_timer = False
+        self.fresh_until = -inf  # until then, `use` returns True and does nothing. Busy callers check this first
         # These run before any output of the turn is written, even in the first turn after a freeze.
         self.on_expired: list[Callable[[], None]] = []
 
@@ -57,9 +58,10 @@ class AccessLease:
 
         If the result is False, call `renew`, and admit the client afterward if the lease `is_held`.
         """
-        if self._is_only_node():
-            return True
         now = self._backend.time()
+        if self._is_only_node():
+            self.fresh_until = now + _RENEW_S  # a lease that it obtained now would last longer
+            return True
         is_fresh = self._expires_at - now > LEASE_S / 2
         if is_fresh and now - self._asked_at > _RENEW_S:
             self.renew()
@@ -73,6 +75,7 @@ class AccessLease:
     def _on_read_index(self, asked_at: float, done: Done, error: BusError | None) -> None:
         if error is None:
             self._expires_at = max(self._expires_at, asked_at + LEASE_S)
+            self.fresh_until = max(self.fresh_until, asked_at + _RENEW_S)
             if not self._has_timer and not self._is_only_node():
                 self._has_timer = True
                 self._backend.schedule(self._expires_at, self._on_timer)

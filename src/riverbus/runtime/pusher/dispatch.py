@@ -154,7 +154,10 @@ class Port(Protocol):
 
 
 class _MayBeBehind(Exception):
-    """Raised if this process may not know the newest apps, so that the request waits for a read index."""
+    """Raised if this process may not know the newest apps, so that the request waits for a read index.
+
+    Its argument, if any, says for how many seconds a process without an access lease should keep trying.
+    """
 
 
 class _TokenNotReady(Exception):
@@ -198,7 +201,7 @@ class Exchange(msgspec.Struct, eq=False):
             self.request.set_deadline(inf)
             self.request.connection.transport.pause_reading()  # nobody has signed for its body
             is_behind = isinstance(error, _MayBeBehind)
-            self.port.http.spawn(_catch_up(self) if is_behind else _wait_for_token(self, *error.args))
+            self.port.http.spawn(_catch_up(self, *error.args) if is_behind else _wait_for_token(self, *error.args))
         else:
             log.error("an HTTP request failed", route=self.target.route.path, exc_info=error)
             self.request.keep_alive = False
@@ -268,15 +271,17 @@ def confirm_apps(exchange: Exchange) -> None:
         raise BadRequest(Cause.APP_UNCONFIRMED())
 
 
-def holds_lease(exchange: Exchange) -> bool:
+def holds_lease(exchange: Exchange, patience_s: float = 0.0) -> bool:
     """True if this process knows all changes of access that it must (core/sessions/access_lease.py).
 
     Call it within a turn. Like `knows_apps`, it may raise an exception so that the request waits for a read index.
+    A failed read index is retried for `patience_s`.
     """
     lease = exchange.port.pusher.registry.access_lease
     if lease.use():
         return True
-    knows_apps(exchange)
+    if exchange.has_caught_up is None:
+        raise _MayBeBehind(patience_s)
     return lease.is_held
 
 
@@ -305,12 +310,18 @@ async def _wait_for_token(exchange: Exchange, app: App, token: str) -> None:
     _begin_again(exchange)
 
 
-async def _catch_up(exchange: Exchange) -> None:
-    try:
-        await exchange.port.turn.call(exchange.port.pusher.catch_up)
-        exchange.has_caught_up = True
-    except BusError:
-        exchange.has_caught_up = False
+async def _catch_up(exchange: Exchange, patience_s: float = 0.0) -> None:
+    pusher, loop = exchange.port.pusher, asyncio.get_running_loop()
+    give_up_at = loop.time() + patience_s
+    while exchange.has_caught_up is None:
+        try:
+            await exchange.port.turn.call(pusher.catch_up)
+            exchange.has_caught_up = True
+        except BusError:
+            if loop.time() >= give_up_at or pusher.registry.access_lease.is_held or not exchange.is_waiting():
+                exchange.has_caught_up = False
+            else:
+                await asyncio.sleep(limits.STREAM_RETRY_S)
     _begin_again(exchange)
 
 
