@@ -170,7 +170,7 @@ class StreamRoutes:
             raise BadRequest(Cause.STREAM_EMBEDDED())
         if not self.server.turn.has_begun:
             self.server.turn.enter()  # the lease and tokens need the time
-        is_fresh = self._core.timers.now < self._pusher.registry.access_lease.fresh_until  # this saves three calls
+        is_fresh = self._core.time() < self._pusher.registry.access_lease.fresh_until  # this saves three calls
         if not is_fresh and not holds_lease(exchange, self._core.wait_s):
             self._refuse_for_now(exchange, Cause.APP_UNCONFIRMED())
         if exchange.target.route is self._batch_route:
