@@ -13,11 +13,14 @@ from typing import Any, Literal
 
 import msgspec
 
+from riverbus import limits
+from riverbus.core.engine import Engine
+from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.streams.ports import Shared
 from riverbus.core.streams.reading import LiveReader, StreamRead
 from riverbus.core.streams.writing import Change, Outcome, PendingWrite, Writes
-from riverbus.messages import MessageId, NotAccepted
+from riverbus.messages import BusError, MessageId, NotAccepted
 from riverbus.messages.http_streams import LeaseRequest, StreamPage
 from riverbus.sim.clients import SimSocket
 from riverbus.sim.cluster import SimCluster
@@ -102,11 +105,31 @@ class Exchange(SimSocket):
         self._respond(outcomes[0])
 
     def _read(self, read: StreamRead, mode: Mode) -> None:
-        streams = self.node.input().streams
+        core = self.node.input()
         if mode == "page":
-            streams.read(read, self)
+            core.streams.read(read, self)
         else:
-            self._reader = streams.follow(read, self, as_events=mode == "sse")
+            self._follow(core, read, mode, give_up_at=core.time() + core.wait_s)
+
+    def _follow(self, core: Engine | Gateway, read: StreamRead, mode: Mode, give_up_at: float) -> None:
+        """Starts a live read once the process has its access lease, as runtime/streams/routes.py does."""
+
+        def on_renewed(error: BusError | None) -> None:
+            if error is not None and core.time() >= give_up_at:
+                self.fail(error)
+            else:
+                delay_s = 0.0 if error is None else limits.STREAM_RETRY_S
+                core.schedule(core.time() + delay_s, partial(self._follow, core, read, mode, give_up_at))
+
+        if not self.is_waiting():
+            return
+        if not core.registry.access_lease.use():
+            core.registry.access_lease.renew(on_renewed)
+            return
+        try:
+            self._reader = core.streams.follow(read, self, as_events=mode == "sse")
+        except NotAccepted as error:
+            self.fail(error)
 
     def is_waiting(self) -> bool:
         return self in self.node.connections
