@@ -9,8 +9,7 @@ from riverbus.commands import Publish
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.withdrawals import Outcome, withdraw
-from riverbus.core.sessions.access_lease import EXPIRED_AFTER_S
-from riverbus.core.sessions.confirmations import Unconfirmed
+from riverbus.core.sessions.access_lease import EXPIRED_AFTER_S, LEASE_S
 from riverbus.messages.revocations import EVERYTHING
 from riverbus.sim.node import SimNode
 from riverbus.sim.world import Options, World
@@ -49,7 +48,7 @@ class Cluster:
 
 @pytest.mark.parametrize("is_far_the_leader", [False, True])
 @pytest.mark.parametrize("fault", ["crash", "freeze", "partition"])
-def test_a_ban_fails_until_a_silent_node_has_lost_its_lease(fault, is_far_the_leader) -> None:
+def test_a_ban_waits_until_a_silent_node_has_lost_its_lease(fault, is_far_the_leader) -> None:
     cluster = Cluster(is_far_the_leader)
     far, clock, network = cluster.far, cluster.world.clock, cluster.world.network
     cluster.publish_past_the_log(far)
@@ -57,11 +56,12 @@ def test_a_ban_fails_until_a_silent_node_has_lost_its_lease(fault, is_far_the_le
     assert cluster.page.take() == [("said", "secret")]
     {"crash": far.kill, "freeze": far.pause, "partition": lambda: network.cut(network.ways_of([far.id]))}[fault]()
     clock.run_for(3.0)
-    answer = cluster.ban()
-    assert isinstance(answer, Unconfirmed)
-    assert f"not confirmed by {far.id} " in answer.reason
-    clock.run_for(EXPIRED_AFTER_S - 3.0)
-    assert [cluster.ban(), cluster.ban()] == [None, None]
+    began = clock.now
+    assert cluster.ban() is None
+    assert LEASE_S - 3.0 < clock.now - began <= EXPIRED_AFTER_S
+    began = clock.now
+    assert cluster.ban() is None
+    assert clock.now - began < LEASE_S / 2  # the node is still down, but no longer holds up a ban
     if fault == "crash":
         far.revive()
         assert not far.input().registry.access_lease.is_held

@@ -77,8 +77,7 @@ def reload(cluster: Cluster) -> None:
             problems.append(f"no node answers at {endpoint}: {output.reason(error)}")
             continue
         if reloaded is None:
-            outcome = "has taken the new settings" if code == 503 else "keeps its old settings"
-            problems += [f"{endpoint} {outcome}: {reason}" for reason in cluster.reasons_of(code, answer)]
+            problems += [f"{endpoint} keeps its old settings: {reason}" for reason in cluster.reasons_of(code, answer)]
             continue
         output.say(f"{endpoint}: taken: {', '.join(reloaded['taken']) or 'nothing has changed'}")
         if reloaded["needs_restart"]:

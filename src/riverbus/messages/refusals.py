@@ -709,12 +709,6 @@ class Cause(Enum):
     USER_REMOVED = 403, 0, "the app has removed this user from {channel}", _RETURN
     ACCESS_CHANGED = 0, 4200, "this connection is older than a change of its user's access", _RECONNECTS
     REVOCATIONS_FULL = 507, 0, "{problem}", "Retry after older revocations have expired, or rotate the app's secret."
-    ACCESS_UNCONFIRMED = (
-        504,
-        0,
-        "{problem}",
-        "Repeat the request. A process that has just lost contact with the cluster may still serve the user.",
-    )
     AUTH_OUTDATED = (
         401,
         4200,
@@ -784,7 +778,7 @@ class Cause(Enum):
     CLIENT_EVENTS_OFF = (
         0,
         4301,
-        "this app has no client events: the app's setting is client_events",
+        "client events are off: to allow them, set client_events = true in the app's settings",
         "Turn on the app's `client_events` setting.",
     )
     CLIENT_EVENT_CHANNEL_INVALID = (

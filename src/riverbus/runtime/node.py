@@ -397,10 +397,7 @@ class Node(AdminNode):
         return reloaded
 
     async def confirm_reloads(self) -> None:
-        """Returns when no worker or edge can serve clients with this node's earlier users and apps.
-
-        Raises Unconfirmed.
-        """
+        """Returns when no worker or edge can serve clients with this node's earlier users and apps."""
         config, engine = self.config, self.ready_engine()
         has_gateways = engine.feeds.linked or engine.registry.gateways.lease_requests
         if has_gateways and (config.user, config.app) != (self._confirmed.user, self._confirmed.app):

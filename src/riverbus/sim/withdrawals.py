@@ -29,7 +29,6 @@ from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.signatures import TIMESTAMP_APART_S
 from riverbus.core.pusher.user_connections import TERMINATED
 from riverbus.core.pusher.withdrawals import Outcome, withdraw
-from riverbus.core.sessions.confirmations import Unconfirmed
 from riverbus.messages import Kind
 from riverbus.messages.refusals import Cause
 from riverbus.messages.revocations import EVERYTHING
@@ -49,7 +48,6 @@ class _Account:
     name: str
     asked: set[str] = field(default_factory=set)  # the scopes that the backend no longer signs for
     # By scope: the number of the last event before the first answer, and before the first confirmed one.
-    logged: dict[str, int] = field(default_factory=dict)
     confirmed: dict[str, int] = field(default_factory=dict)
 
 
@@ -113,17 +111,15 @@ class Moderator:
         core = server.input()
         if abs(core.wall_ms() / 1000 - self.now_s) > TIMESTAMP_APART_S:  # the API would refuse the request
             return
-        scope = EVERYTHING if account.logged else self._random.choice(_CHANNELS)
+        scope = EVERYTHING if account.confirmed else self._random.choice(_CHANNELS)
         account.asked.add(scope)
         withdraw(core.pusher, OTHER_APP, account.name, scope, self.now_s, partial(self._on_answer, account, scope))
 
     def _on_answer(self, account: _Account, scope: str, answer: Outcome) -> None:
-        if answer is not None and not isinstance(answer, Unconfirmed):
+        if answer is not None:
             return
-        account.logged.setdefault(scope, self._events)
-        if answer is None:
-            account.confirmed.setdefault(scope, self._events)
-            self._world.tally.withdrawals += 1
+        account.confirmed.setdefault(scope, self._events)
+        self._world.tally.withdrawals += 1
         if self._web_clients.is_stopped:
             return
         for name in _CHANNELS:
@@ -139,8 +135,7 @@ class Moderator:
 
     def on_heard(self, account: _Account, server: SimProcess, message: dict[str, Any]) -> None:
         era, _, number = message["data"].rpartition("/")
-        is_ordered = message["event"] == "logged" and self._world.swarm.shards == 1
-        ends = account.logged if is_ordered else account.confirmed
+        ends = account.confirmed
         last = min(ends.get(message["channel"], inf), ends.get(EVERYTHING, inf))
         if era == self._world.era and int(number) > last:
             self._world.say("A5", account.name, f"got {message} at {server}, and lost its access after event {last}")

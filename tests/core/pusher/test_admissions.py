@@ -256,6 +256,17 @@ def test_a_name_resumes_a_private_channel_only_from_its_admission(court, has_not
     assert [each for each in court.run(page) if each != WITHHELD] == ["missed"]
 
 
+def test_a_name_does_not_resume_the_time_in_which_its_client_was_unsubscribed(court):
+    page = court.named(CASE)
+    page.say(Quit(CASE))
+    court.say(CASE, "secret")
+    page.subscribe(CASE)
+    court.run(page)
+    court.say(CASE, "missed")
+    page.cut()
+    assert court.run(page) == ["missed"]
+
+
 def test_the_log_drops_the_admissions_of_channels_that_a_named_client_has_left(court):
     page = court.named(CASE)
     for number in range(5):

@@ -10,8 +10,7 @@ from msgspec.structs import replace
 from riverbus import limits
 from riverbus.core.pusher import listeners
 from riverbus.core.pusher.signatures import sign
-from riverbus.core.sessions.access_lease import EXPIRED_AFTER_S, LEASE_S
-from riverbus.core.sessions.confirmations import Unconfirmed
+from riverbus.core.sessions.access_lease import LEASE_S
 from riverbus.messages.pusher import BadRequest, Join, Pong, Quit, Renew
 from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
 from riverbus.wire import event_stream
@@ -267,30 +266,26 @@ def test_dropping_a_secret_ends_what_it_may_have_signed(site) -> None:
 
 
 @pytest.mark.parametrize("kind", ["worker", "edge"])
-def test_a_silent_gateway_makes_a_ban_fail_until_it_has_sent_its_clients_away(kind) -> None:
+def test_a_silent_gateway_makes_a_ban_wait_until_it_has_sent_its_clients_away(kind) -> None:
     site = Site(kind)
     ann, public = site.member(), plain(site, "news")
     site.linked.up.is_stalled = site.linked.down.is_stalled = True
-    assert isinstance(site.take(EVERYTHING, at=site.home.engine), Unconfirmed)
-    site.home.advance(EXPIRED_AFTER_S - 2)
     assert site.take(EVERYTHING, at=site.home.engine) is None
     assert site.tell(ann)[-1] == 4200
     public.subscribe(TEAM)
     assert site.tell(public)[-1] == 4200
 
 
-def test_a_gateway_that_keeps_asking_and_never_confirms_delays_a_repeated_ban() -> None:
+def test_a_gateway_that_keeps_asking_and_never_confirms_delays_a_ban() -> None:
     site = Site("edge")
     ann = site.member()
     plain(site, "news")  # the edge renews its lease only while it has clients
     site.linked.down.is_stalled = True
     site.linked.gateway._reason_to_leave = lambda: None
-    assert isinstance(site.take(EVERYTHING, at=site.home.engine), Unconfirmed)
-    site.home.advance(EXPIRED_AFTER_S)
     began = site.home.now
     assert site.take(EVERYTHING, at=site.home.engine) is None
     assert (site.home.now - began > LEASE_S, ann.output.is_closed) == (True, True)
-    assert site.core.pusher.refusal(APP.key) is not None
+    assert not site.core.registry.access_lease.is_held
     site.linked.down.is_stalled = False
     site.home.advance(2.0)
     assert site.core.pusher.refusal(APP.key) is None

@@ -14,7 +14,7 @@ from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import users
 from riverbus.core.pusher.signatures import sign
 from riverbus.core.pusher.withdrawals import Outcome, withdraw
-from riverbus.core.sessions.confirmations import Unconfirmed
+from riverbus.core.sessions.access_lease import LEASE_S
 from riverbus.messages.pusher import ClientEvent, Join, Quit, SignIn, Webhook
 from riverbus.messages.revocations import EVERYTHING, Revocation
 from tests.core.pusher.browser import SUCCEEDED, Browser, say
@@ -199,7 +199,7 @@ def test_a_full_table_still_ends_the_access_and_the_answer_says_so(site, scope, 
 
 
 @pytest.mark.parametrize("trouble", ["stalled", "cut", "skipped"])
-def test_an_edge_that_misses_the_call_is_named_and_delivers_nothing_later(trouble, monkeypatch) -> None:
+def test_an_edge_that_misses_the_call_delays_it_and_delivers_nothing_later(trouble, monkeypatch) -> None:
     monkeypatch.setattr(limits, "TABLE_ROWS_PER_STEP", 1)
     site = Site("edge", shards=3)
     engine, ann, bob = site.home.engine, site.member(), site.member("bob")
@@ -208,7 +208,10 @@ def test_an_edge_that_misses_the_call_is_named_and_delivers_nothing_later(troubl
         site.linked.cut()
     for user in "uvwxyz":
         submit_one(engine, 0, WithdrawAccess(APP.id, user, site.now_s, TEAM))
-    assert f"not confirmed by 1/edge gateway {site.core.origin} " in str(site.take(TEAM, at=engine))
+    answers = []
+    withdraw(engine.pusher, APP, "ann", TEAM, 0, answers.append)
+    site.home.advance(LEASE_S / 4)
+    assert answers == []
     say(engine, TEAM, "later")
     site.home.settle()
     if trouble == "skipped":
@@ -247,7 +250,7 @@ def test_a_removal_outlasts_a_restart() -> None:
     assert page.session.private_names() == [OWN]
 
 
-def test_a_ban_is_not_confirmed_if_its_sync_times_out(site, monkeypatch) -> None:
+def test_a_ban_waits_for_all_leases_if_its_sync_times_out(site, monkeypatch) -> None:
     confirmations, ann = site.home.engine.registry.confirmations, site.member()
     persist = confirmations.persist_commit_indexes
 
@@ -257,9 +260,9 @@ def test_a_ban_is_not_confirmed_if_its_sync_times_out(site, monkeypatch) -> None
         persist(done)
 
     monkeypatch.setattr(confirmations, "persist_commit_indexes", with_a_stalled_disk)
-    answer = site.take(EVERYTHING)
-    assert isinstance(answer, Unconfirmed)
-    assert "1 (its disk is too slow)" in answer.reason
+    began = site.home.now
+    assert site.take(EVERYTHING) is None
+    assert site.home.now - began > LEASE_S
     assert site.tell(ann)[-1] == 4009
 
 

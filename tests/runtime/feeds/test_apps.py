@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 
 import httpx2
 import pytest
@@ -14,7 +13,6 @@ from tests.kit import processes
 from tests.kit.cluster import Cluster, Node, make_cluster, operate, running, supervised
 from tests.kit.deadlines import deadline, within
 from tests.kit.edges import home_of, new_edge, take_edges
-from tests.kit.waiting import keep_up
 from tests.runtime.admin.test_apps import app_of, what
 from tests.runtime.pusher.serving import Backend
 
@@ -29,13 +27,6 @@ async def answers(server: Node, fields) -> tuple[int | str, int]:
     ):
         published = await Backend(client, app_of(fields)).post("/events", {"name": "a", "channel": "b", "data": "c"})
         return what(await page.recv()), published.status_code
-
-
-async def operate_until_confirmed(asked: Node, *words: str) -> None:
-    """Runs a command that fails because a process is silent, and repeats it after the announced time."""
-    wait_s = re.search(r"not confirmed by .*repeat the request in (\d+) s", await operate(asked, *words, code=1))[1]
-    await keep_up("the silence of a process, until its lease has expired", int(wait_s))
-    await operate(asked, *words)
 
 
 @pytest.mark.full
@@ -59,7 +50,7 @@ async def test_an_app_is_in_force_everywhere_at_once_and_after_a_restart_and_a_r
         gone = await change("add", expected=served)
         await change("set", gone["id"], "enabled=false", expected=(4003, 403), of=gone)
         await late.kill()
-        await operate_until_confirmed(first, "app", "remove", gone["id"])
+        await operate(first, "app", "remove", gone["id"])
         kept = json.loads(await operate(first, "app", "add", "--json"))
         assert "3" in kept["unconfirmed"]
         await late.start()

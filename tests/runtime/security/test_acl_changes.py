@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import re
+import asyncio
 
 import pytest
 import redis.asyncio as redis
-from redis.exceptions import NoPermissionError, ResponseError
+from redis.exceptions import NoPermissionError
 
 from tests.kit.cluster import operate
 from tests.kit.deadlines import deadline
 from tests.kit.edges import with_edges
-from tests.kit.waiting import until
 from tests.runtime.test_defaults import PLACES, served_at
 
 USERS = '[[user]]\nname = "default"\npassword = "pw"\n[[user]]\nname = "ann"\npassword = "pw"\nrules = "{} +@all"\n'
@@ -36,27 +35,18 @@ async def test_a_reload_is_answered_when_its_users_are_in_force(tmp_path, place)
 
 
 @pytest.mark.full
-async def test_changes_fail_while_an_edge_is_frozen_and_succeed_once_it_can_serve_nobody(tmp_path):
+async def test_changes_wait_for_a_frozen_edge_until_it_can_serve_nobody(tmp_path):
     async with with_edges(tmp_path, nodes=1, config=USERS.format("~* &*")) as (cluster, [edge]):
         node = cluster.node(1)
         async with client(node) as admin, client(edge, "bob") as bob:
             await admin.execute_command("ACL", "SETUSER", "bob", "on", ">pw", "~*", "&*", "+@all")
             assert await bob.incr("count")
             edge.pause()
-            with pytest.raises(ResponseError, match="not confirmed by 1/edge") as failure:
-                await admin.execute_command("ACL", "SETUSER", "bob", "resetkeys")
-            assert re.search(r"repeat the request in \d+ s", str(failure.value))
-            (tmp_path / "riverbus.toml").write_text(USERS.format("~other"))
-            assert "not confirmed by 1/edge" in await operate(node, "config", "reload", code=1)
             assert await admin.execute_command("ACL", "SETUSER", "bob", "~other")  # a grant waits for nobody
-
-            async def succeeds():
-                try:
-                    return await admin.execute_command("ACL", "SETUSER", "bob", "resetkeys")
-                except ResponseError:
-                    return False
-
-            await until(succeeds, "the edge's lease has expired")
+            (tmp_path / "riverbus.toml").write_text(USERS.format("~other"))
+            await asyncio.gather(
+                admin.execute_command("ACL", "SETUSER", "bob", "resetkeys"), operate(node, "config", "reload")
+            )
             edge.resume()
             with pytest.raises((NoPermissionError, redis.ConnectionError)):
                 await bob.incr("count")

@@ -42,7 +42,7 @@ const exactly = (_, value, { source = '' } = {}) =>
 const USERS_DATA = /\/(log|members)\?/
 
 async function send(method, path, body, signal) {
-  const late = AbortSignal.timeout(8000)
+  const late = AbortSignal.timeout(method === 'GET' ? 8000 : 20000) // a change may wait for a silent node's lease
   let answer, text
   try {
     answer = await fetch(path, {

@@ -93,8 +93,4 @@ function add(page) {
 
   draw()
   queueMicrotask(() => document.getElementById('app-name')?.focus()) // after the frame has focused the view
-  page.attempt(async () => {
-    const { apps } = await ask('api/apps', {}, page.signal)
-    draw()
-  })
 }

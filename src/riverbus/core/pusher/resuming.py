@@ -103,6 +103,13 @@ class NamedSession(WebSession):
         self.admissions[digest_of(name)] = admission
         self._save_admissions(then)
 
+    def on_request(self, name: str) -> None:
+        """Drops the admission to a requested channel, unless the client still has that channel or is resuming it."""
+        channel = self.app.prefix + name.encode()
+        is_held = channel in self.subscribed["bus"] or channel in self.joining or channel in self.member_of
+        if not is_held and not self._may_resume(channel):
+            self.admissions.pop(digest_of(name), None)
+
     def _save_admissions(self, then: Callable[[], None]) -> None:
         def on_written(error: BusError | None) -> None:
             step = then if error is None else partial(self._save_admissions, then)
@@ -134,13 +141,15 @@ class NamedSession(WebSession):
             digests |= self.digests
         return tuple(sorted(digests))
 
+    def _may_resume(self, channel: bytes) -> bool:
+        is_known = self.digests is None or crc32(channel) in self.digests
+        return self.is_returning and is_known and channel not in self.resumed
+
     def missed_since(self, channel: bytes) -> MessageId | None:
-        if not self.is_returning or channel in self.resumed:
+        if not self._may_resume(channel):
             return None
         if self.digests is not None:
-            if (digest := crc32(channel)) not in self.digests:
-                return None
-            self.digests.remove(digest)
+            self.digests.remove(crc32(channel))
         self.resumed.add(channel)
         return MessageId(max(self.mark[self.backend.shard_of(channel)] - 1, 0), SEQ_MAX)
 

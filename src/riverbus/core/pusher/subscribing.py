@@ -69,6 +69,8 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
         grants.keep(session, name, grant)
         wanted = replace(wanted, auth="", channel_data=grant.claims.member().decode())
     if admissions.is_restricted(session, name, session.grants.get(grants.SIGN_IN) if name[0] == "#" else grant):
+        if isinstance(session, NamedSession):
+            session.on_request(name)
         wanted = replace(wanted, floor=_proven_floor(session, wanted))
     session.registry.fanout.spill()
     if name.startswith(_PRESENCE):

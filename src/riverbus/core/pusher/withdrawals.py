@@ -5,7 +5,7 @@ A withdrawal has three steps:
 1. The call writes a row to the revocation table in shard 0. Each process ends the user's access when it receives the
    row (user_connections.py).
 2. The call waits until every process has received the row, or can no longer serve clients
-   (core/sessions/confirmations.py). Otherwise it fails.
+   (core/sessions/confirmations.py).
 3. If the app uses tokens or signed URLs, the response is delayed until the next second begins. Their timestamps have a
    resolution of one second, so a token issued just before the call and one issued just after it can be identical. The
    row must therefore reject all tokens of the current second, and the delay ensures that a token issued after the
@@ -27,7 +27,7 @@ from riverbus.commands import RevokeTokens, WithdrawAccess
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import grants, signed_urls, users
-from riverbus.core.sessions.confirmations import Findings, Unconfirmed, Withdrawal
+from riverbus.core.sessions.confirmations import Findings, Withdrawal
 from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import App, BadRequest
 from riverbus.messages.refusals import Cause
@@ -89,9 +89,7 @@ class _WithdrawalCall:
         else:
             self._done(error)
 
-    def _on_confirmed(self, found: Findings, error: Unconfirmed | None) -> None:
-        if error is not None and self._outcome is None:
-            self._outcome = error
+    def _on_confirmed(self, found: Findings) -> None:
         if found.urls_expire_s and self._what.has_row:
             self._next_second_at = max(self._next_second_at, self._backend.time() + 1 + limits.WITHDRAWAL_SKEW_S)
             row = signed_urls.row_for(self._app.id, self._what.scope, found.urls_expire_s)

@@ -9,19 +9,16 @@ through the leader, and a gateway must reach its upstream node. Each node theref
 it has heard from could still hold a lease. If a quorum of nodes reports, every valid lease was obtained through one of
 them.
 
-For example, a node that crashed a minute ago is in no report, so the request succeeds. If it crashed 2 s ago, it cannot
-be told apart from a partitioned node that still serves clients, and the request fails with `Unconfirmed`.
-
-A process can also stay in contact and still never confirm, for example because it reaches only some of the nodes. So
-that it cannot make requests fail indefinitely, a request that is repeated after the announced time waits until every
-lease from before the change has expired.
+The request waits until those leases have expired. For example, a node that crashed a minute ago is in no report, so the
+request succeeds at once. If the node crashed 2 s ago, it cannot be told apart from a partitioned node that still serves
+clients, and the request waits. No request waits longer than EXPIRED_AFTER_S, because every lease from before the change
+has expired by then. Waiting is better than failing, because many clients treat an error as fatal.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from math import ceil, inf
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -33,7 +30,6 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.membership import name_of
 from riverbus.core.sessions.access_lease import EXPIRED_AFTER_S
 from riverbus.core.sessions.broadcast import GATEWAY_WAIT_S, OtherNodes
-from riverbus.messages import OutcomeUnknown
 
 if TYPE_CHECKING:
     from riverbus.core.ports.interfaces import Done
@@ -41,12 +37,6 @@ if TYPE_CHECKING:
 
 # Release 0.8 asks for and answers these reports too.
 _IN_CLUSTER, _AT_NODE, _AT_GATEWAY = "withdrawal", "withdrawal at node", "withdrawal at gateway"
-_PATIENCE_S = 1.0  # a request waits this long for a lease to expire, instead of failing
-_REPEAT_WITHIN_S = 300.0  # a request that comes later than this after a failure is not treated as a repetition
-
-
-class Unconfirmed(OutcomeUnknown):
-    """The change is committed, but some process may still serve clients without knowing it."""
 
 
 class Withdrawal(msgspec.Struct):
@@ -70,8 +60,8 @@ class _Confirmation(Findings, kw_only=True):
 
     unconfirmed: dict[str, str] = {}  # the reasons, by name. The answering process has the empty name
     confirmed: list[int] = []  # the peer numbers of nodes, and the origins of gateways
-    # Likewise by number: each process that may hold a lease, with its name and the seconds left. None if unknown.
-    leases: dict[int, tuple[str, float]] | None = None
+    # Likewise by number: each process that may hold a lease, with the seconds left. None if unknown.
+    leases: dict[int, float] | None = None
 
     def include(self, name: str, other: _Confirmation) -> None:
         self.has_tokens |= other.has_tokens
@@ -87,7 +77,6 @@ class Confirmations:
         self._registry = registry
         self._backend = registry.backend
         self._others = others
-        self._repeat_at = inf  # when a failed request was told to be repeated
         self.on_withdrawal: Callable[[Withdrawal], Findings] = lambda _: Findings(has_tokens=False)
         # A node sets this to `LogBatches.persist_commit_indexes`.
         self.persist_commit_indexes: Callable[[Callable[[bool], None]], None] = lambda done: done(True)
@@ -96,15 +85,15 @@ class Confirmations:
         registry.reports.add(_AT_GATEWAY, self._answer_for_process)
 
     def confirm(self, done: Done) -> None:
-        """Calls `done` with None when all changes committed so far are in force everywhere, or with `Unconfirmed`."""
-        self.confirm_withdrawal(Withdrawal("", "", ""), lambda _, error: done(error))
+        """Calls `done` with None when all changes committed so far are in force everywhere."""
+        self.confirm_withdrawal(Withdrawal("", "", ""), lambda _: done(None))
 
-    def confirm_withdrawal(self, what: Withdrawal, done: Callable[[Findings, Unconfirmed | None], None]) -> None:
+    def confirm_withdrawal(self, what: Withdrawal, done: Callable[[Findings], None]) -> None:
         """Like `confirm`, but also calls `on_withdrawal` in each process, and passes the combined findings on."""
         question = cluster_query.encode(cluster_query.About(_IN_CLUSTER, dict(as_given(what))))
         self._registry.ask_node(question, partial(self._judge, self._backend.time(), done))
 
-    def _judge(self, began_at: float, done: Callable[[Findings, Unconfirmed | None], None], raw: list[bytes]) -> None:
+    def _judge(self, began_at: float, done: Callable[[Findings], None], raw: list[bytes]) -> None:
         reports = cluster_query.decode_answers(raw, NodeReport)
         report = reports[0] if reports else NodeReport(0, refusal=NO_ANSWER)
         if report.refusal:
@@ -112,18 +101,7 @@ class Confirmations:
         else:
             answer = msgspec.json.decode(report.json, type=_Confirmation)
         now = self._backend.time()
-        waits = _seconds_left(answer)
-        left_s = min(max(waits.values(), default=0.0), began_at + EXPIRED_AFTER_S - now)
-        is_repeated = self._repeat_at <= now < self._repeat_at + _REPEAT_WITHIN_S
-        if left_s <= _PATIENCE_S or is_repeated:
-            self._repeat_at = now if waits and is_repeated else inf
-            self._backend.schedule(now + max(0.0, left_s), partial(done, answer, None))
-            return
-        if not now < self._repeat_at < inf:
-            self._repeat_at = now + left_s
-        names = ", ".join(f"{name} ({answer.unconfirmed.get(name, NO_ANSWER)})" for name in sorted(waits))
-        problem = f"the change is stored, but not confirmed by {names}"
-        done(answer, Unconfirmed(f"{problem}: repeat the request in {ceil(self._repeat_at - now)} s"))
+        self._backend.schedule(min(now + _seconds_left(answer), began_at + EXPIRED_AFTER_S), partial(done, answer))
 
     # --- the job ------------------------------------------------------------------------------------------------------
 
@@ -131,13 +109,13 @@ class Confirmations:
         own = self._answer_for_node(given)
         answers, unreached = yield from self._registry.everywhere.run(_AT_NODE, given, _Confirmation, own)
         found = _Confirmation(has_tokens=False, unconfirmed=unreached)
-        leases: dict[int, tuple[str, float]] = {}
+        leases: dict[int, float] = {}
         for node, answer in answers.items():
             found.include(name_of(node), answer)
             if "" not in answer.unconfirmed:
                 found.confirmed.append(node)
-            for number, lease in (answer.leases or {}).items():
-                leases[number] = max(lease, leases.get(number, lease), key=lambda it: it[1])
+            for number, left_s in (answer.leases or {}).items():
+                leases[number] = max(left_s, leases.get(number, 0.0))
         are_all_known = all(answer.leases is not None for answer in answers.values())
         if are_all_known and self._others.is_quorum(found.confirmed):
             found.leases = leases
@@ -152,15 +130,10 @@ class Confirmations:
             found.include(name, answer)
             if not answer.unconfirmed:
                 found.confirmed.append(origin)
-        now, own = self._backend.time(), name_of(self._backend.topology().node)
-        heard = {peer: (name_of(peer), silent_s) for peer, silent_s in self._others.silent_s().items()}
-        for origin, (title, asked_at) in self._registry.gateways.lease_requests.items():
-            heard[origin] = f"{own}/{title}", now - asked_at
-        found.leases = {
-            number: (name, EXPIRED_AFTER_S - ago_s)
-            for number, (name, ago_s) in heard.items()
-            if ago_s < EXPIRED_AFTER_S
-        }
+        now = self._backend.time()
+        heard = {origin: now - asked_at for origin, asked_at in self._registry.gateways.lease_requests.items()}
+        heard |= self._others.silent_s()
+        found.leases = {number: EXPIRED_AFTER_S - ago_s for number, ago_s in heard.items() if ago_s < EXPIRED_AFTER_S}
         return found
 
     def _answer_for_process(self, given: Given) -> Task[_Confirmation]:
@@ -171,8 +144,8 @@ class Confirmations:
         return _Confirmation(findings.has_tokens, findings.urls_expire_s, unconfirmed=unconfirmed)
 
 
-def _seconds_left(answer: _Confirmation) -> dict[str, float]:
-    """Returns the name of each process that may still serve clients without the change, and for how long."""
+def _seconds_left(answer: _Confirmation) -> float:
+    """Returns for how long some process may still serve clients without the change."""
     if answer.leases is None:
-        return dict.fromkeys(answer.unconfirmed, EXPIRED_AFTER_S)
-    return dict(lease for number, lease in answer.leases.items() if number not in answer.confirmed)
+        return EXPIRED_AFTER_S if answer.unconfirmed else 0.0
+    return max((left_s for number, left_s in answer.leases.items() if number not in answer.confirmed), default=0.0)

@@ -190,8 +190,8 @@ class Gateways:
         self.linked: dict[int, Linked] = {}  # by origin
         self.ended: deque[Ended] = deque(maxlen=_ENDED_KEPT)
         self.lost_edges = LostEdges()
-        # By origin: the gateway's title, and when it last asked to renew its lease (access_lease.py).
-        self.lease_requests: dict[int, tuple[str, float]] = {}
+        # By origin: when the gateway last asked to renew its lease (access_lease.py).
+        self.lease_requests: dict[int, float] = {}
         self.at_edges: Counters | None = None
         self._rejected = {True: 0, False: 0}  # by `is_worker`
         self._apps: Totals = {}  # of workers
@@ -229,7 +229,7 @@ class Gateways:
         self._totals.workers_ended += feed.is_worker
 
     def on_lease_request(self, feed: Fed) -> None:
-        self.lease_requests[feed.origin] = title_of(feed), self._backend.time()
+        self.lease_requests[feed.origin] = self._backend.time()
 
     def on_report(self, feed: Fed, poll: int, data: bytes) -> None:
         """Adds a gateway's encoded `Report` to the node's statistics. Raises msgspec.DecodeError."""
@@ -268,7 +268,7 @@ class Gateways:
         """
         self._poll, self._poll_at = self._poll + 1, self._backend.time()
         oldest = self._poll_at - EXPIRED_AFTER_S
-        self.lease_requests = {origin: it for origin, it in self.lease_requests.items() if it[1] > oldest}
+        self.lease_requests = {origin: at for origin, at in self.lease_requests.items() if at > oldest}
         if self.linked:
             question = cluster_query.encode(cluster_query.About(REPORT_NOW, {"round": str(self._poll)}))
             self.ask(question, list(self.linked), self._poll_at + _POLL_S, lambda _: None)

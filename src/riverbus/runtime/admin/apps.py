@@ -26,7 +26,6 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.feeds.apps import APPS_IN_FORCE, InForce
 from riverbus.core.model.rules import COMMANDED, CONFIGURED
 from riverbus.core.ports.writes import submit_one
-from riverbus.core.sessions.confirmations import Unconfirmed
 from riverbus.messages import ErrorReply, OutcomeUnknown
 from riverbus.messages.pusher import decode_json
 from riverbus.messages.tokens import Rights, issue
@@ -229,12 +228,9 @@ async def _check_configurations(node: AdminNode, section: AppSection) -> None:
 
 
 async def _confirm(node: AdminNode, app_id: str, advice: str = "") -> None:
-    """Raises Refusal unless an app's changes are in force in every process that may still serve clients."""
+    """Waits until an app's changes are in force in every process. Raises Refusal if a configuration overrides them."""
     engine = node.ready_engine()
-    try:
-        await node.turn.call(engine.registry.confirmations.confirm)
-    except Unconfirmed as error:
-        raise Refusal(f"{error}{advice}", status=503) from None
+    await node.turn.call(engine.registry.confirmations.confirm)
     found, _ = await _ask(node, APPS_IN_FORCE, {"configured": "1"}, InForce)
     for name, report in found.items():
         if any(names.id == app_id and engine.view.apps.has_same(names) for names in report.configured):

@@ -23,7 +23,6 @@ from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
 from riverbus.core.pusher.subscribing import is_private
 from riverbus.core.pusher.withdrawals import withdraw
-from riverbus.core.sessions.confirmations import Unconfirmed
 from riverbus.messages import BusError
 from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json, is_target
 from riverbus.messages.refusals import Cause
@@ -41,7 +40,7 @@ from riverbus.runtime.pusher.dispatch import (
     respond_later,
 )
 from riverbus.runtime.pusher.origins import is_foreign
-from riverbus.runtime.pusher.responses import JSON, UNCACHED, Response, failure, json, refused, text
+from riverbus.runtime.pusher.responses import JSON, UNCACHED, Response, failure, json, text
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire.content import unread_encoding
 from riverbus.wire.pusher import history
@@ -250,10 +249,7 @@ class Api:
 
     async def _withdraw(self, exchange: Exchange, user: str, scope: str) -> Response:
         """Takes access away, and responds with 200 only if the access has ended in every process."""
-        try:
-            await self._turn.call(withdraw, self._core.pusher, exchange.app, user, scope, _sent_s(exchange))
-        except Unconfirmed as error:
-            return refused(Cause.ACCESS_UNCONFIRMED(problem=error.reason))
+        await self._turn.call(withdraw, self._core.pusher, exchange.app, user, scope, _sent_s(exchange))
         return json({})
 
     async def _revoke(self, exchange: Exchange) -> Response:
