@@ -120,7 +120,7 @@ class GatewayDriver(Process):
         """
         draining = [send_away(self.clients, others, self.config.resp)]
         if others is None or others():
-            draining.append(self.pusher.send_away(self.config.http.drain / 1000))
+            draining.append(self.pusher.send_away(self.config.http.drain / 1000, self.config.http.drain_delay / 1000))
         await asyncio.gather(*draining)
 
     async def close(self) -> None:

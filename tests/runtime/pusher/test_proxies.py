@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
@@ -108,3 +109,18 @@ async def test_the_proxy_avoids_a_node_that_runs_but_is_not_ready(name, tmp_path
             return True
 
         await until(all_reach_a_ready_node, f"{name} avoids the node", 10)
+
+
+@pytest.mark.uvloop
+async def test_with_a_drain_delay_the_port_answers_checks_until_the_last_browser_has_left():
+    """HAProxy would take a closed port for a dead node, and disconnect the remaining browsers at once."""
+    async with within(30), AsyncExitStack() as stack:
+        front = await stack.enter_async_context(serving(APP))
+        for _ in range(2):
+            await stack.enter_async_context(connect(f"ws://{front.address}/app/key"))
+        leaving = asyncio.create_task(front.server.send_away(drain_s=1, delay_s=0.01))
+        await until(lambda: len(front.server.pusher.sessions) < 2, "the first browser leaves")
+        assert bool(front.server.pusher.sessions) != front.server.http.service.is_draining
+        assert front.server.is_about_to_drain
+        await leaving
+        assert front.server.http.service.is_draining

@@ -167,12 +167,26 @@ class PusherServer:
         """Listens for web clients and backends, and returns the bound address. Raises OSError."""
         return await self.http.start(address, certificates, is_shared, balancers)
 
-    async def send_away(self, drain_s: float) -> None:
-        """Stops accepting clients, and disconnects the present ones over `drain_s`. They reconnect at once."""
+    async def send_away(self, drain_s: float, delay_s: float = 0) -> None:
+        """Stops accepting clients, and disconnects the present ones over `drain_s`. They reconnect at once.
+
+        A `delay_s` means that a proxy polls /ready. The check then fails for that long first, because a proxy may not
+        repeat a POST that has met a closing port. The port also stays open until the browsers have left, because a
+        proxy would take a closed port for a dead node and disconnect all of them at once.
+        """
+        if delay_s:
+            self.is_about_to_drain = True
+            await asyncio.sleep(delay_s)
+            await self._end_gradually(drain_s)
         self.http.drain()
         self._streams.end_waiting()
         self.loop.call_later(_IDLE_S, self.http.close_idle)
         answers_until = self.loop.time() + min(drain_s, _IDLE_S)
+        await self._end_gradually(drain_s)
+        # A backend's next request may be on its way, on a connection that it keeps alive.
+        await self.http.wait_empty(answers_until - self.loop.time())
+
+    async def _end_gradually(self, drain_s: float) -> None:
         remaining = list(self.pusher.sessions.values())
         slices = max(1, int(drain_s / _SLICE_S))
         size = -(-len(remaining) // slices)
@@ -180,8 +194,6 @@ class PusherServer:
             self._end(remaining[:size])
             del remaining[:size]
             await asyncio.sleep(_SLICE_S if remaining else 0)
-        # A backend's next request may be on its way, on a connection that it keeps alive.
-        await self.http.wait_empty(answers_until - self.loop.time())
 
     def _end(self, sessions: Sequence[WebSession]) -> None:
         self.turn.enter()
