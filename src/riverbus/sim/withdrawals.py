@@ -5,8 +5,7 @@ trying the credentials that it already has: its token on any process, and its si
 were issued. It also requests history. Half of the published events bypass the Raft log. Each user has four browsers,
 of which two have credentials that name no user.
 
-- A5: An event that is published after a confirmed withdrawal does not reach the user. In a cluster with one shard, this
-  holds for logged events even if some process has not confirmed the withdrawal.
+- A5: An event that is published after a confirmed withdrawal does not reach the user.
 - A6: A client loses only the access that the backend asked to withdraw from its user. Only a client that names no user
   is made to authorize again because of another user.
 """
@@ -47,7 +46,7 @@ _LINGER_S = 4.0  # a banned user's clients try for so long, and then become thos
 class _Account:
     name: str
     asked: set[str] = field(default_factory=set)  # the scopes that the backend no longer signs for
-    # By scope: the number of the last event before the first answer, and before the first confirmed one.
+    # By scope: the number of the last event before the first answer.
     confirmed: dict[str, int] = field(default_factory=dict)
 
 

@@ -207,10 +207,12 @@ class Rights:
         facts = FACTS[type(command)]
         if facts.reach is _NO_REACH or (self._hears_all and facts.reach is not _HISTORY):
             return ()
-        names = touched_by(command)
-        if len(names) != 1 or not (facts.order is _READ or is_plain(command)):
+        is_cacheable = facts.order is _READ or facts.is_plain is True or is_plain(command)
+        names = facts.keys_of(command) if is_cacheable else touched_by(command)
+        if not is_cacheable or len(names) != 1:
             return names if names and self._denial_if_mixed(command, names) else ()
-        asked = self, type(command), "mixed " + name_of(command), names[0]  # apart from the verdicts of `denial`
+        name = facts.name if isinstance(facts.name, str) else facts.name(command)
+        asked = self, type(command), "mixed " + name, names[0]  # apart from the verdicts of `denial`
         known = self._verdicts.get(asked) or self._verdicts.add(asked, (None, self._denial_if_mixed(command, names)))
         return () if known[1] is None else names
 
