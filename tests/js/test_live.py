@@ -37,6 +37,11 @@ def test_a_gap_that_no_handler_receives_is_thrown(tmp_path):
 
 
 @pytest.mark.needs(MODULES / "pusher-js")
+def test_only_silent_nodes_are_left_in_virtual_time(tmp_path):
+    assert "# pass 36\n" in run(make_project(tmp_path), *NODE, "silence_in_virtual_time.mjs")
+
+
+@pytest.mark.needs(MODULES / "pusher-js")
 async def test_pusher_js_echo_and_event_sources_at_a_node(tmp_path):
     async with running(tmp_path, count=1, config=CONFIG) as cluster:
         ports = str(cluster.nodes[0].http_port), str(cluster.nodes[0].resp_port)

@@ -31,7 +31,7 @@ export function lastEventId(channel: object): string | undefined
  */
 export function withToken<P extends object>(pusher: P, fetchToken: (refusal?: any) => string | Promise<string>): P
 
-// The rest serves live.js, and is not for applications.
+// The rest serves the other modules, and is not for applications.
 
 /** @internal */
 export function interceptFrames(connection: object, intercept: (frame: any, deliver: () => void) => void): void
@@ -41,3 +41,8 @@ export function keepAuthorizing<C>(channel: C): C
 export function retryPauseMs(failures: number): number
 /** @internal */
 export function within<T>(ms: number, ask: () => T, problem: string): Promise<Awaited<T>>
+/** @internal */
+export class SilenceDetector {
+  expect(onSilent: () => void, options?: { quietMs?: number; isAnswer?: boolean }): { onArrived(): void; cancel(): void }
+  watch<T>(promise: Promise<T>, options?: { quietMs?: number; isAnswer?: boolean }): Promise<T>
+}

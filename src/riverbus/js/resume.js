@@ -15,6 +15,14 @@ const FETCH_MS_MAX = 15000 // a backend that never answers must not stop all lat
 const PAUSE_MS_MAX = 30000 // between requests to the backend, while it fails or its tokens are refused
 const TOKEN_LIFE_MS_MAX = 86400000 // a longer one is renewed sooner, or its timer could overflow
 const QUOTED_LENGTH_MAX = 80
+const QUIET_MS = 2500 // a node that was asked for keepalives sends one every 2 s (WEB_KEEPALIVE_S in limits.py)
+const PATIENCE_MS_MIN = 1500
+const PATIENCE_MS_MAX = 120000
+const PATIENCE_HALF_LIFE_MS = 30000
+const TIMER_LATE_MS = 50
+const ANSWER_MS_MIN = 1000
+const ANSWER_MS_MAX = 16000
+const QUICK_ATTEMPTS = 3 // after a silence, because a balancer may choose the silent node again
 const resuming = new WeakSet() // the objects that `resumable` was called with
 const usingTokens = new WeakSet() // the same for `withToken`
 const authorizing = new WeakSet() // the same for `keepAuthorizing`
@@ -31,6 +39,7 @@ function positionOf(channel) {
  * It remembers the id of each channel's newest event, and says it when pusher-js subscribes again, at whichever node.
  * Events that a channel does not keep any more are reported: `channel.bind('pusher:gap', ({ after, until }) => …)`.
  * If nothing is bound to that event, the gap is thrown as an uncaught error.
+ * A node that has been silent for about 4 s is abandoned, and the client connects again.
  * An auth request that fails is repeated with growing pauses, unless the backend has refused it.
  * Client events are not kept at all. Works with pusher-js 4.4 and later, over WebSocket.
  *
@@ -42,7 +51,9 @@ export function resumable(pusher) {
   resuming.add(pusher)
   keepPositions(pusher)
   keepAllAuthorizing(pusher)
-  keepConnecting(pusher.connection)
+  const silence = new SilenceDetector()
+  keepConnecting(pusher.connection, silence)
+  leaveSilentNodes(pusher.connection, silence)
   return pusher
 }
 
@@ -378,7 +389,7 @@ function throwGap(channel, { after, until, reason }) {
   )
   setTimeout(() => {
     throw Object.assign(error, { name: 'HistoryLost', channel, after, until, reason })
-  })
+  }, 0)
 }
 
 /** Gives each whole frame to `intercept`, with a function that delivers it to pusher-js, which drops unknown fields. */
@@ -487,29 +498,174 @@ export function retryPauseMs(failures) {
   return Math.min(1000 * 2 ** failures, PAUSE_MS_MAX) * (0.75 + Math.random() / 2)
 }
 
-/** After a node that refuses it, pusher-js waits for 15 s. Before 8.2, it gives up when it has lost two connections. */
-function keepConnecting(connection) {
-  let pause = 1000
+/**
+ * Repeats connection attempts that fail or get no answer.
+ *
+ * After a node that refuses it or is silent, pusher-js waits for 15 s. Before 8.2, it gives up when it has lost two
+ * connections.
+ */
+function keepConnecting(connection, silence) {
+  let attemptMs = silence.answerMs
+  let beganAt
   let timer
+  const plan = () => {
+    clearTimeout(timer)
+    beganAt = Date.now()
+    timer = setTimeout(again, jittered(attemptMs))
+  }
   const again = () => {
+    if (!silence.useQuickAttempt()) attemptMs = Math.min(2 * attemptMs, ANSWER_MS_MAX)
+    plan()
     connection.updateStrategy()
     connection.clearRetryTimer() // `retryIn` would forget it, and leave it running
     connection.retryIn(0)
-    pause = Math.min(2 * pause, 16000)
-    timer = setTimeout(again, pause * (0.75 + Math.random() / 2))
   }
   const watch = () => {
     clearTimeout(timer)
     const { state } = connection
     if (state === 'connected') {
-      pause = 1000
+      if (beganAt !== undefined) silence.onAnswer(Math.min(Date.now() - beganAt, attemptMs))
+      attemptMs = silence.answerMs
       connection.clearRetryTimer() // one that `again` has just set would close this connection
     } else if (state === 'failed') {
       again()
     } else if (state === 'connecting' || state === 'unavailable') {
-      timer = setTimeout(again, pause)
+      plan()
     }
   }
   connection.bind('state_change', watch)
   watch()
+}
+
+/**
+ * Replaces a connection on which nothing arrives. pusher-js would need 60 s.
+ *
+ * A quiet connection sends a ping that asks for keepalives. The node then sends a pong every 2 s, which costs it less
+ * than answering pings. A node before 0.9 ignores the request, so it is pinged whenever the connection is quiet.
+ */
+function leaveSilentNodes(connection, silence) {
+  let frame
+  const onQuiet = () => connection.send_event('pusher:ping', { keepalive: true })
+  const onSilent = () => {
+    if (!connection.connection) return // it was closed, and pusher-js is about to reconnect
+    const socket = connection.connection.transport?.socket
+    connection.updateStrategy()
+    connection.disconnectInternally() // this starts the close handshake, but does not wait for it
+    socket?._stream?.destroy?.() // in Node.js, the socket would wait 30 s for the node's close frame
+    connection.connect()
+  }
+  interceptFrames(connection, ({ event }, deliver) => {
+    frame?.onArrived()
+    frame = silence.expect(onSilent, { onQuiet })
+    if (event === 'pusher:pong') connection.resetActivityCheck() // `bind_global` must not receive every keepalive
+    else deliver()
+  })
+  onEachConnection(connection, () => {
+    frame?.cancel()
+    frame = silence.expect(onSilent, { onQuiet })
+  })
+  connection.bind('state_change', ({ previous }) => previous === 'connected' && frame?.cancel())
+}
+
+/**
+ * Decides when a node is silent. Every client of this package has one, which outlasts its connections.
+ *
+ * A connection is quiet when an expected frame is overdue, and silent when the patience has passed as well. A client
+ * cannot tell a dead node from an overloaded one, or from a long message on a slow link. The patience therefore doubles
+ * with each alarm, grows to twice any delay that ended in time, and shrinks again while frames arrive.
+ */
+export class SilenceDetector {
+  constructor() {
+    this.patienceMs = PATIENCE_MS_MIN
+    this.answerMs = ANSWER_MS_MIN // enough for a healthy node to answer a new request over this link
+    this.quickAttempts = 0
+    this.heardAt = undefined // of the last frame since the last alarm
+  }
+
+  /**
+   * Waits for one frame. Calls `onSilent` unless `onArrived` or `cancel` of the result is called in time.
+   *
+   * @param {() => void} onSilent
+   * @param {{ quietMs?: number, isAnswer?: boolean, onQuiet?: () => void }} options `quietMs` is when the frame is
+   *   overdue. `isAnswer` is true for the start of a response that a healthy node sends at once.
+   */
+  expect(onSilent, { quietMs = QUIET_MS, isAnswer = false, onQuiet } = {}) {
+    const { patienceMs } = this
+    const isQuick = isAnswer && this.useQuickAttempt()
+    const beganAt = Date.now()
+    let quietAt
+    let timer
+    // A late timer shows that the page was suspended or busy, so frames may be waiting to be read. They get more time,
+    // but only once, because all timers of a hidden tab are late while its frames arrive as usual.
+    const awaitVerdict = (ms, mayExtend) => {
+      const dueAt = Date.now() + ms
+      timer = setTimeout(() => {
+        const lateMs = Date.now() - dueAt
+        if (mayExtend && lateMs > TIMER_LATE_MS) return awaitVerdict(Math.min(lateMs, ms), false)
+        if (!isQuick) this.onAlarm(patienceMs)
+        onSilent()
+      }, ms)
+    }
+    const awaitPatiently = () => {
+      quietAt = Date.now()
+      awaitVerdict(jittered(patienceMs), true)
+      onQuiet?.()
+    }
+    if (isQuick) awaitVerdict(jittered(this.answerMs), true)
+    else timer = setTimeout(awaitPatiently, quietMs)
+    return {
+      cancel: () => clearTimeout(timer),
+      onArrived: () => {
+        clearTimeout(timer)
+        const now = Date.now()
+        // The times are capped because the page may have been suspended.
+        this.onFrame(Math.min(now - (quietAt ?? now), patienceMs), quietMs)
+        if (isAnswer) this.onAnswer(Math.min(now - beganAt, quietMs + patienceMs))
+      },
+    }
+  }
+
+  /** Returns the promise's result, or rejects if the node is silent. The options are those of `expect`. */
+  watch(promise, options) {
+    return new Promise((resolve, reject) => {
+      const frame = this.expect(() => reject(new Error('no response came in time: check the URL and the network')), options)
+      promise.then(frame.onArrived, frame.cancel)
+      promise.then(resolve, reject)
+    })
+  }
+
+  /** Notes how long a handshake or a request has taken, which shows how slow the link or the node is. */
+  onAnswer(tookMs) {
+    this.answerMs = Math.min(Math.max(2 * tookMs, ANSWER_MS_MIN), ANSWER_MS_MAX)
+    this.quickAttempts = 0
+    this.raisePatience(this.answerMs)
+  }
+
+  /** Returns whether an attempt gets only `answerMs`, and counts it. */
+  useQuickAttempt() {
+    return this.quickAttempts > 0 && this.quickAttempts-- > 0
+  }
+
+  onFrame(delayMs, quietMs) {
+    const now = Date.now()
+    const healthyMs = Math.min(Math.max(now - (this.heardAt ?? now), 0), quietMs)
+    this.heardAt = now
+    this.patienceMs *= 0.5 ** (healthyMs / PATIENCE_HALF_LIFE_MS)
+    this.raisePatience(Math.max(2 * delayMs, PATIENCE_MS_MIN))
+  }
+
+  onAlarm(patienceMs) {
+    if (this.heardAt !== undefined) this.quickAttempts = QUICK_ATTEMPTS
+    this.heardAt = undefined
+    this.raisePatience(2 * patienceMs)
+  }
+
+  raisePatience(ms) {
+    this.patienceMs = Math.min(Math.max(this.patienceMs, ms), PATIENCE_MS_MAX)
+  }
+}
+
+/** Adds up to a third, so that the clients of one node do not all act at the same moment. */
+function jittered(ms) {
+  return ms * (1 + Math.random() / 3)
 }

@@ -6,6 +6,7 @@ import { resumable, withHistory } from "riverbus";
 
 /** Returns a subscribed channel of a Pusher whose socket is in the test, and a function that reports a gap to it. */
 function subscribed(t, history) {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
   const pusher = new Pusher("key", { cluster: "none", enabledTransports: [] });
   pusher.disconnect();
   const socket = { onmessage: ({ data }) => pusher.connection.emit("message", JSON.parse(data)) };
@@ -14,7 +15,6 @@ function subscribed(t, history) {
   if (history) withHistory(channel, history);
   const receive = (event, data) => socket.onmessage({ data: JSON.stringify({ event, channel: "c", id: "5-0", data }) });
   receive("pusher_internal:subscription_succeeded", {});
-  t.mock.timers.enable({ apis: ["setTimeout"] });
   const reportGap = () => {
     receive("pusher:gap", { after: "1-0", until: "5-0" });
     t.mock.timers.tick(1);
