@@ -197,7 +197,8 @@ class ClientEvent(msgspec.Struct, frozen=True):
     data: msgspec.Raw
 
 
-class Ping(NamedTuple): ...
+class Ping(NamedTuple):
+    keepalive: bool = False  # the client asks for frequent keepalives (core/pusher/keepalives.py)
 
 
 class Pong(NamedTuple): ...

@@ -11,7 +11,7 @@ then has no name, and its data is the JSON of its WebSocket frame.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from urllib.parse import unquote
 
 import msgspec
@@ -27,6 +27,8 @@ from riverbus.wire.redis.parsing import CommandError
 _COMMENT = b":\n\n"
 _SUBSCRIBED = b'data: {"event":"riverbus:subscribed"}\n\n'
 _PING = b'data: {"event":"pusher:ping"}\n\n'  # an `EventSource` hides comments
+_PONG = b"event: pusher:pong\ndata: {}\n\n"
+_ENVELOPED_PONG = b'data: {"event":"pusher:pong"}\n\n'
 _STARTS = "an event's id, `now`, or a number of events such as -50"
 _LINE_END = re.compile("\r\n|\r|\n")
 
@@ -51,6 +53,9 @@ class EventStreamEncoder:
 
     def keepalive(self) -> bytes:
         return _PING if self._has_envelopes else _COMMENT
+
+    def pong(self) -> bytes:
+        return _ENVELOPED_PONG if self._has_envelopes else _PONG
 
     def fail(self, failure: Failure) -> bytes:
         return _comment(failure.message)
@@ -121,10 +126,11 @@ def encoder_for(
     return ChannelsEncoder(app.id, app.prefix, has_envelopes)
 
 
-def read_envelope(value: str) -> bool:
-    """Parses the parameter `envelope`. Raises BadRequest."""
+def read_flag(query: Mapping[str, str], name: str) -> bool:
+    """Parses a parameter that is 0 or 1, and 0 by default. Raises BadRequest."""
+    value = query.get(name, "0")
     if value not in ("0", "1"):
-        raise BadRequest(Cause.PARAMETER_INVALID(name="envelope", rule="0 or 1", got=value))
+        raise BadRequest(Cause.PARAMETER_INVALID(name=name, rule="0 or 1", got=value))
     return value == "1"
 
 

@@ -85,6 +85,27 @@ def test_an_event_stream_gets_a_sign_of_life_and_is_asked_for_none(make_node) ->
     assert not output.is_closed
 
 
+def test_only_clients_that_ask_get_keepalives_and_only_while_they_read(make_node) -> None:
+    node = make_node()
+    pusher = edge_of(node)
+    plain, blocked, *asking = [Browser(pusher) for _ in range(1200)]  # more than one step serves
+    plain.say(Ping())
+    for page in (blocked, *asking):
+        page.say(Ping(keepalive=True), Ping(keepalive=True))
+    node.settle()
+    for page in (plain, blocked, *asking):
+        page.read()
+    blocked.session.on_blocked()
+    asking.pop().session.on_closed()
+    for _ in range(3):
+        node.advance(limits.WEB_KEEPALIVE_S)
+        node.settle()
+        assert [page.read() for page in asking] == [[{"event": "pusher:pong", "data": "{}"}]] * len(asking)
+    blocked.session.on_writable()
+    node.settle()
+    assert plain.read() == blocked.read() == []
+
+
 def test_nothing_follows_the_end_and_a_closed_page_leaves_nothing_behind(make_node) -> None:
     node = make_node()
     pusher = edge_of(node)

@@ -45,6 +45,8 @@ def test_each_event_of_a_page_is_a_command() -> None:
     assert said("pusher:signin", {"auth": "a.b.c"}) == SignIn("a.b.c")
     assert said("riverbus:token", {"token": "a.b.c"}) == Renew("a.b.c")
     assert said("pusher:ping", "") == Ping()  # as pysher has it
+    assert said("pusher:ping", {"keepalive": True}) == Ping(keepalive=True)
+    assert [said("pusher:ping", data) for data in (None, [], {"keepalive": "yes"})] == [Ping()] * 3
     assert read(b'{"event":"pusher:pong"}') == Pong()
     assert said("client-typing", {"who": 1}, channel="private-a") == ClientEvent(
         "client-typing", "private-a", msgspec.Raw(b'{"who": 1}')

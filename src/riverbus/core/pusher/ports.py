@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from riverbus.core.access.tokens import Tokens
     from riverbus.core.ports.interfaces import Backend, Done
     from riverbus.core.pusher.debug_log import DebugLog
+    from riverbus.core.pusher.keepalives import Keepalives
     from riverbus.core.pusher.session import WebSession
     from riverbus.core.pusher.user_connections import AccessHolders
     from riverbus.core.sessions.registry import Registry
@@ -44,6 +45,9 @@ class WebEncoder(ReplyEncoder, Protocol):
 
     def keepalive(self) -> bytes:
         """Returns the transport's own keepalive: a WebSocket ping frame, or a comment in an event stream."""
+
+    def pong(self) -> bytes:
+        """Returns the event `pusher:pong`. Unlike `keepalive`, it is visible to a browser's scripts."""
 
     def fail(self, failure: Failure) -> bytes:
         """Encodes the error, and the end of the connection if the code asks for it."""
@@ -99,6 +103,7 @@ class WebSessions(Protocol):
     debug: DebugLog
     handlers: Handlers
     holders: AccessHolders
+    keepalives: Keepalives
     tokens: Tokens
     traffic: defaultdict[str, AppTraffic]
 

@@ -41,6 +41,7 @@ from riverbus.core.pusher.client_events import ClientWebhookEvents
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.debug_log import DebugLog
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted, wants
+from riverbus.core.pusher.keepalives import Keepalives
 from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import AppTraffic, Handlers, WebEncoder
 from riverbus.core.pusher.provider_keys import FetchKeys, ProviderKeys
@@ -102,6 +103,7 @@ class PusherService:
         self.presence = Presence(registry, origin)
         self.users = SignedIn(self.presence, registry)
         self.counts = SubscriberCounts(registry)
+        self.keepalives = Keepalives(registry.backend)
         self.returns = NamedSessions(registry, origin)
         registry.applied.web_clients = self
         self.added = AddedApps()
@@ -125,7 +127,7 @@ class PusherService:
             SignIn: self.users.sign_in,
             Renew: grants.renew,
             ClientEvent: partial(client_events.pass_on, self.sightings, self.presence),
-            Ping: lambda session, _: session.notify("pusher:pong", {}),
+            Ping: WebSession.on_ping,
             Pong: lambda session, _: session.on_pong(),
             Malformed: lambda session, said: session.fail(failure_of(Cause.MESSAGE_INVALID(problem=said.reason))),
         }

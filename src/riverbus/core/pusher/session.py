@@ -28,7 +28,7 @@ from riverbus.core.pusher.signatures import signer_of
 from riverbus.core.pusher.user_connections import TERMINATED, removal_of
 from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import ErrorReply, Message, MessageId
-from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames, failure_of
+from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Ping, Said, SparingFrames, failure_of
 from riverbus.messages.refusals import Cause
 from riverbus.messages.revocations import EVERYTHING, ONLY_TOKENS
 
@@ -65,6 +65,7 @@ class WebSession(Subscriber):
         "encoders",
         "ended_by",
         "grants",
+        "has_keepalives",
         "heard_at",
         "is_joining",
         "is_let_in",
@@ -123,6 +124,7 @@ class WebSession(Subscriber):
         self.postponed: tuple[ClientEvent, ...] = ()  # these wait for that task
         self.is_mute = is_mute
         self.ping_spacing_bytes = 0 if is_mute else limits.WEB_PING_SPACING_BYTES
+        self.has_keepalives = False  # it has asked for frequent ones (keepalives.py)
         self.is_pinged = False  # it was pinged, and has not answered yet
         self.is_resuming = is_mute  # a client that resumes, as every SSE reader does, receives gap notifications
         self.signed_in: tuple[bytes, bytes] | None = None  # the id and info of its user, as a member has them
@@ -342,6 +344,11 @@ class WebSession(Subscriber):
 
     def notify(self, event: str, data: object, channel: str | None = None) -> None:
         self.send(self.encoder.notice(Notice(event, data, channel)))
+
+    def on_ping(self, ping: Ping) -> None:
+        self.send(self.encoder.pong())
+        if ping.keepalive:
+            self.pusher.keepalives.add(self)
 
     def ping(self) -> None:
         """Sends `pusher:ping`.

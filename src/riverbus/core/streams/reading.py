@@ -55,6 +55,7 @@ class StreamRead(msgspec.Struct):
     mark: int = NO_MARK  # of the offset `after`
     tenant: Tenant | None = None  # the user whose share a live reader counts for
     page_bytes: int = 0  # if less than its kind of reader takes
+    has_keepalives: bool = False  # its client wants to notice a silent node within seconds
 
     @property
     def user(self) -> str:
@@ -161,8 +162,11 @@ class LiveReader(PageReader, BlockedRead):
 
     __slots__ = ("_ends_at", "_is_fetching", "_was_woken", "access_stamp", "channels", "facts", "queue_position")
     is_live = True
-    lasts_s: float
     facts: StreamFacts | None  # of the last page that it went on from
+
+    @property
+    @abstractmethod
+    def lasts_s(self) -> float: ...
 
     def start(self) -> None:
         self.channels, self.facts = (self.read.key,), None
@@ -328,7 +332,11 @@ class LiveReader(PageReader, BlockedRead):
 class LongPoll(LiveReader):
     __slots__ = ()
     mode = "long-poll"
-    lasts_s = limits.STREAM_LONG_POLL_S
+
+    @property
+    def lasts_s(self) -> float:
+        """A long poll cannot carry keepalives, so its empty response serves as one."""
+        return limits.STREAM_KEEPALIVE_POLL_S if self.read.has_keepalives else limits.STREAM_LONG_POLL_S
 
     def take(self, page: StreamPage, shared: Shared) -> None:
         """Answers with the page, unless the stream is open and has nothing new."""
@@ -451,6 +459,8 @@ class EventReader(LiveReader):
         assert isinstance(session, EventSession)
         self.session = session
         client.on_session(session)
+        if read.has_keepalives:
+            pusher.keepalives.add(session)
         if page.facts is not None and page.facts.ttl_s:
             self.wait_on()
         return session

@@ -83,13 +83,14 @@ class WebConnection(ClientSocket):
         channels: Admitted,
         start: Start,
         is_issued: bool,
-    ) -> None:
+    ) -> WebSession:
         self._server.turn.enter()
         self.session = self._server.pusher.open(
             self, (encoder, encoder), app, address, origin=origin, is_mute=True, kind=WebListener
         )
         assert isinstance(self.session, WebListener)
         self.session.listen(channels, start, encoder.confirmation, is_issued)
+        return self.session
 
     def refuse(self, failure: Failure) -> None:
         """Refuses with a code that says whether to reconnect. A browser could not read an HTTP error."""

@@ -341,7 +341,8 @@ class PusherServer:
         query = dict(pairs := parse_qsl(request.query))
         ids = request.header(b"last-event-id"), query.get("since")
         start, is_issued = event_stream.start_of(*ids)
-        has_envelopes = event_stream.read_envelope(query.get("envelope", "0"))
+        has_envelopes = event_stream.read_flag(query, "envelope")
+        has_keepalives = event_stream.read_flag(query, "keepalive")
         bearer = bearer_of(request.headers.get(b"authorization", b"")) or b""
         given = Credentials(query, [value for name, value in pairs if name == "auth"], bearer.decode("latin-1"))
         names = [rest] if "/" in rest or not rest else event_stream.read_names(request.path.rpartition("/")[2])
@@ -358,7 +359,9 @@ class PusherServer:
             id_writers = partial(admissions.id_writer, self.pusher, app.id)
             encoder = event_stream.encoder_for(app, len(channels.grants), has_envelopes, id_writers)
             origin = request.header(b"origin")
-            WebConnection(self, transport).listen(app, encoder, address, origin, channels, start, is_issued)
+            session = WebConnection(self, transport).listen(app, encoder, address, origin, channels, start, is_issued)
+            if has_keepalives:
+                self.pusher.keepalives.add(session)
             request.connection.detach()
         return None
 

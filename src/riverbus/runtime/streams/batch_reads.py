@@ -26,6 +26,7 @@ from riverbus.runtime.pusher.dispatch import Exchange
 from riverbus.runtime.pusher.responses import ERROR_HEADER, JSON, Response
 from riverbus.runtime.streams import responses
 from riverbus.runtime.turn import Core
+from riverbus.wire.event_stream import read_flag
 from riverbus.wire.streams import requests
 from riverbus.wire.streams.batch_reads import Read, Result, encode_results, read_batch
 from riverbus.wire.streams.pages import format_of
@@ -46,7 +47,8 @@ class BatchReads:
         """Starts the reads of a request whose app and origin have been checked. Raises BadRequest."""
         request, port = exchange.request, exchange.port
         port.turn.enter()
-        live = requests.read_query(request.query).get("live", "")
+        query = requests.read_query(request.query)
+        live, has_keepalives = query.get("live", ""), read_flag(query, "keepalive")
         if live not in ("", "long-poll"):
             raise BadRequest(Cause.STREAM_QUERY_INVALID(name="live", rule="long-poll in a batch read"))
         app = self._core.pusher.apps.get(exchange.target.params["key"])
@@ -59,7 +61,9 @@ class BatchReads:
         for index, entry in enumerate(asked.reads):
             bearer = default if entry.token is None else asked.tokens[entry.token].encode()
             try:
-                self._start(batch, index, self._authorized(batch, entry, bearer), is_live=bool(live))
+                read = self._authorized(batch, entry, bearer)
+                read.has_keepalives = has_keepalives
+                self._start(batch, index, read, is_live=bool(live))
             except (BadRequest, BusError) as error:
                 batch.settle(index, responses.failure(error))
         batch.hold()

@@ -302,6 +302,7 @@ class StreamRoutes:
             return None
         address = str(self.server.address_of(exchange))
         read = StreamRead(exchange.app, key, after, grant, cursor, address, request.header(b"origin"), mark)
+        read.has_keepalives = event_stream.read_flag(exchange.query, "keepalive")
         try:
             self._admit(exchange, read, is_new=live == "sse")
             client.hold(streams.follow(read, client, as_events=live == "sse"))

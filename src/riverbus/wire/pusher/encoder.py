@@ -83,6 +83,9 @@ class PusherEncoder:
     def keepalive(self) -> bytes:
         return PING_FRAME
 
+    def pong(self) -> bytes:
+        return self.notice(Notice("pusher:pong", {}))
+
     def fail(self, failure: Failure) -> bytes:
         """The error, and the frame that closes the connection, unless the code lets it go on."""
         message: dict[str, object] = {"event": "pusher:error"}

@@ -90,12 +90,27 @@ def proof_of(since: str | None) -> str:
     return since if since and _SIGNED.fullmatch(since) else ""
 
 
+class _PingData(msgspec.Struct):
+    keepalive: bool = False
+
+
+_ping_data = _reader(_PingData)
+
+
+def _ping(message: _Message) -> Ping:
+    """Libraries put anything into a ping's data, so data of another form is ignored."""
+    try:
+        return Ping(_ping_data(message).keepalive)
+    except msgspec.DecodeError:
+        return Ping()
+
+
 _READERS: dict[str, Callable[[_Message], Any]] = {
     "pusher:subscribe": _join,
     "pusher:unsubscribe": _reader(Quit),
     "pusher:signin": _reader(SignIn),
     "riverbus:token": _reader(Renew),
-    "pusher:ping": lambda message: Ping(),
+    "pusher:ping": _ping,
     "pusher:pong": lambda message: Pong(),
 }
 
