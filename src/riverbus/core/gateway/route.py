@@ -16,7 +16,7 @@ from riverbus.core.consensus.batch_numbers import RightsCheck
 from riverbus.core.consensus.route import BaseRoute, refusal_of
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.journal.journal import RUN
-from riverbus.core.model.presence import WebOffset
+from riverbus.core.model.presence import AdmittedOffset, WebOffset
 from riverbus.core.ports.writes import Result, payloads_of
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.entries import OF_GATEWAY
@@ -140,7 +140,7 @@ class GatewayRoute(BaseRoute):
         if type(outcome) is str:
             return ErrorReply(outcome)
         if type(command) is WebClientOpen:
-            self.web_offsets[command.web_client] = msgspec.convert(outcome, WebOffset) if outcome else None
+            self.web_offsets[command.web_client] = msgspec.convert(outcome, AdmittedOffset) if outcome else None
             return None
         if type(outcome) is list:
             return [self._result(command, it) for it in outcome] if type(command) is PublishRun else Status(*outcome)

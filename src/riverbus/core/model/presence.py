@@ -50,7 +50,7 @@ class MemberChange(NamedTuple):
     hooks: tuple[str, ...] = ()  # the names of the hooks that the app wants for this change
 
 
-class WebOffset(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class WebOffset(msgspec.Struct, frozen=True, array_like=True):
     """The position from which a web client resumes.
 
     `sockets` are the ids of its connections, the newest last. `digests` stand for the channels that it had, and are
@@ -64,7 +64,22 @@ class WebOffset(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     number: int
     origin: int  # the boot id of the node that has it, or 0
     left_ms: int
-    admissions: bytes = b""  # see `WebClientAdmitted`
+
+    @property
+    def admissions(self) -> bytes:
+        """See `WebClientAdmitted`."""
+        return b""
+
+    def with_admissions(self, admissions: bytes) -> WebOffset:
+        """Returns a copy with these admissions. Without any, it is encoded as at the levels that had none."""
+        fields = self.mark, self.sockets, self.digests, self.number, self.origin, self.left_ms
+        return AdmittedOffset(*fields, admissions) if admissions else WebOffset(*fields)
+
+
+class AdmittedOffset(WebOffset, frozen=True):
+    """An offset with admissions to private channels. Offsets of both kinds can be decoded as this type."""
+
+    admissions: bytes = b""
 
 
 def notified_count(members: Mapping[bytes, Present], member: bytes, origin: int) -> int:

@@ -17,13 +17,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from msgspec.structs import replace
-
 from riverbus import limits
 from riverbus.commands import WebClientAdmitted, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
 from riverbus.core.model.levels import APP_SHARES, DISTINCT_SOCKETS, LEVEL, SCALED_TABLES
 from riverbus.core.model.ordered import OrderedTable, SortedKeys
-from riverbus.core.model.presence import Mark, WebOffset
+from riverbus.core.model.presence import AdmittedOffset, Mark, WebOffset
 from riverbus.core.model.shares import EvictionOrder, Shares, owner_of
 from riverbus.limits import WEB_AWAY_MS, WEB_SOCKETS_MAX
 
@@ -70,9 +68,8 @@ class WebOffsets:
         elif not self._make_room(command.web_client, time_ms, level, budget):
             return None
         self.opened += 1
-        offset = WebOffset(
-            mark, sockets, digests, self.opened, command.origin, 0, b"" if known is None else known.admissions
-        )
+        offset = WebOffset(mark, sockets, digests, self.opened, command.origin, 0)
+        offset = offset if known is None else offset.with_admissions(known.admissions)
         self._put(command.web_client, offset)
         return offset
 
@@ -88,7 +85,7 @@ class WebOffsets:
         else:
             self._release(command.web_client, known)
         mark, digests = (command.mark, command.digests) if command.mark else (known.mark, known.digests)
-        self._put(command.web_client, WebOffset(mark, known.sockets, digests, 0, 0, max(time_ms, 1), known.admissions))
+        self._put(command.web_client, _away(known, mark, digests, time_ms))
         return 1
 
     def admit(self, command: WebClientAdmitted) -> int:
@@ -98,7 +95,7 @@ class WebOffsets:
             return 0
         floor = self.floors.get(known.origin)
         self._release(command.web_client, known)
-        self._put(command.web_client, replace(known, admissions=command.admissions))
+        self._put(command.web_client, known.with_admissions(command.admissions))
         if floor is not None:  # releasing the origin's only client has dropped it
             self.floors[known.origin] = floor
         return 1
@@ -118,7 +115,7 @@ class WebOffsets:
             known = self.offsets[web_client]
             mark, digests = self._resume_point(known)
             self._release(web_client, known)
-            self._put(web_client, WebOffset(mark, known.sockets, digests, 0, 0, max(time_ms, 1), known.admissions))
+            self._put(web_client, _away(known, mark, digests, time_ms))
         return len(lost)
 
     def _resume_point(self, known: WebOffset) -> tuple[Mark, tuple[int, ...] | None]:
@@ -219,7 +216,7 @@ class WebOffsets:
         for web_client, offset in web_clients:
             if web_client in self.offsets or not offset.sockets or bool(offset.origin) == bool(offset.left_ms):
                 raise ValueError(f"the offset of web client {web_client!r} is there twice, or is invalid")
-            self._put(web_client, offset)
+            self._put(web_client, offset.with_admissions(offset.admissions))
         self.opened = opened
         self.floors = {origin: (number, mark) for origin, number, mark in floors}
 
@@ -232,7 +229,11 @@ class WebOffsets:
         assert self.floors.keys() <= self.held.keys()
 
 
-FrozenOffset = tuple[bytes, WebOffset]
+FrozenOffset = tuple[bytes, AdmittedOffset]
+
+
+def _away(known: WebOffset, mark: Mark, digests: tuple[int, ...] | None, time_ms: int) -> WebOffset:
+    return WebOffset(mark, known.sockets, digests, 0, 0, max(time_ms, 1)).with_admissions(known.admissions)
 
 
 def _is_forgotten(offset: WebOffset, time_ms: int) -> bool:
