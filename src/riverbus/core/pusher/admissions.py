@@ -29,6 +29,7 @@ from msgspec import msgpack
 
 from riverbus import limits
 from riverbus.core.model.levels import SIGNED_IDS
+from riverbus.core.pusher.ports import WebSessions
 from riverbus.core.pusher.session import PRIVATE, WebSession
 from riverbus.core.pusher.signatures import sign
 from riverbus.messages import ID_MIN, MessageId
@@ -37,7 +38,6 @@ from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
     from riverbus.core.access.tokens import Grant
-    from riverbus.core.pusher.service import PusherService
 
 _PROTECTED = (*PRIVATE, USER_CHANNEL)
 _SIGNATURE_LENGTH = 16  # hex digits
@@ -97,7 +97,7 @@ def _is_after(id_: MessageId, stamp: int) -> bool:
 # --- signed IDs -------------------------------------------------------------------------------------------------------
 
 
-def id_writer(pusher: PusherService, app_id: str, name: str) -> Callable[[MessageId], str]:
+def id_writer(pusher: WebSessions, app_id: str, name: str) -> Callable[[MessageId], str]:
     """Returns the function that writes a channel's IDs for its subscribers, with the app's current secret."""
     app = pusher.by_id.get(app_id)
     if app is None or not is_protected(app, name, pusher.registry.backend.view.level):

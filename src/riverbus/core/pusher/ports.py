@@ -14,7 +14,7 @@ from msgspec import Struct
 from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.ports.writes import submit_one
 from riverbus.messages import BusError, MessageId
-from riverbus.messages.pusher import Failure, Notice, Said
+from riverbus.messages.pusher import App, Failure, Notice, Said
 
 if TYPE_CHECKING:
     from riverbus.commands import Command
@@ -100,6 +100,7 @@ class WebSessions(Protocol):
     """What a web client's session needs from the Pusher service. core/pusher/service.py implements this."""
 
     registry: Registry
+    by_id: dict[str, App]
     debug: DebugLog
     handlers: Handlers
     holders: AccessHolders

@@ -15,7 +15,7 @@ the apps that did not fill it, and an app evicts only its own offsets.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from riverbus import limits
 from riverbus.commands import WebClientAdmitted, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
@@ -33,7 +33,7 @@ class WebOffsets:
     """Where each resumable web client stands, whether it is connected or away."""
 
     def __init__(self) -> None:
-        self.offsets = OrderedTable(bytes, WebOffset)  # in the order of their last change
+        self.offsets: OrderedTable[bytes, WebOffset] = OrderedTable(bytes, AdmittedOffset)  # ordered by last change
         self.away = SortedKeys(bytes)  # only the clients that are away, in the same order
         self.held: dict[int, SortedKeys[bytes]] = {}  # by origin
         self.floors: dict[int, tuple[int, Mark]] = {}  # by origin: up to which number, and how far they have come
@@ -60,7 +60,7 @@ class WebOffsets:
                 earlier = [each for each in known.sockets if each != command.socket or level < DISTINCT_SOCKETS]
                 sockets = (*earlier[1 - WEB_SOCKETS_MAX :], command.socket)
             elif known.origin:
-                return known
+                return known.with_admissions(known.admissions)
             else:
                 sockets = known.sockets
             mark, digests = self._resume_point(known)
@@ -209,6 +209,10 @@ class WebOffsets:
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
+    def frozen(self) -> Iterator[tuple[bytes, WebOffset]]:
+        """Returns all offsets as they are now, in order. The table may change while they are read."""
+        return ((name, each.with_admissions(each.admissions)) for name, each in self.offsets.frozen().items())
+
     def restore(
         self, opened: int, floors: Iterable[tuple[int, int, Mark]], web_clients: Iterable[FrozenOffset]
     ) -> None:
@@ -216,7 +220,7 @@ class WebOffsets:
         for web_client, offset in web_clients:
             if web_client in self.offsets or not offset.sockets or bool(offset.origin) == bool(offset.left_ms):
                 raise ValueError(f"the offset of web client {web_client!r} is there twice, or is invalid")
-            self._put(web_client, offset.with_admissions(offset.admissions))
+            self._put(web_client, offset)
         self.opened = opened
         self.floors = {origin: (number, mark) for origin, number, mark in floors}
 

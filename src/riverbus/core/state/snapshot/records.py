@@ -219,7 +219,7 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
     flushes = space.store.database_flushes
     hooks, web_clients = tables.hooks, tables.web_clients
     floors = tuple([(origin, *floor) for origin, floor in web_clients.floors.items()])
-    offsets = _row_parts(web_clients.offsets.frozen().items(), at_least_one=web_clients.opened > 0)
+    offsets = _row_parts(web_clients.frozen(), at_least_one=web_clients.opened > 0)
     payloads: dict[int, Iterable[bytes]] = {
         KEYSPACE: [_encode(_Keyspace(space.count, tables.publish_keys.count, forgotten, tables.sequences.count))],
         PUBLISH_KEYS: map(_encode, chain.from_iterable(map(_used_parts, tables.publish_keys.frozen()))),
