@@ -219,7 +219,7 @@ class Rights:
     def stored_denial(self, command: Command, is_mixed: Callable[[bytes, Reach], bool]) -> Denial | None:
         """Returns why the stored data forbids a command that `denial` allows, or None.
 
-        The command has the names of its database. `is_mixed` is described in core/state/streams/mixed_logs.py.
+        The command has the names of its database. `is_mixed` is described in core/state/keys/mixed_logs.py.
         """
         mixed = [name for name in self.names_in_doubt(command) if is_mixed(name, FACTS[type(command)].reach)]
         return self._denial_if_mixed(command, mixed) if mixed else None

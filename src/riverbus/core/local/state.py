@@ -23,12 +23,12 @@ from riverbus.core.ports.view import ClusterView
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.channels.history import dropped_until, pieces_from
 from riverbus.core.state.history_pages import read_history_page
+from riverbus.core.state.keys import mixed_logs
 from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.uses import KeyUses
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.scanning import Page
-from riverbus.core.state.streams import mixed_logs
 from riverbus.core.state.streams.http_reads import read_page
 from riverbus.limits import SCAN_NAMES_PER_STEP
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId, is_time

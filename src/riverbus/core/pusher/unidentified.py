@@ -11,19 +11,39 @@ least REAUTHORIZE_GAP_S apart. A connection that waits for the next wave receive
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Container, Mapping
 from math import inf
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.messages.pusher import failure_of
+from riverbus.messages.pusher import App, Failure, failure_of
 from riverbus.messages.refusals import Cause
 from riverbus.messages.revocations import EVERYTHING
 
 if TYPE_CHECKING:
-    from riverbus.core.pusher.session import WebSession
     from riverbus.core.sessions.registry import Registry
 
 _REAUTHORIZE = failure_of(Cause.AUTH_OUTDATED())
+
+
+class Session(Protocol):
+    """What this module needs of a `WebSession`."""
+
+    app: App
+    access_stamp: int
+
+    @property
+    def grants(self) -> Mapping[str, object]: ...
+
+    @property
+    def joining(self) -> Container[bytes]: ...
+
+    @property
+    def is_starting(self) -> bool: ...
+
+    def private_names(self) -> list[str]: ...
+
+    def send_away(self, failure: Failure, refused: str = "", close_at: float = 0.0) -> None: ...
 
 
 class UnidentifiedSessions:
@@ -32,15 +52,15 @@ class UnidentifiedSessions:
     def __init__(self, registry: Registry) -> None:
         self._fanout = registry.fanout
         self._backend = registry.backend
-        self._sessions = defaultdict[str, dict["WebSession", None]](dict)  # by app id
+        self._sessions = defaultdict[str, dict[Session, None]](dict)  # by app id
         # The sessions among them whose subscriptions may not have reached the fan-out yet.
-        self._joining = defaultdict[str, dict["WebSession", None]](dict)
+        self._joining = defaultdict[str, dict[Session, None]](dict)
         self._wave_at: dict[str, float] = {}  # the app's last wave, or its next one
 
-    def add(self, session: WebSession) -> None:
+    def add(self, session: Session) -> None:
         self._sessions[session.app.id][session] = self._joining[session.app.id][session] = None
 
-    def discard(self, session: WebSession) -> None:
+    def discard(self, session: Session) -> None:
         self._sessions[session.app.id].pop(session, None)
         self._joining[session.app.id].pop(session, None)
 
@@ -52,10 +72,10 @@ class UnidentifiedSessions:
             if session.access_stamp < stamp:
                 self.send_away(session)
 
-    def _holding_any(self, app_id: str) -> list[WebSession]:
+    def _holding_any(self, app_id: str) -> list[Session]:
         return [session for session in self._sessions[app_id] if session.grants or session.private_names()]
 
-    def _holding(self, app_id: str, prefix: bytes, name: str) -> list[WebSession]:
+    def _holding(self, app_id: str, prefix: bytes, name: str) -> list[Session]:
         """Finds a channel's sessions without visiting all of the app's, because removals may come by the thousand."""
         channel, known = prefix + name.encode(), self._sessions[app_id]
         joining = {session: None for session in self._joining[app_id] if session.is_starting}
@@ -64,7 +84,7 @@ class UnidentifiedSessions:
         subscribers = [each for members in groups for each in members if each in known]
         return subscribers + [each for each in joining if channel in each.joining or name in each.grants]
 
-    def send_away(self, session: WebSession) -> None:
+    def send_away(self, session: Session) -> None:
         """Stops a session's events now, and closes its connection with the app's next wave."""
         self.discard(session)
         now, app_id = self._backend.time(), session.app.id

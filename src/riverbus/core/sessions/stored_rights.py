@@ -28,7 +28,7 @@ _DELIVERING = (XAutoClaim, XClaim, XReadGroup)
 
 class StoredLogs(Protocol):
     def is_mixed(self, name: bytes, reach: Reach) -> bool | None:
-        """See core/state/streams/mixed_logs.py."""
+        """See core/state/keys/mixed_logs.py."""
 
 
 class CheckingProcess(Protocol):

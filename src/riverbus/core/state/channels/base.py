@@ -66,7 +66,7 @@ class BaseStore(ChannelStore, ABC):
         self.database_flushes: dict[int, DatabaseFlush] = {}  # by database
         self.disk_refusals = 0  # appends refused at `stored_max`; not replicated
         self.shared_index = 0  # of the last entry that gave the messages of a channel a key; not replicated
-        self.searched = OrderedDict[tuple[bytes, int], tuple[int, MessageId]]()  # see streams/mixed_logs.py
+        self.searched = OrderedDict[tuple[bytes, int], tuple[int, MessageId]]()  # see keys/mixed_logs.py
         self.mixed: tuple[bytes, int] | None = None  # a log that got both XADD and PUBLISH, and when; not replicated
 
     def on_level(self) -> None:

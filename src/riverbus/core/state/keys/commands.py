@@ -24,11 +24,10 @@ from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
-from riverbus.core.state.keys import flushing, stream_generations
+from riverbus.core.state.keys import flushing, mixed_logs, stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, HttpState, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
-from riverbus.core.state.streams import mixed_logs
 from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply, Status
 

@@ -20,11 +20,10 @@ from riverbus.commands import APART_PREFIX, OTHERS, XCfgSet, XSetId
 from riverbus.core.model.levels import APART_BY_DEFAULT, STREAM_ORIGINS, STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import pieces_from, read_range
-from riverbus.core.state.keys import stream_generations
+from riverbus.core.state.keys import mixed_logs, stream_generations
 from riverbus.core.state.keys.base import BaseKeyspace
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.lifetime import empty_like, make_explicit, make_implicit, move
-from riverbus.core.state.streams import mixed_logs
 from riverbus.limits import RELOADED_BYTES_MAX
 from riverbus.messages import ID_MIN, OK, XADD, ErrorReply, Reply
 from riverbus.quoting import redis_word
