@@ -166,6 +166,7 @@ def test_tokens_of_the_package_and_of_jose_work_until_they_are_revoked(site):
 def test_a_browser_gets_history_and_a_gap(site):
     publish(site, "chat", "say", "earlier")
     site.redis("BUS.RULE SET private-runs.7 APP 7 COUNT 1")
+    site.run("riverbus app set 7 'open_history=presence-room.*,private-runs.*'")
     for text in ("lost", "kept"):
         publish(site, "private-runs.7", "App\\Events\\Token", text)
     history = block("browser-resume", "withHistory(")

@@ -182,4 +182,4 @@ async def test_programs_in_the_docs_run_also_after_a_gap(tmp_path: Path) -> None
 def test_settings_in_the_docs_are_settings(name: str, text: str, tmp_path: Path) -> None:
     file = tmp_path / "riverbus.toml"
     file.write_text(text)
-    config.load(file, environ={})
+    config.load(file, environ={}, for_development=True)  # so that a rule may name app 1 without defining it
