@@ -16,7 +16,18 @@ from tests.kit.js import install_scripts
 pytestmark = pytest.mark.needs("node", INSTALLED / "node_modules/pusher-js")
 
 CHANNELS = ("short", "private-numbers", "presence-numbers", "#server-to-user-reader", "numbers")
-RULES = '[[channel]]\nmatch = "short"\nhistory = { count = 3 }\n'
+RULES = """
+[[app]]
+id = "1"
+key = "app-key"
+secret = "app-secret"
+prefix = ""
+open_history = ["private-numbers", "presence-numbers", "#server-to-user-*"]
+
+[[channel]]
+match = "short"
+history = { count = 3 }
+"""
 NOT_ONE = "TypeError: history must be either { last: N } or { since: id }, got "
 NO_COUNT = "RangeError: last must be a whole number from 0 to 1000, got "
 NO_ID = 'TypeError: since must be an event\'s id, such as "1700000000000-0", got '

@@ -10,7 +10,11 @@ const script = await (await fetch(new URL("/resume.js", NODES[0]))).text();
 const { lastEventId, resumable, withHistory } = await import("data:text/javascript," + encodeURIComponent(script));
 const server = backend(NODES[0]);
 const connected = async (pusher) => (await heard(pusher.connection, "connected"), pusher);
-const echoAt = (node) => new Echo({ broadcaster: "pusher", client: resumable(open(load(8), node)) });
+const member = (name) => (name.startsWith("presence-") ? { user_id: "reader" } : undefined);
+const signed = {
+  authorizer: ({ name }) => ({ authorize: (socket, done) => done(null, server.authorizeChannel(socket, name, member(name))) }),
+};
+const echoAt = (node) => new Echo({ broadcaster: "pusher", client: resumable(open(load(8), node, signed)) });
 
 // Whatever the socket still has is lost.
 function cut(pusher) {
@@ -78,14 +82,14 @@ await tell(async () => {
   };
   for (const [at, node] of NODES.entries()) {
     for (const version of Object.keys(VERSIONS)) {
-      const early = resumable(open(load(version), node));
+      const early = resumable(open(load(version), node, signed));
       withHistory(early.subscribe("private-numbers"), { last: 100 }).bind("number", listener(`${at}: last in ${version}`, early));
       const late = await connected(resumable(open(load(version), node)));
       withHistory(late.subscribe("numbers"), { since: idOf199 }).bind("number", listener(`${at}: since in ${version}`, late));
     }
     const echo = echoAt(node);
     withHistory(echo.join("numbers"), { last: 100 }).listen(".number", listener(`${at}: Echo`, echo.connector.pusher));
-    const userAuthentication = { endpoint: new URL("/pusher/user-auth", node).href, params: { user_id: "reader" } };
+    const userAuthentication = { customHandler: ({ socketId }, done) => done(null, server.authenticateUser(socketId, { id: "reader" })) };
     const user = resumable(open(load(8), node, { userAuthentication }));
     withHistory(user.user, { last: 100 }).bind("number", listener(`${at}: user`, user));
     user.signin();

@@ -53,5 +53,5 @@ const { output } = await build({
   output: { format: "iife", name: "app" },
 });
 const app = runInNewContext(`${PRELUDE} ${output[0].code}; app`, { ...globals, require: () => netInfo });
-const token = createToken(secret, { user: "Zoë 🙂", read: "*", write: "*", subscribe: "presence-hall" });
+const token = createToken(secret, { user: "Zoë 🙂", read: "*", write: "*", subscribe: "presence-hall", history: "*" });
 console.log(JSON.stringify(await app.run({ platform, port, token })));
