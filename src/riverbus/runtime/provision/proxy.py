@@ -1,0 +1,95 @@
+"""Renders the HAProxy configuration for a cluster from `riverbus init`.
+
+docs/operate/proxies.md prints the result for three nodes, and a test compares the two.
+"""
+
+# ruff: noqa: E501 - HAProxy has no continuation lines
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from riverbus.runtime.provision.layout import Member
+
+_TEMPLATE = """\
+global
+    user haproxy
+    group haproxy
+    maxconn 8000  # HAProxy raises its limit of open files to match
+    tune.bufsize 20480  # for 16 KiB of URL and headers
+
+defaults
+    mode http
+    balance leastconn
+    option redispatch 1
+    timeout connect 1s
+    timeout check 1s
+    timeout client 60s
+    timeout server 60s
+    timeout tunnel 1h
+    default-server verify required ca-file /etc/ssl/riverbus/ca.pem
+
+frontend browsers
+    bind :443 ssl crt /etc/ssl/riverbus/both.pem alpn h2,http/1.1
+    option forwardfor
+    log stdout format raw local0
+    log-format "%ci [%tr] %HM %HPO %ST %B %s"
+
+    # Add the nodes' CORS headers to HAProxy's own error responses too.
+    http-request set-var(txn.origin) req.hdr(origin)
+    acl has_failed status ge 502
+    http-after-response set-header Access-Control-Allow-Origin %[var(txn.origin)] if has_failed
+    http-after-response set-header Access-Control-Allow-Credentials true if has_failed
+
+    # An EventSource gives up after an error. After an empty stream it tries again.
+    http-request set-var(txn.sse) bool(true) if METH_GET {{ hdr(accept) text/event-stream }} {{ hdr(cache-control) no-cache }}
+    http-request set-var(txn.sse) bool(true) if METH_GET {{ path_beg /sse/ }}
+    http-after-response set-header Content-Type text/event-stream if has_failed {{ var(txn.sse) -m bool }}
+    http-after-response set-status 200 if has_failed {{ var(txn.sse) -m bool }}
+
+    use_backend listeners if METH_GET || METH_POST {{ path_reg /streams/[^/]+/$ }}
+    default_backend riverbus
+
+# WebSockets, event streams and other reads. HAProxy closes them when their node has been silent for 2 s.
+# A node that answers the check with 503 keeps its connections, but receives no new ones (L7OKC).
+backend listeners
+    retry-on conn-failure empty-response
+    option httpchk GET /ready?allow=full-disks
+    http-check expect status 200 error-status L7OKC
+    default-server ssl check inter 1s fastinter 50ms downinter 500ms fall 2 rise 1 on-marked-down shutdown-sessions
+{listeners}
+
+# Publishes and other writes. HAProxy lets them finish, because a stopping node still answers them.
+backend riverbus
+    retry-on conn-failure empty-response
+    http-request disable-l7-retry if METH_POST
+    http-request set-timeout server 5s if {{ path_reg /apps/[^/]+/(batch_)?events$ }}
+    default-server ssl
+{writers}
+
+# Redis clients. Their TLS passes through. The check is slower, so that a stopping node can finish their commands.
+listen redis
+    bind :6379
+    mode tcp
+    option httpchk GET /ready?allow=full-disks
+    http-check expect status 200 error-status L7OKC
+    default-server check check-ssl inter 1s fastinter 3s fall 2 rise 1 on-marked-down shutdown-sessions
+{redis}
+"""
+
+
+def haproxy_config(members: Sequence[Member]) -> str:
+    """Returns a configuration that balances browsers, backends and Redis clients over these nodes or edges."""
+
+    def servers(section: str, options: str = "") -> str:
+        lines = []
+        for member in members:
+            name = f"{member.kind}{member.id}"
+            lines.append(f"    server {name} {member.address(section)}{options.format(name=name, **member.ports)}")
+        return "\n".join(lines)
+
+    return _TEMPLATE.format(
+        listeners=servers("http"),
+        writers=servers("http", " track listeners/{name}"),
+        redis=servers("resp", " port {http}"),
+    )
