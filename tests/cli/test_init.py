@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import shlex
 import shutil
 import ssl
@@ -19,6 +20,7 @@ from riverbus.cli.main import app
 from riverbus.runtime.config.config import Config, edge_problems, load
 from riverbus.runtime.security.accounts import read_edge_secrets
 from riverbus.runtime.security.tls import server_context
+from tests.docs.guides import block
 from tests.runtime.certificates import strict_client
 
 CLUSTER = Path("riverbus-cluster")
@@ -268,3 +270,31 @@ def test_a_cluster_keeps_the_credentials_and_settings_of_variables(monkeypatch):
     assert (CLUSTER / "client/password").read_text().strip() == stated["PASSWORD"]
     assert str(new.resp.advertise) == "10.0.0.2:6380"
     assert not new.backup.to
+
+
+def test_the_manual_prints_the_configuration_for_haproxy():
+    init("10.0.0.1", "10.0.0.2", "10.0.0.3")
+    assert (CLUSTER / "haproxy/haproxy.cfg").read_text().partition("\n\n")[2] == block("proxies", "backend listeners")
+
+
+def test_haproxy_and_prometheus_follow_the_members():
+    def listed(file):
+        return set(re.findall(r"\bbus-\w+", (CLUSTER / file).read_text()))
+
+    init("bus-1", "--proxy", "10.0.0.4", "--name", "example.com")
+    init("--add", "bus-2", "bus-3")
+    assert listed("haproxy/haproxy.cfg") == {"bus-1", "bus-2", "bus-3"}
+    shutil.rmtree(CLUSTER / "node-3")
+    init("--add", "--edge", "bus-edge")
+    assert listed("haproxy/haproxy.cfg") == {"bus-edge"}
+    assert listed("prometheus/prometheus.yml") == {"bus-1", "bus-2", "bus-edge"}
+    assert config_of(2).http.public_url == "https://example.com"
+    assert "10.0.0.4/32" in (CLUSTER / "edge-1/riverbus.toml").read_text()
+    assert "--proxy must be an IP address" in init("bus-1", "--dir", "other", "--proxy", "front", code=2)
+
+
+def test_commands_that_reach_no_node_say_only_that():
+    added = CliRunner().invoke(app, ["app", "add", "name=Shop"]).output
+    assert "no node answers" in added
+    assert "all the same" not in added
+    assert "--to" in CliRunner().invoke(app, ["backup", "run", "--data", "nowhere"]).output

@@ -20,6 +20,7 @@ from tests.kit.deadlines import deadline, within
 
 ALL_COMMANDS = {*COMMANDS, *(f"member {each}" for each in Change), *(f"upgrade {each}" for each in Step)}
 ROUTES = application(Mock(), bytes, Guard()).routes
+ONLY_LOCAL = "/backup/settings"
 MONITORING = {"/livez": "true", "/readyz": "true", "/status": "running", "/metrics": "riverbus_clients_connected"}
 
 
@@ -83,7 +84,7 @@ def requests():
 
 
 def test_every_route_has_a_request():
-    asked = {(method, path) for method, path, _, _ in requests()}
+    asked = {(method, path) for method, path, _, _ in requests()} | {("GET", ONLY_LOCAL)}
     for route in ROUTES:
         assert any(method in route.methods and route.path_regex.match(path) for method, path in asked), route
 
@@ -110,6 +111,7 @@ async def ask_every_route(node, edge):
             if path == "/api/status":
                 statuses = msgspec.json.decode(answer.content, type=ByNode[Status])["nodes"]
                 assert [sorted(each.data.keys) for each in statuses.values()] == [[0, 3]] * 3
+        assert (await client.get(f"http://127.0.0.1:{node.admin_port}{ONLY_LOCAL}")).status_code == 403
         for path, shows in MONITORING.items():
             assert shows in (await client.get(f"http://127.0.0.1:{edge.admin_port}{path}")).text
 

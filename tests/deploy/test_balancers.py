@@ -94,6 +94,7 @@ async def balancer(path: Path, sends: str, server: Node, has_tls: bool) -> Async
         command = HAPROXY, "-db", "-f", file
     text = re.sub(r".*10\.0\.0\.[23]:.*\n", "", text)
     text = re.sub(r":?\b(6379|443)\b", lambda found: f"127.0.0.1:{ports[found[1] == '443']}", text)
+    text = text.replace("port 6001", f"port {server.http_port}")
     text = text.replace("10.0.0.1:6380", f"127.0.0.1:{server.resp_port}")
     file.write_text(text.replace("10.0.0.1:6001", f"127.0.0.1:{server.http_port}"))
 

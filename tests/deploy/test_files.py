@@ -71,12 +71,13 @@ def test_kubernetes_knows_every_field_of_the_manifests(version: str) -> None:
 
 
 @pytest.mark.needs("systemd-analyze")
-def test_systemd_finds_nothing_in_the_unit(tmp_path: Path) -> None:
-    unit = (DEPLOY / "systemd" / "riverbus.service").read_text()
+@pytest.mark.parametrize(("name", "instance"), [("riverbus", ""), ("riverbus-edge@", "1")])
+def test_systemd_finds_nothing_in_the_unit(tmp_path: Path, name: str, instance: str) -> None:
+    unit = (DEPLOY / "systemd" / f"{name}.service").read_text()
     installed = unit.replace("/opt/riverbus/bin/riverbus", str(PROGRAMS / "riverbus"))
     assert installed != unit
-    (tmp_path / "riverbus.service").write_text(installed)
-    assert said("systemd-analyze", "verify", "--man=no", tmp_path / "riverbus.service") == ""
+    (file := tmp_path / f"{name}{instance}.service").write_text(installed)
+    assert said("systemd-analyze", "verify", "--man=no", file) == ""
 
 
 def test_a_worker_that_is_killed_for_memory_does_not_stop_its_service() -> None:

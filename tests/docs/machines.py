@@ -40,6 +40,11 @@ class Job:
     def output(self):
         return self._container.log.read_text()
 
+    @property
+    def pid(self):
+        """The ID of the process whose only child is the command."""
+        return self._container.outermost.pid
+
     def wait_for(self, text):
         eventually(lambda: text in self.output or self._container.outermost.poll() is not None, repr(text))
         assert text in self.output, f"$ {self._line}\n{self.output}"
@@ -51,7 +56,7 @@ class Job:
         return self.output
 
     def send(self, number):
-        [pid] = children_of(self._container.outermost.pid)
+        [pid] = children_of(self.pid)
         os.kill(pid, number)
 
     def stop(self, number=signal.SIGTERM):
@@ -120,12 +125,12 @@ class Machine:
 
 
 @contextmanager
-def machines(directory, count):
+def machines(directory, count, kind=Machine):
     """Yields a list of machines. All that runs on them is killed when the block ends."""
     environment = Environment(directory / "venv")
     addresses = {f"bus-{number}": f"10.0.0.{number}" for number in range(1, count + 1)}
     with network(directory, dict.fromkeys(addresses, "")) as lan:
-        made = [Machine(lan, name, directory / name, environment) for name in addresses]
+        made = [kind(lan, name, directory / name, environment) for name in addresses]
         for machine, address in zip(made, addresses.values(), strict=True):
             machine.run(f"ip address add {address}/24 dev eth0")
         hosts = {_LOCAL_NAMES: "127.0.0.1", **addresses}

@@ -173,10 +173,10 @@ def test_a_message_is_erased(laptop):
 
 
 @pytest.mark.needs("promtool")
-def test_prometheus_takes_the_job_and_the_alerts(laptop):
+def test_prometheus_takes_the_alerts(laptop):
     laptop.run(block("monitoring", "config dashboard"))
     assert json.loads((laptop.home / "riverbus.json").read_text())["panels"]
-    laptop.write("prometheus.yml", block("monitoring", "scrape_configs") + "rule_files: [riverbus.rules.yml]\n")
+    laptop.write("prometheus.yml", "rule_files: [riverbus.rules.yml]\n")
     assert "rules found" in laptop.run("promtool check config prometheus.yml")
 
 

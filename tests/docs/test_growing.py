@@ -90,7 +90,12 @@ class Front:
         """Runs HAProxy with this map, always at the same port."""
         (self.path / "apps.map").write_text(apps_map)
         inserted = block("growing", "use_backend").replace("/etc/haproxy", str(self.path))
-        sample = HTTP_SAMPLES["haproxy"].edited("\nbackend riverbus", f"\n{inserted}\nbackend riverbus")
+        sample = HTTP_SAMPLES["haproxy"]
+        backends = "backend listeners" + sample.text().partition("\nbackend listeners")[2]
+        second = backends.replace("listeners", "second-listeners").replace("backend riverbus", "backend second")
+        added = f"backend moving\n{second.replace('10.0.0.', '10.0.1.')}\n"
+        sample = sample.edited(backends, f"{backends}\n{added}")
+        sample = sample.edited("    use_backend listeners", f"{inserted}    use_backend listeners")
         async with running_proxy(sample, self.path / "proxy", self.addresses, self.proxy) as self.proxy:
             yield
 

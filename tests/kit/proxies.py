@@ -32,6 +32,7 @@ _ARGUMENTS = {
     "caddy": ("run", "--adapter", "caddyfile", "--config"),
 }
 _UPSTREAM = re.compile(r"\b10\.\d+\.\d+\.\d+:\d+")
+_CHECK_PORT = re.compile(r"((10\.[\d.]+):6380 port )6001")
 _LISTENER = re.compile(r"(listen |bind |^):?(80|443|6379)\b", re.M)
 _NGINX_MAIN = "daemon off;\nmaster_process off;\npid pid;\n"
 _CERTIFICATES = "/etc/ssl/riverbus"
@@ -50,6 +51,10 @@ class Sample:
     def edited(self, old: str, new: str) -> Sample:
         return replace(self, edits=(*self.edits, (old, new)))
 
+    def without(self, last_section: str) -> Sample:
+        text = self.text()
+        return self.edited(text[text.index(last_section) :], "")
+
     def text(self) -> str:
         text = (ROOT / self.file).read_text()
         if self.file.endswith(".md"):
@@ -63,19 +68,28 @@ class Sample:
 
 _GUIDE = "docs/operate/proxies.md"
 NGINX_LIMITS = Sample("nginx", _GUIDE, "worker_connections")
-TLS_SAMPLES = {
+_CA = f"{_CERTIFICATES}/ca.pem"
+# For nodes with TLS, as printed. Caddy must ask no authority for a certificate, and has no UDP port for HTTP/3.
+PRINTED_SAMPLES = {
     "nginx": Sample("nginx", _GUIDE, "upstream"),
-    "haproxy": Sample("haproxy", _GUIDE),
-    # Caddy must ask no authority for a certificate, and has no UDP port for HTTP/3.
+    "haproxy": Sample("haproxy", _GUIDE).edited("    user haproxy\n    group haproxy\n", "").without("listen redis"),
     "caddy": Sample("caddy", _GUIDE)
     .edited("bus.example.com {", f":443 {{\ntls {_CERTIFICATES}/bus.pem {_CERTIFICATES}/bus.key")
     .edited("log {", "servers {\nprotocols h1 h2\n}\nlog {"),
 }
-# The same without TLS, for clients that would not trust a test's certificate.
+# With the manual's changes for nodes without TLS.
+TLS_SAMPLES = {
+    "nginx": PRINTED_SAMPLES["nginx"].edited("proxy_ssl_", "# proxy-ssl-").edited("https://", "http://"),
+    "haproxy": PRINTED_SAMPLES["haproxy"]
+    .edited(f"default-server verify required ca-file {_CA}", "")
+    .edited("default-server ssl", "default-server"),
+    "caddy": PRINTED_SAMPLES["caddy"].edited("tls_", "# tls_"),
+}
+# The same without any TLS, for clients that would not trust a test's certificate.
 HTTP_SAMPLES = {
     "nginx": TLS_SAMPLES["nginx"].edited("443 ssl http2", "80").edited("ssl_", "# ssl_"),
     "haproxy": TLS_SAMPLES["haproxy"].edited("bind :443", "bind :80 #"),
-    "caddy": Sample("caddy", _GUIDE).edited("bus.example.com {", ":80 {"),
+    "caddy": Sample("caddy", _GUIDE).edited("bus.example.com {", ":80 {").edited("tls_", "# tls_"),
 }
 # With the edits that the manual advises for a balancer on the nodes' machine, and for nodes without TLS.
 TCP_SAMPLES = {
@@ -154,13 +168,15 @@ def is_listening(port: int) -> bool:
 def localized(sample: Sample, path: Path, addresses: Mapping[str, str], ports: dict[int, int]) -> tuple[Proxy, str]:
     """Gives a sample real ports, paths and certificates. Raises KeyError if a printed address has no real one."""
     path.mkdir(exist_ok=True)
-    text = _UPSTREAM.sub(lambda found: addresses[found[0]], sample.text())
+    text = _CHECK_PORT.sub(lambda found: f"{found[1]}{addresses[found[2] + ':6001'].split(':')[1]}", sample.text())
+    text = _UPSTREAM.sub(lambda found: addresses[found[0]], text)
     ports = ports or {int(printed): free_ports(1)[0] for _, printed in _LISTENER.findall(text)}
     host = "" if sample.program == "caddy" else "127.0.0.1"  # Caddy would compare it with the Host header
     text = _LISTENER.sub(lambda found: f"{found[1]}{host}:{ports[int(found[2])]}", text)
     has_tls = 443 in ports and _CERTIFICATES in text
     if has_tls:
         (path / "both.pem").write_bytes(b"".join(file.read_bytes() for file in Authority(path).issue("bus")))
+    text = text.replace(_CA, str(path.parent / "nodes-ca.pem"))
     return Proxy(ports, has_tls), text.replace("/var/log/nginx", str(path)).replace(_CERTIFICATES, str(path))
 
 

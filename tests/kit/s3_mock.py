@@ -29,8 +29,8 @@ class MockS3(ThreadingHTTPServer):
     lifecycle = ""
     refusal = None  # the code and the message for every request
 
-    def __init__(self):
-        super().__init__(("127.0.0.1", 0), _Handler)
+    def __init__(self, address=("127.0.0.1", 0)):
+        super().__init__(address, _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.objects, self.uploads, self.locked = {}, {}, set()
         self.role_requests = 0

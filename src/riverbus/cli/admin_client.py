@@ -38,6 +38,8 @@ TIMEOUT_S = 2.0
 CHANGE_TIMEOUT_S = 20.0  # a node stores a change within 5 s, and may wait 13 s more until it is confirmed
 POLL_S = 0.5  # between two requests for the progress of a change
 TOKEN_VARIABLE = "RIVERBUS_ADMIN_OPERATOR_TOKEN"
+SERVICE_DATA = Path("/var/lib/riverbus")  # of deploy/systemd/riverbus.service
+_DATA_FROM_INIT = ("node-*/data", "riverbus-cluster/node-*/data")
 _SHAPING = Lock()  # msgspec crashes if a thread decodes a type that another one is still analysing
 _TOKEN_VARIABLES = [TOKEN_VARIABLE, "RIVERBUS_ADMIN_TOKEN"]
 
@@ -50,7 +52,7 @@ Data = Annotated[
     typer.Option(
         envvar="RIVERBUS_NODE_DATA",
         readable=False,
-        show_default=f"a running `riverbus dev`, or {DATA_DEFAULT}",
+        show_default=f"a running `riverbus dev`, {DATA_DEFAULT}, a node folder from `riverbus init`, or {SERVICE_DATA}",
         help="Data directory of a node that runs on this machine.",
     ),
 ]
@@ -91,6 +93,10 @@ class Credentials:
     token_file: Annotated[Path | None, typer.Option(help="Read the token from this file instead of --token.")] = None
 
 
+class NotSent(OSError):
+    """No connection was established, so the request has had no effect."""
+
+
 class NoAnswer(Exception):
     """No node answers. The arguments say why."""
 
@@ -102,6 +108,7 @@ class Cluster:
         """Finds the endpoints and the credentials in a command's options. Ends the command if an option is wrong."""
         self.endpoints: Sequence[Endpoint] = ()
         self.is_remote = admin is not None
+        self.may_have_acted = False  # a node may have received a request that it has not answered
         self.token: str | None = None
         self._token_source = ""
         self.tls: ssl.SSLContext | None = None
@@ -175,6 +182,7 @@ class Cluster:
                 timeout_s = TIMEOUT_S if lonely else CHANGE_TIMEOUT_S
                 status, answer = ask(endpoint, path, self.token, self.tls, method, given, timeout_s)
             except OSError as error:
+                self.may_have_acted |= not isinstance(error, NotSent)
                 problems.append(f"no node answers at {endpoint}: {output.reason(error)}")
                 continue
             if status != 200:
@@ -229,8 +237,22 @@ with_cluster = with_options(with_credentials(Cluster))
 
 
 def _default_nodes() -> list[Path]:
-    dev = running_dev()
-    return _nodes_in(DATA_DEFAULT) if dev is None else dev.directories
+    """Finds the nodes of `riverbus dev`, of `riverbus serve`, of `riverbus init`'s folders, or of the systemd unit."""
+    if (dev := running_dev()) is not None:
+        return dev.directories
+    if any(map(_is_running, nodes := _nodes_in(DATA_DEFAULT))):
+        return nodes
+    from_init = [Path(name) for pattern in _DATA_FROM_INIT for name in sorted(iglob(pattern))]
+    return list(filter(_is_running, [*from_init, SERVICE_DATA])) or _nodes_in(DATA_DEFAULT)
+
+
+def _is_running(data: Path) -> bool:
+    """Also true for another user's directory, so that the command says who may use it."""
+    try:
+        (data / SOCKET_NAME).stat()
+    except OSError as error:
+        return isinstance(error, PermissionError) and os.path.isdir(data)
+    return True
 
 
 def _nodes_in(data: Path) -> list[Path]:
@@ -287,7 +309,10 @@ def requested(
     import httpx2  # the import takes a tenth of a second, which commands that ask no node should not pay
 
     if isinstance(endpoint, Path):
-        connect_in(endpoint, timeout_s).close()  # explains a failure, after which httpx2 would also leak its socket
+        try:
+            connect_in(endpoint, timeout_s).close()  # explains a failure, after which httpx2 would also leak its socket
+        except OSError as error:
+            raise NotSent(output.reason(error)) from error
     origin = "http://localhost" if isinstance(endpoint, Path) else f"{'https' if tls else 'http'}://{endpoint}"
     headers = {} if token is None else {b"Authorization": b"Bearer " + _header_bytes(token)}
     body = None if given is None else msgspec.json.encode(given)
@@ -300,13 +325,15 @@ def requested(
             request = httpx2.Request(method, origin + path, headers=headers, content=body, extensions=extensions)
             response = stack.enter_context(closing(transport.handle_request(request)))
         except httpx2.LocalProtocolError:  # its text would show the token
-            raise OSError(
+            raise NotSent(
                 "the token has characters that an HTTP header cannot hold: "
                 "check it for line breaks and invisible characters"
             ) from None
         except (httpx2.RemoteProtocolError, httpx2.ReadError, httpx2.WriteError) as error:
             raise OSError(_why_closed(error, endpoint, tls)) from error
-        except (httpx2.TransportError, httpx2.InvalidURL) as error:
+        except (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.InvalidURL) as error:
+            raise NotSent(_why_unanswered(error, endpoint, tls)) from error
+        except httpx2.TransportError as error:
             raise OSError(_why_unanswered(error, endpoint, tls)) from error
         try:
             yield response

@@ -211,8 +211,7 @@ def _change(cluster: Cluster, path: str, kind: type[T], given: Mapping[str, obje
             code=output.USAGE,
         )
     if answer is None:
-        is_lost = any(problem.startswith("no node answers") for problem in problems)
-        output.fail(*problems, *[unknown] * is_lost)
+        output.fail(*problems, *[unknown] * cluster.may_have_acted)
     if isinstance(answer, dict) and answer["unconfirmed"]:
         output.complain(f"these follow when they are back in reach: node {', node '.join(answer['unconfirmed'])}")
     return answer

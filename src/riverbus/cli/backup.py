@@ -41,7 +41,9 @@ _HEED_SIGNALS_S = 1.0
 _STALL_S = 600.0  # a node may first have to write a large snapshot
 _PROGRESS_S = 5.0
 _MIB = 1 << 20
-_DESTINATION = "Backup destination: a directory or s3://BUCKET/PREFIX. Defaults to backup.to."
+_DESTINATION = (
+    "Backup destination: a directory or s3://BUCKET/PREFIX. Defaults to backup.to, here or at the node of --data."
+)
 _RECEIPT_NAME = "restored-from"  # in a data directory: the backup of `restore --once`
 _NICENESS = 10  # a node on the same machine goes first
 
@@ -113,7 +115,7 @@ def run(
     """Store a compressed backup in a directory or S3 bucket, verify it, and then expire the cluster's older backups."""
     from riverbus.cli.backup_files import inventory_of, settings_of
 
-    settings = settings_of(config, to, keep)
+    settings = settings_of(config, to, keep, cluster)
     if keep is not None and keep_last is not None:
         output.fail("only one of --keep and --keep-last must be given, got both", code=output.USAGE)
     if keep_last is not None:
@@ -167,7 +169,9 @@ def _store(cluster: Cluster, settings: Settings, meter: Meter) -> tuple[str, Sto
 
 
 @backup_commands.command("list")
+@with_cluster
 def list_backups(
+    cluster: Cluster,
     to: Annotated[str | None, typer.Argument(metavar="[DEST]", help=_DESTINATION)] = None,
     config: ConfigFile = None,
     json: Json = False,
@@ -178,7 +182,7 @@ def list_backups(
     from riverbus.backups.store import opened
     from riverbus.cli.backup_files import settings_of
 
-    with opened(settings_of(config, to)) as destination:
+    with opened(settings_of(config, to, cluster=cluster)) as destination:
         sizes = destination.sizes()
         backups = dated_backups(destination, sizes) + backups_in(sizes)
     for backup in backups:
@@ -388,6 +392,10 @@ def restore(
     _print_backup(file, header, [row._asdict() for row in rows], json)
     if json:
         return
+    output.say(
+        "Before browsers can reach the new cluster, add the apps that are newer than the backup again, because a "
+        "browser whose app is unknown never reconnects. Restart all edges."
+    )
     if uses_container_defaults:
         output.say(f"Now start a container on this volume, with RIVERBUS_NODE_ID={node_id}.")
         output.say("Give it the old cluster's passwords, tokens and configured apps, which no backup holds.")

@@ -35,21 +35,47 @@ from riverbus.runtime.config.suspect_settings import Action, why_suspended
 from riverbus.runtime.disk.identity import read_identity
 from riverbus.runtime.disk.storage import room_of
 
+_NO_DESTINATION = (
+    "a folder or s3://BUCKET/PREFIX must be given (to `backup run` as --to), or set as backup.to in the file of "
+    "--config, or as RIVERBUS_BACKUP_TO"
+)
 
-def settings_of(config: Path | None, to: str | None, keep: str | None = None) -> Settings:
+
+def settings_of(
+    config: Path | None, to: str | None, keep: str | None = None, cluster: Cluster | None = None
+) -> Settings:
     """Reads [backup] from the variables and the file. `to` overrides its destination. Ends the command at a mistake.
 
-    `keep` is the text of --keep, which may be in doubt like the setting.
+    `keep` is the text of --keep, which may be in doubt like the setting. If nothing names a destination, the settings
+    are those of the `cluster`'s node on this machine.
     """
     try:
         section = load_backup(config, to=to, keep=keep)
     except ConfigError as error:
         output.fail(*error.problems, code=output.USAGE)
     to = without_file_scheme(to) if to else section.to
+    if not to and cluster is not None:
+        section = _section_of_node(cluster, section)
+        to = section.to
     if not to:
-        output.fail("a folder or s3://BUCKET/PREFIX must be given, or set as RIVERBUS_BACKUP_TO", code=output.USAGE)
+        output.fail(_NO_DESTINATION, code=output.USAGE)
     with output.usage_errors():
         return settings_from(section, to)
+
+
+def _section_of_node(cluster: Cluster, own: Backup) -> Backup:
+    """Returns a local node's [backup], overridden by the command's `own` settings. Ends the command if it has none."""
+    if cluster.is_remote:
+        output.fail(_NO_DESTINATION, "a node tells its own destination only to --data", code=output.USAGE)
+    exported, problems = cluster.first_answer("GET", "/backup/settings", dict[str, Any])
+    if exported is None:
+        output.fail(_NO_DESTINATION, *problems, code=output.USAGE)
+    section = Backup.imported(exported)
+    if not section.to:
+        output.fail(_NO_DESTINATION, f"the node at {cluster.endpoints[0]} has no backup.to", code=output.USAGE)
+    stated = {name: getattr(own, name) for name in own.model_fields_set if getattr(own, name) is not None}
+    doubts = [*section.doubts, *(doubt for doubt in own.doubts if doubt.suspends)]
+    return section.model_copy(update=stated).with_doubts(doubts)
 
 
 def settings_from(section: Backup, to: str) -> Settings:

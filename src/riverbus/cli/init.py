@@ -11,7 +11,7 @@ import typer
 
 from riverbus.cli import output
 from riverbus.quoting import shell_word
-from riverbus.runtime.provision.layout import Layout, Member
+from riverbus.runtime.provision.layout import Layout, Member, parse_proxy
 
 _HostsArgument = Annotated[
     list[str] | None,
@@ -22,6 +22,14 @@ _HostsArgument = Annotated[
 _NameOption = Annotated[
     list[str] | None,
     typer.Option(help="Additional name for the certificates, such as a load balancer's host name. Can be repeated."),
+]
+_ProxyOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="IP",
+        help="Address or network of an HTTP proxy, whose X-Forwarded-For header the nodes and edges trust. The first "
+        "--name becomes their public URL. Can be repeated.",
+    ),
 ]
 _ListenOption = Annotated[
     str | None,
@@ -53,6 +61,7 @@ def init(
         typer.Option(metavar="HOST", help="Also generate files for an edge on this host. Can be repeated."),
     ] = None,
     name: _NameOption = None,
+    proxy: _ProxyOption = None,
     listen: _ListenOption = None,
     base_port: Annotated[
         int | None,
@@ -69,12 +78,14 @@ def init(
     renew: Annotated[bool, typer.Option("--renew", help="Renew all certificates in --dir.")] = False,
     from_env: _FromEnvOption = False,
 ) -> None:
-    """Generate the files for a secure cluster: each node's configuration, certificates, passwords and tokens."""
+    """Generate the files for a secure cluster: configurations for its nodes, HAProxy and Prometheus, and secrets."""
     from riverbus.runtime.provision import files
     from riverbus.runtime.provision.inherited import inherit
 
     if from_env and (add or renew):
         output.fail("--from-env must go without --add and --renew, which keep the settings in --dir", code=output.USAGE)
+    if proxy and (add or renew):
+        output.fail("--proxy must go without --add and --renew: edit http.proxies instead", code=output.USAGE)
     if renew and (hosts or edge or add or listen or base_port):
         output.fail(
             "--renew is for all nodes, so it must come with nothing but --dir, --name and --days", code=output.USAGE
@@ -98,7 +109,7 @@ def init(
             old = files.add(directory, layout, new, edges, days)
             steps = _after_adding(directory, old, new, edges, len(edges) == len(layout.edges), learner)
         else:
-            files.create(directory, layout, days, inherited)
+            files.create(directory, layout, days, inherited, [*map(parse_proxy, _split(proxy))])
             steps = _after_creation(directory, new, edges, days)
     output.say(*steps)
     if inherited and inherited.left_out:
@@ -121,6 +132,7 @@ def _after_creation(directory: Path, members: Sequence[Member], edges: Sequence[
     yield _command("riverbus", "doctor", *_admin_options(directory, members))
     yield ""
     yield f"Browsers use app 1 at wss://{members[0].address('http')}. Its key and secret are in {directory / 'client'}."
+    yield f"For HAProxy and Prometheus, install {_companions(directory)} (docs/operate/production.md)."
 
 
 def _after_adding(
@@ -147,6 +159,11 @@ def _after_adding(
             "riverbus", "member", "add", *(member.id for member in new), *role, *_admin_options(directory, old)
         )
     yield from _starting(directory, edges)
+    yield from ("", f"Updated {_companions(directory)}. Install them again, and reload both programs.")
+
+
+def _companions(directory: Path) -> str:
+    return f"{directory / 'haproxy'} and {directory / 'prometheus'}"
 
 
 def _after_renewal(directory: Path, members: Sequence[Member], days: int) -> Iterator[str]:
@@ -172,7 +189,7 @@ def _starting(directory: Path, members: Sequence[Member]) -> Iterator[str]:
     yield from ("", f"Copy each {kind}'s folder to its machine:")
     for member in members:
         yield _copy(directory / member.folder, member)
-    yield from ("", f"Start each {kind} there, or install its folder for systemd (docs/start/install.md):")
+    yield from ("", f"Start each {kind} there, or install its folder for systemd (docs/operate/production.md):")
     for member in members:
         yield _command("riverbus", command, "--config", f"{member.folder}/riverbus.toml")
 

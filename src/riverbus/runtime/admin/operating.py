@@ -59,6 +59,7 @@ class Operation(NamedTuple):
     logged: Sequence[str] = ()  # the fields of the request that its line in the log shows
     takes: Sequence[str] = ()  # the fields of a request that changes something. Any other is refused: a typing error
     nullable: Sequence[str] = ()  # the fields in which null is a value. In any other it means: not given
+    is_local: bool = False  # the answer has secrets of the configuration, so only the node's own user may ask
 
 
 async def _reload(node: AdminNode, given: Given) -> object:
@@ -127,6 +128,13 @@ async def _backup(node: AdminNode, given: Given) -> object:
         return LongResponse(await node.backup(), media_type="application/octet-stream")
     except NotAccepted as error:
         raise Refusal(no_majority(node.members()) or str(error), status=503) from None
+
+
+async def _backup_settings(node: AdminNode, given: Given) -> object:
+    try:
+        return node.config.backup.exported()
+    except ValueError as error:
+        raise Refusal(str(error), status=500) from None
 
 
 async def _note_backup(node: AdminNode, given: Given) -> object:
@@ -246,6 +254,7 @@ _CLAIM = ("stream", "database", "group", "id", "consumer")
 OPERATIONS = (
     Operation("POST", "/reload", _reload),
     Operation("GET", "/backup", _backup),
+    Operation("GET", "/backup/settings", _backup_settings, is_local=True),
     Operation("POST", "/backup/result", _note_backup, takes=("begun_ms", "failure", "inventory")),
     Operation("GET", "/members", _members, needs_operator=False),
     Operation("POST", "/members/{change}", _change_members, takes=("nodes", "learner", "end")),
@@ -308,6 +317,8 @@ async def answer(operation: Operation, node: AdminNode, request: Request, guard:
     """Carry out an operation that this client may ask for."""
     given: Given = {}
     try:
+        if operation.is_local and not guard.is_private:
+            raise Refusal("this path is served only on the socket in the node's data directory", status=403)
         given = {**request.query_params, **await _body_of(request)}
         if operation.method != "GET" and (unknown := sorted(given.keys() - operation.takes)):
             known = ", ".join(operation.takes) or "none"

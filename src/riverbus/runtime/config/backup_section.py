@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
-from typing import Annotated, Literal, Self
+from typing import Annotated, Any, Literal, Self, get_args
 
+import msgspec
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr, model_validator
 
 from riverbus import limits
 from riverbus.messages.credentials import trim_secret
 from riverbus.runtime.config.quantities import Bytes
+from riverbus.runtime.config.suspect_settings import Doubt
 from riverbus.runtime.config.users import DoubtableSection
 from riverbus.runtime.config.variables import read_line
 from riverbus.units import format_duration, parse_choice, parse_duration
@@ -146,6 +149,20 @@ class Backup(DoubtableSection):
         """`at`, in milliseconds after midnight."""
         hours, minutes = map(int, self.at.split(":"))
         return (hours * 60 + minutes) * 60_000
+
+    def exported(self) -> dict[str, Any]:
+        """Returns the section for another process of this user, with the secrets read. Raises ValueError."""
+        values = {name: value for name, value in self if not name.endswith("_file")}
+        values |= {key: self.read_secret(key) for key in get_args(Secret)}
+        if self.to and not self.is_bucket:
+            values["to"] = os.path.abspath(self.to)
+        return {"values": values, "doubts": msgspec.to_builtins(self.doubts)}
+
+    @classmethod
+    def imported(cls, exported: dict[str, Any]) -> Self:
+        """The inverse of `exported`. The values have been validated by the exporting process."""
+        doubts = msgspec.convert(exported["doubts"], list[Doubt])
+        return cls.model_construct(**exported["values"]).with_doubts(doubts)
 
     def read_secret(self, key: Secret) -> str | None:
         """Returns a secret, from its setting or its file. Raises ValueError."""

@@ -1,5 +1,7 @@
 """Writes a cluster's directory: a folder for each node and edge, one for clients, and one for the authority.
 
+The folders `haproxy` and `prometheus` list the members, so they are written again whenever the directory changes.
+
 Each function prepares all contents before it writes any. They raise OSError, and ValueError for the operator.
 """
 
@@ -33,6 +35,8 @@ from riverbus.runtime.provision.authority import (
 )
 from riverbus.runtime.provision.inherited import Inherited
 from riverbus.runtime.provision.layout import Layout, Member
+from riverbus.runtime.provision.monitoring import prometheus_config
+from riverbus.runtime.provision.proxy import haproxy_config
 from riverbus.text_files import read_text
 
 Folder = dict[str, bytes]
@@ -41,6 +45,8 @@ Settings = dict[str, Any]
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")  # in every certificate, for local commands and SSH tunnels
 _CREDENTIALS = ("password", "admin-token", "operator-token", "app-key", "app-secret")
 _EDGE_SECRETS = "edge-secrets"  # in a node's folder
+_GENERATED = "# `riverbus init --add` and `--renew` write this file again.\n\n"
+_DRAIN_DELAY = "1500ms"  # longer than the interval of the proxy's health checks
 _HEADER = "# Keep this file private. `riverbus config default` explains all settings.\n\n"
 
 
@@ -54,12 +60,14 @@ def read_layout(directory: Path) -> Layout:
         raise ValueError(f"{path} is damaged: {error}. Restore the file that `riverbus init` wrote") from None
 
 
-def create(directory: Path, layout: Layout, days: int, inherited: Inherited | None = None) -> None:
+def create(
+    directory: Path, layout: Layout, days: int, inherited: Inherited | None = None, proxies: Sequence[str] = ()
+) -> None:
     if os.path.lexists(directory / "authority"):
         raise ValueError(f"{directory} already has a cluster: use --add, --renew, or another --dir")
     authority = CertificateAuthority.create(f"Riverbus CA {secrets.token_hex(4)}")  # a client may trust several
     credentials = inherited.credentials if inherited else {name: secrets.token_hex(16) for name in _CREDENTIALS}
-    settings = _shared_settings(layout, credentials)
+    settings = _shared_settings(layout, credentials, proxies)
     if inherited:
         settings = _with_inherited(settings, inherited)
     shared = {"ca.pem": authority.pem, "secret": f"{secrets.token_hex(32)}\n".encode()}
@@ -73,6 +81,7 @@ def create(directory: Path, layout: Layout, days: int, inherited: Inherited | No
     for member in layout.members:
         folder = shared | _node_files(member, layout, settings, authority, days)
         folders[member.folder] = folder | _admitting(member, folder, admitted)
+    folders |= _companions(layout.members, layout.edges, authority, credentials["admin-token"])
     if not directory.is_dir():
         directory.mkdir(0o700, parents=True)
         _write(directory / ".gitignore", b"*\n")
@@ -112,7 +121,7 @@ def add(directory: Path, layout: Layout, new: Sequence[Member], edges: Sequence[
     _write_folders(directory, folders)
     for path, content in changed.items():
         _replace(path, content)
-    _replace(directory / "authority/layout.json", _json(layout))
+    _record(directory, layout, authority)
     return old
 
 
@@ -123,7 +132,7 @@ def renew(directory: Path, layout: Layout, days: int) -> list[Member]:
     """
     authority = _read_authority(directory)
     members = _present(directory, layout.members)
-    members += [edge for edge in layout.edges if (directory / edge.folder).is_dir()]
+    members += _with_folder(directory, layout.edges)
     certificates = {}
     for member in members:
         path = directory / member.folder / f"{member.kind}.pem"
@@ -133,8 +142,33 @@ def renew(directory: Path, layout: Layout, days: int) -> list[Member]:
             backups = (path.with_suffix(f".pem.{number}") for number in itertools.count(1))
             shutil.copy2(path, next(backup for backup in backups if not os.path.lexists(backup)))
         _replace(path, certificate)
-    _replace(directory / "authority/layout.json", _json(layout))
+    _record(directory, layout, authority)
     return members
+
+
+def _record(directory: Path, layout: Layout, authority: CertificateAuthority) -> None:
+    """Updates the files that list the members."""
+    _replace(directory / "authority/layout.json", _json(layout))
+    token = _read_texts(directory / "client", "admin-token").get("admin-token", b"").decode().strip()
+    nodes, edges = _present(directory, layout.members), _with_folder(directory, layout.edges)
+    for folder, files in _companions(nodes, edges, authority, token).items():
+        (directory / folder).mkdir(0o700, exist_ok=True)
+        for name, content in files.items():
+            _replace(directory / folder / name, content)
+
+
+def _companions(
+    nodes: Sequence[Member], edges: Sequence[Member], authority: CertificateAuthority, token: str
+) -> dict[str, Folder]:
+    """Returns the folders for HAProxy and Prometheus. If there are edges, the proxy sends all clients to them."""
+    return {
+        "haproxy": {"haproxy.cfg": (_GENERATED + haproxy_config(edges or nodes)).encode(), "ca.pem": authority.pem},
+        "prometheus": {
+            "prometheus.yml": (_GENERATED + prometheus_config([*nodes, *edges])).encode(),
+            "riverbus-ca.pem": authority.pem,
+        }
+        | ({"riverbus-token": f"{token}\n".encode()} if token else {}),
+    }
 
 
 def _read_texts(path: Path, *names: str) -> Folder:
@@ -146,21 +180,30 @@ def _read_authority(directory: Path) -> CertificateAuthority:
     return CertificateAuthority.read(directory / "authority/ca.pem", directory / "authority/ca.key")
 
 
+def _with_folder(directory: Path, members: Sequence[Member]) -> list[Member]:
+    return [member for member in members if (directory / member.folder).is_dir()]
+
+
 def _present(directory: Path, members: Sequence[Member]) -> list[Member]:
     """Returns the members that still have a folder: operators delete those of removed nodes.
 
     Raises ValueError if there is none.
     """
-    if found := [member for member in members if (directory / member.folder).is_dir()]:
+    if found := _with_folder(directory, members):
         return found
     raise ValueError(f"{directory} has no folder such as node-1: copy them back from their machines")
 
 
-def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings:
+def _shared_settings(layout: Layout, credentials: Mapping[str, str], proxies: Sequence[str]) -> Settings:
     tls = {"cert": "node.pem", "key": "node.key"}
     cluster = ",".join(f"{member.id}={member.address('peer')}" for member in layout.members)
     digest = hashlib.sha256(credentials["password"].encode()).hexdigest()  # a random password needs no slow hash
     app: Settings = {"id": "1", "key": credentials["app-key"], "secret": credentials["app-secret"]}
+    http: Settings = {"drain_delay": _DRAIN_DELAY}
+    if proxies:
+        http["proxies"] = list(proxies)
+        if name := next((name for name in layout.names if "*" not in name), None):
+            http["public_url"] = f"https://[{name}]" if ":" in name else f"https://{name}"
     return {
         "node": {
             "cluster": cluster,
@@ -169,9 +212,9 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
             "secret_file": "secret",
             "workers": "auto",
         },
-        "resp": {},
+        "resp": {"redirect": "never"} if proxies else {},  # a redirected client would bypass the proxy
         "tls": tls,
-        "http": {"tls": tls},
+        "http": http | {"tls": tls},
         "admin": {"token": credentials["admin-token"], "operator_token": credentials["operator-token"], "tls": tls},
         "peer": {"tls": tls | {"ca": "ca.pem"}},
         "user": [{"name": "default", "password": f"sha256:{digest}", "rules": "~* &* +@all"}],
@@ -216,12 +259,13 @@ def _edge_files(
     listen = {section: {"listen": str(Address(edge.listen, port))} for section, port in edge.ports.items()}
     token = of_nodes.get("admin", {}).get("token") or secrets.token_hex(16)
     addresses = ",".join(str(home.address("gateway")) for home in homes)
+    behind_proxy = {name: it for name, it in of_nodes.get("http", {}).items() if name in ("proxies", "drain_delay")}
     settings = {
         "node": {"relative_to": "config"},
         "gateway": {"homes": addresses, "secret_file": "secret", "tls": {"ca": "ca.pem"}},
         "resp": listen["resp"],
         "tls": tls,
-        "http": listen["http"] | {"tls": tls},
+        "http": listen["http"] | behind_proxy | {"tls": tls},
         "admin": listen["admin"] | {"token": token, "tls": tls},
     }
     return {

@@ -5,6 +5,7 @@ The text of each ValueError is for the operator.
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from collections.abc import Sequence
 
@@ -131,6 +132,16 @@ def parse_host(text: str) -> str:
             f"and {_NAME_LENGTH_MAX} in all"
         )
     return name
+
+
+def parse_proxy(text: str) -> str:
+    """Returns the IP address or network of a proxy, in the form of `http.proxies`."""
+    try:
+        return str(ipaddress.ip_network(_without_brackets(text)))
+    except ValueError:
+        raise ValueError(
+            f"--proxy must be an IP address or a network, such as 10.0.0.4 or 10.0.0.0/24, got {echoed(text)}"
+        ) from None
 
 
 def _certificate_name(text: str) -> str:

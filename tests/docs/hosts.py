@@ -1,0 +1,99 @@
+"""Debian hosts for docs/operate/production.md: machines with their own /etc and /var/lib, `sudo`, `scp` and services.
+
+All users are root. `systemctl` is imitated: it runs the command of the installed unit file, with the unit's variables.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import signal
+from pathlib import Path
+
+from tests.deploy.containers import children_of
+from tests.docs.guides import commands
+from tests.docs.machines import Job, Machine
+
+_OF_THIS_MACHINE = ("alternatives", "ld.so.cache", "nsswitch.conf", "protocols", "ssl/openssl.cnf")
+_USERS = ("root", "riverbus", "haproxy", "prometheus")
+_PACKAGED = {
+    "haproxy": "haproxy -W -db -f /etc/haproxy/haproxy.cfg",
+    "prometheus": "prometheus --config.file /etc/prometheus/prometheus.yml --storage.tsdb.path /var/lib/prometheus",
+}
+_PROGRAMS = {
+    "sudo": '[ "$1" = -u ] && shift 2\nexec "$@"',
+    "scp": 'host=${!#}; number=${host##*.}\nexec cp -rp "${@:2:$#-2}" "$HOME/../bus-${number%:}"',
+}
+
+
+class Host(Machine):
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.services = {}
+        etc = self.home / "etc"
+        (etc / "riverbus").rmdir()
+        for folder in ("etc/ssl", "etc/haproxy", "etc/prometheus", "etc/systemd/system", "bin"):
+            (self.home / folder).mkdir(parents=True)
+        for name in _OF_THIS_MACHINE:
+            if (source := Path("/etc", name)).is_dir():
+                shutil.copytree(source, etc / name, symlinks=True)
+            elif source.exists():
+                shutil.copy(source, etc / name)
+        (etc / "passwd").write_text("".join(f"{user}:x:0:0::/:/bin/sh\n" for user in _USERS))
+        (etc / "group").write_text("".join(f"{user}:x:0:\n" for user in _USERS))
+        (etc / "hosts").write_text("127.0.0.1 localhost\n10.0.0.4 bus.example.com\n")
+        for name, script in _PROGRAMS.items():
+            (self.home / "bin" / name).write_text(f"#!/bin/bash\n{script}\n")
+            (self.home / "bin" / name).chmod(0o755)
+        self.variables["PATH"] = f"{self.home}/bin:{self.variables['PATH']}"
+
+    def run(self, text, codes=(0,)):
+        output = ""
+        for line, _ in commands(text):
+            if line.startswith("sudo systemctl "):
+                self._systemctl(*line.replace("enable --now", "start").split()[2:])
+            else:
+                output += self._spawn(line).finish(codes)
+        return output
+
+    def script(self, text):
+        """Runs a block in one shell."""
+        return self._spawn(text).finish()
+
+    def signal(self, service, number):
+        """Signals all processes of a service, as a failure of the whole host would affect them."""
+        pids = children_of(self.services[service].pid)
+        for pid in pids:
+            pids += children_of(pid)
+        for pid in reversed(pids):
+            os.kill(pid, number)
+        if number == signal.SIGCONT:  # nsenter stops itself when its child stops
+            os.kill(self.services[service].pid, number)
+        if number == signal.SIGKILL:
+            self.services.pop(service).finish(codes=range(-64, 256))
+
+    def _systemctl(self, verb, *services):
+        for service in services:
+            if verb == "reload-or-restart" and service in self.services:
+                self.services[service].send(signal.SIGUSR2 if service == "haproxy" else signal.SIGHUP)
+                continue
+            if verb in ("stop", "restart"):
+                code = self.services.pop(service).stop()
+                assert code == 0 or service in _PACKAGED, f"{service} has ended with {code}"
+            if verb != "stop" and service not in self.services:
+                self.services[service] = self.start(_PACKAGED.get(service) or self._command_of(service))
+
+    def _command_of(self, service):
+        name, at, instance = service.partition("@")
+        unit = (self.home / f"etc/systemd/system/{name}{at}.service").read_text().replace("%i", instance)
+        variables = re.findall(r"^Environment=(.+)", unit, re.M)
+        [command] = re.findall(r"^ExecStart=/opt/riverbus/bin/(.+)", unit, re.M)
+        return " ".join(["env -C /", *variables, command])
+
+    def _spawn(self, line):
+        mounts = "mount -n --bind var/lib /var/lib\nmount -n --bind etc /etc"
+        script = f"cd {shlex.quote(str(self.home))}\n{mounts}\n{line}"
+        command = ["unshare", "--mount", "bash", "-eo", "pipefail", "-c", script]
+        return Job(line, self._lan.spawn(self._name, command, self.variables))
