@@ -10,16 +10,22 @@ from benchmarks import labels
 from benchmarks.harness import Row
 from benchmarks.tables import table
 
-_SUMMARY = """\
+_SURVIVAL = """\
 **What survives a failure** on a site with 1,000 visitors and 500 events per second. Each cell shows how many times a
 subscriber never received an acknowledged event, out of the deliveries that were due, and the longest pause in delivery.
 A loss is *reported* if the server told the subscriber about the gap. A *false presence departure* is a member who
-appeared to leave, but had stayed."""
+appeared to leave, but had stayed. Riverbus and Sockudo hide a short reconnect with a grace period, while Centrifugo has
+no grace period and announces every closed connection."""
+_SILENCE = """\
+**What survives a silent failure**, in which no connection is closed. The load is the same, and every system runs behind
+the same HAProxy configuration."""
+SUMMARIES = {"failures": _SURVIVAL, "silent_failures": _SILENCE}  # by benchmark
 _SECTION = """\
 Each column is one run of the busy site's load with one failure. The [method](failures.md) defines the counts."""
 _COUNTS = {
     "owed": "Deliveries of acknowledged events that were due",
     "lost": "Lost deliveries",
+    "late_s": "Shortest wait before a delivery counted as lost, in seconds",
     "reported": "Lost deliveries that were reported to the subscriber",
     "gaps": "Notices of a possible gap",
     "duplicated": "Duplicates",
@@ -27,18 +33,28 @@ _COUNTS = {
     "webhooks": "Webhook events that were due",
     "lost_webhooks": "Lost webhooks",
     "false_departures": "False presence departures",
+    "grace_s": "Grace period that hides a reconnect from presence, in seconds",
     "failed_publishes": "Failed publishes",
     "abandoned": "Failed publishes that no retry repaired",
     "failed_views": "Failed page views",
+    "unrecovered": "Visitors whose pause never ended",
 }
-_OTHER_FAULTS = ("duplicated", "reordered", "lost_webhooks", "false_departures", "failed_publishes", "failed_views")
+_OTHER_FAULTS = (
+    "duplicated",
+    "reordered",
+    "lost_webhooks",
+    "false_departures",
+    "failed_publishes",
+    "abandoned",
+    "failed_views",
+)
 
 
 def headline_table(rows: Sequence[Row]) -> list[str]:
     """Returns a table with a line for each system and a column for each scenario."""
     head = ["Server", *_grouped(rows, "scenario"), "Other faults, summed over the runs"]
     lines = ([system, *map(_outcome, runs), _other_faults(runs)] for system, runs in _grouped(rows, "system").items())
-    return [_SUMMARY, "", *table(head, lines, "---")]
+    return [SUMMARIES[rows[0].benchmark], "", *table(head, lines, "---")]
 
 
 def section(rows: Sequence[Row]) -> list[str]:
@@ -59,7 +75,8 @@ def _count(run: Row, name: str) -> int:
 
 
 def _pause(run: Row) -> str:
-    return labels.figure(cast("float", run.details["pause_s"]), "s", run.steal_ours)
+    pause = labels.figure(cast("float", run.details["pause_s"]), "s", run.steal_ours)
+    return f"no recovery within {pause}" if _count(run, "unrecovered") else pause
 
 
 def _outcome(run: Row) -> str:
@@ -71,7 +88,9 @@ def _outcome(run: Row) -> str:
 
 def _other_faults(runs: Sequence[Row]) -> str:
     totals = {name: sum(_count(run, name) for run in runs) for name in _OTHER_FAULTS}
-    return ", ".join(f"{_COUNTS[name].lower()}: {total:,}" for name, total in totals.items() if total) or "none"
+    notes = {"false_departures": " (no grace period)"} if runs[0].details.get("grace_s") == 0 else {}
+    faults = (f"{_COUNTS[name].lower()}: {total:,}{notes.get(name, '')}" for name, total in totals.items() if total)
+    return ", ".join(faults) or "none"
 
 
 def _all_counts(runs: Sequence[Row]) -> list[str]:

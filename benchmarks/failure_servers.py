@@ -47,6 +47,10 @@ _CENTRIFUGO_CLIENTS = {
     "presence_update_interval": "3s",
     "channel_position_check_delay": "2s",
 }
+# For silent failures: a server abandons a Redis that has not answered for as long as the Sentinels wait, and checks its
+# subscribers' positions every second.
+_CENTRIFUGO_ALERT_REDIS = {"io_timeout": f"{SENTINEL_DOWN_AFTER_MS}ms"}
+_CENTRIFUGO_ALERT_CLIENTS = {"presence_update_interval": "1s", "channel_position_check_delay": "500ms"}
 
 
 @dataclass(slots=True)
@@ -55,12 +59,16 @@ class Deployment:
 
     servers: Sequence[Cluster]
     orderer: Cluster  # Riverbus's leader, or the Redis primary
-    ready_path: str
+    ready_path: str  # for health checks
     _stack: ExitStack
 
     @property
     def ports(self) -> list[int]:
         return [server.pages for server in self.servers]
+
+    def kill_at_end(self, server: Cluster) -> None:
+        """Prevents the wait for a graceful stop, which a frozen or unreachable server cannot complete."""
+        self._stack.callback(process_of(server).kill)
 
     def restart(self, server: Cluster) -> None:
         """Stops a server gracefully, starts it again with the same command, and waits until it is ready."""
@@ -81,7 +89,7 @@ def process_of(server: Cluster) -> Popen[bytes]:
 @contextmanager
 def riverbus(hook_port: int) -> Iterator[Deployment]:
     with riverbus_nodes(app_config(hook_port, BATCHED)) as nodes, ExitStack() as stack:
-        yield Deployment(nodes, nodes[0], "/ready", stack)
+        yield Deployment(nodes, nodes[0], "/ready?allow=full-disks", stack)
 
 
 @contextmanager
@@ -107,14 +115,16 @@ def sockudo_with_history(hook_port: int) -> Iterator[Deployment]:
 
 
 @contextmanager
-def centrifugo_with_recovery(_hook_port: int) -> Iterator[Deployment]:
+def centrifugo_with_recovery(_hook_port: int, detects_silence: bool = False) -> Iterator[Deployment]:
     """Centrifugo has no webhooks for presence or occupancy."""
     presence = {"name": "rooms", "presence": True, "join_leave": True, "force_push_join_leave": True}
     channels = {"without_namespace": _CENTRIFUGO_RECOVERY, "namespaces": [_CENTRIFUGO_RECOVERY | presence]}
     with _redis_with_sentinels() as (primary, (first, *others)), ExitStack() as stack:
         url = f"redis+sentinel://127.0.0.1:{first}?sentinel_master_name={_PRIMARY}"
         url += "".join(f"&addr=127.0.0.1:{port}" for port in others)
-        servers = [stack.enter_context(centrifugo(url, channels, client=_CENTRIFUGO_CLIENTS)) for _ in range(3)]
+        client = _CENTRIFUGO_CLIENTS | (_CENTRIFUGO_ALERT_CLIENTS if detects_silence else {})
+        redis = _CENTRIFUGO_ALERT_REDIS if detects_silence else {}
+        servers = [stack.enter_context(centrifugo(url, channels, client=client, redis=redis)) for _ in range(3)]
         yield Deployment(servers, primary, "/health", stack)
 
 

@@ -8,6 +8,7 @@ has a deadline, and all files are in one temporary directory.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import random
 import shutil
@@ -20,6 +21,7 @@ import time
 import traceback
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -273,11 +275,28 @@ def find_program(name: str, command: str) -> str:
     return path
 
 
+_group_ids: ContextVar[Iterator[int | None]] = ContextVar("group_ids")
+_FIRST_GROUP_ID = 61_000
+
+
+@contextlib.contextmanager
+def separate_groups() -> Iterator[None]:
+    """Runs each `child` of this block with its own group ID, by which a packet filter can select it. Requires root."""
+    token = _group_ids.set(itertools.count(_FIRST_GROUP_ID))
+    try:
+        yield
+    finally:
+        _group_ids.reset(token)
+
+
 @contextlib.contextmanager
 def child(command: Sequence[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
     """A server for the length of a `with`: SIGTERM to it at the end, SIGKILL to its process group if it stays."""
+    group = next(_group_ids.get(itertools.repeat(None)))
     with log.open("ab") as output:
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, process_group=0)
+        process = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, process_group=0, group=group
+        )
     try:
         yield process
     finally:

@@ -490,17 +490,19 @@ def centrifugo(
     channels: Mapping[str, object] | None = None,
     consumers: Sequence[object] = (),
     client: Mapping[str, object] | None = None,
+    redis: Mapping[str, object] | None = None,
 ) -> Iterator[Cluster]:
     """One server, with its engine in memory or at this Redis. Everybody may connect, subscribe and publish."""
     program = find_program("centrifugo", "make peers")
     with scratch_directory() as directory:
         port, log, config = free_ports(1), directory / "log", directory / "config.json"
+        engine = {"type": "redis", "redis": {"address": redis_url, **(redis or {})}}
         settings = {
             "http_server": {"address": "127.0.0.1", "port": str(port)},
             "client": {"insecure": True, "allowed_origins": ["*"], **(client or {})},
             "http_api": {"insecure": True},
             "health": {"enabled": True},
-            "engine": {"type": "redis", "redis": {"address": redis_url}} if redis_url else {"type": "memory"},
+            "engine": engine if redis_url else {"type": "memory"},
             "channel": channels or {},
             "consumers": consumers,
             "usage_stats": {"disabled": True},

@@ -1,6 +1,7 @@
 """The stored results of one run: its rows, and the machine and commit on which all of them were measured.
 
-A file of results has room for only one machine, so that figures from different runs cannot be mixed.
+A file of results has room for only one machine, so that ratios from different runs cannot be mixed. Only the benchmarks
+of failures, which have no ratios, can be replaced by a separate run, and the file then records that run's machine too.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ import platform
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from benchmarks.harness import BenchmarkError, Row, find_program
@@ -29,19 +30,20 @@ class Results:
     machine: dict[str, str]
     rows: Sequence[Row]
     repeated: Sequence[str] = ()  # the benchmarks that ended in an error, and were therefore measured again
+    separate: Mapping[str, dict[str, str]] = field(default_factory=dict)  # the machines of separate runs, by benchmark
 
     @classmethod
     def load(cls, path: Path = PUBLISHED / FILE_NAME) -> Results:
         stored = json.loads(path.read_text())
         rows = [Row(**{name: value for name, value in row.items() if name != "verdict"}) for row in stored["rows"]]
-        return cls(stored["machine"], rows, stored.get("repeated", ()))
+        return cls(stored["machine"], rows, stored.get("repeated", ()), stored.get("separate", {}))
 
     def save(self, path: Path) -> None:
         """Writes the file atomically. A detail that JSON cannot represent is stored as text."""
         rows = [asdict(row) | {"verdict": row.verdict} for row in self.rows]
         path.parent.mkdir(parents=True, exist_ok=True)
         unfinished = path.with_suffix(".tmp")
-        stored = {"machine": self.machine, "repeated": self.repeated, "rows": rows}
+        stored = {"machine": self.machine, "repeated": self.repeated, "separate": self.separate, "rows": rows}
         unfinished.write_text(json.dumps(stored, indent=1, default=str) + "\n")
         unfinished.replace(path)
 

@@ -42,7 +42,9 @@ def repeat_errors() -> int:
     repeated = [row for name in names for row in measure(name, FULL)]
     kept = [row for row in results.rows if row.benchmark not in names]
     rows = sorted(kept + repeated, key=lambda row: report.NAMES.index(row.benchmark))
-    Results(results.machine, rows, list(dict.fromkeys([*results.repeated, *names]))).save(PUBLISHED / FILE_NAME)
+    separate = {name: machine for name, machine in results.separate.items() if name not in names}
+    all_repeated = list(dict.fromkeys([*results.repeated, *names]))
+    Results(results.machine, rows, all_repeated, separate).save(PUBLISHED / FILE_NAME)
     terminal.show(repeated, terminal.new_console())
     report.publish()
     return 1 if any(row.fails(FULL) for row in rows) else 0

@@ -44,6 +44,7 @@ type counts struct {
 	FailedPublishes int     `json:"failed_publishes"` // events whose first attempt failed
 	Abandoned       int     `json:"abandoned"`        // events whose last attempt failed too
 	FailedViews     int     `json:"failed_views"`     // new visitors who gave up
+	Unrecovered     int     `json:"unrecovered"`      // watchers of the clock whose pause had not ended with the drill
 	PauseSeconds    float64 `json:"pause_s"`
 }
 
@@ -51,6 +52,8 @@ type auditor struct {
 	sync.Mutex
 	total         counts
 	began         time.Time
+	hasEnded      bool
+	lateMax       time.Duration // known once the load has ended
 	events        []*event
 	subscribers   map[string]map[*subscription]bool // by channel, those to which new events are owed
 	subscriptions map[*tab]map[string]*subscription
@@ -64,6 +67,13 @@ func (a *auditor) begin() {
 	a.Lock()
 	defer a.Unlock()
 	a.began, a.total.PauseSeconds = time.Now(), 0
+}
+
+// end lets the tabs give up on the events that have been missing for lateMax.
+func (a *auditor) end(lateMax time.Duration) {
+	a.Lock()
+	defer a.Unlock()
+	a.hasEnded, a.lateMax = true, lateMax
 }
 
 func (a *auditor) announce(channel string, due time.Time) *event {
@@ -188,8 +198,36 @@ func (a *auditor) hasAnswersFor(t *tab) bool {
 	return a.holdsForAllOwed(t, func(_ *subscription, e *event) bool { return !e.answered.IsZero() })
 }
 
-func (a *auditor) hasDeliveredTo(t *tab) bool {
-	return a.holdsForAllOwed(t, func(s *subscription, e *event) bool { return !s.lacks(e) })
+// hasDeliveredTo also requires a tick after this time, because a watcher that left earlier would cut its pause short.
+func (a *auditor) hasDeliveredTo(t *tab, since time.Time) bool {
+	return !a.lacksTick(t, since) && a.holdsForAllOwed(t, func(s *subscription, e *event) bool { return !s.lacks(e) })
+}
+
+// isOverdue is true once the load has ended, and everything that the leaving tab waits for has been missing for lateMax.
+func (a *auditor) isOverdue(t *tab, leaving time.Time) bool {
+	a.Lock()
+	hasEnded, limit := a.hasEnded, time.Now().Add(-a.lateMax)
+	a.Unlock()
+	if !hasEnded || leaving.After(limit) && (a.lacksTick(t, leaving) || !t.isSubscribed()) {
+		return false
+	}
+	return a.holdsForAllOwed(t, func(s *subscription, e *event) bool { return !s.lacks(e) || e.answered.Before(limit) })
+}
+
+func (a *auditor) lacksTick(t *tab, since time.Time) bool {
+	a.Lock()
+	defer a.Unlock()
+	last, isWatching := a.lastTicks[t]
+	return isWatching && last.Before(since)
+}
+
+// checkRecovery counts a watcher that gives up during its pause, because the true pause is then unknown.
+func (a *auditor) checkRecovery(t *tab, leaving time.Time) {
+	if a.lacksTick(t, leaving) {
+		a.Lock()
+		defer a.Unlock()
+		a.total.Unrecovered++
+	}
 }
 
 func (a *auditor) holdsForAllOwed(t *tab, holds func(*subscription, *event) bool) bool {

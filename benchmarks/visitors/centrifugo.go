@@ -62,7 +62,7 @@ type centrifugoPublication struct {
 type centrifugoReply struct {
 	ID        int
 	Error     *struct{ Message string }
-	Connect   *struct{}
+	Connect   *struct{ Ping float64 } // the seconds between the server's pings
 	Presence  *struct{ Presence map[string]centrifugoMember }
 	Subscribe *struct {
 		centrifugoPosition
@@ -101,6 +101,7 @@ func (c *centrifugoClient) onFrame(frame []byte) error {
 		case reply.Error != nil && reply.ID != typingID:
 			return fmt.Errorf("command %d failed: %s", reply.ID, reply.Error.Message)
 		case reply.Connect != nil:
+			c.tab.onConnected(heartbeat{idle: duration(reply.Connect.Ping), timeout: centrifugeMaxServerPingDelay})
 			for _, channel := range c.tab.channels {
 				c.subscribe(channel)
 			}

@@ -4,7 +4,8 @@
 //	route PORTS           sends new connections and requests only to these servers, as a load balancer would
 //	cut SHARE SECONDS     disconnects this share of the visitors from the network for so long
 //	await EVENTS          answers when so many more events have been acknowledged
-//	finish SECONDS        ends the load, lets all visitors leave, waits up to so long for webhooks, and reports
+//	finish LATE WEBHOOKS  ends the load, lets all visitors leave, and reports. An event is lost if it is still missing
+//	                      LATE seconds after its acknowledgement. Webhooks may take WEBHOOKS more seconds
 
 package main
 
@@ -13,6 +14,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log"
+	"math"
 	"math/rand"
 	"os"
 	"sync"
@@ -24,6 +26,8 @@ const (
 	clockChannel    = "clock" // its ticks reveal a pause even if the events that fall into the pause are lost
 	tickInterval    = 50 * time.Millisecond
 	seatsPerWatcher = 20 // one of so many seats subscribes to the clock
+	forever         = time.Duration(math.MaxInt64)
+	backlogMax      = 20_000 // actions of each kind: more than become due while a backend retries for `patience`
 )
 
 var (
@@ -64,8 +68,9 @@ func serveDrill() {
 			if !await(patience, func() bool { return audit.acknowledged() >= goal }) {
 				log.Fatalf("%d events should be acknowledged within %v, got %d", goal, patience, audit.acknowledged())
 			}
-		case matches("finish %g", &seconds):
+		case matches("finish %g %g", &amount, &seconds):
 			stop()
+			audit.end(duration(amount))
 			answer = finish(duration(seconds))
 		default:
 			log.Fatalf("a line must be start, route, cut, await or finish with their arguments, got %q", input.Text())
@@ -83,7 +88,7 @@ func startLoad(views float64, limit time.Duration) (stop func()) {
 	var isOver atomic.Bool
 	continues := func(due time.Time) bool { return due.Before(end) && !isOver.Load() }
 	start := func(perView float64, kind string, act func(seat int, due time.Time)) {
-		go offer(views*perView, continues, kind, func(seat int, due time.Time) {
+		go offer(views*perView, backlogMax, continues, kind, func(seat int, due time.Time) {
 			if !isOver.Load() && actions.TryRLock() {
 				defer actions.RUnlock()
 				act(seat, due)
@@ -144,7 +149,7 @@ func finish(webhookLimit time.Duration) object {
 	}
 	departures.Wait()
 	if overflow := samples.summaries(); len(overflow) > 0 {
-		log.Fatalf("at most %d actions of a kind may be under way, but more were due: %v", underWayMax, overflow)
+		log.Fatalf("at most %d actions of a kind may be under way, but more were due: %v", backlogMax, overflow)
 	}
 	answer := object{"counts": audit.counts()}
 	if *hookPort != 0 {

@@ -80,18 +80,18 @@ func run(views float64, warmup, measured time.Duration) map[string]summary {
 	end := begin.Add(measured)
 	samples.reset(begin, end)
 	var offering sync.WaitGroup
-	offering.Go(func() { offer(views, end.After, "view", view) })
-	offering.Go(func() { offer(views*eventsPerView, end.After, "event", postEvent) })
-	offering.Go(func() { offer(views*clientEventsPerView, end.After, "client_event", sendClientEvent) })
-	offering.Go(func() { offer(views*queriesPerView, end.After, "query", query) })
+	offering.Go(func() { offer(views, underWayMax, end.After, "view", view) })
+	offering.Go(func() { offer(views*eventsPerView, underWayMax, end.After, "event", postEvent) })
+	offering.Go(func() { offer(views*clientEventsPerView, underWayMax, end.After, "client_event", sendClientEvent) })
+	offering.Go(func() { offer(views*queriesPerView, underWayMax, end.After, "query", query) })
 	offering.Wait()
 	time.Sleep(drainTime)
 	return samples.summaries()
 }
 
 // offer starts an action for a random seat, so often a second on average. One that finds no room counts as missing.
-func offer(rate float64, continues func(due time.Time) bool, kind string, act func(seat int, due time.Time)) {
-	underWay := make(chan struct{}, underWayMax)
+func offer(rate float64, limit int, continues func(due time.Time) bool, kind string, act func(seat int, due time.Time)) {
+	underWay := make(chan struct{}, limit)
 	for due := time.Now(); continues(due); due = due.Add(duration(rand.ExpFloat64() / rate)) {
 		time.Sleep(time.Until(due))
 		select {

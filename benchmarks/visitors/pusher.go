@@ -5,8 +5,10 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"math/rand"
 	"net/http"
 	"strings"
+	"time"
 )
 
 type pusherProtocol struct{ resumes bool }
@@ -60,6 +62,7 @@ func (c *pusherClient) handle(frame pusherFrame) error {
 	}
 	switch frame.Event[strings.IndexByte(frame.Event, ':')+1:] {
 	case "connection_established":
+		c.tab.onConnected(c.heartbeatAfter(frame))
 		c.subscribe(string(socketID.Find(frame.Data)))
 	case "subscription_succeeded":
 		c.tab.onSubscribed(frame.Channel)
@@ -77,6 +80,20 @@ func (c *pusherClient) handle(frame pusherFrame) error {
 		c.tab.send(object{"event": c.prefix + ":pong", "data": object{}})
 	}
 	return nil
+}
+
+func (c *pusherClient) heartbeatAfter(greeting pusherFrame) heartbeat {
+	beat := heartbeat{pusherActivityTimeout, pusherPongTimeout, object{"event": c.prefix + ":ping", "data": object{}}}
+	if c.resumes {
+		beat.idle, beat.timeout = resumableQuiet, resumablePatience+time.Duration(rand.Int63n(int64(resumablePatience/3)))
+		beat.ping["data"] = object{"keepalive": true}
+	}
+	if seconds := dataOf[struct {
+		ActivityTimeout float64 `json:"activity_timeout"`
+	}](greeting).ActivityTimeout; seconds > 0 {
+		beat.idle = min(beat.idle, duration(seconds))
+	}
+	return beat
 }
 
 func (c *pusherClient) subscribe(socket string) {

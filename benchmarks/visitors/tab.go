@@ -6,15 +6,13 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gorilla/websocket"
 )
 
-const (
-	subscribeTimeout = 5 * time.Second  // a connection whose subscriptions take longer is replaced
-	lateMax          = 10 * time.Second // an event that is still missing so long after its tab wanted to leave is lost
-)
+const subscribeTimeout = 5 * time.Second // a connection whose subscriptions take longer is replaced
 
 // A protocol is what differs between the servers: their frames, their way to resume, and their HTTP API.
 type protocol interface {
@@ -49,6 +47,8 @@ type tab struct {
 	seat     int
 	channels []string
 	client   protocolClient
+	watchdog watchdog
+	pongs    atomic.Int64 // answers to WebSocket pings
 
 	sync.Mutex   // guards the following fields, and writes to the socket
 	socket       *websocket.Conn
@@ -109,9 +109,15 @@ func (t *tab) connect() (socket *websocket.Conn) {
 }
 
 func (t *tab) read(socket *websocket.Conn) {
+	defer t.watchdog.stop()
+	socket.SetPongHandler(func(string) error {
+		t.pongs.Add(1)
+		return nil
+	})
 	t.client.onOpen()
 	for t.offlineFor() <= 0 {
 		_, frame, err := socket.ReadMessage()
+		t.watchdog.reset()
 		if err != nil || t.offlineFor() > 0 || t.client.onFrame(frame) != nil {
 			return
 		}
@@ -164,12 +170,36 @@ func (t *tab) awaitSubscriptions(limit time.Duration) bool {
 }
 
 // leave waits for the events that are owed to this tab, so that an event is never counted as lost because the tab left.
+// It gives up only at the end of the drill, and only after its server has answered or its heartbeat has had its effect.
 func (t *tab) leave() {
+	began := time.Now()
 	audit.unsubscribe(t)
 	await(2*patience, func() bool { return audit.hasAnswersFor(t) })
-	await(lateMax, func() bool { return audit.hasDeliveredTo(t) && t.isSubscribed() })
+	isServed := func() bool { return audit.hasDeliveredTo(t, began) && t.isSubscribed() }
+	await(forever, func() bool { return isServed() || audit.isOverdue(t, began) })
+	if !isServed() && t.awaitLossOfSilentConnection() {
+		await(patience, isServed)
+	}
+	audit.checkRecovery(t, began)
 	ledger.expect(hooksOfDeparture, t.id, time.Now())
 	t.close()
+}
+
+// awaitLossOfSilentConnection pings the server. It returns false if the server answers, and true if the connection ends.
+func (t *tab) awaitLossOfSilentConnection() bool {
+	socket, pongs := t.currentSocket(), t.pongs.Load()
+	if socket == nil {
+		return false
+	}
+	socket.WriteControl(websocket.PingMessage, nil, time.Now().Add(attemptTimeout))
+	await(silenceMax, func() bool { return t.pongs.Load() > pongs || t.currentSocket() != socket })
+	return t.currentSocket() != socket
+}
+
+func (t *tab) currentSocket() *websocket.Conn {
+	t.Lock()
+	defer t.Unlock()
+	return t.socket
 }
 
 func (t *tab) close() {
@@ -199,6 +229,12 @@ func (t *tab) send(frame object) {
 	}
 }
 
+// onConnected starts the client library's heartbeat, whose settings can depend on the server's greeting.
+func (t *tab) onConnected(beat heartbeat) {
+	socket := t.currentSocket()
+	t.watchdog.start(beat, t.send, func() { socket.SetReadDeadline(time.Now()) })
+}
+
 func (t *tab) onSubscribed(channel string) {
 	audit.subscribe(t, channel)
 	t.Lock()
@@ -209,9 +245,10 @@ func (t *tab) onSubscribed(channel string) {
 	}
 }
 
+// await polls less often as time passes, so that thousands of waiting tabs do not take the servers' CPU.
 func await(limit time.Duration, holds func() bool) bool {
-	for end := time.Now().Add(limit); !holds(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(end) {
+	for began := time.Now(); !holds(); time.Sleep(min(10*time.Millisecond+time.Since(began)/10, time.Second/4)) {
+		if time.Since(began) > limit {
 			return false
 		}
 	}

@@ -1,24 +1,36 @@
 """The failure benchmark counts exactly the faults that a test plants, and Riverbus survives its scenarios."""
 
 import json
+import os
+import re
+import signal
+import socket
+import sys
 import threading
 import urllib.request
 from contextlib import contextmanager
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import httpx2
 import pytest
 
-from benchmarks import failure_report, failures
-from benchmarks.harness import PEERS, Row, free_ports
-from benchmarks.peers import resp_call, riverbus_node
+from benchmarks import failure_proxy, failure_report, failures, network_faults, silent_failures
+from benchmarks.harness import PEERS, BenchmarkError, Row, child, free_ports, wait_until
+from benchmarks.peers import TREE, resp_call, riverbus_node, riverbus_nodes
 from benchmarks.site_load import BATCHED, KEY, SECRET, app_config, visiting
 from riverbus.conformance.pusher.site import Backend
 from riverbus.messages.pusher import App
+from tests.kit.programs import need
 from tests.kit.waiting import until
 
 FAULTS = ("lost", "reported", "duplicated", "reordered", "false_departures", "failed_publishes", "lost_webhooks")
+FAULTS += ("abandoned", "unrecovered")
 PLANTED = 3
+# Atomic, because a visitor who subscribed between two copies would see the event in another order than the others.
+PUBLISH_COPIES = "for _ = 1, tonumber(ARGV[3]) do redis.call('PUBLISH', ARGV[1], ARGV[2]) end return 1"
+LATE_S = 5  # shortens the tests that lose events
+as_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs a network namespace")
 
 
 def with_generator(test):
@@ -46,7 +58,8 @@ def faulty_api(node, fault, prefix):
             if channel.startswith(prefix) and key not in spoiled and remaining.acquire(blocking=False):
                 spoiled.add(key)
                 message = json.dumps({"event": event["name"], "data": event["data"]})
-                self.answer(fault(lambda: resp_call(node.leader, "PUBLISH", f"1:{channel}", message)))
+                publish = partial(resp_call, node.leader, "EVAL", PUBLISH_COPIES, "0", f"1:{channel}", message)
+                self.answer(fault(lambda copies=1: publish(str(copies))))
                 return
             url = f"http://127.0.0.1:{node.pages}{self.path}"
             with urllib.request.urlopen(urllib.request.Request(url, body, dict(self.headers)), timeout=10) as response:
@@ -74,7 +87,7 @@ def faults_in(counts):
     return {name: counts[name] for name in FAULTS if counts.get(name)}
 
 
-def faults_with_api(fault, prefix):
+def faults_with_api(fault, prefix, events=250):
     """Runs one room of visitors, whose backend sends half of its events through a faulty API."""
     with (
         riverbus_node(app_config()) as node,
@@ -82,8 +95,8 @@ def faults_with_api(fault, prefix):
         visiting([node.pages, port], 5, clients="riverbus") as site,
     ):
         site.do("start", 10, 60)
-        site.do("await", 250)  # about 25 of these are room events that pass through the faulty API
-        return faults_in(failures.finish(site))
+        site.do("await", events)  # about a tenth of these are room events that pass through the faulty API
+        return faults_in(failures.finish(site, late_s_max=LATE_S))
 
 
 def drop(_publish):
@@ -91,8 +104,7 @@ def drop(_publish):
 
 
 def repeat(publish):
-    publish()
-    publish()
+    publish(copies=2)
     return 200
 
 
@@ -100,8 +112,8 @@ def refuse(_publish):
     return 503
 
 
-def delay(publish):
-    threading.Timer(1.5, publish).start()
+def delay(publish, seconds=1.5):
+    threading.Timer(seconds, publish).start()
     return 200
 
 
@@ -119,12 +131,40 @@ def test_a_planted_fault_is_counted_for_the_members_of_a_room(fault, count):
     assert faults[count] >= PLANTED
 
 
+@with_generator
+def test_a_leaving_visitor_waits_for_a_late_event():
+    """The visitors are replaced within a second, and the load lasts for about 14 s."""
+    assert "lost" not in faults_with_api(partial(delay, seconds=12), "private-", events=700)
+
+
+@with_generator
+def test_a_visitor_on_a_silent_connection_waits_for_its_heartbeat():
+    """No proxy closes the connections, and the heartbeat takes longer than the wait for late events."""
+    with riverbus_nodes(app_config()) as nodes, visiting([nodes[2].pages], 5, clients="riverbus") as site:
+        site.do("route", [nodes[0].pages])
+        os.kill(nodes[2].pid, signal.SIGSTOP)
+        site.do("start", 2, 60)
+        site.do("await", 10)
+        counts = failures.finish(site, late_s_max=2)
+    assert counts["owed"] > 0
+    assert counts["pause_s"] > 2
+    assert counts["lost"] == counts["unrecovered"] == 0
+
+
+@with_generator
+def test_a_pause_that_never_ends_is_counted():
+    with riverbus_node(app_config()) as node, visiting([node.pages], 5, clients="riverbus") as site:
+        site.do("route", [free_ports(1)])
+        site.do("cut", 1, 0)
+        assert failures.finish(site, late_s_max=1)["unrecovered"] == 1  # one visitor watches the clock
+
+
 def counts_after_outage(config, clients):
     with riverbus_node(config) as node, visiting([node.pages], 20, clients=clients) as site:
         site.do("start", 20, 60)
         site.do("cut", 0.5, 2)
         site.do("await", 200)  # as many as are due during the outage
-        return failures.finish(site, 5)
+        return failures.finish(site, 5, LATE_S)
 
 
 @with_generator
@@ -182,6 +222,79 @@ def test_resuming_clients_survive(scenario):
     assert faults_in(counts).keys() <= {"failed_publishes", "false_departures"}
 
 
+@with_generator
+@pytest.mark.parametrize("scenario", ["frozen-server", pytest.param("dropped-orderer", marks=as_root)])
+def test_resuming_clients_survive_a_silent_failure(scenario):
+    need("haproxy", "iptables")
+    counts = failures.drill(failures.RESUMING, silent_failures.SCENARIOS[scenario], visitors=100)
+    assert faults_in(counts).keys() <= {"failed_publishes", "false_departures"}
+    assert counts["pause_s"] > 1  # nothing told the clients of the failure
+
+
+_CALLER = """
+import socket, sys
+with socket.create_server(("127.0.0.1", int(sys.argv[1]))) as server, socket.socket(type=socket.SOCK_DGRAM) as beacon:
+    server.settimeout(0.02)
+    for _ in range(3000):
+        beacon.sendto(sys.argv[1].encode(), ("127.0.0.1", 1000))
+        try:
+            server.accept()[0].close()
+        except TimeoutError:
+            pass
+"""
+
+
+def accepts(port):
+    socket.create_connection(("127.0.0.1", port), 1).close()
+    return True
+
+
+@as_root
+@pytest.mark.variation
+def test_only_the_victims_packets_are_dropped_including_those_that_it_initiates(tmp_path):
+    need("ip", "iptables")
+    log = tmp_path / "log"
+    with (
+        network_faults.private_network(),
+        child([sys.executable, "-c", _CALLER, "1001"], log) as victim,
+        child([sys.executable, "-c", _CALLER, "1002"], log) as other,
+        socket.socket(type=socket.SOCK_DGRAM) as receiver,
+    ):
+        wait_until(partial(accepts, 1001), "the victim", victim, log)
+        wait_until(partial(accepts, 1002), "the other process", other, log)
+        network_faults.drop_packets(victim.pid)
+        receiver.bind(("127.0.0.1", 1000))
+        receiver.settimeout(30)
+        assert {receiver.recv(10) for _ in range(20)} == {b"1002"}
+        assert accepts(1002)
+        with pytest.raises(TimeoutError):
+            accepts(1001)
+        assert victim.poll() is None
+
+
+def test_the_machines_own_packet_filter_is_never_changed(monkeypatch):
+    commands = []
+    monkeypatch.setattr(network_faults, "_run", lambda *command: commands.append(command))
+    with pytest.raises(BenchmarkError, match="only inside"):
+        network_faults.drop_packets(os.getpid())
+    assert commands == []
+
+
+def test_the_proxies_of_two_systems_differ_only_in_the_path_of_the_check():
+    ours, peers = (failure_proxy.config(80, [1, 2, 3], path) for path in ("/ours", "/peers"))
+    assert ours != peers == ours.replace("/ours", "/peers")
+    assert "on-marked-down shutdown-sessions" in ours
+
+
+@pytest.mark.parametrize(
+    ("ours", "library"), [("resumableQuiet", "QUIET_MS"), ("resumablePatience", "PATIENCE_MS_MIN")]
+)
+def test_the_generator_has_the_heartbeat_of_resumable(ours, library):
+    [expected] = re.findall(rf"const {library} = (\d+)", (TREE / "src/riverbus/js/resume.js").read_text())
+    generator = (TREE / "benchmarks/visitors/heartbeat.go").read_text()
+    assert re.findall(rf"{ours} += (\d+) \* time.Millisecond", generator) == [expected]
+
+
 def run_of(scenario, system, error="", **counts):
     details = {"scenario": scenario, "system": system, **counts}
     return Row("failures", "", "faults", judged="ours", details=details, error=error)
@@ -202,6 +315,23 @@ def test_the_summary_shows_every_systems_faults():
     ]
 
 
+def test_false_departures_are_shown_with_the_grace_period():
+    runs = [
+        run_of("Kill", system.title, false_departures=7, pause_s=1, grace_s=system.grace_s)
+        for system in (failures.RESUMING, failures.SYSTEMS["centrifugo"])
+    ]
+    summary, *_, ours, peers = failure_report.headline_table(runs)
+    assert "Centrifugo has no grace period" in " ".join(summary.split())
+    assert ours.endswith("| false presence departures: 7 |")
+    assert peers.endswith("| false presence departures: 7 (no grace period) |")
+    assert "| Grace period that hides a reconnect from presence, in seconds | 3 | 0 |" in failure_report.section(runs)
+
+
+def test_a_pause_that_never_ended_is_not_shown_as_a_recovery():
+    *_, line = failure_report.headline_table([run_of("Freeze", "A", owed=9, unrecovered=2, abandoned=4, pause_s=44)])
+    assert line == "| A | 0 of 9 lost, no recovery within 44 s | failed publishes that no retry repaired: 4 |"
+
+
 def test_a_count_that_a_run_lacks_is_not_shown_as_zero():
     lines = failure_report.section(RUNS)
     assert "| Lost deliveries | 0 | - |" in lines
@@ -213,6 +343,10 @@ def test_a_count_that_a_run_lacks_is_not_shown_as_zero():
     [
         ("riverbus", {"lost": 0}, 0),
         ("riverbus", {"lost": 1}, 1),
+        ("riverbus", {"abandoned": 1}, 1),
+        ("riverbus", {"unrecovered": 1}, 1),
+        ("riverbus", {"owed": 0}, 1),
+        ("centrifugo", {"owed": 0, "abandoned": 9000}, 1),
         ("riverbus-plain", {"lost": 1}, 0),
         ("sockudo", FileNotFoundError("sockudo"), 1),
     ],
@@ -221,7 +355,7 @@ def test_the_command_fails_after_an_error_or_a_missed_floor(monkeypatch, system,
     def drill(*_):
         if isinstance(outcome, Exception):
             raise outcome
-        return outcome | {"pause_s": 0.1, "steal_percent": 0}
+        return {"owed": 100, "abandoned": 0, "pause_s": 0.1, "steal_percent": 0} | outcome
 
     monkeypatch.setattr(failures, "drill", drill)
-    assert failures.main(["--system", system, "--scenario", "server"]) == status
+    assert failures.SUITE.main("", ["--system", system, "--scenario", "server"]) == status

@@ -11,7 +11,19 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from benchmarks import answers, applications, chart, cost_table, guards, model, report, retained, run
+from benchmarks import (
+    answers,
+    applications,
+    chart,
+    cost_table,
+    failures,
+    guards,
+    model,
+    report,
+    retained,
+    run,
+    silent_failures,
+)
 from benchmarks.harness import FULL, Budget, Pairs, Row
 from benchmarks.peers import CENTRIFUGO, NATS_SYNCED, REDIS, VALKEY_SYNCED
 from benchmarks.results import FILE_NAME, PUBLISHED, Results, this_machine
@@ -32,8 +44,8 @@ def declared_rows() -> list[Row]:
         patch.setattr(answers.loads, "distant_seconds", AsyncMock(return_value=1))
         patch.setattr(answers.loads, "waiting_cores", AsyncMock(return_value=0))
         patch.setattr(applications, "this_machine", lambda: MACHINE)
-        # The benchmark of failures does not take its samples through Pairs.
-        return [row for name in report.NAMES if name != "failures" for row in run.measure(name, FULL)]
+        # The benchmarks of failures do not take their samples through Pairs.
+        return [row for name in report.NAMES if name not in report.OWN_SECTIONS for row in run.measure(name, FULL)]
 
 
 @pytest.fixture(scope="module")
@@ -92,6 +104,22 @@ def test_errors_are_not_repeated_on_another_machine_or_day_or_with_another_sourc
     Results(this_machine() | {name: "other"}, [a_row(error="no port")]).save(published / FILE_NAME)
     with pytest.raises(SystemExit, match=name):
         run.main(["--repeat-errors"])
+
+
+def test_a_separate_run_replaces_only_its_own_rows_and_names_its_machine(published, monkeypatch):
+    counts = {"owed": 9, "lost": 0, "pause_s": 2.5, "steal_percent": 0}
+    monkeypatch.setattr(failures, "drill", lambda *_: dict(counts))
+    monkeypatch.setattr(failures, "this_machine", lambda: MACHINE | {"cpu": "another processor"})
+    monkeypatch.setattr(report, "TITLES", {"silent_failures": "Silent failures", "fanout": "Fan-out"})
+    monkeypatch.setattr(report, "NAMES", tuple(report.TITLES))
+    Results(MACHINE, [a_row(benchmark="silent_failures"), a_row()]).save(published / FILE_NAME)
+    assert silent_failures.SUITE.main("", ["--publish"]) == 0
+    results = Results.load(published / FILE_NAME)
+    assert (results.machine, results.rows[-1]) == (MACHINE, a_row())
+    assert len(results.rows) == 1 + len(silent_failures.SCENARIOS) * len(silent_failures.SYSTEMS)
+    assert "| Centrifugo on Redis |" + " 0 of 9 lost, 2.5 s |" * 4 in report.README.read_text()
+    for page in (report.README, published / "results.md"):
+        assert page.read_text().count("(another processor)") == 1
 
 
 def test_an_interrupted_run_keeps_its_rows_but_publishes_nothing(published, monkeypatch):

@@ -1,0 +1,49 @@
+"""How long do subscribers hear nothing when a server fails without closing its connections?
+
+    python -m benchmarks.silent_failures [--system NAME] [--scenario NAME] [--publish]
+
+This is the benchmark of failures with HAProxy in front of every system. docs/benchmarks/failures.md has the method.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+
+from benchmarks import failure_servers, failures
+from benchmarks.failures import Scenario, Suite, failing, follower, orderer
+from benchmarks.network_faults import drop_packets, private_network
+from benchmarks.peers import Cluster
+
+
+def _freeze(pid: int) -> None:
+    os.killpg(pid, signal.SIGSTOP)
+
+
+def _frozen(title: str, victim: Callable[[failure_servers.Deployment], Cluster]) -> Scenario:
+    return Scenario(title, failing(victim, _freeze), has_proxy=True)
+
+
+def _unreachable(title: str, victim: Callable[[failure_servers.Deployment], Cluster]) -> Scenario:
+    return Scenario(title, failing(victim, drop_packets), has_proxy=True, network=private_network)
+
+
+SCENARIOS = {
+    "frozen-server": _frozen("A server freezes", follower),
+    "frozen-orderer": _frozen("The leader or Redis primary freezes", orderer),
+    "dropped-server": _unreachable("A server's packets are dropped", follower),
+    "dropped-orderer": _unreachable("The leader's or Redis primary's packets are dropped", orderer),
+}
+SYSTEMS = failures.SYSTEMS | {
+    "centrifugo": replace(
+        failures.SYSTEMS["centrifugo"], start=partial(failure_servers.centrifugo_with_recovery, detects_silence=True)
+    ),
+}
+SUITE = Suite("silent_failures", SYSTEMS, SCENARIOS, quick_scenario="frozen-orderer")
+measure = SUITE.measure
+
+if __name__ == "__main__":
+    SUITE.run_as_program(__doc__)
