@@ -71,3 +71,24 @@ def test_a_ban_waits_until_a_silent_node_has_lost_its_lease(fault, is_far_the_le
         far.resume()
     clock.run_for(1.0)
     assert (cluster.page.take(), cluster.page.output.is_closed) == ([], True)
+
+
+@pytest.mark.parametrize("has_silent_edge", [False, True])
+def test_a_node_that_stopped_cleanly_delays_a_ban_only_for_its_edges_and_until_it_restarts(has_silent_edge) -> None:
+    cluster = Cluster(is_far_the_leader=False)
+    far, clock = cluster.far, cluster.world.clock
+    core = far.input()
+    if has_silent_edge:
+        core.registry.gateways.lease_requests[2**40] = core.time()
+    core.registry.confirmations.give_up_lease(lambda _: None)
+    clock.run_for(0.2)
+    far.kill()
+    began = clock.now
+    assert cluster.ban() is None
+    assert (clock.now - began > LEASE_S / 2) == has_silent_edge
+    far.revive()
+    clock.run_for(3.0)
+    far.kill()
+    began = clock.now
+    assert cluster.ban() is None
+    assert clock.now - began > LEASE_S / 2

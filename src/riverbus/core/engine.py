@@ -70,6 +70,7 @@ from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
 from riverbus.core.observe import headroom, health
 from riverbus.core.observe.explain.explain import Explain
+from riverbus.core.observe.fitness import Fitness
 from riverbus.core.ports.interfaces import Done, Links, Snapshots, Topology
 from riverbus.core.ports.writes import Write
 from riverbus.core.pusher.service import PusherService
@@ -233,6 +234,7 @@ class Engine(CoreBase):
         self.membership = MembershipKeeper(
             self.settings, self.shards, self, self.maintenance, self.clocks, self.count_watcher, self.unready
         )
+        self.fitness = Fitness(self)
 
     def _open_journal(self) -> None:
         """Starts the journal for `riverbus explain` at the current end of each shard's log."""
@@ -264,8 +266,10 @@ class Engine(CoreBase):
         slowdown = self.turns.raft_clock.slowdown
         self.disk.on_tick(now, flushed, completed, self.log.stalled(), slowdown, self.latencies.flush_s)
         self.latencies.on_tick(now, self.disk.flush_s)
-        is_fit = self.membership.regrouping.is_caught_up and not self.disk.is_hanging
-        self.maintenance.on_tick(is_fit, self.membership.level_gate.is_open)
+        self.fitness.on_tick()
+        self.registry.listeners.are_unwanted = self.fitness.sends_away
+        is_well = self.membership.regrouping.is_caught_up and not self.disk.is_hanging
+        self.maintenance.on_tick(is_well, self.membership.level_gate.is_open, self.fitness.sends_away)
         self._full_leader.on_tick()
         if self.intake.paused:
             self.intake.resume()
@@ -424,7 +428,7 @@ class Engine(CoreBase):
         self.await_read_index(numbers, done, is_strict=True)
 
     def topology(self) -> Topology:
-        return self.membership.addresses.now()
+        return self.membership.addresses.now(self._contact, self.registry.listeners.are_unwanted)
 
     def peer_nodes(self) -> Sequence[int]:
         return self.members.peers
@@ -462,7 +466,7 @@ class Engine(CoreBase):
         return health.why_unready(self)
 
     def is_unfit(self) -> bool:
-        return health.is_unfit(self)
+        return self.fitness.is_unfit
 
     def is_last_resort(self) -> bool:
         return health.is_last_resort(self)

@@ -349,6 +349,7 @@ class Pulse(Record, tag=43):
     is_cut_off: bool = False  # it reaches no majority now
     wait_s: float = FAILOVER_WAIT_S  # its setting, and the time that long transactions have taken meanwhile
     request_bytes: int = REQUEST_BYTES_MAX  # see core/model/request_budget.py
+    sends_away: bool = False  # it disconnects its listeners (core/observe/fitness.py). Release 0.8 ignores this
 
 
 class LastResortPulse(Pulse, tag=61):

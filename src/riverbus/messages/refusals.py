@@ -161,8 +161,8 @@ class Cause(Enum):
     NO_MAJORITY = (
         0,
         4100,
-        "this node reaches no majority of its cluster",
-        "This node cannot reach a quorum. Run `riverbus doctor` to see which nodes are unreachable.",
+        "this node reaches no majority of its cluster, or cannot keep up with it",
+        "This node cannot reach a quorum or a leader, or has fallen behind. Run `riverbus doctor` to see why.",
     )
     NODE_STOPS = 0, 4200, "this node stops", _RECONNECTS
     NODE_NOT_READY = 503, 0, "not ready", _DOCTOR

@@ -23,6 +23,7 @@ from random import SystemRandom
 
 from riverbus import limits, system
 from riverbus._native import Log, LogError
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
@@ -207,8 +208,20 @@ class Driver(TurnDriver):
     async def _close_clients(self, clients: ClientServer) -> None:
         if self.engine is not None:
             await clients.close()
+            await self._give_up_lease()
         else:
             await asyncio.sleep(0)  # `abort` was called, so only let the loop finish closing the connections
+
+    async def _give_up_lease(self) -> None:
+        """Spares bans and ACL changes the wait for this node's access lease. All ports and workers are closed by now.
+
+        A leader keeps its lease, because it could still renew the lease of a node that no other peer hears.
+        """
+        engine = self.engine
+        if engine is not None and engine.members.peers and not engine.shards[USERS_SHARD].replica.is_leader:
+            with suppress(TimeoutError):  # the engine may fail meanwhile
+                async with asyncio.timeout(limits.COMMAND_DEADLINE_S):
+                    await self.turn.call(engine.registry.confirmations.give_up_lease)
 
     def _close_engine(self, log: Log) -> None:
         if self.engine is not None:

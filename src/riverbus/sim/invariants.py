@@ -84,6 +84,7 @@ INVARIANTS = (
         "HTTP stream readers receive each message once and in order, and then the end of the stream.",
         lambda it: it.swarm.stream_readers,
     ),
+    Invariant("P8", "Listeners leave a node that is cut off, and an election disconnects nobody."),
     Invariant("C15 P4 P5 P6 P7 R1", "Commands are answered in time, and the cluster recovers once the faults end."),
 )
 

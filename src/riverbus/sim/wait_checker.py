@@ -42,6 +42,7 @@ _NOT_OF_FAILOVERS = (
     "lost on its way to the leader",
     "older than the idempotency window",
     "another client came between its shards",
+    "or cannot keep up with it",  # a live reader was sent away, which listener_checker.py judges
     UPGRADE_IS_UNDER_WAY,
 )
 
@@ -203,6 +204,13 @@ class WaitChecker:
             if gateway.troubles or not gateway.is_running or not any(map(gateway.may_choose, sound)):
                 self._doubted_at[gateway.id] = now
         self._world.clock.after(_POLL_S, self.poll)
+
+    def may_lack_majority(self, server: SimProcess) -> bool:
+        return self._world.clock.now - self._doubted_at.get(server.id, -math.inf) < 2 * _POLL_S
+
+    def cut_off_s(self, node: SimProcess) -> float:
+        """Returns for how long a node has certainly been without a majority."""
+        return self._world.clock.now - self._cut_off_at.get(node.id, self._world.clock.now)
 
     def _has_heard_lately(self, node: int, peer: int) -> bool:
         """True if the node may have heard the peer within about PEER_UNHEARD_S.

@@ -141,6 +141,7 @@ class World(SimCluster):
             gateway.start()
         self.calm.poll()
         self.waits.poll()
+        self.listener_checker.poll()
         if self.gateways:
             self.gateway_checker.poll()
 

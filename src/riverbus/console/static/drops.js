@@ -23,6 +23,7 @@ const REASONS = {
   cursors_unsaved: ['The last offsets of durable subscribers were not saved', 'The subscribers may receive some messages twice.'],
   lapses_forgotten: ['Expired durable offsets were forgotten', 'There were too many. Subscribers that return receive no gap notification.'],
   cursors_evicted: ['Offsets of durable subscribers were evicted', 'There were too many. Subscribers that were disconnected start with new messages.'],
+  node_unfit: ['A node could not deliver messages', 'Its listeners were disconnected, so that they try another node.'],
   durable_unavailable: ['Durable subscribers found no leader', 'They were disconnected, so that they try another node.'],
   home_lost: ['An edge lost its upstream node', 'Clients with a command in flight, a transaction or a durable name were disconnected.'],
   pop_undelivered: ['Popped elements may be lost', 'The clients had disconnected, and the elements could not be put back.'],

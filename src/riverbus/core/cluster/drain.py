@@ -20,9 +20,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from riverbus import limits
 from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.consensus.members import Members
+from riverbus.core.consensus.reachability import PeerReachability
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.model.membership import Membership, NodeFacts, Refusal, name_of
 from riverbus.core.ports.interfaces import NodeAddress, Topology
@@ -30,6 +32,7 @@ from riverbus.messages import BusError
 from riverbus.messages.peer import Stage
 
 READY_S = 5.0  # a node that has just started may fail again
+_ADVERTISED_TICKS = round(limits.ADVERTISED_SILENT_S / limits.TICK_S)
 _EVERYWHERE = ("", "0.0.0.0", "::")  # a node can listen on these, but no client can connect to them
 
 
@@ -148,7 +151,8 @@ class Drain:
 class ClientAddresses:
     """The client addresses of the nodes that serve now, for SENTINEL, CLUSTER and MOVING.
 
-    A node that stops or dies is left out at once. The order is the same on all nodes: the longest running node is
+    A node that stops, dies or sends its listeners away is left out at once, and a silent node after
+    ADVERTISED_SILENT_S. The order is the same on all nodes: the longest running node is
     first. So clients of Sentinel, which all use the first one, need not move when a node comes back. But
     with `node.lease_reads` the leader of the only shard is first, because it reads without asking another node.
 
@@ -162,21 +166,24 @@ class ClientAddresses:
         self._agreement = maintenance.agreement
         self._successors = maintenance.successors
         self._drain = drain
+        self._known: dict[int, NodeAddress] = {}  # the last address of each peer that has served
         self._last_leader = 0  # it stays first during an election, so that clients move only once
 
-    def now(self) -> Topology:
-        """Returns the nodes that serve now. This node is one of them, unless it stops and another one is there."""
+    def now(self, contact: PeerReachability, sends_away: bool) -> Topology:
+        """Returns the nodes that serve now. This node is left out if it stops or `sends_away`, unless it is alone."""
         facts = self._agreement.facts
-        heard = self._successors.has_heard
-        others = [peer for peer in self._successors.at(Stage.SERVES) if peer in facts and heard(peer, 0.0)]
+        serving = self._successors.at(Stage.SERVES)
+        others = [it for it in serving if it in facts and contact.silent_ticks.get(it, 0) <= _ADVERTISED_TICKS]
         leaders = [shard.replica.leader for shard in self._shards]
         learners = self._members.learners
         if learners:
             others = [peer for peer in others if peer not in learners or peer in leaders]  # a demoted one may yet lead
         found = [each for peer in others if (each := _address_of(peer, facts[peer])).port]
-        if not self._drain.is_asked or not found:
+        self._known |= {each.node: each for each in found}
+        fallbacks = self._out_of_reach(contact) if sends_away and not found else []
+        if not (self._drain.is_asked or sends_away) or not found:
             found.append(_address_of(self._node, facts[self._node]))
-        found.sort(key=lambda each: (each.node in learners, self._agreement.started_ms(each.node), each.node))
+        found.sort(key=self._rank)
         if len(leaders) == 1 and self._shards[0].read_indexes.uses_leases:
             self._last_leader = leaders[0] or self._last_leader
             found.sort(key=lambda each: each.node != self._last_leader)
@@ -187,7 +194,14 @@ class ClientAddresses:
             for each in found
             if (address := facts[each.node].sentinel_address)
         ]
-        return Topology(self._node, found, leaders, is_majority, sentinels)
+        return Topology(self._node, found, leaders, is_majority, sentinels, fallbacks)
+
+    def _rank(self, address: NodeAddress) -> tuple[bool, int, int]:
+        return address.node in self._members.learners, self._agreement.started_ms(address.node), address.node
+
+    def _out_of_reach(self, contact: PeerReachability) -> list[NodeAddress]:
+        lost = [voter for voter in self._members.voters if voter in self._known and not contact.is_up(voter)]
+        return sorted((self._known[voter] for voter in lost), key=self._rank)
 
 
 def _address_of(peer: int, facts: NodeFacts) -> NodeAddress:

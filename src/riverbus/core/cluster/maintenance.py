@@ -92,6 +92,7 @@ class Maintenance:
         self.repair = Repair(self._shards, self._settings.members, self._links, self._timers)
         self.cleaning = ErasureCleanup(self._shards, LogSpaceReclaimer(self._shards, self._disk))
         self._health = Health(True, Stage.STARTS, self._settings.origin)  # this node's
+        self._has_served = False
         self._leads_since: dict[int, float] = {}  # by shard
         self._leaders: dict[int, int] = {}  # by shard: the last that was known
         self.agreement = ConfigAgreement(
@@ -225,8 +226,11 @@ class Maintenance:
         if held.version < source.version:
             shard.propose(RulesCopy(source.version, commanded_to_bytes(source)))
 
-    def on_tick(self, is_well: bool, is_serving: bool) -> None:
-        """Does the periodic work. Nothing expires or is trimmed until the node `is_serving` (level_gate.py)."""
+    def on_tick(self, is_well: bool, is_serving: bool, sends_away: bool) -> None:
+        """Does the periodic work. Nothing expires or is trimmed until the node `is_serving` (level_gate.py).
+
+        A node that `sends_away` its listeners reports the stage STARTS again, so that no peer advertises it.
+        """
         now = self._timers.now
         if is_serving:
             self._expire_and_trim()
@@ -235,7 +239,10 @@ class Maintenance:
         self.repair.on_tick()
         if not self._next_at or not any(shard.replica.is_stalled for shard in self._shards):
             self._unstalled_at = now
-        if self._health.stage == Stage.STARTS and not self._unready():
+        if self._health.stage == Stage.SERVES and sends_away:
+            self._say(self._health._replace(stage=Stage.STARTS))
+        elif self._health.stage == Stage.STARTS and not sends_away and (self._has_served or not self._unready()):
+            self._has_served = True
             self._say(self._health._replace(stage=Stage.SERVES))
         if self._disk.is_full and self._health.is_writable:  # disks fill together, and a full leader hands over at once
             self._say(self._health._replace(is_writable=False))

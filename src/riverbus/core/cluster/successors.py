@@ -26,6 +26,7 @@ from riverbus.messages.peer import Health, Stage
 
 SETTLED_S = 3.0
 _SILENT_S = 2.5  # a node that hangs keeps its links for longer
+_REPORT_DELAY_S = 0.3  # allows for the time that a `Health` spends on its way
 _MISSED_S = 5.0  # a dead node is silent to the others as well, and by then they have said so
 _LATE_S = 1.8  # if the last `Health` is so old, one did not come
 _PROBATION_S_MAX = 300.0
@@ -114,6 +115,14 @@ class Successors:
         """Returns how many of the shard's members this node has heard in the last seconds."""
         heard = {peer for peer, at in self._heard_at.items() if self._timers.now - at < _MISSED_S}
         return len(shard.replica.electorate.peers & {self._members.node, *heard})
+
+    def is_heard_by_others(self, peer: int, silent_s: float) -> bool:
+        """True if a serving node has heard from a peer since that peer fell silent here, `silent_s` ago.
+
+        A report lists a peer for up to _SILENT_S after its last message, so only a later report proves anything.
+        """
+        proven_from = self._timers.now - silent_s + _SILENT_S + _REPORT_DELAY_S
+        return any(peer in self._health[it].linked and self.has_heard(it, proven_from) for it in self.at(Stage.SERVES))
 
     def has_heard(self, peer: int, since: float) -> bool:
         """True if the peer has reported its health lately, and not before `since`."""

@@ -420,12 +420,13 @@ class Feeds:
             [self._led_term(shard.replica) if shard.is_current else 0 for shard in shards],
             [self._backend.time_ms(shard.number) for shard in shards],
             topology.leaders,
-            list(topology.nodes),
+            topology.advertised,
             topology.is_majority,
             self._node.is_unfit(),
             is_cut_off=not self._node.turns.has_majority,
             wait_s=self._backend.wait_s,
             request_bytes=self.registry.request_budget.size,
+            sends_away=self.registry.listeners.are_unwanted,
         )
 
     def flush(self) -> None:

@@ -113,7 +113,7 @@ class Gateway(CoreBase):
         self._cluster_id: str | None = None
         self._apps: dict[str, App] | None = None  # by key
         self._pulse, self._pulse_at = _NO_PULSE, 0.0
-        self._ticks = 0
+        self._ticks = self._unfed_ticks = self._heard_tick = 0
         self._stay = FailoverPolicy(self._forwarding)
         self._handlers = self._record_handlers()
 
@@ -143,12 +143,28 @@ class Gateway(CoreBase):
         self.history.leases.on_tick(self.registry.spawn)
         self.rooms.leases.on_tick(self.registry.spawn)
         self.follower.on_tick()
+        self._judge_fitness()
         self.registry.poll()
         self._ticks += 1
         if self._home.link is not None and not self.is_worker and (why := self._reason_to_leave()):
             self._leave(why)
         self._home.flush(even_empty=not self._ticks % _BEAT_TICKS)
         self._touch()
+
+    def _judge_fitness(self) -> None:
+        """Decides whether this gateway sends its listeners away, because no upstream node has fed it for too long.
+
+        A worker shares the judgment of its node (core/observe/fitness.py). An edge first tries its other upstream
+        nodes. The gateways of a single node wait longer, because their clients have no other node to go to.
+        """
+        pulse = self._pulse
+        is_silent = (self._ticks - self._heard_tick) * limits.TICK_S > limits.HOME_SILENT_S
+        is_unfed = self.is_started and (is_silent or pulse.is_cut_off or pulse.sends_away)
+        self._unfed_ticks = self._unfed_ticks + 1 if is_unfed else 0
+        has_single_node = pulse.is_majority and len(pulse.nodes) == 1
+        patience_s = limits.FAILOVER_WAIT_S if has_single_node else limits.EDGE_CUT_OFF_S
+        follows_home = pulse.sends_away and not self.has_other_homes
+        self.registry.listeners.are_unwanted = follows_home or self._unfed_ticks * limits.TICK_S >= patience_s
 
     def _reason_to_leave(self) -> str | None:
         if not self.has_other_homes:
@@ -192,6 +208,7 @@ class Gateway(CoreBase):
     def on_frame(self, frame: bytes) -> None:
         """Handles the records of a frame from the home. A bad frame ends the link."""
         self._stay.silent_ticks, link = 0, self._home.link
+        self._heard_tick = self._ticks
         self._reads.awaited = None  # its reader had no more use for it
         try:
             for record in _decode(frame):
@@ -449,7 +466,7 @@ class Gateway(CoreBase):
 
         It ignores elections and a change of home, which are over in a moment.
         """
-        is_cut_off = self.pusher.is_alone or (self.deadline.is_cut_off and self._pulse.is_cut_off)
+        is_cut_off = self.registry.listeners.are_unwanted or (self.deadline.is_cut_off and self._pulse.is_cut_off)
         return not self.is_started or is_cut_off or (self._pulse.is_unfit and not self.has_other_homes)
 
     def is_last_resort(self) -> bool:

@@ -95,6 +95,7 @@ class GatewayRegistry(Registry):
     def poll(self) -> None:
         self.reads.on_tick()
         self.stored_users.on_tick()
+        self.listeners.on_tick()
         self.forwarding.on_tick(self.backend.time())
         self.tails.on_tick(self.backend.time())
 

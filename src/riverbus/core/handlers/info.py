@@ -261,19 +261,22 @@ def _errorstats(registry: Registry, _: Status) -> Fields:
     return {f"errorstat_{code}": f"count={count}" for code, count in _counters(registry).errors.items()}
 
 
+def _replication(registry: Registry, _: Status) -> Fields:
+    """Describes this node as a master, because every node accepts writes, unless it cannot deliver (see ROLE)."""
+    role: Fields = {"role": "master"}
+    if registry.listeners.are_unwanted:
+        master = registry.backend.topology().advertised[0]
+        role = {"role": "slave", "master_host": master.host, "master_port": master.port, "master_link_status": "down"}
+    return {**role, "connected_slaves": 0, "master_failover_state": "no-failover", "master_repl_offset": 0}
+
+
 _SECTIONS: dict[str, Callable[[Registry, Status], Fields] | Fields] = {
     "Server": _server,
     "Clients": _clients,
     "Memory": _memory,
     "Persistence": _persistence,
     "Stats": _stats,
-    # Every node takes writes, so to a client each is a master.
-    "Replication": {
-        "role": "master",
-        "connected_slaves": 0,
-        "master_failover_state": "no-failover",
-        "master_repl_offset": 0,
-    },
+    "Replication": _replication,
     "CPU": _cpu,
     "Errorstats": _errorstats,
     "Cluster": {"cluster_enabled": 0},

@@ -58,7 +58,7 @@ def subscribe(session: Session, command: commands.Subscribe) -> Reply:
     if space == "shard" and session.pipeline.execution is not None:
         return refusals.SSUBSCRIBE_IN_EXEC
     held = session.subscribed[space]
-    if not _is_ready(session):
+    if not _is_ready(session) or session.registry.listeners.refuse(session):
         return NOTHING
     if len(held) + len(names) > SUBSCRIPTIONS_PER_SESSION_MAX:
         return refusals.TOO_MANY_SUBSCRIPTIONS
@@ -188,7 +188,7 @@ def bus_subscribe(session: Session, command: commands.BusSubscribe) -> Reply:
     """Subscribes from just after `since`, or else from this replica's newest message, and confirms with that ID."""
     channel, since = command
     held = session.subscribed["bus"]
-    if not _is_ready(session):
+    if not _is_ready(session) or session.registry.listeners.refuse(session):
         return NOTHING
     if len(held) >= SUBSCRIPTIONS_PER_SESSION_MAX:
         return refusals.TOO_MANY_SUBSCRIPTIONS

@@ -15,6 +15,7 @@ from riverbus.core.access.users import Access, Users
 from riverbus.core.delivery.durable.names import DurableNames
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.handlers.info import REDIS_VERSION, is_wanted
+from riverbus.core.handlers.topology import knows_master
 from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
@@ -65,6 +66,7 @@ class SentinelRegistry(Registry):
     def __init__(self, main: Registry, access: Access) -> None:
         backend = main.backend
         super().__init__(backend, {**main.handlers, Role: _role, Info: _info})
+        self._main = main
         self.ids = main.ids
         self.settings = main.settings
         self.masters = Masters(backend, self.fanout, self.settings)
@@ -72,6 +74,10 @@ class SentinelRegistry(Registry):
         self.users.is_current = True  # none of them is replicated
         self.durable = _NonDurableNames(self)
         self.client_memory.budget_bytes = CLIENT_MEMORY_BYTES_MIN
+
+    def poll(self) -> None:
+        self.listeners.are_unwanted = self._main.listeners.are_unwanted
+        super().poll()
 
 
 def _role(session: Session, _: Role) -> Reply:
@@ -81,8 +87,11 @@ def _role(session: Session, _: Role) -> Reply:
 def _info(session: Session, command: Info) -> Reply:
     """Returns the reply to INFO as a Sentinel gives it."""
     registry, topology = session.registry, session.backend.topology()
-    (master, *others), names = topology.nodes, registry.settings.masters
-    state = f"status=ok,address={master.host}:{master.port},slaves={len(others)},sentinels={len(topology.sentinels)}"
+    (master, *others), names = topology.advertised, registry.settings.masters
+    status = "ok" if knows_master(session) else "sdown"
+    state = (
+        f"status={status},address={master.host}:{master.port},slaves={len(others)},sentinels={len(topology.sentinels)}"
+    )
     sections = {
         "Server": [f"redis_version:{REDIS_VERSION}", "redis_mode:sentinel", f"uptime_in_seconds:{registry.uptime_s}"],
         "Clients": [f"connected_clients:{len(registry.by_id)}"],

@@ -8,6 +8,9 @@ commands directly to the leader. A node that leads no shard is shown as a replic
 address.
 
 Redis Sentinel clients are directed to the first node in `ClientAddresses` (core/cluster/drain.py).
+
+A node that cannot deliver (core/observe/fitness.py) is in no reply. If it reaches no better node, it tells Sentinel
+clients that it knows no master, and shows Redis Cluster clients the nodes that it has lost contact with.
 """
 
 from __future__ import annotations
@@ -26,7 +29,9 @@ from riverbus.core.ports.interfaces import NodeAddress, Topology
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.scanning import Selection
 from riverbus.limits import SLOTS
-from riverbus.messages import ErrorReply, Reply, Status, Verbatim
+from riverbus.messages import NULL_ARRAY, ErrorReply, Reply, Status, Verbatim
+
+_NO_MASTER = ErrorReply("CLUSTERDOWN this node reaches no node that can serve; ask another node")
 
 
 class Leading(NamedTuple):
@@ -44,7 +49,13 @@ def _topology(session: Session) -> Topology:
     """
     found = session.backend.topology()
     here = NodeAddress.of(found.node, session.local_address)
-    return found._replace(nodes=[node if node.port else here for node in found.nodes])
+    return found._replace(nodes=[node if node.port else here for node in found.advertised])
+
+
+def knows_master(session: Session) -> bool:
+    """False if this node cannot deliver, and reaches no node that can. A client should then ask another Sentinel."""
+    topology = session.backend.topology()
+    return not (session.registry.listeners.are_unwanted and topology.nodes[0].node == topology.node)
 
 
 def _groups(session: Session) -> list[Leading]:
@@ -94,7 +105,7 @@ def _info(session: Session) -> Reply:
     """Returns the reply to CLUSTER INFO."""
     groups = _groups(session)
     fields = {
-        "cluster_state": "ok",
+        "cluster_state": "fail" if session.registry.listeners.are_unwanted else "ok",
         "cluster_slots_assigned": SLOTS,
         "cluster_slots_ok": SLOTS,
         "cluster_slots_pfail": 0,
@@ -186,7 +197,11 @@ def keys_in_slot(session: Session, command: ClusterKeys) -> Reply:
 # --- SENTINEL, ROLE ---------------------------------------------------------------------------------------------------
 
 
-def role(_: Session, __: Role) -> Reply:
+def role(session: Session, _: Role) -> Reply:
+    """Answers as a master, or as a disconnected replica if this node cannot deliver, so that Sentinel clients leave."""
+    if session.registry.listeners.are_unwanted:
+        master = _topology(session).nodes[0]
+        return [b"slave", master.host.encode(), master.port, b"connect", -1]
     return [b"master", 0, []]
 
 
@@ -198,6 +213,12 @@ def sentinel(session: Session, command: Sentinel) -> Reply:
     if command.name and not masters.admit(command.name):
         return TOO_MANY_MASTERS
     match command.subcommand:
+        case "get-master-addr-by-name" if not knows_master(session):
+            return NULL_ARRAY
+        case "master" if not knows_master(session):
+            return _NO_MASTER
+        case "masters" | "replicas" | "slaves" if not knows_master(session):
+            return []
         case "get-master-addr-by-name":
             return [master.host.encode(), b"%d" % master.port]
         case "master":

@@ -46,6 +46,7 @@ CURSORS_UNSAVED = "cursors_unsaved"  # the last saves of durable subscribers, wh
 CURSORS_EVICTED = "cursors_evicted"  # a durable offset made room for a newer one: its subscriber starts afresh
 LAPSES_FORGOTTEN = "lapses_forgotten"  # an expired or evicted durable offset left no id: its subscriber gets no gap
 DURABLE_UNAVAILABLE = "durable_unavailable"  # a durable SUBSCRIBE found no leader: disconnected, to try elsewhere
+NODE_UNFIT = "node_unfit"  # a listener of a process that cannot deliver messages: disconnected, to try elsewhere
 MEMORY_UNCONFIRMED = "memory_unconfirmed"  # a message of durability memory, answered, then not seen committed in time
 POP_UNDELIVERED = "pop_undelivered"  # an element whose blocked client left during the pop: not confirmed as put back
 WEB_SILENT = "page_silent"  # a web client did not answer a ping: disconnected
@@ -88,6 +89,7 @@ REASONS: dict[str, str | None] = {
     CURSORS_EVICTED: "durable offsets were evicted: subscribers that are away will miss messages",
     LAPSES_FORGOTTEN: "expired durable offsets were forgotten: subscribers that return will get no gap",
     DURABLE_UNAVAILABLE: "a durable subscriber found no leader: it was disconnected, to try another node",
+    NODE_UNFIT: "listeners were disconnected, to try another node: this process cannot deliver messages",
     MEMORY_UNCONFIRMED: "messages of durability memory were answered, and not seen on disk in time",
     POP_UNDELIVERED: "popped elements may be lost: their client had left, and putting them back failed",
     WEB_SILENT: None,

@@ -1,4 +1,4 @@
-"""Collects a node's status (model/status.py), warnings and readiness, and decides if load balancers should avoid it."""
+"""Collects a node's status (model/status.py), warnings and the reasons why it cannot accept writes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from riverbus.core.cluster.membership_keeper import MembershipKeeper
 from riverbus.core.cluster.subscriber_counts import CountWatcher
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
-from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reachability import missing_majority
 from riverbus.core.consensus.shard import Settings, Shard
@@ -33,6 +32,7 @@ from riverbus.core.model.status import (
     Status,
     summed,
 )
+from riverbus.core.observe.fitness import LAG_ENTRIES_MAX, Fitness, lag_of
 from riverbus.core.ports.interfaces import Clock, Links
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
@@ -41,7 +41,6 @@ from riverbus.core.state.streams.stream import MIXED, mixed_warnings
 
 _ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
 assert LEADER == 2, "the names of roles must be in the order of raft-rs' StateRole"
-_LAG_ENTRIES_MAX = 10_000  # committed and not yet applied here: with more a node is not ready
 
 
 class BadMessages(Protocol):
@@ -65,7 +64,7 @@ class StatusSource(Clock, Protocol):
     maintenance: Maintenance
     disk: DiskWatch
     membership: MembershipKeeper
-    turns: ShardTurns
+    fitness: Fitness
     count_watcher: CountWatcher
     noticed: dict[str, str]
 
@@ -278,7 +277,7 @@ def unready_reasons(
     reasons += [f"shard {s.number} waits for a repair: {halt}" for s in shards if (halt := s.replica.prefetcher.halt)]
     returning = [s.number for s in shards if s.recovery.is_under_way]
     add("may have forgotten what it had in memory, and asks the leaders of shards {}", returning)
-    add("catching up in shards {}", [s.number for s in shards if _lag(s) > _LAG_ENTRIES_MAX])
+    add("catching up in shards {}", [s.number for s in shards if lag_of(s) > LAG_ENTRIES_MAX])
     return reasons
 
 
@@ -294,12 +293,6 @@ def _names(peers: Sequence[int]) -> str:
     return f"[{', '.join(map(name_of, peers))}]"
 
 
-def _lag(shard: Shard) -> int:
-    commit = shard.replica.raft.status()["commit"]
-    assert isinstance(commit, int)
-    return commit - shard.replica.applied_index
-
-
 def why_unready(engine: StatusSource) -> list[str]:
     """Returns all reasons why the node is not ready, or an empty list."""
     rules = engine.maintenance.agreement.expected_rules
@@ -308,6 +301,8 @@ def why_unready(engine: StatusSource) -> list[str]:
     is_level_a_cause = not reasons or not engine.members.membership.is_served  # else it only follows from the others
     if is_level_a_cause:
         reasons += engine.membership.level_gate.unready()
+    if engine.fitness.sends_away and not reasons and not engine.disk.unready():
+        reasons.append("this node has not caught up with its cluster, and takes no listeners")
     return [
         *engine.membership.drain.unready(),
         *engine.membership.regrouping.unready(),
@@ -316,26 +311,13 @@ def why_unready(engine: StatusSource) -> list[str]:
     ]
 
 
-def is_unfit(engine: StatusSource) -> bool:
-    """True if clients should use another node, because this one is cut off, broken, joining or leaving.
-
-    Unlike `why_unready`, this ignores elections: they affect all nodes at once, and clients would have none left.
-    """
-    is_cut_off = engine.pusher.is_alone or not engine.turns.has_majority
-    is_broken = engine.disk.unready() or engine.maintenance.repair.is_halted
-    return bool(is_cut_off or engine.membership.drain.unready() or engine.membership.regrouping.unready() or is_broken)
-
-
 def is_last_resort(engine: StatusSource) -> bool:
     """True if only a full disk keeps this node from being ready, and no other voter that serves has room.
 
     Clients should then still come here: they can read, and delete to make room.
     """
-    if not engine.disk.is_full:
-        return False
-    peers = engine.maintenance.successors
-    has_better_voter = any(peers.serves(peer) and peers.is_ready_for(peer, 0.0) for peer in engine.members.voters)
-    return not has_better_voter and why_unready(engine) == engine.disk.unready()
+    is_full_everywhere = engine.disk.is_full and not engine.fitness.has_healthy_peer
+    return is_full_everywhere and why_unready(engine) == engine.disk.unready()
 
 
 def node_warnings(engine: StatusSource) -> dict[str, str]:

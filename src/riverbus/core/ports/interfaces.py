@@ -175,6 +175,13 @@ class Topology(NamedTuple):
     leaders: list[int]  # the leader of each shard as far as this node knows, or 0 if unknown
     is_majority: bool  # `nodes` includes a quorum of the voters
     sentinels: Sequence[NodeAddress] = ()  # the Sentinel ports of the `nodes` that have such a port
+    # If `nodes` is only this node although it cannot deliver: the unreachable nodes, which may well have a quorum.
+    fallbacks: Sequence[NodeAddress] = ()
+
+    @property
+    def advertised(self) -> list[NodeAddress]:
+        """The nodes that clients should use."""
+        return list(self.fallbacks) or self.nodes
 
     @property
     def is_led(self) -> bool:

@@ -113,6 +113,9 @@ class WebSessions(Protocol):
 
     def forget(self, session: WebSession) -> None: ...
 
+    def check_grants(self, session: WebSession) -> None:
+        """Ends the session if one of its tokens has expired or was revoked."""
+
     def expel(self, session: WebSession, channel: bytes) -> None: ...
 
     def on_writable(self, session: WebSession) -> None: ...

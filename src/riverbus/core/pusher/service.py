@@ -8,7 +8,7 @@ of the same process (core/sessions/registry.py).
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from math import inf
 from typing import cast
@@ -31,7 +31,7 @@ from riverbus.commands import (
 from riverbus.core.access.logins import host_of
 from riverbus.core.access.tokens import Tokens
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
+from riverbus.core.model.counters import NODE_UNFIT, WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.glob import literal
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.shares import is_within_share
@@ -52,6 +52,7 @@ from riverbus.core.pusher.shared_limits import APP_WEB_CLIENTS, ARRIVALS, EVENTS
 from riverbus.core.pusher.token_waits import TokenWaits
 from riverbus.core.pusher.user_connections import AccessHolders
 from riverbus.core.pusher.users import SignedIn
+from riverbus.core.sessions.listeners import SendAway
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError, NotAccepted
 from riverbus.messages.http_streams import END_HOOKS, OWN_ENDS
@@ -139,20 +140,12 @@ class PusherService:
         self._queue: deque[WebSession] = deque()  # the clients, in the order in which they are polled
         self._queue_lengths: deque[int] = deque(maxlen=limits.WEB_POLL_S)  # at the latest polls
         self._is_polling = False
-        self._failed_reads = 0  # consecutive. Counted and not timed, because a paused process has asked nobody.
+        registry.listeners.of_web = self._listeners
 
     def add_reports(self) -> None:
         self.registry.reports.add(debug_log.REPORT, self.debug.report)
         self.registry.reports.add(search.REPORT, partial(search.report, self.sessions))
         self.registry.confirmations.on_withdrawal = partial(withdrawals.on_confirming, self)
-
-    @property
-    def is_alone(self) -> bool:
-        """True if this node cannot reach a majority of its cluster, so its web clients should move on.
-
-        It asks shard 0 for a read index once a second. That needs the answers of a majority, but no entry in the log.
-        """
-        return self._failed_reads >= limits.WEB_ALONE_S
 
     def configure(self, apps: Sequence[App]) -> None:
         """Sets the apps of a node's configuration, or those of a gateway's home."""
@@ -271,7 +264,7 @@ class PusherService:
             return failure_of(Cause.APP_KEY_UNKNOWN())
         if not app.is_enabled:
             return failure_of(Cause.APP_DISABLED())
-        return failure_of(Cause.NO_MAJORITY()) if self.is_alone else None
+        return failure_of(Cause.NO_MAJORITY()) if self.registry.listeners.are_unwanted else None
 
     @property
     def connection_count(self) -> int:
@@ -423,6 +416,21 @@ class PusherService:
         for reader in list(self.holders.readers):
             reader.fail(NotAccepted(str(_CUT_OFF.message)))
 
+    def _listeners(self) -> Iterator[SendAway]:
+        """Yields a function that disconnects each client and live stream reader (core/sessions/listeners.py)."""
+        for session in self.sessions.values():
+            if not session.is_closing and not session.is_cut_off:
+                yield partial(self._send_away, session)
+        for reader in self.holders.readers:
+            yield partial(reader.fail, NotAccepted(str(_CUT_OFF.message)))
+
+    def _send_away(self, session: WebSession) -> None:
+        session.count_drop(NODE_UNFIT)
+        session.send_away(_CUT_OFF)
+
+    def check_grants(self, session: WebSession) -> None:
+        grants.has_lapsed(session)
+
     def expel(self, session: WebSession, channel: bytes) -> None:
         """Ends a subscription at any stage. Its member gets no grace period."""
         member = session.member_of.get(channel)
@@ -469,21 +477,16 @@ class PusherService:
     def _poll(self) -> None:
         """Checks a share of the clients for silence and lapsed tokens, so that each is checked every WEB_POLL_S.
 
-        It runs once a second. It also renews the access lease, polls subscriber counts and resume points, and
-        disconnects some clients while this node reaches no majority.
+        It runs once a second. It also renews the access lease, and polls subscriber counts and resume points.
         """
         backend, queue = self.registry.backend, self._queue
         now = backend.time()
-        self._is_polling = bool(self.sessions or self._readers) or self.is_alone or self.returns.is_busy
+        self._is_polling = bool(self.sessions or self._readers) or self.returns.is_busy
         if self._is_polling:
             backend.schedule(now + _POLL_S, self._poll)
-            self.registry.access_lease.renew(self._on_read_index)
+            self.registry.access_lease.renew()
             self.counts.poll()
             self.returns.poll(now)
-        if self.is_alone:
-            staying = [session for session in self.sessions.values() if not session.is_closing]
-            for session in staying[: len(self.sessions) // limits.WEB_LEAVE_S + 1]:
-                session.fail(_CUT_OFF)
         # The share must not shrink as closed sessions leave the queue, or the clients behind them are checked late.
         self._queue_lengths.append(len(queue))
         for _ in range(min(len(queue), max(self._queue_lengths) // limits.WEB_POLL_S + 1)):
@@ -492,10 +495,3 @@ class PusherService:
                 continue
             queue.append(session)
             session.poll(now)
-
-    def _on_read_index(self, error: BusError | None) -> None:
-        self._failed_reads = 0 if error is None else self._failed_reads + 1
-        if self.is_alone and not self._is_polling:  # the last client left while the reads were waiting
-            self._is_polling = True
-            backend = self.registry.backend
-            backend.schedule(backend.time() + _POLL_S, self._poll)

@@ -21,7 +21,6 @@ from riverbus.core.journal.journal import Party
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import WEB_SILENT
 from riverbus.core.ports.interfaces import Output
-from riverbus.core.pusher import grants
 from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
 from riverbus.core.pusher.shared_limits import NOTHING
 from riverbus.core.pusher.signatures import signer_of
@@ -280,7 +279,7 @@ class WebSession(Subscriber):
     def withdraw(self, scope: str) -> None:
         """Takes away the channel of this name, EVERYTHING, or with ONLY_TOKENS what revoked tokens have granted."""
         if scope == ONLY_TOKENS:
-            grants.has_lapsed(self)
+            self.pusher.check_grants(self)
             return
         if scope == EVERYTHING:
             self.end_access(TERMINATED)

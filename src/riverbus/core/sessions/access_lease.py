@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from riverbus.core.ports.interfaces import Backend, Done
     from riverbus.messages import BusError
 
-LEASE_S = limits.WEB_ALONE_S
+LEASE_S = limits.ACCESS_LEASE_S
 # The same duration on another machine's clock.
 EXPIRED_AFTER_S = LEASE_S * (1 + limits.CLOCK_DRIFT_MAX) / (1 - limits.CLOCK_DRIFT_MAX)
 _RENEW_S = LEASE_S / 5

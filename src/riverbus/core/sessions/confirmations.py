@@ -13,6 +13,8 @@ The request waits until those leases have expired. For example, a node that cras
 request succeeds at once. If the node crashed 2 s ago, it cannot be told apart from a partitioned node that still serves
 clients, and the request waits. No request waits longer than EXPIRED_AFTER_S, because every lease from before the change
 has expired by then. Waiting is better than failing, because many clients treat an error as fatal.
+
+A node that stops cleanly delays no request, because it gives up its lease after it has closed its clients.
 """
 
 from __future__ import annotations
@@ -28,15 +30,18 @@ from riverbus.core.delivery.awaiting import awaiting
 from riverbus.core.delivery.reports import NO_ANSWER, Given, NodeReport, as_given, ask_gateways, from_given
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.membership import name_of
-from riverbus.core.sessions.access_lease import EXPIRED_AFTER_S
-from riverbus.core.sessions.broadcast import GATEWAY_WAIT_S, OtherNodes
+from riverbus.core.sessions.access_lease import EXPIRED_AFTER_S, AccessLease
+from riverbus.core.sessions.broadcast import GATEWAY_WAIT_S, ClusterBroadcast, OtherNodes
 
 if TYPE_CHECKING:
+    from riverbus.core.delivery.subscriber import Delivery
     from riverbus.core.ports.interfaces import Done
-    from riverbus.core.sessions.registry import Registry
+    from riverbus.core.sessions.gateways import Gateways
 
 # Release 0.8 asks for and answers these reports too.
 _IN_CLUSTER, _AT_NODE, _AT_GATEWAY = "withdrawal", "withdrawal at node", "withdrawal at gateway"
+_STOPPED = "lease given up"  # release 0.8 refuses this report, which is harmless
+_STOP_WAIT_S = 0.3  # a silent peer delays the stop by this long
 
 
 class Withdrawal(msgspec.Struct):
@@ -73,16 +78,31 @@ class _Confirmation(Findings, kw_only=True):
 class Confirmations:
     """Requests confirmations from all processes, and gives this process's own."""
 
-    def __init__(self, registry: Registry, others: OtherNodes) -> None:
-        self._registry = registry
-        self._backend = registry.backend
+    def __init__(
+        self,
+        node: Delivery,
+        ask_node: Callable[[bytes, Callable[[list[bytes]], None]], None],
+        everywhere: ClusterBroadcast,
+        gateways: Gateways,
+        access_lease: AccessLease,
+        others: OtherNodes,
+    ) -> None:
+        self._node = node
+        self._ask_node = ask_node
+        self._everywhere = everywhere
+        self._gateways = gateways
+        self._access_lease = access_lease
+        self._stopped: set[int] = set()  # the peers that have given up their leases, until they link again
+        self._inherited: dict[int, float] = {}  # by process: when the lease that a stopped peer reported expires
+        self._backend = node.backend
         self._others = others
         self.on_withdrawal: Callable[[Withdrawal], Findings] = lambda _: Findings(has_tokens=False)
         # A node sets this to `LogBatches.persist_commit_indexes`.
         self.persist_commit_indexes: Callable[[Callable[[bool], None]], None] = lambda done: done(True)
-        registry.reports.add(_IN_CLUSTER, self._answer_for_cluster)
-        registry.everywhere.add(_AT_NODE, self._answer_for_node)
-        registry.reports.add(_AT_GATEWAY, self._answer_for_process)
+        node.reports.add(_IN_CLUSTER, self._answer_for_cluster)
+        everywhere.add(_AT_NODE, self._answer_for_node)
+        node.reports.add(_AT_GATEWAY, self._answer_for_process)
+        node.reports.add(_STOPPED, self._on_stopped)
 
     def confirm(self, done: Done) -> None:
         """Calls `done` with None when all changes committed so far are in force everywhere."""
@@ -91,7 +111,7 @@ class Confirmations:
     def confirm_withdrawal(self, what: Withdrawal, done: Callable[[Findings], None]) -> None:
         """Like `confirm`, but also calls `on_withdrawal` in each process, and passes the combined findings on."""
         question = cluster_query.encode(cluster_query.About(_IN_CLUSTER, dict(as_given(what))))
-        self._registry.ask_node(question, partial(self._judge, self._backend.time(), done))
+        self._ask_node(question, partial(self._judge, self._backend.time(), done))
 
     def _judge(self, began_at: float, done: Callable[[Findings], None], raw: list[bytes]) -> None:
         reports = cluster_query.decode_answers(raw, NodeReport)
@@ -103,11 +123,44 @@ class Confirmations:
         now = self._backend.time()
         self._backend.schedule(min(now + _seconds_left(answer), began_at + EXPIRED_AFTER_S), partial(done, answer))
 
+    # --- a node that stops --------------------------------------------------------------------------------------------
+
+    def give_up_lease(self, done: Callable[[list[bytes]], None]) -> None:
+        """Tells the peers that this node will never serve a client again, and calls `done` when they have answered.
+
+        Other processes may have obtained their leases through this node, so the peers take over its report.
+        """
+        given = {"node": str(self._backend.topology().node), "leases": msgspec.json.encode(self._leases()).decode()}
+        question = cluster_query.encode(cluster_query.About(_STOPPED, given))
+        self._others.ask(self._others.numbers(), question, self._backend.time() + _STOP_WAIT_S, done)
+
+    def _on_stopped(self, given: Given) -> bool:
+        now, peer = self._backend.time(), int(given["node"])
+        for number, left_s in msgspec.json.decode(given["leases"], type=dict[int, float]).items():
+            if number not in self._stopped:
+                self._inherited[number] = max(now + left_s, self._inherited.get(number, now))
+        self._inherited = {number: at for number, at in self._inherited.items() if at > now and number != peer}
+        self._stopped.add(peer)
+        return True
+
+    def on_peer_up(self, peer: int) -> None:
+        self._stopped.discard(peer)
+
+    def _leases(self) -> dict[int, float]:
+        """Returns the processes that may have obtained a lease through this node, with the seconds that are left."""
+        now = self._backend.time()
+        heard = {origin: now - asked_at for origin, asked_at in self._gateways.lease_requests.items()}
+        heard |= {peer: ago_s for peer, ago_s in self._others.silent_s().items() if peer not in self._stopped}
+        left = {number: EXPIRED_AFTER_S - ago_s for number, ago_s in heard.items()}
+        for number, expires_at in self._inherited.items():
+            left[number] = max(expires_at - now, left.get(number, 0.0))
+        return {number: left_s for number, left_s in left.items() if left_s > 0}
+
     # --- the job ------------------------------------------------------------------------------------------------------
 
     def _answer_for_cluster(self, given: Given) -> Task[_Confirmation]:
         own = self._answer_for_node(given)
-        answers, unreached = yield from self._registry.everywhere.run(_AT_NODE, given, _Confirmation, own)
+        answers, unreached = yield from self._everywhere.run(_AT_NODE, given, _Confirmation, own)
         found = _Confirmation(has_tokens=False, unconfirmed=unreached)
         leases: dict[int, float] = {}
         for node, answer in answers.items():
@@ -124,21 +177,18 @@ class Confirmations:
     def _answer_for_node(self, given: Given) -> Task[_Confirmation]:
         """Catches up, and then asks the gateways. One that attaches later receives the change before any event."""
         found = yield from self._answer_for_process(given)
-        if not (yield from awaiting(self._registry, self.persist_commit_indexes)):
+        if not (yield from awaiting(self._node, self.persist_commit_indexes)):
             found.unconfirmed[""] = "its disk is too slow"  # a restart could hide the change for a while
         for origin, name, answer in (yield from ask_gateways(_AT_GATEWAY, given, _Confirmation, wait_s=GATEWAY_WAIT_S)):
             found.include(name, answer)
             if not answer.unconfirmed:
                 found.confirmed.append(origin)
-        now = self._backend.time()
-        heard = {origin: now - asked_at for origin, asked_at in self._registry.gateways.lease_requests.items()}
-        heard |= self._others.silent_s()
-        found.leases = {number: EXPIRED_AFTER_S - ago_s for number, ago_s in heard.items() if ago_s < EXPIRED_AFTER_S}
+        found.leases = self._leases()
         return found
 
     def _answer_for_process(self, given: Given) -> Task[_Confirmation]:
         what = from_given(given, Withdrawal)
-        error = yield from awaiting(self._registry, self._registry.access_lease.renew)
+        error = yield from awaiting(self._node, self._access_lease.renew)
         findings = self.on_withdrawal(what)
         unconfirmed = {} if error is None else {"": "it could not catch up with the log"}
         return _Confirmation(findings.has_tokens, findings.urls_expire_s, unconfirmed=unconfirmed)

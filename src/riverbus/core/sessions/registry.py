@@ -23,7 +23,8 @@ from __future__ import annotations
 import itertools
 from abc import abstractmethod
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain, compress, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
@@ -50,7 +51,7 @@ from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.counters import CLIENTS_MEMORY, USER_REVOKED
+from riverbus.core.model.counters import CLIENTS_MEMORY, NODE_UNFIT, USER_REVOKED
 from riverbus.core.model.eviction import NO_TOUCH
 from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL, PIPELINE_TOO_LARGE
 from riverbus.core.model.request_budget import RequestBudget
@@ -65,6 +66,7 @@ from riverbus.core.sessions.command_logs import Monitors, Slowlog
 from riverbus.core.sessions.confirmations import Confirmations
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
+from riverbus.core.sessions.listeners import Listeners, SendAway
 from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.relay_problems import RelayProblems
 from riverbus.core.sessions.scripting import Scripting
@@ -155,6 +157,7 @@ class Registry(Delivery):
         self.scripting = Scripting(backend, self.users)
         self.watch_turns = WatchTurns(backend, others.numbers)
         self.hung_up = HungUp(backend)
+        self.listeners = Listeners(backend, self._listeners)
         self.by_id: dict[int, Session] = {}
         self.by_user: dict[str, list[Session]] = {}  # built on demand; valid until a login or the end of the turn
         self.web_clients: Mapping[str, Subscriber] = {}  # the sessions of Pusher clients (core/pusher/)
@@ -171,7 +174,9 @@ class Registry(Delivery):
         self.gateways = Gateways(self, self.slowlog)
         self.everywhere = ClusterBroadcast(self, self.gateways.lost_edges, others)
         self.access_lease = AccessLease(backend, others.is_only_node)
-        self.confirmations = Confirmations(self, others)
+        self.confirmations = Confirmations(
+            self, self.ask_node, self.everywhere, self.gateways, self.access_lease, others
+        )
         self.stored_users = StoredUsers(lambda: self.users, self.access_lease, self._suspend_stored_users)
         Clients(self, self).add_reports()
 
@@ -350,17 +355,25 @@ class Registry(Delivery):
         del self.by_id[session.id]
 
     def poll(self) -> None:
-        """Runs the checks of each tick: for stuck disk reads, a new Sentinel master, and possibly stale client
-        caches.
+        """Runs the checks of each tick: for stuck disk reads, unwanted listeners, a new Sentinel master, and possibly
+        stale client caches.
         """
         self.reads.on_tick()
         self.stored_users.on_tick()
+        self.listeners.on_tick()
         topology = self.backend.topology()
-        self.masters.poll(topology.nodes[0])
+        self.masters.poll(topology.advertised[0])
         if not topology.is_led:  # this node may miss writes, so it cannot send invalidations for them
             for session in self.by_id.values():
                 if session.tracking is not None:
                     session.tracking.forget_all()
+
+    def _listeners(self) -> Iterator[SendAway]:
+        """Yields a function that disconnects each client that waits for messages, data or invalidations."""
+        for session in self.by_id.values():
+            is_waiting = session.is_subscriber or session.blocked_read is not None
+            if is_waiting or session.tracking is not None or session in self.monitors:
+                yield partial(session.disconnect, NODE_UNFIT)
 
     def _on_pause(self) -> None:
         for session in self.by_id.values():

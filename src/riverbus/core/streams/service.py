@@ -19,6 +19,7 @@ from riverbus.core.pusher.service import PusherService
 from riverbus.core.streams import search
 from riverbus.core.streams.ports import ReadClient, StreamSource
 from riverbus.core.streams.reading import EventReader, LiveReader, LongPoll, PageReader, StreamRead
+from riverbus.messages import NotAccepted
 from riverbus.messages.http_streams import StreamFacts
 from riverbus.messages.pusher import App, BadRequest
 from riverbus.messages.refusals import Cause, Reason
@@ -93,8 +94,11 @@ class StreamService:
     def follow(self, read: StreamRead, client: ReadClient, as_events: bool) -> LiveReader:
         """Starts a long poll or an event stream.
 
-        Call the reader's `hurry` if its client goes before it has a response.
+        Call the reader's `hurry` if its client goes before it has a response. Raises NotAccepted if this process
+        cannot deliver.
         """
+        if self.pusher.registry.listeners.are_unwanted:
+            raise NotAccepted(str(Cause.NO_MAJORITY()))
         self._count(read)
         reader = (EventReader if as_events else LongPoll)(self, read, client)
         reader.start()

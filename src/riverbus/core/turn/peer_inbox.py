@@ -95,6 +95,7 @@ class PeerInbox:
             shard.memory_acks.on_link(peer)
         engine.turns.on_peer_up(peer)
         engine.held_scripts.on_peer_up(peer)
+        engine.registry.confirmations.on_peer_up(peer)
         engine.maintenance.on_peer_up(peer)
         engine.feeds.has_news = True
         engine.count_watcher.poll()
