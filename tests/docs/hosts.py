@@ -10,6 +10,7 @@ import re
 import shlex
 import shutil
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 from tests.deploy.containers import children_of
@@ -79,9 +80,15 @@ class Host(Machine):
             if verb == "reload-or-restart" and service in self.services:
                 self.services[service].send(signal.SIGUSR2 if service == "haproxy" else signal.SIGHUP)
                 continue
+            if verb == "kill":
+                self.signal(service, signal.SIGTERM)
+                self.run("sleep 0.2")  # as `sudo systemctl` takes a moment; two pending signals would count as one
+                continue
             if verb in ("stop", "restart"):
-                code = self.services.pop(service).stop()
-                assert code == 0 or service in _PACKAGED, f"{service} has ended with {code}"
+                job = self.services.pop(service)
+                with suppress(ValueError, FileNotFoundError, ProcessLookupError):  # it has already ended
+                    job.send(signal.SIGTERM)
+                job.finish(codes=range(-64, 256) if service in _PACKAGED else (0,))
             if verb != "stop" and service not in self.services:
                 self.services[service] = self.start(_PACKAGED.get(service) or self._command_of(service))
 
