@@ -9,30 +9,43 @@ frame. `SilenceDetector` in js/resume.js is the receiving side.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from riverbus import limits
-
-if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import Backend
-    from riverbus.core.pusher.session import WebSession
+from riverbus.core.ports.interfaces import Backend
 
 _PAUSE_S_MIN = 0.02  # between steps, so that each timer serves many clients
 _CLIENTS_PER_STEP_MAX = 500  # their writes take a few milliseconds
 
 
+class Receiver(Protocol):
+    """What keepalives need from a `WebSession`."""
+
+    has_keepalives: bool
+
+    @property
+    def is_closed(self) -> bool: ...
+
+    @property
+    def is_blocked(self) -> bool: ...
+
+    def pong(self) -> bytes: ...
+
+    def send(self, frame: bytes) -> None: ...
+
+
 class Keepalives:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._queue: deque[tuple[float, WebSession, bytes]] = deque()  # in the order in which they are due
+        self._queue: deque[tuple[float, Receiver, bytes]] = deque()  # in the order in which they are due
         self._frames: dict[bytes, bytes] = {}  # one shared copy for each transport
 
-    def add(self, session: WebSession) -> None:
+    def add(self, session: Receiver) -> None:
         """Sends the session a keepalive every WEB_KEEPALIVE_S until it ends. Idempotent."""
         if session.has_keepalives:
             return
         session.has_keepalives = True
-        frame = session.encoder.pong()
+        frame = session.pong()
         due_at = self._backend.time() + limits.WEB_KEEPALIVE_S
         if not self._queue:
             self._backend.schedule(due_at, self._send_due)

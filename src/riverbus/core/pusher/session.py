@@ -344,8 +344,11 @@ class WebSession(Subscriber):
     def notify(self, event: str, data: object, channel: str | None = None) -> None:
         self.send(self.encoder.notice(Notice(event, data, channel)))
 
+    def pong(self) -> bytes:
+        return self.encoder.pong()
+
     def on_ping(self, ping: Ping) -> None:
-        self.send(self.encoder.pong())
+        self.send(self.pong())
         if ping.keepalive:
             self.pusher.keepalives.add(self)
 
