@@ -56,6 +56,7 @@ class Connection(asyncio.Protocol):
         self._gathered: list[bytes] = []  # commands of this turn, which the transport does not have yet
         self._retired = ""  # why it accepts no more calls
         self.is_paused = False
+        self.on_silent: Callable[[], None] | None = None  # called before it closes because the node does not answer
         self.heard_at = self._loop.time()  # when the node last sent something, or the oldest waiting call began
         self._stall_timer: asyncio.TimerHandle | None = None
         self.closed: asyncio.Future[str] = self._loop.create_future()  # its result is the reason
@@ -182,6 +183,8 @@ class Connection(asyncio.Protocol):
         elif not is_recheck:
             self._stall_timer = self._loop.call_later(STALL_RECHECK_S, self._check_stall, True)
         else:
+            if self.on_silent is not None:
+                self.on_silent()
             self.close(f"no answer for {silent_for:.1f} s")
 
     def _end(self, reason: str) -> None:

@@ -17,7 +17,7 @@ import threading
 from collections.abc import AsyncIterator
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
-from functools import cache
+from functools import cache, partial
 from importlib import metadata
 from ipaddress import ip_address
 from pathlib import Path
@@ -50,7 +50,12 @@ class Dialer(Protocol):
 
 
 class SocketDialer:
-    """Tries the hosts of a URL in turn. The first one is random, so that clients spread over the nodes."""
+    """Tries the hosts of a URL in turn. The first one is random, so that clients spread over the nodes.
+
+    The kernel of a frozen node still accepts connections, so every attempt there would take CONNECT_TIMEOUT_S. The
+    dialer therefore skips a host once after it has fallen silent. If a name has several addresses, those that have not
+    answered are tried last.
+    """
 
     def __init__(self, address: Address, *, waits: bool = True) -> None:
         """If all hosts refuse the first connection, the URL may be wrong: its port, TLS, a certificate.
@@ -62,18 +67,23 @@ class SocketDialer:
         self._waits = waits
         self._has_connected = False
         self._refusals: dict[str, str] = {}  # why each node has refused the first connection
+        self._silent_host: tuple[str, int] | None = None
+        self._suspects: dict[tuple[str, int], list[str]] = {}  # each host's unanswering addresses, the latest last
 
     def __str__(self) -> str:
         scheme = "redis" if self._address.tls is None else "rediss"
         return f"{scheme}://" + ",".join(f"{host}:{port}" for host, port in self._address.hosts)
 
     async def dial(self, on_push: PushHandler | None = None) -> Connection:
+        if self._address.hosts[self._next] == self._silent_host:
+            self._next = (self._next + 1) % len(self._address.hosts)
+        self._silent_host = None
         host, port = self._address.hosts[self._next]
         self._next = (self._next + 1) % len(self._address.hosts)
         connection = Connection(self._address.reply_timeout, on_push, f"{host}:{port}")
         try:
             async with _timeout_in_halves(CONNECT_TIMEOUT_S):
-                await self._connect(connection, host, port)
+                resolved = await self._connect(connection, host, port)
                 name = self._address.client_name or program_name()
                 await connection.call(handshake(self._address.user, self._address.password, name))
         except ConnectionLost as lost:
@@ -98,6 +108,9 @@ class SocketDialer:
         except BaseException:
             connection.close("the handshake failed")
             raise
+        with suppress(ValueError):  # a concurrent attempt may have removed it
+            self._suspects[host, port].remove(resolved)
+        connection.on_silent = partial(self._on_silent, host, port, resolved)
         self._waits = True
         self._has_connected = True
         connection.mention(b"CLIENT", b"SETINFO", b"LIB-NAME", b"riverbus")  # for CLIENT LIST
@@ -132,22 +145,37 @@ class SocketDialer:
                 return Ended(f"no node was reached: {texts}")
         return kind(text)
 
-    async def _connect(self, connection: Connection, host: str, port: int) -> None:
-        """Connect to the first of the host's addresses that can be reached. Raises OSError."""
+    def _on_silent(self, host: str, port: int, resolved: str) -> None:
+        self._silent_host = host, port
+        self._suspect(host, port, resolved)
+
+    def _suspect(self, host: str, port: int, resolved: str) -> None:
+        self._suspects[host, port] = [*(each for each in self._suspects[host, port] if each != resolved), resolved]
+
+    async def _connect(self, connection: Connection, host: str, port: int) -> str:
+        """Connects to the first of the host's addresses that can be reached, and returns it. Raises OSError.
+
+        An address is a suspect from the start of its attempt until it has answered HELLO.
+        """
         loop, tls = asyncio.get_running_loop(), self._address.tls
         addresses = await _resolve(host, port)
-        for at, resolved in enumerate(addresses, 1):
-            try:
-                await loop.create_connection(
-                    *(lambda: connection, resolved, port),
-                    ssl=tls,
-                    server_hostname=host if tls else None,
-                    ssl_handshake_timeout=TLS_TIMEOUT_S if tls else None,
-                )
-                return
-            except OSError:
-                if at == len(addresses):
-                    raise
+        suspects = self._suspects[host, port] = [it for it in self._suspects.get((host, port), ()) if it in addresses]
+        *others, last = [each for each in addresses if each not in suspects] + suspects
+
+        async def connect_to(resolved: str) -> str:
+            self._suspect(host, port, resolved)
+            await loop.create_connection(
+                *(lambda: connection, resolved, port),
+                ssl=tls,
+                server_hostname=host if tls else None,
+                ssl_handshake_timeout=TLS_TIMEOUT_S if tls else None,
+            )
+            return resolved
+
+        for resolved in others:
+            with suppress(OSError):
+                return await connect_to(resolved)
+        return await connect_to(last)
 
     async def close(self) -> None:
         return None
