@@ -59,7 +59,7 @@ test("idle readers wait in one request, and the last two return to events", asyn
   const names = await create("idle", 10);
   const views = names.map((name) => page.show(name));
   await allShow(views, "a");
-  await until(() => page.requests.at(-1) === `POST ${appUrl}?live=long-poll`);
+  await until(() => page.requests.at(-1) === `POST ${appUrl}?live=long-poll&keepalive=1`);
   const before = page.requests.length;
   await sleep(300);
   assert.equal(page.requests.length, before);

@@ -7,7 +7,7 @@ import { writeStream } from "riverbus/server";
 const timers = new Set();
 let now, requests, listed, faults;
 
-performance.now = () => now;
+performance.now = Date.now = () => now;
 globalThis.clearTimeout = (timer) => timers.delete(timer);
 globalThis.setTimeout = (call, ms) => {
   const timer = { call, at: now + ms };
@@ -77,10 +77,28 @@ scenario("a batch is repeated unchanged, while a full buffer holds the model bac
   assert.equal(requests.append.slice(4).flatMap(({ body = "[]" }) => JSON.parse(body)).length, 30);
 });
 
+scenario("an append leaves a silent node within 5 s, and the next attempts sooner", async () => {
+  faults.append = [hang, hang, hang];
+  await write((answer) => answer.write(1));
+  const [first, second, , answered] = requests.append.map(({ at }) => at);
+  assert(second - first < 5000 && answered - first < 9000, `${second} ${answered}`);
+});
+
+scenario("a bus that needs 6 s for each append soon gets each one once", async () => {
+  faults.append = Array(30).fill(() => sleep(6000).then(() => undefined));
+  await write(async (answer) => {
+    for (let count = 0; count < 10; count++) await answer.write(count);
+  });
+  const repeated = requests.append.filter((each, at) => each.body && each.body === requests.append[at - 1]?.body);
+  assert(repeated.length <= 5 && repeated.every(({ body }) => body === "[0]"), `${repeated.length}`);
+});
+
 scenario("idle writers share renewals, replace a hung one in time, and keep their streams from expiring", async () => {
   faults.renew = [hang];
   await Promise.all(Array.from({ length: 50 }, () => write(() => sleep(19000))));
-  assert.deepEqual(requests.renew.map(({ at }) => Math.floor(at / 1000)), [0, 10, 15]);
+  const times = requests.renew.map(({ at }) => Math.round(at - requests.renew[1].at));
+  assert(times[0] > -7200 && times[0] < -6500, `${times}`); // the wait of 5 s, the patience and a pause
+  assert.deepEqual(times.slice(1), [0, 5000, 10000]);
   assert.equal(requests.append.filter((each) => !each["Writer-End"]).length, 50);
 });
 
@@ -112,7 +130,7 @@ scenario("renewals that are answered at once are paced, and a refused one fails 
 
 scenario("a cancellation does not wait long for a hung bus", async () => {
   const aborter = new AbortController();
-  faults.append = [() => hang(aborter.abort())];
+  faults.append = [() => hang(aborter.abort()), hang, hang];
   await assert.rejects(write((answer) => answer.write(1), { signal: aborter.signal }), { name: "AbortError" });
   assert.equal(now, 5020);
 });

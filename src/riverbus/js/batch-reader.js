@@ -5,8 +5,9 @@
  * It never fails a read. If the request fails, each reader makes its own, and so gets its own error.
  */
 
-import { partsOf } from './http.js'
+import { POLL_QUIET_MS, partsOf } from './http.js'
 import { briefPause, throwIfAborted, unlessAborted } from './platform.js'
+import { SILENT, SilenceDetector } from './resume.js'
 import { isTemporary, sleep } from './retries.js'
 
 const READS_MAX = 100 // a node's limit
@@ -18,16 +19,18 @@ const UNSUPPORTED_MS = 60000 // then the node may have been upgraded
 const ASK_ALONE = [401, 403, 406, 503]
 
 export class BatchReader {
-  #url
+  #appUrl
   #pool
   #isLive
   #waiting = new Set() // reads without a response, the oldest first
   #request // the one under way: `{ reads, aborter, isAnswered }`
   #isRunning = false
   #unsupportedUntil = -Infinity
+  #silence = new SilenceDetector()
+  #wasSilent = false // the next request is then a plain read, which shows sooner whether its node answers
 
   constructor(appUrl, pool, { isLive }) {
-    this.#url = isLive ? `${appUrl}?live=long-poll` : appUrl
+    this.#appUrl = appUrl
     this.#pool = pool
     this.#isLive = isLive
   }
@@ -82,7 +85,9 @@ export class BatchReader {
       const results = await unlessAborted(this.#fetchResults(this.#request), aborter.signal)
       results.forEach((result, index) => result && this.#settle(reads[index], responseOf(result)))
       return results
-    } catch {
+    } catch (error) {
+      this.#wasSilent = error === SILENT
+      if (this.#wasSilent) aborter.abort() // the reads stay for the next request
       if (!aborter.signal.aborted) reads.forEach((read) => this.#settle(read, undefined))
       return undefined
     } finally {
@@ -96,7 +101,12 @@ export class BatchReader {
     const { reads, aborter } = request
     const [{ fetch }] = reads
     const headers = { 'Content-Type': 'text/plain' }
-    const response = await fetch(this.#url, { method: 'POST', headers, body: bodyOf(reads), signal: aborter.signal })
+    const { signal } = aborter
+    const isLongPoll = this.#isLive && !this.#wasSilent
+    const url = isLongPoll ? `${this.#appUrl}?live=long-poll&keepalive=1` : this.#appUrl
+    const responding = unlessAborted(fetch(url, { method: 'POST', headers, body: bodyOf(reads), signal }), signal)
+    const response = await this.#silence.watch(responding, isLongPoll ? { quietMs: POLL_QUIET_MS } : { isAnswer: true })
+    this.#wasSilent = false
     request.isAnswered = true
     const text = await response.text()
     const { results } = response.ok ? JSON.parse(text) : {}

@@ -8,12 +8,13 @@
  */
 
 import { EventDecoder, batchOfPage } from './batches.js'
-import { notAStream, readUrl, responseError } from './http.js'
-import { abort, isHidden, throwIfAborted, unlessAborted } from './platform.js'
+import { POLL_QUIET_MS, notAStream, readUrl, responseError } from './http.js'
+import { abort, isHidden, reasonOf, throwIfAborted, unlessAborted } from './platform.js'
 import { poolOf } from './pool.js'
+import { SILENT } from './resume.js'
 import { ENDED, StreamError, isResponse, sleep } from './retries.js'
 
-const SILENCE_MS_MAX = 30000 // a node sends a comment every 10 s, and a request may wait 20 s for a leader or a message
+const STALL_MS_MAX = 30000 // for any wait, such as for a token or the pool. `source.silence` notices a silent node sooner
 const EMPTY_POLL_MS_MIN = 1000 // a node that drains answers at once, and must not be asked again without a pause
 const POLL_PAUSE_MS_MIN = 100 // between plain reads at the tail, without a batch or a connection to borrow
 const POLL_PAUSE_MS_MAX = 2000
@@ -34,7 +35,7 @@ export class Connection {
   #leave = () => this.#end(ENDED)
   #displace = () => this.#hasLiveRequest && this.#end(DISPLACED) // stands for this reader in the pool
 
-  /** `source` has `url`, `credential` and `fetch`. Its `mustPoll`, `mustAskAlone` and `batchMisses` outlast a connection. */
+  /** `source` has `url`, `credential` and `fetch`. Its other fields, such as `mustPoll`, outlast a connection. */
   constructor(source, signal) {
     this.#source = source
     this.#signal = signal
@@ -121,7 +122,8 @@ export class Connection {
     const live = this.#hasLiveRequest && (mustPoll ? 'long-poll' : 'sse')
     this.#awaitsFirstEvent = live === 'sse'
     const askedAt = performance.now()
-    const response = await this.#request('GET', readUrl(this.#source.url, { offset, live, cursor }), headers)
+    const url = readUrl(this.#source.url, { offset, live, cursor, keepalive: live && 1 })
+    const response = await this.#request('GET', url, headers, live === 'long-poll')
     const hasEvents = live === 'sse' && response.headers.get('content-type')?.startsWith('text/event-stream')
     if (hasEvents) {
       const decoder = new EventDecoder(response)
@@ -149,12 +151,12 @@ export class Connection {
   }
 
   /** Returns a successful response. */
-  async #request(method, url, headers) {
+  async #request(method, url, headers, isLongPoll = false) {
     const { fetch } = this.#source
     const { signal } = this.#aborter
     throwIfAborted(signal)
     this.#restartTimer()
-    const response = await this.#wait(fetch(url, { method, headers, signal }))
+    const response = await this.#waitForNode(fetch(url, { method, headers, signal }), isLongPoll ? { quietMs: POLL_QUIET_MS } : { isAnswer: true })
     if (!response.ok) throw responseError(response, await this.#wait(response.text()))
     return response
   }
@@ -170,7 +172,7 @@ export class Connection {
     const body = response.body.getReader()
     const decoder = new TextDecoder()
     for (;;) {
-      const { done, value } = await this.#wait(body.read())
+      const { done, value } = await this.#waitForNode(body.read())
       if (done) return
       this.#restartTimer()
       yield decoder.decode(value, { stream: true })
@@ -187,15 +189,28 @@ export class Connection {
     }
   }
 
+  /** As `#wait`, but also ends the connection if the node is silent. The options are those of `SilenceDetector`. */
+  #waitForNode(promise, options) {
+    const watched = this.#source.silence.watch(unlessAborted(promise, this.#aborter.signal), options)
+    return this.#wait(
+      watched.catch((error) => {
+        if (error === SILENT) this.#onSilence(error)
+        throw this.#aborter.signal.aborted ? reasonOf(this.#aborter.signal) : error
+      })
+    )
+  }
+
   #restartTimer() {
     clearTimeout(this.#timer)
-    if (!this.#aborter.signal.aborted) this.#timer = setTimeout(() => this.#onSilence(), SILENCE_MS_MAX)
+    if (this.#aborter.signal.aborted) return
+    const problem = `no response came within ${STALL_MS_MAX / 1000} s: check the URL and the network`
+    this.#timer = setTimeout(() => this.#onSilence(new Error(problem)), STALL_MS_MAX)
   }
 
   /** Ends the connection. After a batch, silence is no failure: the loop may be slow, or the tab hidden. */
-  #onSilence() {
+  #onSilence(error) {
     if (this.#awaitsFirstEvent) this.#source.mustPoll = true // a node sends one at once, so something buffers them
-    this.#end(this.#isAnswered ? ENDED : new Error(`no response came within ${SILENCE_MS_MAX / 1000} s: check the URL and the network`))
+    this.#end(this.#isAnswered ? ENDED : error)
   }
 
   #end(reason) {

@@ -3,9 +3,12 @@
 import { checkNoOthers, checkRetryMs, concealed } from './arguments.js'
 import { addressOf, checkedFetch, notAStream, parseJson, readUrl, responseError } from './http.js'
 import { abort, reasonOf, throwIfAborted, unlessAborted } from './platform.js'
+import { QUIET_MS, SilenceDetector } from './resume.js'
 import { Credential, RETRY_MS_DEFAULT, Retries, StreamError } from './retries.js'
 
 const TIMEOUT_MS = 12000 // a node lets a request wait 10 s for a leader
+const SMALL_BODY_LENGTH_MAX = 16384
+const UPLOAD_LENGTH_PER_MS = 100 // a larger body gets the time that it needs at 100 kB/s
 const PAUSE_MS_MAX = 1000 // readers wait meanwhile
 const UNSUPPORTED_CODES = ['writer_needs_upgrade', 'producer_incomplete'] // the latter if Stream-Writer has not arrived
 const OF_OLD_NODE = /Producer-Epoch/ // 0.4 reads a take as a producer's append that lacks this header
@@ -15,6 +18,7 @@ export class Endpoint {
   #credential
   #fetch
   #retryMs
+  #silence = new SilenceDetector()
 
   /**
    * @param {string | URL} url
@@ -83,18 +87,25 @@ export class Endpoint {
     }
   }
 
-  async #sendOnce(method, { url = this.url, headers = {}, body }, signal) {
+  async #sendOnce(method, { url = this.url, headers = {}, body, waitMs = 0 }, signal) {
     const all = { 'Content-Type': 'application/json', ...headers, ...(await this.#credential.headers()) }
     const given = Object.entries(all).filter(([, value]) => value !== undefined)
     const texts = Object.fromEntries(given.map(([name, value]) => [name, String(value)]))
-    const response = await this.#fetch(url, { method, headers: texts, body, signal, cache: 'no-store' })
+    const responding = unlessAborted(this.#fetch(url, { method, headers: texts, body, signal, cache: 'no-store' }), signal)
+    const response = await this.#silence.watch(responding, expectationOf(body?.length ?? 0, waitMs))
     const text = await response.text()
     if (response.ok) return { text, headers: response.headers }
     throw errorOf(response, text)
   }
 }
 
-/** Calls `run` with a signal that aborts after the time, or with the given one. */
+/** Returns when a response is overdue, as options of `SilenceDetector`. A node holds a renewal for `waitMs`. */
+function expectationOf(bodyLength, waitMs) {
+  if (waitMs) return { quietMs: waitMs }
+  return bodyLength > SMALL_BODY_LENGTH_MAX ? { quietMs: QUIET_MS + bodyLength / UPLOAD_LENGTH_PER_MS } : { isAnswer: true }
+}
+
+/** Calls `run` with a signal that aborts after the time, with the given one, or when `run` fails. */
 async function withTimeout(ms, signal, run) {
   const aborter = new AbortController()
   const onAbort = () => abort(aborter, reasonOf(signal))
@@ -103,6 +114,9 @@ async function withTimeout(ms, signal, run) {
   signal?.addEventListener('abort', onAbort)
   try {
     return await unlessAborted(run(aborter.signal), aborter.signal)
+  } catch (error) {
+    abort(aborter, error)
+    throw error
   } finally {
     clearTimeout(timer)
     signal?.removeEventListener('abort', onAbort)

@@ -11,7 +11,8 @@ import { StreamError, describeResponse } from './retries.js'
 const ABSOLUTE = /^https?:\/\/([^/?#]+)/i
 const APP_AND_NAME = /^(https?:\/\/[^/?]+[^?]*?(?:\/streams)+\/[^/?]+\/)([^?]+)/i // a proxy's prefix may be /streams
 const URL_TOKEN = /\?(?:.*&)?token=([^&]+)/
-const READ_PARAMETER = /^(offset|live|cursor)(=|$)/
+const READ_PARAMETER = /^(offset|live|cursor|keepalive)(=|$)/
+export const POLL_QUIET_MS = 4500 // a node ends a long poll with `keepalive=1` after 4 s (STREAM_KEEPALIVE_POLL_S in limits.py)
 // Nodes before 0.6 send no error codes.
 const REFUSALS_OF_OLD_NODES = {
   stream_exists: { status: 409, sentence: 'the stream exists' },

@@ -104,7 +104,7 @@ class Lease {
       'Writer-Release': released.join(',') || undefined,
     }
     const timeoutMs = this.#waitMs + this.timeoutMs
-    return endpoint.ask('renew', { headers, signal, timeoutMs, retryMs: Infinity, pauseMsMax: PACE_MS })
+    return endpoint.ask('renew', { headers, signal, waitMs: this.#waitMs, timeoutMs, retryMs: Infinity, pauseMsMax: PACE_MS })
   }
 
   #probeMissing(number, writers, listed) {

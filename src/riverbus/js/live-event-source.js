@@ -7,11 +7,10 @@
 
 import { concealed } from './arguments.js'
 import { RESET_CHANNEL, asError, readData } from './live-view.js'
-import { retryPauseMs } from './resume.js'
+import { SILENT, SilenceDetector, retryPauseMs } from './resume.js'
 
 const CONNECTIONS_MAX = 4 // for one URL: the page's loads may need the other two
 const OPENING_MS_MAX = 15000
-const SILENT_MS_MAX = 45000 // a node pings several times as often
 const streams = new Set()
 
 /** Feeds a view until the returned function is called. */
@@ -31,6 +30,7 @@ class Stream {
     this.views = new Map() // each with its function that fetches a token
     this.subscribed = [] // the channels that the node has confirmed
     this.failures = 0
+    this.silence = new SilenceDetector()
     this.attempt = new AbortController()
     this.onOffline = () => this.fail(new Error('the browser is offline'))
     this.onOnline = () => this.openIn(0)
@@ -66,6 +66,7 @@ class Stream {
 
   stop() {
     clearTimeout(this.timer)
+    this.nextFrame?.cancel()
     this.attempt.abort()
     this.source?.close()
     this.source = undefined
@@ -120,14 +121,26 @@ class Stream {
       throw new RangeError(`the views of one url must need at most ${CONNECTIONS_MAX} tokens: let one cover all channels`)
     }
     if (!this.lastId) this.views.forEach((_, view) => view.onMissed())
-    const source = new EventSource(this.address(channels, token, this.lastId))
+    const source = new EventSource(`${this.address(channels, token, this.lastId)}&keepalive=1`)
     this.source = source
+    this.nextFrame = this.silence.expect(() => this.onUnanswered(token), { isAnswer: true })
     source.onmessage = (message) => {
       if (this.source !== source) return
-      this.plan(SILENT_MS_MAX, () => this.openIn(0, token))
+      clearTimeout(this.timer)
+      this.nextFrame.onArrived()
+      this.nextFrame = this.silence.expect(() => this.openIn(0, token))
       this.onMessage(message, channels)
     }
-    return new Promise((resolve) => (source.onerror = resolve)).then(() => source.close())
+    return new Promise((resolve) => (source.onerror = resolve)).then(() => {
+      source.close()
+      if (this.source === source) this.nextFrame.cancel()
+    })
+  }
+
+  /** Tries again at once, because the next attempt may reach another node. The attempts get ever more time. */
+  onUnanswered(token) {
+    this.openIn(0, token)
+    for (const view of this.views.keys()) view.onSubscription(false, SILENT)
   }
 
   onMessage(message, channels) {

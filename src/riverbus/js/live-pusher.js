@@ -6,7 +6,7 @@
  */
 
 import { RESET_CHANNEL, readData } from './live-view.js'
-import { interceptFrames, keepAuthorizing, lastEventId } from './resume.js'
+import { interceptFrames, keepAuthorizing, keepConnected, lastEventId } from './resume.js'
 
 const FAILED = 'pusher:subscription_error'
 const feeds = new WeakMap() // by Pusher
@@ -30,6 +30,7 @@ class Feed {
       this.isOffline = true
       this.report()
     }
+    keepConnected(pusher.connection)
     this.watchApplication()
     this.watchConnection()
     interceptFrames(pusher.connection, (frame, deliver) => this.onFrame(frame, deliver))

@@ -38,9 +38,15 @@ export function interceptFrames(connection: object, intercept: (frame: any, deli
 /** @internal */
 export function keepAuthorizing<C>(channel: C): C
 /** @internal */
+export function keepConnected(connection: object): void
+/** @internal */
 export function retryPauseMs(failures: number): number
 /** @internal */
 export function within<T>(ms: number, ask: () => T, problem: string): Promise<Awaited<T>>
+/** @internal */
+export const SILENT: Error
+/** @internal */
+export const QUIET_MS: number
 /** @internal */
 export class SilenceDetector {
   expect(onSilent: () => void, options?: { quietMs?: number; isAnswer?: boolean }): { onArrived(): void; cancel(): void }

@@ -15,7 +15,7 @@ const FETCH_MS_MAX = 15000 // a backend that never answers must not stop all lat
 const PAUSE_MS_MAX = 30000 // between requests to the backend, while it fails or its tokens are refused
 const TOKEN_LIFE_MS_MAX = 86400000 // a longer one is renewed sooner, or its timer could overflow
 const QUOTED_LENGTH_MAX = 80
-const QUIET_MS = 2500 // a node that was asked for keepalives sends one every 2 s (WEB_KEEPALIVE_S in limits.py)
+export const QUIET_MS = 2500 // a node that was asked for keepalives sends one every 2 s (WEB_KEEPALIVE_S in limits.py)
 const PATIENCE_MS_MIN = 1500
 const PATIENCE_MS_MAX = 120000
 const PATIENCE_HALF_LIFE_MS = 30000
@@ -23,9 +23,11 @@ const TIMER_LATE_MS = 50
 const ANSWER_MS_MIN = 1000
 const ANSWER_MS_MAX = 16000
 const QUICK_ATTEMPTS = 3 // after a silence, because a balancer may choose the silent node again
+export const SILENT = new Error('no response came in time: check the URL and the network')
 const resuming = new WeakSet() // the objects that `resumable` was called with
 const usingTokens = new WeakSet() // the same for `withToken`
 const authorizing = new WeakSet() // the same for `keepAuthorizing`
+const keptConnected = new WeakSet() // the same for `keepConnected`
 const positions = new WeakMap() // a channel of pusher-js -> { start, isSent, id, isIssued }
 
 function positionOf(channel) {
@@ -51,9 +53,7 @@ export function resumable(pusher) {
   resuming.add(pusher)
   keepPositions(pusher)
   keepAllAuthorizing(pusher)
-  const silence = new SilenceDetector()
-  keepConnecting(pusher.connection, silence)
-  leaveSilentNodes(pusher.connection, silence)
+  keepConnected(pusher.connection)
   return pusher
 }
 
@@ -498,6 +498,15 @@ export function retryPauseMs(failures) {
   return Math.min(1000 * 2 ** failures, PAUSE_MS_MAX) * (0.75 + Math.random() / 2)
 }
 
+/** Makes a connection of pusher-js leave a node that is silent or refuses it. Idempotent. */
+export function keepConnected(connection) {
+  if (keptConnected.has(connection)) return
+  keptConnected.add(connection)
+  const silence = new SilenceDetector()
+  keepConnecting(connection, silence)
+  leaveSilentNodes(connection, silence)
+}
+
 /**
  * Repeats connection attempts that fail or get no answer.
  *
@@ -579,6 +588,7 @@ export class SilenceDetector {
     this.patienceMs = PATIENCE_MS_MIN
     this.answerMs = ANSWER_MS_MIN // enough for a healthy node to answer a new request over this link
     this.quickAttempts = 0
+    this.hasHadQuickAttempts = false // since the last answer
     this.heardAt = undefined // of the last frame since the last alarm
   }
 
@@ -625,10 +635,10 @@ export class SilenceDetector {
     }
   }
 
-  /** Returns the promise's result, or rejects if the node is silent. The options are those of `expect`. */
+  /** Returns the promise's result, or rejects with SILENT. The options are those of `expect`. */
   watch(promise, options) {
     return new Promise((resolve, reject) => {
-      const frame = this.expect(() => reject(new Error('no response came in time: check the URL and the network')), options)
+      const frame = this.expect(() => reject(SILENT), options)
       promise.then(frame.onArrived, frame.cancel)
       promise.then(resolve, reject)
     })
@@ -638,6 +648,7 @@ export class SilenceDetector {
   onAnswer(tookMs) {
     this.answerMs = Math.min(Math.max(2 * tookMs, ANSWER_MS_MIN), ANSWER_MS_MAX)
     this.quickAttempts = 0
+    this.hasHadQuickAttempts = false
     this.raisePatience(this.answerMs)
   }
 
@@ -655,7 +666,10 @@ export class SilenceDetector {
   }
 
   onAlarm(patienceMs) {
-    if (this.heardAt !== undefined) this.quickAttempts = QUICK_ATTEMPTS
+    if (this.heardAt !== undefined && !this.hasHadQuickAttempts) {
+      this.quickAttempts = QUICK_ATTEMPTS
+      this.hasHadQuickAttempts = true
+    }
     this.heardAt = undefined
     this.raisePatience(2 * patienceMs)
   }

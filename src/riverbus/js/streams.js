@@ -9,6 +9,7 @@ import { checkFunction, checkNoOthers, checkRetryMs, quoted } from './arguments.
 import { Connection, DISPLACED } from './connection.js'
 import { addressOf, checkedFetch } from './http.js'
 import { ASYNC_ITERATOR, throwIfAborted } from './platform.js'
+import { SilenceDetector } from './resume.js'
 import { Credential, RETRY_MS_DEFAULT, Retries, StreamError, isResponse } from './retries.js'
 
 export { StreamError }
@@ -26,7 +27,7 @@ export function readStream(url, options = {}) {
   checkRetryMs(retryMs)
   if (onRestart !== undefined) checkFunction('onRestart', onRestart)
   if (onRetry != null) checkFunction('onRetry', onRetry)
-  const notes = { mustPoll: false, mustAskAlone: false, batchMisses: 0 }
+  const notes = { mustPoll: false, mustAskAlone: false, batchMisses: 0, silence: new SilenceDetector() }
   const source = { url: addressOf(url), credential: new Credential(token), fetch: checkedFetch(fetch), ...notes }
   return new StreamReader(source, offsetOf(last, from, since), { signal, retryMs, onRetry, onRestart })
 }

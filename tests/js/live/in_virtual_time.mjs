@@ -225,16 +225,25 @@ test("a load that hangs is aborted, and repeated with growing pauses", async () 
 
 test("a quiet stream resumes unnoticed, and a dead or refused one is reported", async () => {
   const page = open({ load: () => ({ state: [], position: EMPTY }), apply: append });
-  await pass(90000);
-  assert(page.isCurrent && stream.url.endsWith("since=7-0"));
+  await pass(2000);
+  const first = stream;
+  for (let count = 0; count < 40; count++) {
+    send({ event: "pusher:pong", channel: undefined });
+    await pass(2000);
+  }
+  assert.equal(stream, first);
+  await pass(3000);
+  assert.notEqual(stream, first);
+  assert(page.isCurrent && stream.url.endsWith("since=7-0&keepalive=1"));
   isReachable = false;
+  send({ event: "pusher:pong", channel: undefined });
   await pass(62000);
   assert(!page.isCurrent);
   stream.onerror();
   await pass(0);
   assert.equal(page.error.status, 502);
   isReachable = true;
-  await pass(3000);
+  await pass(30000);
   assert.deepEqual([page.isCurrent, page.error, page.loads.length], [true, undefined, 1]);
 });
 

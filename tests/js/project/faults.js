@@ -4,9 +4,12 @@ import { test } from "node:test";
 import { readStream } from "riverbus";
 
 const ADDRESS = "http://127.0.0.1/streams/key/name";
+const QUIET_MS = 2500;
+const POLL_QUIET_MS = 4500;
 const plainTimeout = setTimeout;
-let passSilence; // lets the newest limit on silence run out
+let passSilence; // lets the newest limit on a stall run out
 globalThis.setTimeout = (call, ms) => {
+  if (ms === QUIET_MS || ms === POLL_QUIET_MS) return undefined; // no node is silent here
   if (ms < 30000) return plainTimeout(call);
   passSilence = call;
 };
@@ -182,7 +185,7 @@ test("long polls keep the URL's own parameters, and outlast empty responses and 
   const queries = [];
   serve(upTo(1), plain(2, headers), () => new Response(null, { status: 204, headers }), upTo(2), reset, rest);
   assert.deepEqual(await all(readStream(`${ADDRESS}?a=b&live=sse#top`, { fetch: withoutBodies(queries) })), [1, 2, 3]);
-  const asked = ["-1", "1&live=long-poll", "2&live=long-poll&cursor=7", "2", "2&live=long-poll", "2"];
+  const asked = ["-1", "1&live=long-poll&keepalive=1", "2&live=long-poll&cursor=7&keepalive=1", "2", "2&live=long-poll&keepalive=1", "2"];
   assert.deepEqual(queries, asked.map((rest) => `?a=b&offset=${rest}`));
 });
 
