@@ -287,18 +287,10 @@ class Node(AdminNode):
         try:
             async with asyncio.timeout(self.config.node.leave / 1000):
                 await has_handed_over.wait()
-                await self._warn_proxies()
                 await self._send_away(engine)
         except TimeoutError:
             log.warning("this node stops before all is handed over: node.leave is over")
         self.stop()
-
-    async def _warn_proxies(self) -> None:
-        """Fails /ready while the port still serves. A proxy may not repeat a POST that has met a closing port."""
-        if delay_ms := self.config.http.drain_delay:
-            if self.pusher is not None:
-                self.pusher.is_about_to_drain = True
-            await asyncio.sleep(delay_ms / 1000)
 
     async def _retire(self, engine: Engine) -> None:
         """This node is no member any more: its clients go to others. It ends when all shards can do without it."""
@@ -317,7 +309,8 @@ class Node(AdminNode):
         assert self.clients is not None
         draining = [send_away(self.clients, lambda: self._other_addresses(engine), self.config.resp)]
         if self.pusher is not None and self._other_addresses(engine):
-            draining += [self.pusher.send_away(self.config.http.drain / 1000), self._edges.send_away()]
+            http = self.config.http
+            draining += [self.pusher.send_away(http.drain / 1000, http.drain_delay / 1000), self._edges.send_away()]
         if self.workers is not None:
             draining.append(self.workers.drain(lambda: self._other_addresses(engine)))
         await asyncio.gather(*draining)
