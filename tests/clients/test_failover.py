@@ -1,12 +1,13 @@
-"""Other people's clients know three nodes, and find another one by themselves while nodes are killed and come back.
+"""Other people's clients know three nodes, and find another one by themselves while nodes are killed or frozen.
 
 Each library publishes and subscribes in each of its ways of naming several servers, as docs/use/redis-clients.md has
 it: as a client of Redis Sentinel, of Redis Cluster, or with HAProxy between. Its programs (apps/failover.py and its
 likes) say what happened on lines of their own, and here the time of each line is taken.
 
-`make test-full` kills one node, with all clients at once, and revives it only when all go on without it.
+`make test-full` kills one node and then freezes the next Sentinel master, with all clients at once. It revives each
+node only when all clients continue without it.
 `make failover` is the benchmark: it kills a node every 10 s for a minute, with four clients at a time, and writes the
-table of docs/benchmarks/client-failover.md.
+table of docs/benchmarks/client-failover.md. It also freezes each node in turn, and prints the longest waits.
 """
 
 from __future__ import annotations
@@ -21,9 +22,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from redis.asyncio import Redis
 
 from tests.clients.test_applications import HERE, INSTALLED, Application, copy_scripts
-from tests.kit.cluster import Cluster, running
+from tests.kit.cluster import Cluster, Node, running
 from tests.kit.haproxy import HAPROXY, haproxy
 from tests.kit.launcher import die_with_parent
 from tests.kit.plugin import variation
@@ -49,6 +51,11 @@ class Way(NamedTuple):
     @property
     def name(self) -> str:
         return f"{self.library}, {self.mode}"
+
+    @property
+    def leaves_frozen_node(self) -> bool:
+        """True if docs/use/redis-clients.md says so. The proxy's TCP health check passes at a frozen node."""
+        return self.library in ("redis-py", "redis-py-asyncio", "ioredis", "node-redis") and self.mode != "haproxy"
 
 
 def ways(libraries: str, *command: str | Path, needs: Path, modes: str = "sentinel cluster") -> list[Way]:
@@ -179,6 +186,23 @@ async def go_on(clients: Sequence[Client]) -> None:
         raise AssertionError(f"without the dead node these do not go on: {silent()}") from None
 
 
+async def sentinel_master(cluster: Cluster) -> Node:
+    async with Redis(port=cluster.node(2).resp_port) as client:
+        _, port = await client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
+    return next(node for node in cluster.nodes if node.resp_port == int(port))
+
+
+async def freeze(node: Node, clients: Sequence[Client]) -> None:
+    """Stops a node's process until every client that can leave a silent node has done so."""
+    node.pause()
+    try:
+        await go_on([client for client in clients if client.way.leaves_frozen_node])
+    finally:
+        node.resume()
+    await node.wait_ready()
+    await go_on(clients)
+
+
 def installed(ways: Sequence[Way]) -> list[Way]:
     return [way for way in ways if way.needs.exists()]
 
@@ -193,6 +217,7 @@ async def test_clients_find_another_node(tmp_path: Path, shards: int) -> None:
         await go_on(clients)
         await node.start()
         await node.wait_ready()
+        await freeze(await sentinel_master(cluster), clients)
     for client in clients:
         print(client.row(), *client.errors[:3], sep="\n    ")
         is_named = client.way.name != "ioredis, cluster"  # which names that connection itself
@@ -220,6 +245,18 @@ async def test_the_table(at: int, tmp_path: Path) -> None:
     for client in clients:
         if client.way.library in QUICK:
             assert max(client.silence_s.values()) < SILENCE_S_MAX, client.row()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("mode", ["sentinel", "cluster"])
+async def test_frozen_nodes(mode: str, tmp_path: Path) -> None:
+    """Freezes the first node twice, because clients move the node that last answered to the front of their lists."""
+    chosen = [way for way in WAYS if way.leaves_frozen_node and way.mode == mode]
+    async with all_talking(tmp_path, chosen, shards=1) as (cluster, clients):
+        for number in (1, 2, 3, 1):
+            await freeze(cluster.node(number), clients)
+    print("", *[client.row() for client in clients], sep="\n")
 
 
 def write_row(client: Client) -> None:

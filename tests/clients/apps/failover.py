@@ -42,14 +42,17 @@ def say(*words: object) -> None:
 
 def connect(**options: Any) -> Any:
     """As docs/use/redis-clients.md has it."""
+    once = {
+        "socket_connect_timeout": 0.5,
+        "retry": retry_class(NoBackoff(), 0),
+    }  # else a dead node is tried for seconds
     if mode == "sentinel":
-        asking = {"socket_timeout": 1, "retry": retry_class(NoBackoff(), 0)}  # else a dead node is tried for seconds
-        sentinel = module.sentinel.Sentinel(places, sentinel_kwargs=asking)
-        return sentinel.master_for(MASTER, socket_timeout=2, password=os.environ.get("PASSWORD"), **options)
+        sentinel = module.sentinel.Sentinel(places, sentinel_kwargs={**once, "socket_timeout": 0.5})
+        return sentinel.master_for(MASTER, **once, socket_timeout=3, password=os.environ.get("PASSWORD"), **options)
     if mode == "cluster":
         nodes = [module.cluster.ClusterNode(host, port) for host, port in places]
-        return module.RedisCluster(startup_nodes=nodes, socket_timeout=2, **options)
-    return module.Redis(host=places[0][0], port=places[0][1], socket_timeout=2, **options)
+        return module.RedisCluster(startup_nodes=nodes, **once, socket_timeout=3, **options)
+    return module.Redis(host=places[0][0], port=places[0][1], socket_timeout=3, **options)
 
 
 def publish() -> None:
@@ -70,18 +73,31 @@ def chosen(client: Any) -> dict[str, Any]:
     return {"node": client.get_random_node()} if mode == "cluster" else {}
 
 
+def show(message: dict[str, Any]) -> None:
+    if message["type"] == "subscribe":
+        say("subscribed")
+    elif message["type"] == "message":
+        say("got", int(message["data"]))
+
+
 def subscribe() -> None:
     client = connect(client_name=NAME)
     pubsub = None
     while True:
         try:
-            if pubsub is None or mode == "cluster":  # whose subscriber belongs to one node
-                pubsub = client.pubsub(**chosen(client))
-            pubsub.subscribe(CHANNEL)
-            for message in pubsub.listen():
-                say("subscribed") if message["type"] == "subscribe" else say("got", int(message["data"]))
+            if pubsub is None:
+                fresh = client.pubsub(**chosen(client))
+                fresh.subscribe(CHANNEL)
+                pubsub = fresh
+            if message := pubsub.get_message(timeout=1) or pubsub.ping() or pubsub.get_message(timeout=2):
+                show(message)
+            else:
+                pubsub.connection.disconnect()  # the next read connects and subscribes again
+                raise redis.TimeoutError("no answer to PING")
         except ERRORS as error:
             say("torn", error)
+            if mode == "cluster":  # whose subscriber belongs to one node
+                pubsub = None
             pause.wait(RETRY_S)
 
 
@@ -108,12 +124,17 @@ async def subscribe_async() -> None:
             if pubsub is None or mode == "cluster":
                 pubsub = client.pubsub(**chosen(client))
             await pubsub.subscribe(CHANNEL)
-            async for message in pubsub.listen():
-                say("subscribed") if message["type"] == "subscribe" else say("got", int(message["data"]))
+            while message := (
+                await pubsub.get_message(timeout=1) or await pubsub.ping() or await pubsub.get_message(timeout=2)
+            ):
+                show(message)
+            raise redis.TimeoutError("no answer to PING")
         except ERRORS as error:
             say("torn", error)
             if pubsub is not None and mode == "cluster":
                 await pubsub.aclose()  # it may have subscribed again by itself, and would receive messages for nobody
+            elif pubsub is not None and pubsub.connection is not None:
+                await pubsub.connection.disconnect(nowait=True)
             await asyncio.sleep(RETRY_S)
 
 

@@ -12,15 +12,23 @@ const [channel, master, name] = [process.env.CHANNEL, "mymaster", `durable:${pro
 const password = process.env.PASSWORD; // of the master only
 const say = (...words) => process.stdout.write(`${words.join(" ").replaceAll("\n", " ")}\n`);
 
-function ioredis(options) {
-  if (mode === "sentinel") return new Redis({ sentinels: places, name: master, password, ...options });
-  if (mode === "cluster") return new Cluster(places, { redisOptions: options });
-  return new Redis({ ...places[0], ...options });
+function ioredis(named) {
+  const options = { ...named, connectTimeout: 1000, socketTimeout: 3000, disconnectTimeout: 100 };
+  if (mode === "sentinel") {
+    const watching = { failoverDetector: true, sentinelCommandTimeout: 500 };
+    return new Redis({ sentinels: places, name: master, password, ...watching, ...options });
+  }
+  if (mode === "cluster") return new Cluster(places, { slotsRefreshInterval: 1000, redisOptions: options });
+  return new Redis({ ...places[0], ...named });
 }
 
-function nodeRedis(options) {
+function nodeRedis(named) {
+  const socket = { connectTimeout: 1000, socketTimeout: 3000 };
+  const options = { ...named, pingInterval: 1000, socket: { ...socket, reconnectStrategy: 100 } };
   if (mode === "sentinel") {
-    return createSentinel({ name: master, sentinelRootNodes: places, nodeClientOptions: { password, ...options } });
+    const sentinelClientOptions = { pingInterval: 1000, socket };
+    const nodeClientOptions = { password, ...options };
+    return createSentinel({ name: master, sentinelRootNodes: places, nodeClientOptions, sentinelClientOptions });
   }
   const urls = places.map(({ host, port }) => ({ url: `redis://${host}:${port}` }));
   if (mode === "cluster") {
