@@ -7,6 +7,7 @@
  *                               if it is 0. It ends at COUNT or, if that is 0, after SECONDS; then all pages get all of it.
  *   expect                      Another process sends event 0, and each page must get it once. `last_ns`: when the last did.
  *   ping                        Each page sends `pusher:ping`, and waits for the answer.
+ *   keepalive                   The same, but the ping asks for keepalives. `pongs` counts them during a later `watch`.
  *   return COUNT PORTS          So many pages will lose their node. They come back to these ports.
  *   watch SECONDS               The pages do nothing; what they are told is counted.
  * An event is due at its time whatever happened to those before it, and its latency counts from then. A request is bytes of
@@ -384,12 +385,13 @@ static void expect(void) {
     printf("\"undelivered\": %ld, \"last_ns\": %lu, ", missed, now);
 }
 
-static void ping_from_all(void) {
-    static const char text[] = "{\"event\":\"pusher:ping\",\"data\":{}}";
+static void ping_from_all(const char *data) {
+    char text[100];
+    size_t size = (size_t)snprintf(text, sizeof text, "{\"event\":\"pusher:ping\",\"data\":%s}", data);
     long sent = ponged = 0;
-    for (uint64_t until = now + PATIENCE_NS; ponged < options.pages; turn(until)) {
+    for (uint64_t until = now + PATIENCE_NS; ponged < options.pages || sent < options.pages; turn(until)) {
         if (now > until) die("%ld of %ld pings have an answer", ponged, options.pages);
-        while (sent < options.pages && sent - ponged < PAGE_PINGS_MAX) say(&pages[sent++], 1, text, sizeof text - 1);
+        while (sent < options.pages && sent - ponged < PAGE_PINGS_MAX) say(&pages[sent++], 1, text, size);
     }
 }
 
@@ -398,13 +400,14 @@ static void carry_out(const char *command) {
     long count;
     double rate, seconds;
     uint64_t start = now = now_ns();
-    lost = tries = member_events = 0;
+    lost = tries = member_events = ponged = 0;
     first_lost_ns = 0;
     pinged_from = ping_due = now;
     printf("{");
     if (strcmp(command, "open\n") == 0) gather(0);
     else if (strcmp(command, "expect\n") == 0) expect();
-    else if (strcmp(command, "ping\n") == 0) ping_from_all();
+    else if (strcmp(command, "ping\n") == 0) ping_from_all("{}");
+    else if (strcmp(command, "keepalive\n") == 0) ping_from_all("{\"keepalive\":true}");
     else if (sscanf(command, "publish %ld %lf %lf", &count, &rate, &seconds) == 3) publish((uint64_t)count, rate, seconds);
     else if (sscanf(command, "return %ld %199s", &count, ports) == 2) options.pages_at = parse_ports(ports), gather(count);
     else if (sscanf(command, "watch %lf", &seconds) == 1)
@@ -413,6 +416,7 @@ static void carry_out(const char *command) {
     struct samples *all[] = {&ack_times, &deliver_times, &last_times, &return_times, &pong_times};
     const char *names[] = {"ack_us", "deliver_us", "last_us", "return_us", "ping_us"};
     for (int at = 0; at < 5; at++) print_samples(names[at], all[at]), all[at]->count = 0;
+    printf("\"pongs\": %ld, ", ponged);
     printf("\"seconds\": %.6f, \"lost\": %ld, \"tries\": %ld, \"member_events\": %ld}\n", (double)(now - start) / 1e9, lost,
            tries, member_events);
     fflush(stdout);

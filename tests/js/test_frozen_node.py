@@ -18,6 +18,8 @@ pytestmark = [pytest.mark.full, pytest.mark.needs("node", MODULES / "pusher-js")
 
 SUBSCRIBE = """import('/resume.js').then(({ resumable }) => {
   const address = { cluster: '-', wsHost: location.hostname, wsPort: location.port, forceTLS: false }
+  window.attempts = 0
+  Pusher.log = (line) => line.includes('Connecting') && attempts++
   window.pusher = resumable(new Pusher('app-key', { ...address, enabledTransports: ['ws'] }))
   window.got = []
   pusher.subscribe('news').bind('message', (text) => got.push(text))
@@ -57,11 +59,10 @@ async def test_chromium_leaves_a_frozen_node_that_also_accepts_its_next_attempt(
                 frozen.pause()
                 frozen_at = time.monotonic()
                 await bus.publish("news", "missed")
-                await tab.until("pusher.connection.state === 'connecting'", deadline(15))
-                await asyncio.sleep(0.3)  # the attempt reaches the frozen node
+                await tab.until("attempts > 2", deadline(15))  # the second one has reached the frozen node
                 balancer.point_at(healthy.http_port)
                 await tab.until("got.length > 0", deadline(15))
-                print(f"{time.monotonic() - frozen_at:.1f} s: Chromium, 1 more at the frozen node")
+                print(f"{time.monotonic() - frozen_at:.1f} s: Chromium, with further attempts at the frozen node")
                 assert await tab.run("got") == ["missed"]
                 await tab.until(f"document.body?.innerText.includes('You are on node {healthy.id}')")
                 frozen.resume()
