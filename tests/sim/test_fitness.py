@@ -8,7 +8,7 @@ from riverbus import limits
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.observe.fitness import Fitness
 from riverbus.core.ports.interfaces import NodeAddress
-from riverbus.core.sessions.listeners import Listeners
+from riverbus.core.sessions.listeners import ListenerGate
 from tests.sim.test_connections import Caller, begun, with_categories  # noqa: F401 - a fixture
 
 LISTENING = (
@@ -154,7 +154,7 @@ def test_a_full_disk_sends_listeners_away_only_if_another_node_has_room(world, m
 
 
 def test_the_checker_notices_listeners_that_stay(world, monkeypatch):
-    monkeypatch.setattr(Listeners, "on_tick", lambda _: None)
+    monkeypatch.setattr(ListenerGate, "on_tick", lambda _: None)
     listeners_at(world.nodes[0], LISTENING[:1])
     world.network.cut(world.network.ways_of([world.nodes[0].id]))
     world.clock.run_for(5.0)

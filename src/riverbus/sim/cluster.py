@@ -19,7 +19,6 @@ from riverbus.sim.cluster_checkers import TimeChecker
 from riverbus.sim.gateway import FIRST_ID, SimGateway
 from riverbus.sim.gateway_checker import GatewayChecker
 from riverbus.sim.group_checkers import GroupEvent
-from riverbus.sim.listener_checker import ListenerChecker
 from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
 from riverbus.sim.observer import Observer
@@ -175,7 +174,6 @@ class SimCluster:
         self.gateway_checker = GatewayChecker(self)
         self.read_checker = ReadChecker(self)
         self.waits = WaitChecker(self)
-        self.listener_checker = ListenerChecker(self)
         if not options.has_faults and self.swarm.weather == Weather():
             self.waits.answer_s = CALM_ANSWER_S + CALM_ANSWER_TURNS * self.swarm.turn_s
         for number in range(self.swarm.gateways):

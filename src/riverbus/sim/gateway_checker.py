@@ -45,7 +45,7 @@ class GatewayChecker:
         self._visited_until: dict[tuple[int, int], float] = {}  # by gateway and boot
 
     def on_sent_away(self, gateway: SimGateway, who: str, code: int) -> None:
-        if self._world.listener_checker.has_sent_away(gateway):
+        if gateway.has_sent_away:
             return  # P8 judges that
         if not code or self._world.calm.since_long_trouble_s(gateway) > _RECOVERED_S:
             self._world.say("G1", gateway, f"{who} was disconnected" + (f" with code {code}" if code else ""))

@@ -9,7 +9,6 @@ P8 has two parts:
 
 from __future__ import annotations
 
-from math import inf
 from typing import TYPE_CHECKING
 
 from riverbus.sim.gateway import SimGateway
@@ -28,13 +27,7 @@ class ListenerChecker:
     def __init__(self, world: SimCluster) -> None:
         self._world = world
         self._excused_at: dict[int, float] = {}  # by process: when it last had a reason to send listeners away
-        self._unwanted_at: dict[int, float] = {}  # by process: when it last did so
         self._staying: dict[int, set[int]] = {}  # by cut-off process: the listeners that the last poll found
-
-    def has_sent_away(self, server: SimProcess) -> bool:
-        """True if the process is sending its listeners away, or did so a moment ago."""
-        is_recent = self._world.clock.now - self._unwanted_at.get(server.id, -inf) < 3 * _POLL_S
-        return is_recent or (server.core is not None and server.core.registry.listeners.are_unwanted)
 
     def poll(self) -> None:
         """Checks all processes at intervals. Call it once: it schedules itself."""
@@ -54,7 +47,7 @@ class ListenerChecker:
         if isinstance(server, SimGateway):
             homes = [node for node in world.nodes if server.may_choose(node)]
             has_reason = [not node.is_running or self._has_reason(node) for node in homes]
-            return server.may_be_deceived or all(has_reason) or any(map(self.has_sent_away, homes))
+            return server.may_be_deceived or all(has_reason) or any(it.has_sent_away for it in homes)
         assert isinstance(server, SimNode)
         if server.engine is None or server.engine.maintenance.repair.is_halted or not server.is_serving:
             return True
@@ -66,8 +59,8 @@ class ListenerChecker:
         if server.core is None or not server.core.registry.listeners.are_unwanted:
             return
         now = self._world.clock.now
-        has_begun = now - self._unwanted_at.get(server.id, -inf) > 2 * _POLL_S
-        self._unwanted_at[server.id] = now
+        has_begun = now - server.sent_away_at > 2 * _POLL_S
+        server.sent_away_at = now
         if has_begun and now - self._excused_at.get(server.id, 0.0) > _RECOVERY_S:
             self._world.say("P8", server, "it sends its listeners away, although it could deliver")
 

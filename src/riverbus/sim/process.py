@@ -51,6 +51,7 @@ class SimProcess(ABC):
         self.resumed_at = 0.0  # the end of its last pause, or its start
         self.connections: list[Connection] = []
         self.turns = 0
+        self.sent_away_at = -math.inf  # when listener_checker.py last saw it send its listeners away
         self._boots = boots
         self._booted_at = 0.0  # by the world's clock; mostly before the world began
         self._turn_s = turn_s
@@ -121,6 +122,12 @@ class SimProcess(ABC):
     @property
     def is_running(self) -> bool:
         return self.is_alive and not self.is_paused
+
+    @property
+    def has_sent_away(self) -> bool:
+        """True if this process is sending its listeners away, or did so a moment ago."""
+        is_recent = self.clock.now - self.sent_away_at < 0.3
+        return is_recent or (self.core is not None and self.core.registry.listeners.are_unwanted)
 
     def is_in(self, boot: int) -> bool:
         return self.is_alive and self.boot == boot

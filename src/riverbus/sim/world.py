@@ -46,6 +46,7 @@ from riverbus.sim.group_checkers import check_groups
 from riverbus.sim.group_workload import Drainer, Member
 from riverbus.sim.history_checker import inspected
 from riverbus.sim.history_workload import HistoryClient
+from riverbus.sim.listener_checker import ListenerChecker
 from riverbus.sim.listeners import Listeners
 from riverbus.sim.listing_workload import ListingClient
 from riverbus.sim.node import ObservedEngine, SimNode
@@ -141,7 +142,7 @@ class World(SimCluster):
             gateway.start()
         self.calm.poll()
         self.waits.poll()
-        self.listener_checker.poll()
+        ListenerChecker(self).poll()
         if self.gateways:
             self.gateway_checker.poll()
 

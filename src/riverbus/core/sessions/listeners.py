@@ -22,7 +22,7 @@ SendAway = Callable[[], None]  # disconnects one listener
 _DELAY_S = 0.01  # lets the tick's output leave first, because it may name the new Sentinel master
 
 
-class Listeners:
+class ListenerGate:
     """Sends the listeners of one process away while `are_unwanted` is true, and refuses new ones."""
 
     def __init__(self, backend: Backend, of_redis: Callable[[], Iterable[SendAway]]) -> None:

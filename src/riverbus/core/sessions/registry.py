@@ -66,7 +66,7 @@ from riverbus.core.sessions.command_logs import Monitors, Slowlog
 from riverbus.core.sessions.confirmations import Confirmations
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
-from riverbus.core.sessions.listeners import Listeners, SendAway
+from riverbus.core.sessions.listeners import ListenerGate, SendAway
 from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.relay_problems import RelayProblems
 from riverbus.core.sessions.scripting import Scripting
@@ -157,7 +157,7 @@ class Registry(Delivery):
         self.scripting = Scripting(backend, self.users)
         self.watch_turns = WatchTurns(backend, others.numbers)
         self.hung_up = HungUp(backend)
-        self.listeners = Listeners(backend, self._listeners)
+        self.listeners = ListenerGate(backend, self._listeners)
         self.by_id: dict[int, Session] = {}
         self.by_user: dict[str, list[Session]] = {}  # built on demand; valid until a login or the end of the turn
         self.web_clients: Mapping[str, Subscriber] = {}  # the sessions of Pusher clients (core/pusher/)
