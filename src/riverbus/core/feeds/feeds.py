@@ -420,7 +420,7 @@ class Feeds:
             [self._led_term(shard.replica) if shard.is_current else 0 for shard in shards],
             [self._backend.time_ms(shard.number) for shard in shards],
             topology.leaders,
-            topology.advertised,
+            list(topology.advertised),
             topology.is_majority,
             self._node.is_unfit(),
             is_cut_off=not self._node.turns.has_majority,

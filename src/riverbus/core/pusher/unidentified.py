@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Container, Mapping
 from math import inf
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, cast
 
 from riverbus import limits
 from riverbus.messages.pusher import App, Failure, failure_of
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _REAUTHORIZE = failure_of(Cause.AUTH_OUTDATED())
 
 
-class Session(Protocol):
+class UnidentifiedSession(Protocol):
     """What this module needs of a `WebSession`."""
 
     app: App
@@ -52,15 +52,15 @@ class UnidentifiedSessions:
     def __init__(self, registry: Registry) -> None:
         self._fanout = registry.fanout
         self._backend = registry.backend
-        self._sessions = defaultdict[str, dict[Session, None]](dict)  # by app id
+        self._sessions = defaultdict[str, dict[UnidentifiedSession, None]](dict)  # by app id
         # The sessions among them whose subscriptions may not have reached the fan-out yet.
-        self._joining = defaultdict[str, dict[Session, None]](dict)
+        self._joining = defaultdict[str, dict[UnidentifiedSession, None]](dict)
         self._wave_at: dict[str, float] = {}  # the app's last wave, or its next one
 
-    def add(self, session: Session) -> None:
+    def add(self, session: UnidentifiedSession) -> None:
         self._sessions[session.app.id][session] = self._joining[session.app.id][session] = None
 
-    def discard(self, session: Session) -> None:
+    def discard(self, session: UnidentifiedSession) -> None:
         self._sessions[session.app.id].pop(session, None)
         self._joining[session.app.id].pop(session, None)
 
@@ -72,19 +72,19 @@ class UnidentifiedSessions:
             if session.access_stamp < stamp:
                 self.send_away(session)
 
-    def _holding_any(self, app_id: str) -> list[Session]:
+    def _holding_any(self, app_id: str) -> list[UnidentifiedSession]:
         return [session for session in self._sessions[app_id] if session.grants or session.private_names()]
 
-    def _holding(self, app_id: str, prefix: bytes, name: str) -> list[Session]:
+    def _holding(self, app_id: str, prefix: bytes, name: str) -> list[UnidentifiedSession]:
         """Finds a channel's sessions without visiting all of the app's, because removals may come by the thousand."""
         channel, known = prefix + name.encode(), self._sessions[app_id]
         joining = {session: None for session in self._joining[app_id] if session.is_starting}
         self._joining[app_id] = joining
         groups = [members for _, members in self._fanout.receiving([channel])]
-        subscribers = [each for members in groups for each in members if each in known]
+        subscribers = [cast(UnidentifiedSession, each) for members in groups for each in members if each in known]
         return subscribers + [each for each in joining if channel in each.joining or name in each.grants]
 
-    def send_away(self, session: Session) -> None:
+    def send_away(self, session: UnidentifiedSession) -> None:
         """Stops a session's events now, and closes its connection with the app's next wave."""
         self.discard(session)
         now, app_id = self._backend.time(), session.app.id
