@@ -11,7 +11,7 @@ least REAUTHORIZE_GAP_S apart. A connection that waits for the next wave receive
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from math import inf
 from typing import TYPE_CHECKING, Protocol, cast
 
@@ -81,8 +81,9 @@ class UnidentifiedSessions:
         joining = {session: None for session in self._joining[app_id] if session.is_starting}
         self._joining[app_id] = joining
         groups = [members for _, members in self._fanout.receiving([channel])]
-        subscribers = [cast(UnidentifiedSession, each) for members in groups for each in members if each in known]
-        return subscribers + [each for each in joining if channel in each.joining or name in each.grants]
+        subscribers = [each for members in groups for each in cast("Iterable[UnidentifiedSession]", members)]
+        starting = [each for each in joining if channel in each.joining or name in each.grants]
+        return [each for each in subscribers if each in known] + starting
 
     def send_away(self, session: UnidentifiedSession) -> None:
         """Stops a session's events now, and closes its connection with the app's next wave."""
