@@ -196,6 +196,7 @@ PEER_UNHEARD_S = 1.5  # peers send at least once a second. One that is silent fo
 CUT_OFF_S = 0.8  # a node without a majority for so long is cut off; a link that was reset is back sooner
 EDGE_CUT_OFF_S = 2.0  # the same for an edge, which first tries the other homes
 UNFIT_S = 2.0  # a node that cannot deliver for this long, while another node can, sends its listeners away
+FROZEN_S = 2.0  # if a process did not run for this long, its clients may have resent their commands elsewhere
 ADVERTISED_SILENT_S = 2.0  # Sentinel and CLUSTER replies leave out a node that has been silent for this long
 SEND_AWAY_S = 1.5  # an unfit process spreads the disconnection of its listeners over this time
 SEND_AWAY_PER_TICK_MIN = 200  # a smaller crowd leaves at once

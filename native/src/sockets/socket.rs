@@ -3,6 +3,7 @@
 //! Each method changes the state first, and then calls `settle`, which acts on it and may call Python.
 
 use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
 use bytes::Bytes;
@@ -220,6 +221,10 @@ impl Socket {
 
     fn getsockname(&self) -> Option<(String, u16)> {
         self.stream.socket()?.local_addr().ok().map(pair_of)
+    }
+
+    fn fileno(&self) -> RawFd {
+        self.stream.socket().map_or(-1, AsRawFd::as_raw_fd)
     }
 
     fn setsockopt(&self, level: i32, name: i32, value: i32) {

@@ -85,6 +85,8 @@ class Socket:
         """Knows "peername", "sockname", "sslcontext" (True with TLS), and "socket", which is this object."""
     def getpeername(self) -> tuple[str, int] | None: ...
     def getsockname(self) -> tuple[str, int] | None: ...
+    def fileno(self) -> int:
+        """Returns the file descriptor, or -1 once the socket is closed."""
     def setsockopt(self, level: int, name: int, value: int) -> None:
         """Ignores errors: a Unix socket lacks TCP's options, and macOS refuses options after a reset."""
 

@@ -53,6 +53,7 @@ class TurnDriver(ABC):
         self._running: tuple[CoreBase, ClientServer] | None = None
         self._tick: asyncio.TimerHandle | None = None
         self._tick_at = 0.0
+        self._turn_at = self.loop.time()  # ticks begin a turn at least every TICK_S
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: float | None = None
         self._woken_at = 0.0  # the time for which the most recently fired timer was set
@@ -82,9 +83,14 @@ class TurnDriver(ABC):
 
     def _begin_turn(self) -> None:
         if self._running is not None:
-            core, _ = self._running
-            wall_us = time.time_ns() // 1000
-            core.begin_turn(max(self.loop.time(), self._woken_at), wall_us // 1000, wall_us % 1000)
+            core, clients = self._running
+            now, wall_us = self.loop.time(), time.time_ns() // 1000
+            core.begin_turn(max(now, self._woken_at), wall_us // 1000, wall_us % 1000)
+            frozen_s, self._turn_at = now - self._turn_at, now
+            # Without other nodes, no client can have resent its commands elsewhere.
+            is_replaceable = frozen_s >= limits.FROZEN_S and core.registry.everywhere.peer_nodes()
+            if is_replaceable and (count := clients.abort_abandoned()):
+                log.warning("dropped the input of clients that left during a pause", clients=count)
 
     def _end_turn(self) -> None:
         if self._running is None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import functools
 import os
+import select
 import socket
 import sys
 import tempfile
@@ -109,6 +110,13 @@ def keep_alive(tcp: socket.socket, idle_s: int, interval_s: int, probes: int) ->
     tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
     tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes)
     tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+
+
+def has_hung_up(descriptor: int) -> bool:
+    """True if the peer has closed or reset this TCP connection, even if some of its data is still unread."""
+    poll = select.poll()
+    poll.register(descriptor, getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poll.poll(0))
 
 
 def cork(tcp: socket.socket) -> None:

@@ -578,6 +578,17 @@ class ClientServer:
         for connection in list(self.connections):
             connection.abort()
 
+    def abort_abandoned(self) -> int:
+        """Drops the connections that their clients have closed, without executing their input. Returns their number.
+
+        Call it after the process was frozen. A client that gave up has resent its commands to another node, and may
+        have written newer values since.
+        """
+        abandoned = [each for each in self.connections if each.has_hung_up]
+        for connection in abandoned:
+            connection.abort()
+        return len(abandoned)
+
     def refuse_all(self) -> None:
         """Stops accepting connections. Idempotent."""
         for port in self._ports:
