@@ -37,7 +37,7 @@ class SweepingNode(FakeNode):
         ticks = min(_TICKS_MAX, round(seconds / TICK_S))
         for _ in range(ticks):
             self.now += seconds / ticks
-            self.maintenance.on_tick(is_well=True, is_serving=True)
+            self.maintenance.on_tick(is_well=True, is_serving=True, sends_away=False)
             self.mark(0)
             self.settle()
         return self

@@ -158,7 +158,9 @@ def test_compose_writes_only_credentials_for_a_new_or_an_existing_cluster(tmp_pa
     for _ in range(2):
         subprocess.run(["sh", "-euc", script], cwd=tmp_path, env={**os.environ, "PASSWORD": "a"}, check=True)
         settings = tomllib.loads((tmp_path / "riverbus.toml").read_text())
-        assert (set(settings), set(settings["app"][0])) == ({"user", "app"}, {"id", "key", "secret"})
+        [app] = settings["app"]
+        assert (set(settings), app.pop("client_events"), app.pop("open_history")) == ({"user", "app"}, False, [])
+        assert set(app) == {"id", "key", "secret"}
 
 
 def test_a_small_server_overrides_only_those_settings_that_its_upgrade_refuses() -> None:

@@ -12,7 +12,6 @@ from websockets.exceptions import ConnectionClosed
 from riverbus.messages.tokens import Rights, issue
 from tests.kit.cluster import operate
 from tests.runtime.admin.test_apps import SECRET, what
-from tests.runtime.feeds.test_apps import operate_until_confirmed
 from tests.runtime.test_defaults import PLACES, served_at, subscribed
 
 NEW = "the new secret, which is long enough too"
@@ -74,7 +73,7 @@ async def test_the_command_fails_while_a_silent_edge_may_still_serve_clients(tmp
         await add_app(node, tmp_path, change)
         async with subscribed(web, "shop-key", "private-a") as page:
             edge.pause()
-            await operate_until_confirmed(node, *CHANGES[change])
+            await operate(node, *CHANGES[change])
             await send_confidential(node)
             edge.resume()
             with suppress(ConnectionClosed):

@@ -108,7 +108,7 @@ def nobody_is_spared() -> Iterator[None]:
 
 @contextmanager
 def any_signature_will_do() -> Iterator[None]:
-    with patch.object(subscribing, "is_authorized", lambda *_: True):
+    with patch.object(subscribing.WebSession, "accepts", lambda *_: True):
         yield
 
 

@@ -7,6 +7,7 @@ from riverbus import limits
 from riverbus.core.delivery.durable.connection import Opening
 from riverbus.sim.operator import Operator
 from riverbus.wire.redis.parsing import GAP_CHANNEL
+from tests.kit.fitness import keeping_listeners
 from tests.sim.stories import expect
 
 NAME = "CLIENT SETNAME durable:sue"
@@ -16,6 +17,7 @@ def replica_of(node, shard=0):
     return node.engine.shards[shard].replica
 
 
+@keeping_listeners
 def messages_grow_too_old_before_a_snapshot_brings_them(stage):
     """The snapshot has only the channel's last id, and the subscriber must get a gap."""
     stage.begin("nodes=3 snapshot_bytes=200")

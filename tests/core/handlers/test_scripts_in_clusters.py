@@ -276,11 +276,13 @@ def test_a_follower_that_has_missed_a_change_of_its_user_can_not_write(cluster):
     cluster.do(cluster.follower, ("ACL", "SETUSER", "ann", "on", "nopass", "~*", "+@all"))
     replica = cluster.follower.engine.shards[0].replica
     replica.stall()
-    cluster.do(cluster.leader, ("ACL", "SETUSER", "ann", "-incr"))
+    changed = cluster.send(cluster.leader, ("ACL", "SETUSER", "ann", "-incr"))
+    cluster.run(0.1)
     replies = cluster.send(cluster.follower, ("AUTH", "ann", "x"), COUNT)
     cluster.run(0.2)
+    assert changed == []  # the change waits for the follower
     cluster.follower.on_client_bytes(replica.resume)
-    cluster.run(0.5)
+    assert cluster.run(5.0, lambda: len(replies) == 2 and bool(changed))
     assert str(replies[1]).startswith("NOPERM")
     assert cluster.do(cluster.leader, ("GET", "n")) == [None]
 

@@ -84,6 +84,7 @@ def paths(node: Node) -> list[tuple[str, str]]:
 
 async def test_nobody_sees_more_than_he_may(tmp_path: Path) -> None:
     may_read = {operation.path for operation in OPERATIONS if not operation.needs_operator} | {"/status", "/metrics"}
+    only_local = {"/backup/settings"}  # served only on the socket in the data directory
 
     async with running(tmp_path) as (node, client):
         seen = {"": "", READING: "", OPERATING: ""}
@@ -93,6 +94,7 @@ async def test_nobody_sees_more_than_he_may(tmp_path: Path) -> None:
                 answer = await client.request(method, url, params=QUERY, headers=bearer(token), json={})
                 is_allowed = answer.status_code not in (401, 403)
                 allowed = path in FOR_ALL or token == OPERATING or (token == READING and path in may_read)
+                allowed = allowed and path not in only_local
                 assert is_allowed == (allowed and (method == "GET" or token == OPERATING)), (method, path, token)
                 assert answer.status_code != 500, (method, path, token)
                 seen[token] += answer.content.decode(errors="replace")

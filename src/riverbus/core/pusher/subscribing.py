@@ -65,6 +65,7 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
     assert not isinstance(grant, Reason)
     if name.startswith(PRIVATE) and not _check_user(session, wanted, grant):
         return
+    session.is_let_in = session.is_let_in or name.startswith(PRIVATE)
     if grant is not None:
         grants.keep(session, name, grant)
         wanted = replace(wanted, auth="", channel_data=grant.claims.member().decode())
@@ -302,7 +303,6 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, past: Past, answe
     session.subscribe("bus", channel)
     if session.pusher.debug.watches:
         session.pusher.debug.note(session, SUBSCRIPTION, "subscribed", name)
-    session.is_let_in = session.is_let_in or name.startswith(PRIVATE)
     if cached is not None and start == cached.id.previous() and _may_spare(session, cached):
         # The client was excluded from this event as its sender. It has left the channel since, and may have lost it.
         session.send(bytes(session.encoder.deliver("bus", channel, None, cached.id, [cached.body])))

@@ -74,6 +74,6 @@ def test_an_evicted_name_is_counted_and_gets_a_gap(subscription: Subscribe, monk
     come_back(node, CHANNEL, name=b"durable:other")
     for _ in range(3):
         node.advance(1.0)
-        node.maintenance.on_tick(is_well=True, is_serving=True)
+        node.maintenance.on_tick(is_well=True, is_serving=True, sends_away=False)
     assert node.registry.counters.dropped[CURSORS_EVICTED] == 1
     assert resume(node, subscription)[1] == [GAP]
