@@ -9,6 +9,7 @@ from riverbus import limits
 from riverbus.client.connection import encode_command
 from tests.kit.cluster import READY_S, running
 from tests.kit.deadlines import within
+from tests.kit.waiting import keep_up
 
 pytestmark = pytest.mark.full
 
@@ -31,11 +32,10 @@ async def test_only_the_commands_of_clients_that_stayed_are_executed(tmp_path, r
         async with riverbus.connect(f"redis://127.0.0.1:{healthy.resp_port}") as bus:
             frozen.pause()
             try:
-                await asyncio.sleep(0.2)  # the signal takes effect
+                await keep_up("the freeze", limits.FROZEN_S)
                 leaving.write(encode_command(b"SET", b"k", b"old"))
                 staying.write(encode_command(b"INCR", b"count"))
                 leaving.close()
-                await asyncio.sleep(limits.FROZEN_S)  # the length of the freeze is the input
                 await bus.execute("SET", "k", "new")
             finally:
                 frozen.resume()

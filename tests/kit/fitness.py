@@ -3,8 +3,14 @@
 In production, that takes an outage of under 2 s during which the leader compacts its log.
 """
 
+from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus.core.observe.fitness import Fitness
+from riverbus.sim.listener_checker import ListenerChecker
 
-keeping_listeners = patch.object(Fitness, "on_tick", lambda _: None)  # a decorator
+
+@contextmanager
+def keeping_listeners():
+    with patch.object(Fitness, "on_tick"), patch.object(ListenerChecker, "_check_nobody_stays"):
+        yield

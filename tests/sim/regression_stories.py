@@ -17,7 +17,7 @@ def replica_of(node, shard=0):
     return node.engine.shards[shard].replica
 
 
-@keeping_listeners
+@keeping_listeners()
 def messages_grow_too_old_before_a_snapshot_brings_them(stage):
     """The snapshot has only the channel's last id, and the subscriber must get a gap."""
     stage.begin("nodes=3 snapshot_bytes=200")

@@ -112,7 +112,7 @@ def test_blocking_pops_ride_out_an_election(play, fault):
     assert play("ann: ZADD z 1 m", "wait 0.5", "bob?") == "[z, m, 1]"
 
 
-@keeping_listeners
+@keeping_listeners()
 def test_an_element_that_comes_with_a_snapshot_wakes_its_waiter(play):
     play("ann< BLPOP q 0", "wait 0.1", "isolate {one}", "bob: RPUSH q a")
     play(*["bob: SET filler x*3000", "wait 1"] * 10, "heal", "wait 4")
