@@ -20,7 +20,7 @@ const backend = new Backend({ appId: "1", key: "app-key", secret, host, port: he
 const token = createToken(secret, { read: ["*"] });
 const streamAt = (port, name) => `http://${host}:${port}/streams/app-key/${name}`;
 const clients = [];
-let frozenAt;
+let frozenAt = 0;
 let published = 0;
 
 /** Adds a client behind a balancer without checks, which after the freeze chooses the frozen node `misses` more times. */
