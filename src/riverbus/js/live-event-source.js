@@ -127,13 +127,13 @@ class Stream {
     source.onmessage = (message) => {
       if (this.source !== source) return
       clearTimeout(this.timer)
-      this.nextFrame.onArrived()
+      this.nextFrame?.onArrived()
       this.nextFrame = this.silence.expect(() => this.openIn(0, token))
       this.onMessage(message, channels)
     }
     return new Promise((resolve) => (source.onerror = resolve)).then(() => {
       source.close()
-      if (this.source === source) this.nextFrame.cancel()
+      if (this.source === source) this.nextFrame?.cancel()
     })
   }
 

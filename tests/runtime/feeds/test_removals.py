@@ -1,18 +1,17 @@
-"""A removal ends a plain subscription at real nodes, workers and edges, and fails while one of them is frozen."""
+"""A removal ends a plain subscription at real nodes, workers and edges, and waits if one of them is frozen."""
 
 import json
-import re
+import time
 from contextlib import AsyncExitStack
 
 import pytest
 from websockets.asyncio.client import connect
 
+from riverbus import limits
 from riverbus.contrib.pusher import App
-from riverbus.messages import OutcomeUnknown
 from tests.kit.cluster import Cluster, make_cluster, supervised
 from tests.kit.deadlines import within
 from tests.kit.edges import home_of, new_edge, take_edges
-from tests.kit.waiting import keep_up
 
 pytestmark = pytest.mark.full
 
@@ -51,10 +50,8 @@ async def test_a_removal_succeeds_only_when_no_process_serves_the_old_subscripti
 
         page = await subscribed(stack, frozen)
         frozen.pause()
-        with pytest.raises(OutcomeUnknown, match="504") as failure:
-            await APP.remove_user(url, TEAM, "ann")
-        wait_s = re.search(r"not confirmed by 3 .*repeat the request in (\d+) s", str(failure.value))[1]
-        await keep_up("the freeze, until the node's lease has expired", int(wait_s))
+        began = time.monotonic()
         await APP.remove_user(url, TEAM, "ann")
+        assert time.monotonic() - began >= limits.ACCESS_LEASE_S  # the frozen node's lease has expired
         frozen.resume()
         assert await ending(page) == ("pusher:error", 4200)
