@@ -39,7 +39,7 @@ async def test_changes_wait_for_a_frozen_edge_until_it_can_serve_nobody(tmp_path
     async with with_edges(tmp_path, nodes=1, config=USERS.format("~* &*")) as (cluster, [edge]):
         node = cluster.node(1)
         async with client(node) as admin, client(edge, "bob") as bob:
-            await admin.execute_command("ACL", "SETUSER", "bob", "on", ">pw", "~*", "&*", "+@all")
+            await admin.execute_command("ACL", "SETUSER", "bob", "on", ">pw", "~count", "&*", "+@all")
             assert await bob.incr("count")
             edge.pause()
             assert await admin.execute_command("ACL", "SETUSER", "bob", "~other")  # a grant waits for nobody
