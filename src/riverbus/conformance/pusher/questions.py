@@ -98,7 +98,6 @@ def by_a_backend(site: Site) -> dict[str, tuple[str, object]]:
         "GET `channels` with `user_count`": (f"/channels?info=user_count&filter_by_prefix={nobody}", None),
         "GET `users` of a public channel": (f"/channels/{nobody}/users", None),
         "GET `users` of an empty presence channel": (f"/channels/{site.own('presence-nobody')}/users", None),
-        "POST `terminate_connections`": (f"/users/{nobody}/terminate_connections", {}),
     }
 
 
@@ -171,6 +170,11 @@ async def user_is_ended(site: Site, backend: Backend) -> Answers:
         await backend.post(f"/users/{user}/terminate_connections", {})
         at_the_end = await client.heard(due=2)
         return {"an event for a signed-in user": for_user, "`terminate_connections` of this user": at_the_end}
+
+
+async def nobody_is_ended(site: Site, backend: Backend) -> Answers:
+    answer = await ask(backend, f"/users/{site.own('nobody')}/terminate_connections", {})
+    return {"POST `terminate_connections`": site.short(answer)}
 
 
 async def events_of_a_backend(site: Site, backend: Backend) -> Answers:
@@ -246,7 +250,9 @@ async def answers(site: Site) -> Answers:
             *(heeded(story(site)) for story in (connecting, members_come_and_go, many_client_events)),
             *(
                 heeded(story(site, backend))
-                for story in (user_is_ended, events_of_a_backend, cached_event, occupied_channel, wrong_requests)
+                for story in (events_of_a_backend, cached_event, occupied_channel, wrong_requests)
             ),
         )
+        # A ban comes last, because it makes the private subscribers that have identified no user reconnect.
+        await asyncio.gather(heeded(user_is_ended(site, backend)), heeded(nobody_is_ended(site, backend)))
     return found
