@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import re
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from riverbus.sim import scenario
+from tests.kit.fitness import keeping_listeners
 
 FILES = sorted(Path(__file__).parent.glob("*.txt"))
 TIME = re.compile(r"\b\d+\.\d{3}(?=-\d)|(?<=\(after )\d+\.\d")  # of an id, or of a wait
 ID = re.compile(r"\b(\d+\.\d{3})-(\d+)")
+KEEPS_LISTENERS = "# In this story, a node that is cut off keeps its listeners, as it does during a short outage."
 TOLERANCE_S = 0.11  # one tick, and one step of a rounded wait
 
 
@@ -37,7 +40,8 @@ def assert_same_story(told: str, written: str) -> None:
 @pytest.mark.parametrize("file", FILES, ids=[file.stem for file in FILES])
 def test_the_story_comes_out_as_it_is_written(file: Path, request: pytest.FixtureRequest) -> None:
     written = file.read_text()
-    told = scenario.run(written)
+    with keeping_listeners() if KEEPS_LISTENERS in written else nullcontext():
+        told = scenario.run(written)
     if request.config.getoption("--rewrite", default=False):
         file.write_text(told)
     else:
