@@ -29,7 +29,7 @@ from tests.kit.deadlines import within
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted(set((ROOT / "docs").rglob("*.md")) - {TUTORIAL})]
 UNTYPED = "# mypy: allow-untyped-calls\n"  # redis-py has types for a part of itself only
-ENDLESS = ("async for message in", "async for item in", ".listen()")
+ENDLESS = ("async for message in", "async for item in", ".listen()", ".get_message")
 
 # A page shows what its reader writes. What stands around that: other files of the reader's, and what calls it.
 FILES = {
