@@ -128,8 +128,13 @@ def test_a_node_is_not_asked_for_a_token_of_no_app():
     assert "--admin must come with --app" in refusal("token", "--admin", "127.0.0.1:1", code=2)
 
 
+ASKS_ONLY_A_LOCAL_NODE = {"backup list"}
+
+
 @pytest.mark.full
-@pytest.mark.parametrize("name", sorted({*commands_with("--token")} - {"console", "backup save", "backup run"}))
+@pytest.mark.parametrize(
+    "name", sorted({*commands_with("--token")} - {"console", "backup save", "backup run"} - ASKS_ONLY_A_LOCAL_NODE)
+)
 def test_a_refused_token_names_its_source(name, guarded, tmp_path):
     words, code = [*name.split(), *ARGUMENTS.get(name, "").split(), "--admin", guarded[1]], 2 if name == "doctor" else 1
     (file := tmp_path / "token").write_text(SECRET)

@@ -148,7 +148,7 @@ def test_who_has_given_no_token_is_told_how_to_give_it(monkeypatch: pytest.Monke
 @pytest.mark.parametrize("answer", ["<html>", {"status": "ok"}])
 def test_an_answer_of_another_shape_is_an_error_and_no_traceback(line, answer, monkeypatch) -> None:
     for module in ("admin_client", "config"):
-        monkeypatch.setattr(f"riverbus.cli.{module}.ask", lambda *_: (200, answer))
+        monkeypatch.setattr(f"riverbus.cli.{module}.ask", lambda *_, **__: (200, answer))
     done = CliRunner().invoke(app, line.split(), catch_exceptions=False)
     assert (done.exit_code, "riverbus-data" in done.output) == (1, True), done.output
 
