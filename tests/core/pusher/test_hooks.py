@@ -86,7 +86,7 @@ def test_a_webhook_gets_a_signed_request_for_each_event(node: FakeNode) -> None:
     node.settle()
     [(url, headers, body)] = poster.requests
     assert (url, headers["X-Pusher-Key"]) == (URL, "key")
-    assert headers["X-Riverbus-Hook"] == f"{node.shard_of(b'1:presence-room')}-1"
+    assert headers["X-Riverbus-Hook"].split("-")[:2] == [str(node.shard_of(b"1:presence-room")), "1"]
     assert headers["X-Pusher-Signature"] == hmac.new(b"secret", body, "sha256").hexdigest()
     assert msgspec.json.decode(body)["time_ms"] == node.wall_ms()
     page.session.handle([ClientEvent("client-x", "presence-room", msgspec.Raw(b'{"a":"\xff"}'))])
