@@ -80,7 +80,7 @@ def readme_tables(results: Results) -> str:
             survival += [*failure_report.headline_table(rows), ""]
             survival += [_SEPARATE.format_map(results.separate[name]), ""] if name in results.separate else []
     where = "All servers and the load generator shared {cores} cores ({cpu}).".format_map(results.machine)
-    notes = [*tally(results.rows), where, *_repeated(results)]
+    notes = [*tally(results.rows), where]
     return _page([*survival, _COSTS, "", *cost_table(results.rows), "", *notes])
 
 

@@ -210,11 +210,16 @@ def test_the_readme_also_shows_the_worst_result_against_a_peer_that_syncs_to_a_q
     assert re.fullmatch(r"\| \*\*Worst of all 4 .*Redis.* 0\.10x \|", worst)
 
 
-def test_the_readme_sums_up_all_comparisons_and_names_the_repeated_benchmarks():
+def test_the_readme_sums_up_all_comparisons():
     rows = [a_row(ratio, 1) for ratio in (3, 0.5, 1, 0.25, 0.75)] + [a_row(9, 1, kind="check"), a_row(9, 1, error="no")]
-    text = report.readme_tables(Results(MACHINE, rows, ["fanout"]))
+    text = report.readme_tables(Results(MACHINE, rows))
     assert "Riverbus is better in 1 of the 5 comparisons, and the median ratio is 0.75x." in text
-    assert "the first attempt ended in an error: *Fan-out*." in text
+
+
+def test_only_the_page_of_results_names_the_repeated_benchmarks():
+    results = Results(MACHINE, [a_row(1, 1)], ["fanout"])
+    assert "*Fan-out*" in report.results_page(results)
+    assert "*Fan-out*" not in report.readme_tables(results)
 
 
 def test_the_readme_counts_a_small_difference_as_neither_a_win_nor_a_loss():
