@@ -2,7 +2,7 @@
 
 # Three workers keep two cores busy, because tests with real nodes often wait.
 TEST_JOBS ?= 3
-ORDER = $(addprefix --slowest-first=,$(wildcard docs/develop/durations/$@.csv))
+ORDER = $(addprefix --slowest-first=,$(wildcard tests/durations/$@.csv))
 TIER_FLAGS = -n $(TEST_JOBS) --dist loadfile --no-loadscope-reorder $(ORDER) --file-durations=build/durations/$@.csv $(PYTEST_FLAGS)
 TIER = $(PYTEST) $(TIER_FLAGS)
 # Tests and lints of the crate reuse the dependencies of the quick build. The crate itself gets Rust's checks at run time.
